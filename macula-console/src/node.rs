@@ -211,7 +211,7 @@ pub(crate) async fn registrations(request: Request) -> Document<Vec<api::Registr
     json(visible_registrations(&request.node).into_iter().map(api::Registration::from).collect())
 }
 
-/// Returns the node's procedures, except the one that gateways use among themselves.
+/// Returns the node's procedures, except those that gateways use among themselves.
 pub(crate) fn visible_registrations(node: &Node) -> Vec<macula::rpc::RegistrationInfo> {
     let mut registrations = node.operator().registrations();
     registrations

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use macula::pubsub::durable::DurableError;
 use macula::pubsub::{MESSAGE_ID, Turn};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -556,6 +557,9 @@ async fn subscribe(hub: &Hub, client: &Client, attached: &Attached, wanted: Want
         SubscribeError::Forbidden(_) => Err(Reason::NotAuthorized),
         SubscribeError::Mesh(error) if is_forbidden(&error) => Err(Reason::NotAuthorized),
         SubscribeError::Full(_) | SubscribeError::Quota(_) => Err(Reason::QuotaExceeded),
+        SubscribeError::Mesh(macula::Error::Durable(DurableError::TooManySubscriptions)) => {
+            Err(Reason::QuotaExceeded)
+        }
         SubscribeError::Mesh(_) | SubscribeError::Displaced => Err(Reason::Unspecified),
     }
 }
