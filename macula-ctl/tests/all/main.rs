@@ -32,6 +32,7 @@ mod files;
 mod gateway;
 mod gateway_tls;
 mod health;
+mod idle;
 mod import;
 mod input;
 mod leader_calls;

@@ -183,8 +183,7 @@ impl<T: Transport> CertificateGossip<T> {
                 (saved, save_at) = (current, None);
                 self.save().await;
             }
-            self.start_exchanges(now, &mut tasks);
-            let deadline = shared.scheduler.lock().deadline().into_iter().chain(save_at).min();
+            let deadline = self.start_exchanges(now, &mut tasks).into_iter().chain(save_at).min();
             let pause = deadline.map_or(IDLE_INTERVAL, |at| at.since(now).min(IDLE_INTERVAL));
             tokio::select! {
                 biased;
@@ -238,15 +237,17 @@ impl<T: Transport> CertificateGossip<T> {
         }
     }
 
-    fn start_exchanges(&self, now: Timestamp, tasks: &mut JoinSet<()>) {
+    /// Starts the exchanges that are due, and returns when the next one can start.
+    fn start_exchanges(&self, now: Timestamp, tasks: &mut JoinSet<()>) -> Option<Timestamp> {
         if self.store.has_no_authority() {
-            return;
+            return None;
         }
         let next = || self.store.shared.scheduler.lock().next(now);
         while let Some((id, exchange_kind)) = next() {
             let exchange = self.clone();
             tasks.spawn(async move { exchange.run_exchange(id, exchange_kind).await });
         }
+        self.store.shared.scheduler.lock().deadline()
     }
 
     async fn run_exchange(&self, id: NodeId, exchange_kind: Exchange) {

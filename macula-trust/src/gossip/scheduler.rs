@@ -172,8 +172,11 @@ impl Scheduler {
         }
     }
 
-    /// Returns when the next synchronization is due.
+    /// Returns when the next synchronization is due, or `None` if it first has to wait for [`done`](Self::done).
     pub(super) fn deadline(&self) -> Option<Timestamp> {
+        if self.in_progress >= OUTBOUND_MAX {
+            return None;
+        }
         let idle = self.peers.values().filter(|peer| !peer.is_busy && !peer.is_unsupported);
         idle.filter_map(|peer| peer.sync_at).min()
     }

@@ -113,3 +113,13 @@ fn aborted_exchanges_are_rescheduled() {
         assert_eq!(scheduler.next(at(2)), Some((id(n), Exchange::Sync)));
     }
 }
+
+#[test]
+fn no_deadline_is_reported_while_no_exchange_can_start() {
+    let mut scheduler = Scheduler::default();
+    (0..=OUTBOUND_MAX as u8).for_each(|n| scheduler.connected(at(0), id(n), true));
+    while scheduler.next(at(0)).is_some() {}
+    assert_eq!(scheduler.deadline(), None);
+    scheduler.done(at(1), &id(0), Outcome::Done);
+    assert_eq!(scheduler.deadline(), Some(at(0)));
+}
