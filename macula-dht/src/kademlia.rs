@@ -5,7 +5,7 @@
 //!        ▲                             │    ▲                           ├ Table     routing table
 //!        │ Watch                       │    └───────── effects ─────────┤ Lookup    iterative lookups
 //!        └────── WatchRegistry ◄───────┘                                ├ Store     records held for peers
-//!                                      └──► one stream per request      └ Watchers  watches of peers
+//!                                      └──► Requester ──► streams       └ Watchers  watches of peers
 //! ```
 //!
 //! The [`Node`] state machine performs no I/O. It takes time and messages as input and returns effects, which
@@ -101,8 +101,8 @@
 //! paths still find the records of honest nodes.
 //!
 //! # Limits
-//! Each request uses one stream with one request frame and one response frame. A response holds at most k
-//! contacts and 52 KiB of records. Larger results are paged, up to [`Quotas::answer_records`] records. Beyond
+//! Each request has one frame, and so has its response. Up to 64 requests share a stream. A response holds at
+//! most k contacts and 52 KiB of records. Larger results are paged, up to [`Quotas::answer_records`] records. Beyond
 //! that, the response is a one-page random sample with an estimate of the total. All state that peers can
 //! grow is bounded by [`Quotas`], the size of the routing table, or a constant.
 
@@ -118,6 +118,7 @@ mod metrics;
 mod node;
 mod record;
 mod reputation;
+mod requester;
 mod roles;
 mod service;
 mod skew;

@@ -6,31 +6,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Capabilities, Clock, Contact, Key, NodeId, wire};
-use macula_transport::{StreamRx, StreamTx, Target, Transport};
+use macula_transport::Transport;
 use tokio::sync::{Mutex, mpsc, oneshot};
-use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::lookup::LookupTrace;
 use super::member_queue::{MemberQueue, MemberReport};
 use super::message::{Request, Response};
 use super::node::{Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
+use super::requester::{Completion, Requester};
 use super::service::contact_of;
 use super::table::TableSnapshot;
 use super::watch_registry::WatchRegistry;
 use crate::{Announced, DirectoryError, Found};
 
-/// Maximum number of outbound requests in flight. Further requests fail immediately. A server needs one
-/// per client to push a change that all of them watch.
-const REQUESTS_MAX: usize = 4_096;
-
 /// Maximum number of user operations in progress. Further commands wait in the queue.
 const OPERATIONS_MAX: usize = 4_096;
 
-/// Maximum number of commands handled before yielding to the runtime. Each command may require up to 32
-/// signature checks.
-const BUDGET: usize = 8;
+/// Total cost of the commands or responses that are handled before yielding to the runtime.
+const BUDGET: usize = 64;
+
+/// Cost of a command or response that may need signature checks. Any other costs 1.
+const VERIFYING_COST: usize = 8;
 
 /// Interval between sweeps for dropped watches.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -112,7 +110,7 @@ pub(super) struct State<T> {
     members: Arc<MemberQueue>,
     waiting: BTreeMap<Op, PendingOp>,
     replies: BTreeMap<ReplyTo, ReplySender<Response>>,
-    requests: JoinSet<(RequestId, Option<Response>)>,
+    requests: Requester<T>,
     effects: Vec<Effect>,
     last_number: u64,
 }
@@ -127,6 +125,7 @@ impl<T: Transport> State<T> {
         members: Arc<MemberQueue>,
     ) -> Self {
         Self {
+            requests: Requester::new(transport.clone()),
             transport,
             node,
             clock,
@@ -135,7 +134,6 @@ impl<T: Transport> State<T> {
             members,
             waiting: BTreeMap::new(),
             replies: BTreeMap::new(),
-            requests: JoinSet::new(),
             effects: Vec::new(),
             last_number: 0,
         }
@@ -156,11 +154,7 @@ impl<T: Transport> State<T> {
                     let now = self.now();
                     self.node.on_timeout(now, &mut self.effects);
                 }
-                Some(answered) = self.requests.join_next() => {
-                    if let Ok((id, response)) = answered {
-                        self.answered(id, response);
-                    }
-                }
+                completion = self.requests.next() => self.completions(completion),
                 reports = members.take() => self.apply_reports(reports),
                 keys = registry.wanted() => {
                     for key in &keys {
@@ -176,6 +170,7 @@ impl<T: Transport> State<T> {
                 _ = sweep.tick() => self.sweep(),
             }
             self.apply_effects();
+            self.requests.flush();
             registry.show_silent(self.node.silent());
             tokio::task::yield_now().await;
         }
@@ -193,11 +188,14 @@ impl<T: Transport> State<T> {
     }
 
     fn commands(&mut self, first: Command) {
-        self.command(first);
-        for _ in 1..BUDGET {
-            let Ok(next) = self.commands.try_recv() else { break };
+        let mut spent = 0;
+        let mut next = Some(first);
+        while let Some(command) = next {
+            let is_cheap = matches!(command, Command::Request { request: Request::Find(_), .. });
+            spent += if is_cheap { 1 } else { VERIFYING_COST };
+            self.command(command);
             self.apply_effects();
-            self.command(next);
+            next = if spent < BUDGET { self.commands.try_recv().ok() } else { None };
         }
     }
 
@@ -285,11 +283,19 @@ impl<T: Transport> State<T> {
         self.node.correct(now(&*self.clock))
     }
 
-    fn answered(&mut self, id: RequestId, response: Option<Response>) {
-        let now = self.now();
-        match response {
-            Some(response) => self.node.on_response(now, id, response, &mut self.effects),
-            None => self.node.on_failure(now, id, Failure::Peer, &mut self.effects),
+    fn completions(&mut self, first: Completion) {
+        let mut spent = 0;
+        let mut next = Some(first);
+        while let Some(Completion { id, response }) = next {
+            let is_cheap = matches!(&response, Some(Response::Found(found)) if found.records.is_empty());
+            spent += if is_cheap { 1 } else { VERIFYING_COST };
+            let now = self.now();
+            match response {
+                Some(response) => self.node.on_response(now, id, response, &mut self.effects),
+                None => self.node.on_failure(now, id, Failure::Peer, &mut self.effects),
+            }
+            self.apply_effects();
+            next = if spent < BUDGET { self.requests.try_next() } else { None };
         }
     }
 
@@ -311,18 +317,14 @@ impl<T: Transport> State<T> {
         }
     }
 
-    fn send(&mut self, id: RequestId, to: Contact, request: &Request, limit: Duration) {
-        let frame = request.to_frame(self.node.local());
-        let (Ok(frame), true) = (frame, self.requests.len() < REQUESTS_MAX) else {
-            let now = self.now();
-            self.node.on_failure(now, id, Failure::Local, &mut self.effects);
-            return;
-        };
-        let transport = self.transport.clone();
-        self.requests.spawn(async move {
-            let answer = timeout(limit, send_request(transport, to, frame)).await;
-            (id, answer.ok().flatten())
-        });
+    fn send(&mut self, id: RequestId, to: Contact, request: &Request, timeout: Duration) {
+        match request.to_frame(self.node.local()) {
+            Ok(frame) if !self.requests.is_full() => self.requests.send(id, to, frame, timeout),
+            _ => {
+                let now = self.now();
+                self.node.on_failure(now, id, Failure::Local, &mut self.effects);
+            }
+        }
     }
 
     fn done(&mut self, op: Op, outcome: Done) {
@@ -367,20 +369,6 @@ impl<T: Transport> State<T> {
         self.last_number += 1;
         self.last_number
     }
-}
-
-/// Sends a request on a new stream and reads the response.
-async fn send_request<T: Transport>(
-    transport: T,
-    to: Contact,
-    request: macula_proto::Frame,
-) -> Option<Response> {
-    let id = to.id;
-    transport.connect(Target::Contact(to)).await.ok()?;
-    let (mut tx, mut rx) = transport.stream(id, request).await.ok()?;
-    tx.finish().ok()?;
-    let answer = rx.recv().await.ok()??;
-    Response::from_frame(&answer).ok()
 }
 
 pub(super) fn now(clock: &dyn Clock) -> Now {

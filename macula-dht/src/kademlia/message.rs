@@ -13,6 +13,9 @@ use super::store::Refusal;
 /// Maximum number of records in one store or notify request.
 pub(super) const BATCH_RECORDS_MAX: usize = 32;
 
+/// Maximum number of requests on one stream.
+pub(super) const PIPELINED_MAX: usize = 64;
+
 /// Maximum total size of the records in one message: the frame header size limit minus space for contacts.
 pub(super) const RECORDS_BYTES_MAX: usize = 52 * 1024;
 

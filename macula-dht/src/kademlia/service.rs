@@ -6,7 +6,7 @@ use bytes::Bytes;
 use macula_proto::{
     Capabilities, Clock, Contact, Events, Frame, Gate, Key, NetworkInfo, NodeId, Signer, Verifier, wire,
 };
-use macula_transport::{PeerInfo, ResetCode, StreamTx, Target, Transport};
+use macula_transport::{PeerInfo, ResetCode, StreamRx, StreamTx, Target, Transport};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -14,7 +14,7 @@ use super::config::KademliaConfig;
 use super::driver::{Command, KademliaDriver, State};
 use super::lookup::LookupTrace;
 use super::member_queue::{MemberQueue, MemberReport};
-use super::message::Request;
+use super::message::{PIPELINED_MAX, Request, Response};
 use super::metrics::DhtMetrics;
 use super::table::{Table, TableSnapshot};
 use super::watch_registry::WatchRegistry;
@@ -192,25 +192,51 @@ impl<T: Transport> Kademlia<T> {
         *self.members.server_count.lock()
     }
 
-    /// Serves one request on an inbound stream. Returns once the response has been delivered or the stream
-    /// has failed.
-    pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, rx: T::Rx) {
-        let Ok((sender, request)) = Request::from_frame(&first) else {
-            self.metrics.garbage.inc();
-            tx.reset(ResetCode::PROTOCOL);
-            return;
+    /// Serves the requests on an inbound stream, and responds in their order. Returns once the responses have been
+    /// delivered or the stream has failed.
+    pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
+        let (submitted, mut pending) = mpsc::channel(PIPELINED_MAX);
+        let read = async {
+            let mut next = Some(first);
+            for _ in 0..PIPELINED_MAX {
+                let Some(frame) = next else { break };
+                let _ = submitted.send(self.submit(from, &frame).await).await;
+                next = rx.recv().await.ok().flatten();
+            }
+            drop(submitted);
+            std::future::pending().await
         };
-        let answer = self.ask(|reply| Command::Request { from, sender, request, reply }).await;
-        let frame = answer.ok().and_then(|response| response.to_frame().ok());
-        let Some(frame) = frame else {
-            tx.reset(ResetCode::OVERLOADED);
-            return;
+        let respond = async {
+            while let Some(reply) = pending.recv().await {
+                let response = reply?.await.map_err(|_| ResetCode::OVERLOADED)?;
+                let frame = response.to_frame().map_err(|_| ResetCode::OVERLOADED)?;
+                tx.send(frame).await.map_err(|_| ResetCode::CANCELLED)?;
+            }
+            Ok(())
         };
-        // A send error means that the peer is gone, so it can be ignored.
-        if tx.send(frame).await.is_ok() && tx.finish().is_ok() {
-            let _ = tx.closed().await;
+        let responded: Result<(), ResetCode> = tokio::select! {
+            biased;
+            never = read => never,
+            responded = respond => responded,
+        };
+        match responded {
+            Err(code) => tx.reset(code),
+            // An error means that the peer is gone.
+            Ok(()) if tx.finish().is_ok() => _ = tx.closed().await,
+            Ok(()) => {}
         }
-        drop(rx);
+    }
+
+    /// Passes a peer's request to the driver. Returns the receiver of its response.
+    async fn submit(&self, from: NodeId, frame: &Frame) -> Result<oneshot::Receiver<Response>, ResetCode> {
+        let Ok((sender, request)) = Request::from_frame(frame) else {
+            self.metrics.garbage.inc();
+            return Err(ResetCode::PROTOCOL);
+        };
+        let (reply, response) = oneshot::channel();
+        let command = Command::Request { from, sender, request, reply };
+        self.command(command).await.map_err(|_| ResetCode::OVERLOADED)?;
+        Ok(response)
     }
 
     /// Looks up the k nodes closest to `key`, closest first.

@@ -7,3 +7,4 @@ mod kademlia_conformance;
 mod kademlia_driver;
 mod memory_conformance;
 mod mesh;
+mod pipelining;
