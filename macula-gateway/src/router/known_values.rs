@@ -28,6 +28,9 @@ const HASHED_BYTES_MAX: usize = 64 * 1024;
 /// Time for which a routed message is trusted over the store, since a replica may still lack it.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
+/// Maximum time for which a backlog postpones a refresh. In a busy mesh, durable messages never stop arriving.
+const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// The retained messages that this gateway has routed, and the versions that it has read from the store.
 pub(crate) struct KnownValues {
     /// Whether the node has met another one. Until then, payloads are not hashed.
@@ -37,6 +40,7 @@ pub(crate) struct KnownValues {
     topics: HashMap<u64, TopicState>,
     last_event: Instant,
     last_reset: Instant,
+    backlog_began_at: Instant,
     backlog_settles_at: Instant,
 }
 
@@ -62,9 +66,18 @@ struct StoredVersion {
 struct Delivered {
     /// `None` for a clearing message.
     value: Option<Fingerprint>,
-    /// A message from a backlog is numbered differently from its stored value.
-    is_from_backlog: bool,
+    via: Via,
     at: Instant,
+}
+
+/// The way in which a message has reached its subscribers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Via {
+    Live,
+    /// From the durable subscription, in which a message is numbered differently from its stored value.
+    Backlog,
+    /// From the store, to the subscribers that the durable subscription serves.
+    Refresh,
 }
 
 #[derive(Clone, Copy)]
@@ -94,6 +107,7 @@ impl KnownValues {
             topics: HashMap::new(),
             last_event: now,
             last_reset: now,
+            backlog_began_at: now,
             backlog_settles_at: now,
         }
     }
@@ -116,7 +130,11 @@ impl KnownValues {
 
     /// Records that a message has arrived from another node's backlog, so that more may follow.
     pub(super) fn backlog_arrived(&mut self) {
-        self.backlog_settles_at = Instant::now() + SETTLE_TIME;
+        let now = Instant::now();
+        if !self.is_receiving_backlog() {
+            self.backlog_began_at = now;
+        }
+        self.backlog_settles_at = now + SETTLE_TIME;
     }
 
     pub(super) fn is_receiving_backlog(&self) -> bool {
@@ -131,9 +149,12 @@ impl KnownValues {
             sequence: message.sequence,
             payload: self.payload_hash(message),
         });
-        let is_from_backlog =
-            subscribers == Subscribers::Durable && message.is_some_and(|it| !it.is_retained);
-        let delivered = Some(Delivered { value, is_from_backlog, at: self.now() });
+        let via = match subscribers {
+            Subscribers::All | Subscribers::Live => Via::Live,
+            Subscribers::Durable if message.is_some_and(|it| !it.is_retained) => Via::Backlog,
+            Subscribers::Durable => Via::Refresh,
+        };
+        let delivered = Some(Delivered { value, via, at: self.now() });
         let Some(state) = self.track(topic) else { return };
         if subscribers != Subscribers::Durable {
             state.live = delivered;
@@ -185,9 +206,9 @@ impl KnownValues {
     ) -> bool {
         let Some(state) = self.topics.get(&self.hasher.hash_one(topic)) else { return false };
         let last = if is_durable { state.durable } else { state.live };
-        if last.is_some_and(|last| last.at.elapsed() < SETTLE_TIME)
-            || is_durable && self.is_receiving_backlog()
-        {
+        let awaits_backlog =
+            self.is_receiving_backlog() && self.backlog_began_at.elapsed() < BACKLOG_WAIT_MAX;
+        if last.is_some_and(|last| last.at.elapsed() < SETTLE_TIME) || is_durable && awaits_backlog {
             return false;
         }
         let since_lookup = last.filter(|last| last.at > looked_up_at);
@@ -199,13 +220,14 @@ impl KnownValues {
         let publisher = self.hasher.hash_one(value.publisher);
         let last_value = last.and_then(|last| last.value);
         let from_publisher = last_value.filter(|last| last.publisher == publisher);
-        let is_from_backlog = last.is_some_and(|last| last.is_from_backlog);
+        let via = last.map_or(Via::Live, |last| last.via);
         let covers_value = |last: Fingerprint| last.epoch == value.epoch && last.sequence >= value.sequence;
-        if !is_from_backlog && from_publisher.is_some_and(covers_value) {
+        if via != Via::Backlog && from_publisher.is_some_and(covers_value) {
             return false;
         }
-        // A QoS 1 or 2 value arrives with its publisher's backlog, but another publisher's backlog may overwrite it.
-        let is_overwritten = is_from_backlog && from_publisher.is_none();
+        // A QoS 1 or 2 value arrives with its publisher's backlog, but another publisher's backlog may overwrite it,
+        // and so may a refresh from a replica that has not been repaired yet.
+        let is_overwritten = via == Via::Refresh || via == Via::Backlog && from_publisher.is_none();
         if is_durable && quality_header(&value.headers) > Some(Quality::AtMostOnce) && !is_overwritten {
             return false;
         }

@@ -285,6 +285,27 @@ async fn a_persistent_session_gets_no_copies_of_its_backlog() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_persistent_session_catches_up_under_steady_traffic() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    let mut logger = subscriber(&b, persistent("logger")).await;
+    let mut sensor = clean("sensor").to(&a).await;
+    sites.split(&[&a], &[&b]).await;
+    retain(&mut sensor, RETAIN_AT_QOS_0, "n/0", "open").await;
+    retain(&mut sensor, RETAIN_AT_QOS_1, "n/1", "first").await;
+    sites.mesh.network().heal_all();
+    let traffic = async {
+        for number in 0..60 {
+            retain(&mut sensor, RETAIN_AT_QOS_1, "n/1", &number.to_string()).await;
+        }
+    };
+    let (messages, ()) = tokio::join!(received(&mut logger), traffic);
+    let position = |wanted: &str| messages.iter().position(|message| message == wanted).expect(wanted);
+    assert!(position("n/0=open") < position("n/1=59"), "{messages:?}");
+    assert_eq!(messages.len(), 62, "{messages:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn thousands_of_values_are_cleared_although_their_gateway_restarted() {
     let sites = Sites::new(10_000);
     let [a, b] = sites.start().await;
