@@ -216,6 +216,7 @@ impl Sender {
         let window = usize::from(self.broker.receive_maximum.min(IN_FLIGHT_MAX));
         while self.unknown.is_empty()
             && self.in_flight.len() < window
+            && !self.awaits_pubrec()
             && self.oldest().is_none_or(|oldest| oldest.number > self.isolated_through)
             && out.len() < BACKLOG_BYTES
             && let Some(mut publication) = self.waiting.pop_front()
@@ -248,6 +249,14 @@ impl Sender {
                 self.outcomes.push_back(Outcome::Done(publication));
             }
         }
+    }
+
+    /// Returns whether a QoS 2 message must be accepted before another message is sent. An MQTT 3.1.1 broker cannot
+    /// announce how many unreleased messages it holds, and mosquitto acknowledges and discards any further ones.
+    fn awaits_pubrec(&self) -> bool {
+        let is_unreleased =
+            |sent: &InFlight| sent.publication.qos == Quality::ExactlyOnce && !sent.is_released;
+        self.version != Version::V5 && self.in_flight.back().is_some_and(is_unreleased)
     }
 
     /// Handles a PUBACK or PUBREC. Fails if the message must be sent again on a new connection.

@@ -113,16 +113,28 @@ fn unacknowledged_packets_are_repeated_with_their_identifiers() {
     let mut sender = Sender::new(Version::V311, true);
     let mut out = Outbox::default();
     sender.begin(Connack::default(), &mut out);
-    push(&mut sender, 1, Quality::ExactlyOnce);
-    push(&mut sender, 2, Quality::AtLeastOnce);
-    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x01\x32\x05\0\x01t\0\x02");
-    sender.acknowledged(1, 0, &mut Outbox::default()).unwrap();
+    push(&mut sender, 1, Quality::AtLeastOnce);
+    push(&mut sender, 2, Quality::ExactlyOnce);
+    assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x01\x34\x05\0\x01t\0\x02");
+    sender.acknowledged(2, 0, &mut Outbox::default()).unwrap();
     assert!(sender.next_outcome().is_none(), "PUBREC does not complete a message");
 
     sender.begin(resumed(), &mut out);
-    assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01\x3a\x05\0\x01t\0\x02");
+    assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x02\x3a\x05\0\x01t\0\x01");
     sender.begin(Connack::default(), &mut out);
-    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x03\x32\x05\0\x01t\0\x04");
+    assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x03\x34\x05\0\x01t\0\x04");
+}
+
+#[test]
+fn mqtt_3_broker_never_holds_two_unreleased_messages() {
+    let mut sender = Sender::new(Version::V311, true);
+    let mut out = Outbox::default();
+    sender.begin(Connack::default(), &mut out);
+    push(&mut sender, 1, Quality::ExactlyOnce);
+    push(&mut sender, 2, Quality::ExactlyOnce);
+    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x01");
+    sender.acknowledged(1, 0, &mut out).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01\x34\x05\0\x01t\0\x02");
 }
 
 #[test]
