@@ -36,7 +36,7 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
         let path = format!("/v1/retained?topic={}{realm}", query(&canonical(&args.pattern)));
         let answer: RetainedCleared = client.send(Method::DELETE, &path, &Value::Null).await?;
         let done = match answer.cleared {
-            true => "cleared: that topic has no retained value",
+            true => "cleared: the retained value was removed",
             false => "that topic has no retained value",
         };
         return output::done(&answer, done);
