@@ -45,6 +45,7 @@ fn bridge_fails_over_and_back_without_loss_or_duplicates_needs_mosquitto() {
     house.wait_until_received("a", 6);
     house.wait_until_drained("b", Some("a"));
 
+    house.wait_until_archived(6);
     a.kill();
     house.exchange("b", 6..9);
     house.wait_until_received("b", 3);
@@ -55,6 +56,7 @@ fn bridge_fails_over_and_back_without_loss_or_duplicates_needs_mosquitto() {
     house.exchange("a", 9..12);
     house.wait_until_received("b", 6);
     house.wait_until_drained("a", Some("b"));
+    house.wait_until_archived(12);
     b.kill();
     house.exchange("a", 12..15);
 
@@ -93,6 +95,13 @@ impl House {
     fn wait_until_received(&self, node: &str, count: u32) {
         self.user.wait_for(&["--node", node, "links"], "the broker's messages", |links| {
             links[0]["received"] == count && links[0]["waiting"] == 0
+        });
+    }
+
+    /// Waits until node `a` has stored `count` of the broker's messages.
+    fn wait_until_archived(&self, count: u32) {
+        self.user.wait_for(&["--node", "a", "durable", "list"], "the archive", |list| {
+            list.as_array().unwrap().iter().any(|one| one["name"] == "archive" && one["messages"] == count)
         });
     }
 

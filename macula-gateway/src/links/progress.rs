@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use macula::Message;
+use macula::pubsub::Pattern;
 use macula::pubsub::durable::OutboxPosition;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -39,10 +40,15 @@ pub(super) struct SpanTracker(BTreeMap<u64, u64>);
 
 impl SpanTracker {
     /// Returns the span that the queue's next message completes. It includes the positions since the source's
-    /// previous message, which belong to other subscriptions.
-    pub(super) fn advance(&mut self, message: &Message) -> Option<Span> {
+    /// previous message, which this queue did not want.
+    ///
+    /// Each of the bridge's `patterns` has its own sources, since another node may have further patterns that do
+    /// want those positions.
+    pub(super) fn advance(&mut self, message: &Message, patterns: &[Pattern]) -> Option<Span> {
         let OutboxPosition { run, sequence, .. } = OutboxPosition::of(message, &message.publisher)?;
-        let source = hash(&[message.publisher.as_bytes(), &run.to_le_bytes()]);
+        let pattern = patterns.iter().filter(|pattern| pattern.matches(&message.topic)).min();
+        let pattern = pattern.map_or("", Pattern::as_str);
+        let source = hash(&[message.publisher.as_bytes(), &run.to_le_bytes(), pattern.as_bytes()]);
         if self.0.len() >= SOURCES_MAX {
             self.0.clear();
         }

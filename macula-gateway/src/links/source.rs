@@ -208,7 +208,7 @@ impl Source {
                     bytes += message.payload.len();
                     let mut held = Unconfirmed::new(message, true);
                     if stamp.as_ref().is_some_and(|stamp| !stamp.is_on(&held.message.headers)) {
-                        held.span = self.spans.advance(&held.message);
+                        held.span = self.spans.advance(&held.message, &self.link.scope.sent);
                     }
                     fetched.push(held);
                     if fetched.len() < BATCH && bytes < BATCH_BYTES {

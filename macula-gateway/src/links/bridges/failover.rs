@@ -46,6 +46,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after which a partner that does not answer counts as failed, even though it is still a member.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Time after which a member that no longer offers the procedure is forgotten. A node that shuts down withdraws the
+/// procedure before it leaves, and must remain a partner so that its backlog can be discarded.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How long a starting node waits for its earlier partners to appear among the members.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -76,20 +80,32 @@ struct Responder {
     claim: Mutex<Option<Claim>>,
     /// The nodes that have called since the last round.
     callers: Mutex<BTreeSet<NodeId>>,
+    /// The claims that they have sent.
+    rivals: Mutex<BTreeMap<NodeId, Claim>>,
 }
 
 #[derive(Default)]
 struct Partner {
     revision: Revision,
     silent_since: Option<Instant>,
+    withdrawn_since: Option<Instant>,
 }
 
-/// A version of a node's progress. The procedure's request is the last one that the caller has received.
+/// A version of a node's progress.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Revision {
     /// Random number that changes when the bridge restarts.
     run: u64,
     changes: u64,
+}
+
+/// The procedure's request.
+#[derive(Serialize, Deserialize)]
+struct Request {
+    /// The caller may withdraw this claim as soon as it has the reply, but the winner must still learn of it.
+    claim: Option<Claim>,
+    /// The last revision that the caller has received.
+    known: Revision,
 }
 
 /// The procedure's reply.
@@ -134,6 +150,7 @@ impl Failover {
                 progress,
                 claim: Mutex::default(),
                 callers: Mutex::default(),
+                rivals: Mutex::default(),
             }),
             registration: None,
             election: Election::default(),
@@ -226,18 +243,20 @@ impl Failover {
         let mut is_incomplete = awaits_absent && present.len() < self.partners.len();
         let replies = join_all(present.iter().map(|id| self.call(*id))).await;
         let progress = &self.responder.progress;
-        let mut claims = Vec::new();
+        let mut claims = Vec::from_iter(std::mem::take(&mut *self.responder.rivals.lock()));
         for (id, reply) in present.into_iter().zip(replies) {
+            let partner = self.partners.entry(id).or_default();
             if let Err(Error::Call(CallError::UnknownProcedure { .. } | CallError::Forbidden { .. })) = reply
             {
-                self.partners.remove(&id);
+                if partner.withdrawn_since.get_or_insert_with(Instant::now).elapsed() >= WITHDRAWAL_TIMEOUT {
+                    self.partners.remove(&id);
+                }
                 continue;
             }
-            let partner = self.partners.entry(id).or_default();
             if let Some(report) =
                 reply.ok().and_then(|reply| serde_json::from_slice::<Report>(&reply.payload).ok())
             {
-                *partner = Partner { revision: report.revision, silent_since: None };
+                *partner = Partner { revision: report.revision, ..Partner::default() };
                 progress.forwarded.lock().merge(report.forwarded);
                 claims.extend(report.claim.map(|claim| (id, claim)));
             } else {
@@ -250,9 +269,11 @@ impl Failover {
     }
 
     async fn call(&self, partner: NodeId) -> Result<Reply, Error> {
-        let known = serde_json::to_vec(&self.partners[&partner].revision).expect("there are no maps");
+        let request =
+            Request { claim: *self.responder.claim.lock(), known: self.partners[&partner].revision };
+        let payload = serde_json::to_vec(&request).expect("there are no maps");
         let request = CallRequest::new(self.procedure.clone()).realm(self.link.realm.clone()).to(partner);
-        self.link.hub.node.call_with(request.payload(Bytes::from(known)).timeout(REQUEST_TIMEOUT)).await
+        self.link.hub.node.call_with(request.payload(Bytes::from(payload)).timeout(REQUEST_TIMEOUT)).await
     }
 
     fn members(&self) -> BTreeSet<NodeId> {
@@ -320,9 +341,10 @@ impl Drop for Failover {
 
 impl Responder {
     fn answer(&self, call: &Call) -> Result<Reply, HandlerError> {
-        let known: Revision =
+        let Request { claim, known } =
             serde_json::from_slice(&call.payload).map_err(|error| HandlerError::new(error.to_string()))?;
         self.callers.lock().insert(call.caller);
+        self.rivals.lock().extend(claim.map(|claim| (call.caller, claim)));
         let since = if known.run == self.run { known.changes } else { 0 };
         let forwarded = self.progress.forwarded.lock();
         let report = Report {
