@@ -203,7 +203,9 @@ impl<M: Mesh> Joiner<M> {
                 });
             }
             self.update_progress(&plan, attempts.is_empty());
-            let delay = plan.deadline().map_or(POLL_INTERVAL_MAX, |deadline| deadline.since(now));
+            // The plan is not polled after a leave, so its deadline would stay in the past.
+            let deadline = plan.deadline().filter(|_| !self.has_left());
+            let delay = deadline.map_or(POLL_INTERVAL_MAX, |deadline| deadline.since(now));
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
