@@ -31,7 +31,7 @@ pub(super) struct Requester<T> {
     /// Find requests that wait for [`flush`](Self::flush).
     queued: BTreeMap<NodeId, Exchange<T>>,
     tasks: JoinSet<()>,
-    /// Has room for all requests in flight.
+    /// Sender with capacity for all requests in flight.
     sender: mpsc::Sender<Completion>,
     completions: mpsc::Receiver<Completion>,
     in_flight: usize,
@@ -119,7 +119,7 @@ impl<T: Transport> Exchange<T> {
         if self.requests.len() == count || Instant::now() >= self.deadline {
             return;
         }
-        // Released nodes answer only the first request on a stream.
+        // A busy peer may answer only some requests on a stream, and an older one answers only the first.
         let mut retries = JoinSet::new();
         while let Some(request) = self.requests.pop_front() {
             let mut retry = Self {
@@ -134,7 +134,7 @@ impl<T: Transport> Exchange<T> {
         while retries.join_next().await.is_some() {}
     }
 
-    /// Leaves the requests that got no response in `requests`.
+    /// Sends the requests on one stream, and removes those that are answered by the deadline.
     async fn attempt(&mut self) {
         let _ = timeout_at(self.deadline, self.transfer()).await;
     }

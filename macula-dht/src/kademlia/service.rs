@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_proto::{
-    Capabilities, Clock, Contact, Events, Frame, Gate, Key, NetworkInfo, NodeId, Signer, Verifier, wire,
+    Capabilities, Clock, Contact, Events, Frame, FrameKind, Gate, Key, NetworkInfo, NodeId, Signer, Verifier,
+    wire,
 };
 use macula_transport::{PeerInfo, ResetCode, StreamRx, StreamTx, Target, Transport};
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::config::KademliaConfig;
@@ -23,6 +24,10 @@ use crate::{Announced, Directory, DirectoryError, Found, Watch};
 /// Size of the command queue.
 const COMMANDS_MAX: usize = 1_024;
 
+/// Maximum number of unanswered requests, from all peers, that are not the first on their stream. The transport only
+/// limits the number of streams, and the command queue must keep room for membership changes.
+const FOLLOWING_REQUESTS_MAX: usize = COMMANDS_MAX / 4;
+
 /// Maximum number of seeds dialled concurrently.
 const DIALS_MAX: usize = 16;
 
@@ -35,6 +40,7 @@ const DIALS_MAX: usize = 16;
 pub struct Kademlia<T> {
     transport: T,
     commands: mpsc::Sender<Command>,
+    following_requests: Arc<Semaphore>,
     registry: Arc<WatchRegistry>,
     members: Arc<MemberQueue>,
     metrics: DhtMetrics,
@@ -53,6 +59,7 @@ impl<T: Clone> Clone for Kademlia<T> {
         Self {
             transport: self.transport.clone(),
             commands: self.commands.clone(),
+            following_requests: self.following_requests.clone(),
             registry: self.registry.clone(),
             members: self.members.clone(),
             metrics: self.metrics.clone(),
@@ -87,7 +94,8 @@ impl<T: Transport> Kademlia<T> {
         let state = State::new(transport.clone(), node, clock, inbox, registry.clone(), members.clone());
         let state = Arc::new(Mutex::new(state));
         let driver = KademliaDriver::new(state.clone());
-        (Self { transport, commands, registry, members, metrics, events, state }, driver)
+        let following_requests = Arc::new(Semaphore::new(FOLLOWING_REQUESTS_MAX));
+        (Self { transport, commands, following_requests, registry, members, metrics, events, state }, driver)
     }
 
     /// Creates a driver to replace one whose task has ended. Records, watches and announcements are
@@ -197,17 +205,21 @@ impl<T: Transport> Kademlia<T> {
     pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
         let (submitted, mut pending) = mpsc::channel(PIPELINED_MAX);
         let read = async {
-            let mut next = Some(first);
-            for _ in 0..PIPELINED_MAX {
-                let Some(frame) = next else { break };
-                let _ = submitted.send(self.submit(from, &frame).await).await;
-                next = rx.recv().await.ok().flatten();
+            let _ = submitted.send((self.submit(from, &first).await, None)).await;
+            // The requester repeats the requests that are left unanswered.
+            for _ in 1..PIPELINED_MAX {
+                let Ok(Some(frame)) = rx.recv().await else { break };
+                let permit = self.following_requests.try_acquire().ok();
+                if permit.is_none() || frame.kind() != FrameKind::DHT_FIND {
+                    break;
+                }
+                let _ = submitted.send((self.submit(from, &frame).await, permit)).await;
             }
             drop(submitted);
             std::future::pending().await
         };
         let respond = async {
-            while let Some(reply) = pending.recv().await {
+            while let Some((reply, _permit)) = pending.recv().await {
                 let response = reply?.await.map_err(|_| ResetCode::OVERLOADED)?;
                 let frame = response.to_frame().map_err(|_| ResetCode::OVERLOADED)?;
                 tx.send(frame).await.map_err(|_| ResetCode::CANCELLED)?;

@@ -1,5 +1,7 @@
 //! Tests of requests that share a stream.
 
+#![allow(clippy::unwrap_used, reason = "test support functions fail by panicking too")]
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +118,7 @@ async fn each_pipelined_lookup_gets_its_own_records() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn released_node_gets_the_unanswered_requests_again() {
+async fn peer_without_pipelining_gets_the_unanswered_requests_again() {
     let mesh = Mesh::new(3, Faults::lan());
     let (peer, node) = Peer::start(&mesh, 1).await;
     let started = Instant::now();
@@ -126,6 +128,19 @@ async fn released_node_gets_the_unanswered_requests_again() {
     assert_eq!(peer.watched(), (0..KEYS).map(key).collect());
     assert_eq!(node.kademlia.metrics().requests_failed.get(), 0);
     assert!(started.elapsed() < Duration::from_millis(100), "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_of_lookups_is_answered_in_full() {
+    let mesh = Mesh::new(5, Faults::lan());
+    let holder = mesh.node(1).await;
+    let reader = mesh.node(2).await;
+    let watches: Vec<_> = (0..2_000).map(|number| reader.kademlia.watch(key(number))).collect();
+    for watch in &watches {
+        watch.ready().await.unwrap();
+    }
+    assert_eq!(reader.kademlia.metrics().requests_failed.get(), 0);
+    assert_eq!(holder.kademlia.metrics().overloads.get(), 0);
 }
 
 #[tokio::test(start_paused = true)]
