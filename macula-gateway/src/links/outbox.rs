@@ -180,17 +180,20 @@ impl Outbox {
     pub(super) async fn stand_by(&mut self, progress: &SharedProgress) -> Infallible {
         loop {
             self.reopen_if_needed().await;
-            let is_done = |held: &Unconfirmed| match held.span {
-                Some(span) => progress.is_forwarded(span),
-                // The message came from the broker, or is a live one that the active node gets too.
-                None => held.is_stored || self.link.status.is_standby(),
+            let is_done = |held: &Unconfirmed| {
+                if held.spans.is_empty() {
+                    // The message came from the broker, is not mapped, or is a live one that the active node gets too.
+                    held.is_stored || self.link.status.is_standby()
+                } else {
+                    progress.is_forwarded(&held.message)
+                }
             };
             let done = self.waiting.iter().take_while(|held| is_done(held)).count();
             for held in self.waiting.drain(..done) {
                 self.waiting_bytes -= held.message.payload.len();
                 held.finish(true);
             }
-            *progress.oldest.lock() = self.waiting.front().and_then(|held| held.span);
+            *progress.oldest.lock() = self.waiting.front().and_then(|held| held.spans.first().copied());
             let may_fetch = self.waiting.is_empty() && self.source.check().is_ok();
             tokio::select! {
                 fetched = self.source.fetch(), if may_fetch => self.enqueue(fetched),
@@ -209,8 +212,10 @@ impl Outbox {
     /// Returns whether to skip a message because another node has forwarded it. A change of a retained value is
     /// repeated if this node has just sent an older one, which the other node did not have.
     fn is_redundant(&mut self, held: &Unconfirmed, is_change: bool) -> bool {
-        let Some((progress, span)) = self.link.progress.as_ref().zip(held.span) else { return false };
-        let is_forwarded = progress.is_forwarded(span);
+        let Some(progress) = self.link.progress.as_ref().filter(|_| !held.spans.is_empty()) else {
+            return false;
+        };
+        let is_forwarded = progress.is_forwarded(&held.message);
         if held.message.sequence > self.takeover_position {
             self.replayed_topics = HashSet::new();
         } else if is_change && !is_forwarded {
@@ -221,8 +226,8 @@ impl Outbox {
 
     /// Removes a message from the queue, and lets the standbys do the same.
     fn complete(&self, held: Unconfirmed, is_taken: bool) {
-        if let Some((progress, span)) = self.link.progress.as_ref().zip(held.span) {
-            progress.forwarded.lock().insert(span);
+        if let Some(progress) = &self.link.progress {
+            progress.forwarded.lock().extend(held.spans.iter().copied());
         }
         held.finish(is_taken);
     }

@@ -1,9 +1,10 @@
 //! Records the messages that any node of a bridge with failover has forwarded.
 //!
-//! Each node has its own queue, so messages are identified by their position in their publisher's outbox. Losing
-//! a record causes duplicates, but never a lost message.
+//! Each node has its own queue, so messages are identified by their position in their publisher's outbox. Positions
+//! are recorded per pattern, because the nodes may map different topics. Losing a record causes duplicates, but never
+//! a lost message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula::Message;
 use macula::pubsub::Pattern;
@@ -21,6 +22,8 @@ const SOURCES_MAX: usize = 4_096;
 #[derive(Default)]
 pub(super) struct SharedProgress {
     pub(super) forwarded: Mutex<Spans>,
+    /// The outgoing patterns of all nodes.
+    pub(super) patterns: Mutex<BTreeSet<Pattern>>,
     /// The oldest message in a standby's queue.
     pub(super) oldest: Mutex<Option<Span>>,
     /// Notified after each exchange with the other nodes.
@@ -28,9 +31,10 @@ pub(super) struct SharedProgress {
 }
 
 impl SharedProgress {
-    /// Returns whether the message at the end of `span` has been forwarded.
-    pub(super) fn is_forwarded(&self, span: Span) -> bool {
-        self.forwarded.lock().covers(Span { first: span.last, ..span })
+    /// Returns whether any node has forwarded a stored message.
+    pub(super) fn is_forwarded(&self, message: &Message) -> bool {
+        let patterns = self.patterns.lock();
+        spans_of(message, &*patterns).any(|span| self.forwarded.lock().covers(span))
     }
 }
 
@@ -39,20 +43,29 @@ impl SharedProgress {
 pub(super) struct SpanTracker(BTreeMap<u64, u64>);
 
 impl SpanTracker {
-    /// Returns the span that the queue's next message completes. It includes the positions since the source's
-    /// previous message, which this queue did not want.
-    ///
-    /// Each of the bridge's `patterns` has its own sources, since another node may have further patterns that do
-    /// want those positions.
-    pub(super) fn advance(&mut self, message: &Message, patterns: &[Pattern]) -> Option<Span> {
-        let OutboxPosition { run, sequence, .. } = OutboxPosition::of(message, &message.publisher)?;
-        let pattern = patterns.iter().filter(|pattern| pattern.matches(&message.topic)).min();
-        let pattern = pattern.map_or("", Pattern::as_str);
-        let source = hash(&[message.publisher.as_bytes(), &run.to_le_bytes(), pattern.as_bytes()]);
+    /// Returns the spans that the queue's next message completes, one for each of `patterns` that it matches. A span
+    /// includes the positions since the source's previous message, which did not match the pattern.
+    pub(super) fn advance(&mut self, message: &Message, patterns: &[Pattern]) -> Vec<Span> {
         if self.0.len() >= SOURCES_MAX {
             self.0.clear();
         }
-        let previous = self.0.insert(source, sequence).filter(|previous| *previous < sequence);
-        Some(Span { source, first: previous.map_or(sequence, |previous| previous + 1), last: sequence })
+        let extend = |span: Span| match self.0.insert(span.source, span.last) {
+            Some(previous) if previous < span.last => Span { first: previous + 1, ..span },
+            _ => span,
+        };
+        spans_of(message, patterns).map(extend).collect()
     }
+}
+
+/// Returns the position of `message` in its source for each of `patterns` that it matches.
+fn spans_of<'a>(
+    message: &'a Message,
+    patterns: impl IntoIterator<Item = &'a Pattern>,
+) -> impl Iterator<Item = Span> {
+    let position = OutboxPosition::of(message, &message.publisher);
+    patterns.into_iter().filter(|pattern| pattern.matches(&message.topic)).filter_map(move |pattern| {
+        let OutboxPosition { run, sequence, .. } = position?;
+        let source = hash(&[message.publisher.as_bytes(), &run.to_le_bytes(), pattern.as_str().as_bytes()]);
+        Some(Span { source, first: sequence, last: sequence })
+    })
 }

@@ -35,7 +35,7 @@ pub(super) struct Unconfirmed {
     /// Whether the message is in the backlog of the durable subscription.
     pub(super) is_stored: bool,
     /// The positions that the message completes, if it is stored and a bridge with failover has to forward it.
-    pub(super) span: Option<Span>,
+    pub(super) spans: Vec<Span>,
 }
 
 /// A link's subscription, which is reopened as needed when the policy changes.
@@ -208,7 +208,7 @@ impl Source {
                     bytes += message.payload.len();
                     let mut held = Unconfirmed::new(message, true);
                     if stamp.as_ref().is_some_and(|stamp| !stamp.is_on(&held.message.headers)) {
-                        held.span = self.spans.advance(&held.message, &self.link.scope.sent);
+                        held.spans = self.spans.advance(&held.message, &self.link.scope.sent);
                     }
                     fetched.push(held);
                     if fetched.len() < BATCH && bytes < BATCH_BYTES {
@@ -247,7 +247,7 @@ impl Source {
 
 impl Unconfirmed {
     pub(super) fn new(message: Message, is_stored: bool) -> Self {
-        Self { is_awaited: message.is_awaited(), message, is_stored, span: None }
+        Self { is_awaited: message.is_awaited(), message, is_stored, spans: Vec::new() }
     }
 
     /// Removes the message from the queue. `is_taken` is reported to a publisher that is still waiting.

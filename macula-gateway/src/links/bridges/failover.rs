@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use macula::authorization::{Principal, Right};
 use macula::data_dir::file::replace_own;
 use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
+use macula::pubsub::Pattern;
 use macula::rpc::{CallError, RegisterOptions};
 use macula::{Call, CallRequest, Error, HandlerError, Member, Name, NodeId, Registration, Reply};
 use parking_lot::Mutex;
@@ -76,17 +77,20 @@ pub(super) struct Failover {
 struct Responder {
     /// See [`Revision::run`].
     run: u64,
+    /// This node's outgoing patterns.
+    patterns: Vec<String>,
     progress: Arc<SharedProgress>,
     claim: Mutex<Option<Claim>>,
     /// The nodes that have called since the last round.
     callers: Mutex<BTreeSet<NodeId>>,
-    /// The claims that they have sent.
+    /// The claims that callers have sent. One counts once its caller has answered as a partner.
     rivals: Mutex<BTreeMap<NodeId, Claim>>,
 }
 
 #[derive(Default)]
 struct Partner {
     revision: Revision,
+    patterns: Vec<Pattern>,
     silent_since: Option<Instant>,
     withdrawn_since: Option<Instant>,
 }
@@ -102,7 +106,7 @@ struct Revision {
 /// The procedure's request.
 #[derive(Serialize, Deserialize)]
 struct Request {
-    /// The caller may withdraw this claim as soon as it has the reply, but the winner must still learn of it.
+    /// The caller's claim. It may be withdrawn on receipt of the reply, but the winner must still learn of it.
     claim: Option<Claim>,
     /// The last revision that the caller has received.
     known: Revision,
@@ -113,6 +117,8 @@ struct Request {
 struct Report {
     claim: Option<Claim>,
     revision: Revision,
+    /// The outgoing patterns, unless the caller has had a report from this run.
+    patterns: Option<Vec<String>>,
     /// The spans that have changed since the caller's revision.
     forwarded: Vec<Span>,
 }
@@ -142,11 +148,14 @@ impl Failover {
             file.as_ref().and_then(|file| serde_json::from_slice(&fs::read(file).ok()?).ok());
         let saved = saved.filter(|saved| saved.procedure == procedure).unwrap_or_default();
         *progress.forwarded.lock() = saved.forwarded;
+        *progress.patterns.lock() = link.scope.sent.iter().cloned().collect();
+        let patterns = link.scope.sent.iter().map(|pattern| pattern.as_str().to_owned()).collect();
         Self {
             link,
             procedure: procedure.parse().expect("the procedure name is valid"),
             responder: Arc::new(Responder {
                 run: rand::random(),
+                patterns,
                 progress,
                 claim: Mutex::default(),
                 callers: Mutex::default(),
@@ -243,27 +252,35 @@ impl Failover {
         let mut is_incomplete = awaits_absent && present.len() < self.partners.len();
         let replies = join_all(present.iter().map(|id| self.call(*id))).await;
         let progress = &self.responder.progress;
-        let mut claims = Vec::from_iter(std::mem::take(&mut *self.responder.rivals.lock()));
+        let mut claims = Vec::new();
         for (id, reply) in present.into_iter().zip(replies) {
             let partner = self.partners.entry(id).or_default();
             if let Err(Error::Call(CallError::UnknownProcedure { .. } | CallError::Forbidden { .. })) = reply
             {
                 if partner.withdrawn_since.get_or_insert_with(Instant::now).elapsed() >= WITHDRAWAL_TIMEOUT {
                     self.partners.remove(&id);
+                    self.responder.rivals.lock().remove(&id);
                 }
                 continue;
             }
             if let Some(report) =
                 reply.ok().and_then(|reply| serde_json::from_slice::<Report>(&reply.payload).ok())
             {
-                *partner = Partner { revision: report.revision, ..Partner::default() };
+                let patterns = match report.patterns {
+                    Some(patterns) => patterns.iter().filter_map(|pattern| pattern.parse().ok()).collect(),
+                    None => std::mem::take(&mut partner.patterns),
+                };
+                *partner = Partner { revision: report.revision, patterns, ..Partner::default() };
                 progress.forwarded.lock().merge(report.forwarded);
                 claims.extend(report.claim.map(|claim| (id, claim)));
+                claims.extend(self.responder.rivals.lock().remove_entry(&id));
             } else {
                 is_incomplete |=
                     partner.silent_since.get_or_insert_with(Instant::now).elapsed() < SILENCE_TIMEOUT;
             }
         }
+        let theirs = self.partners.values().flat_map(|partner| &partner.patterns);
+        *progress.patterns.lock() = self.link.scope.sent.iter().chain(theirs).cloned().collect();
         let rival = claims.into_iter().max_by_key(|(id, claim)| (claim.term, *id));
         Round { rival, is_incomplete, oldest: *progress.oldest.lock() }
     }
@@ -350,6 +367,7 @@ impl Responder {
         let report = Report {
             claim: *self.claim.lock(),
             revision: Revision { run: self.run, changes: forwarded.changes() },
+            patterns: (known.run != self.run).then(|| self.patterns.clone()),
             forwarded: forwarded.changed_since(since).take(SPANS_MAX).collect(),
         };
         Ok(Reply::new(serde_json::to_vec(&report).expect("there are no maps")))

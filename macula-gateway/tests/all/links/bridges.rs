@@ -286,23 +286,28 @@ async fn standby_takes_over_to_send_messages_that_only_it_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn standby_keeps_the_messages_of_a_topic_that_the_active_node_lacks() {
+async fn standby_with_wider_mappings_sends_only_the_messages_that_the_active_node_lacks() {
     let cloud = Site::new();
     let broker = cloud.start_broker().await;
-    let mut office = broker.archive("office.#").await;
+    let mut home = broker.archive("home.#").await;
     let table = |topics| {
         table(cloud.addr, "5", &format!("failover = true\nclient_id = 'house'\ntopics = [{topics}]"))
     };
     let sites = [Site::new(), Site::new()];
-    let a = sites[0].start_bridged(&table("{ filter = 'home/#', qos = 1 }")).await;
+    let a = sites[0].start_bridged(&table("{ filter = 'home/hall/#', qos = 1 }")).await;
     let b = sites[1].start().await;
     b.join(&a).await;
-    b.write_links(&table("{ filter = 'home/#', qos = 1 }, { filter = 'office/#', qos = 1 }")).await;
+    b.write_links(&table("{ filter = 'home/#', qos = 1 }")).await;
     wait_until("the standby", || b.links().first().is_some_and(|link| link.is_standby)).await;
     b.publish_stored("home.hall", "before").await;
-    b.publish_stored("office.desk", "between").await;
+    b.publish_stored("home.attic", "between").await;
     b.publish_stored("home.hall", "after").await;
-    assert_eq!(next_stored(&mut office).await, "between");
+    for expected in ["before", "after", "between"] {
+        assert_eq!(next_stored(&mut home).await, expected);
+    }
+    b.publish_stored("home.hall", "last").await;
+    assert_eq!(next_stored(&mut home).await, "last");
+    wait_until("the other queue to drain", || a.links()[0].is_standby && a.links()[0].waiting == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
