@@ -34,7 +34,7 @@ const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The retained messages that this gateway has routed, and the versions that it has read from the store.
 pub(crate) struct KnownValues {
     /// Whether the node has met another one. Until then, payloads are not hashed.
-    pub(crate) has_peers: bool,
+    has_peers: bool,
     hasher: RandomState,
     /// Keyed by the hash of the topic.
     topics: HashMap<u64, TopicState>,
@@ -66,18 +66,19 @@ struct StoredVersion {
 struct Delivered {
     /// `None` for a clearing message.
     value: Option<Fingerprint>,
-    via: Via,
+    path: DeliveryPath,
     at: Instant,
 }
 
 /// The way in which a message has reached its subscribers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Via {
-    Live,
+enum DeliveryPath {
+    /// Live, or from the store.
+    Direct,
     /// From the durable subscription, in which a message is numbered differently from its stored value.
     Backlog,
-    /// From the store, to the subscribers that the durable subscription serves.
-    Refresh,
+    /// From the store, in place of a message from the durable subscription.
+    Correction,
 }
 
 #[derive(Clone, Copy)]
@@ -128,6 +129,12 @@ impl KnownValues {
         self.last_reset
     }
 
+    /// Records that a node has joined or returned, and may deliver a backlog.
+    pub(crate) fn peer_returned(&mut self) {
+        self.has_peers = true;
+        self.backlog_began_at = Instant::now();
+    }
+
     /// Records that a message has arrived from another node's backlog, so that more may follow.
     pub(super) fn backlog_arrived(&mut self) {
         let now = Instant::now();
@@ -149,13 +156,15 @@ impl KnownValues {
             sequence: message.sequence,
             payload: self.payload_hash(message),
         });
-        let via = match subscribers {
-            Subscribers::All | Subscribers::Live => Via::Live,
-            Subscribers::Durable if message.is_some_and(|it| !it.is_retained) => Via::Backlog,
-            Subscribers::Durable => Via::Refresh,
-        };
-        let delivered = Some(Delivered { value, via, at: self.now() });
+        let at = self.now();
         let Some(state) = self.track(topic) else { return };
+        let follows_backlog = state.durable.is_some_and(|last| last.path != DeliveryPath::Direct);
+        let path = match subscribers {
+            Subscribers::Durable if message.is_some_and(|it| !it.is_retained) => DeliveryPath::Backlog,
+            Subscribers::Durable if follows_backlog => DeliveryPath::Correction,
+            _ => DeliveryPath::Direct,
+        };
+        let delivered = Some(Delivered { value, path, at });
         if subscribers != Subscribers::Durable {
             state.live = delivered;
         }
@@ -220,14 +229,15 @@ impl KnownValues {
         let publisher = self.hasher.hash_one(value.publisher);
         let last_value = last.and_then(|last| last.value);
         let from_publisher = last_value.filter(|last| last.publisher == publisher);
-        let via = last.map_or(Via::Live, |last| last.via);
+        let path = last.map_or(DeliveryPath::Direct, |last| last.path);
         let covers_value = |last: Fingerprint| last.epoch == value.epoch && last.sequence >= value.sequence;
-        if via != Via::Backlog && from_publisher.is_some_and(covers_value) {
+        if path != DeliveryPath::Backlog && from_publisher.is_some_and(covers_value) {
             return false;
         }
         // A QoS 1 or 2 value arrives with its publisher's backlog, but another publisher's backlog may overwrite it,
         // and so may a refresh from a replica that has not been repaired yet.
-        let is_overwritten = via == Via::Refresh || via == Via::Backlog && from_publisher.is_none();
+        let is_overwritten =
+            path == DeliveryPath::Correction || path == DeliveryPath::Backlog && from_publisher.is_none();
         if is_durable && quality_header(&value.headers) > Some(Quality::AtMostOnce) && !is_overwritten {
             return false;
         }

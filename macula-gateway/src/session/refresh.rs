@@ -33,7 +33,7 @@ impl Sessions {
             let previous = std::mem::replace(&mut members, current);
             let has_returned = members.len() > 1 && !members.is_subset(&previous);
             if router.has_missed.swap(false, Relaxed) || has_returned {
-                router.known_values.lock().has_peers = true;
+                router.known_values.lock().peer_returned();
                 due = Some(Instant::now());
                 delay = POLL_INTERVAL;
             }
