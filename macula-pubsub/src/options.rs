@@ -75,7 +75,13 @@ impl SubscribeOptions {
     /// # Errors
     /// Returns a [`NameError`] if the name is invalid.
     pub fn durable(self, name: &str) -> Result<DurableOptions, NameError> {
-        Ok(DurableOptions { name: name.parse()?, expiry: None, more_patterns: Vec::new(), subscribe: self })
+        Ok(DurableOptions {
+            name: name.parse()?,
+            expiry: None,
+            more_patterns: Vec::new(),
+            is_announced: true,
+            subscribe: self,
+        })
     }
 }
 
@@ -89,6 +95,8 @@ pub struct DurableOptions {
     pub expiry: Option<Duration>,
     /// Patterns that the subscription has [in addition](Self::with_patterns) to its first one.
     pub more_patterns: Vec<Pattern>,
+    /// Whether other nodes learn of the subscription, which is the default. See [`local`](Self::local).
+    pub is_announced: bool,
     /// The filter applies as usual, and a queue group is an error. The limits of the queue are ignored, because
     /// the backlog is on disk.
     pub subscribe: SubscribeOptions,
@@ -100,6 +108,13 @@ impl DurableOptions {
     #[must_use]
     pub const fn expiry(mut self, expiry: Duration) -> Self {
         self.expiry = Some(expiry);
+        self
+    }
+
+    /// Restricts the subscription to this node's own messages. Other nodes neither store nor send any for it.
+    #[must_use]
+    pub const fn local(mut self) -> Self {
+        self.is_announced = false;
         self
     }
 

@@ -250,6 +250,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             realm = realm,
             pattern = subscriber.want.pattern,
         );
+        if !subscriber.is_announced {
+            return Ok(Subscription::new(subscriber, inner.clone()));
+        }
         let Some(key) = inner.announcer.with(|interests| interests.add(realm, &subscriber.want)) else {
             inner.forget(&subscriber);
             return Err(SubscribeError::GroupsAnnounced(subscriber.want.pattern.clone()));
@@ -459,7 +462,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
 impl<T: Transport, D: Directory> SubscriptionOwner for Inner<T, D> {
     fn leave(&self, subscriber: &Subscriber) {
-        if self.forget(subscriber) {
+        if self.forget(subscriber) && subscriber.is_announced {
             let realm = &subscriber.realm;
             let want = &subscriber.want;
             let key = self.announcer.with(|interests| interests.remove(realm, want));

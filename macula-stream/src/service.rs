@@ -153,9 +153,13 @@ impl<T: Transport> Durable<T> {
             filter: options.subscribe.filter.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..wire::DurableDefinition::default()
         };
-        let (reader, announcement) = self.shared.define(realm, definition, options.expiry)?;
+        let (reader, announcement) = self.shared.define(realm, definition, Some(&options))?;
+        let is_announced = options.is_announced;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, options);
         self.publish_definition(reader, announcement).await?;
+        if !is_announced {
+            subscription.commit().await?;
+        }
         Ok(subscription)
     }
 

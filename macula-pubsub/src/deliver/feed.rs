@@ -29,6 +29,7 @@ pub struct FeedHandle {
     mailbox: Arc<Mailbox>,
     lag: LagPolicy,
     pub(crate) coverage: Coverage,
+    is_announced: bool,
 }
 
 /// One pattern of a [`Feed`]. Dropping it removes the pattern but leaves the feed open.
@@ -39,6 +40,7 @@ pub struct FeedInterest(Subscription);
 pub(crate) struct SharedQueue<'a> {
     pub(crate) id: SubscriptionId,
     pub(crate) mailbox: &'a Arc<Mailbox>,
+    pub(crate) is_announced: bool,
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
@@ -46,7 +48,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     pub fn feed(&self, options: &SubscribeOptions) -> Feed {
         let mailbox = Arc::new(Mailbox::new(options));
         let id = self.inner.local.add_feed(&mailbox);
-        Feed(FeedHandle { id, mailbox, lag: options.lag, coverage: Coverage::Whole })
+        Feed(FeedHandle { id, mailbox, lag: options.lag, coverage: Coverage::Whole, is_announced: true })
     }
 
     /// Adds a pattern to a feed. Like [`subscribe`](Self::subscribe), returns once the pattern has been
@@ -61,7 +63,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         pattern: Pattern,
     ) -> Result<FeedInterest, SubscribeError> {
         let options = SubscribeOptions { lag: feed.lag, ..SubscribeOptions::default() };
-        let shared = SharedQueue { id: feed.id, mailbox: &feed.mailbox };
+        let shared = SharedQueue { id: feed.id, mailbox: &feed.mailbox, is_announced: feed.is_announced };
         Ok(FeedInterest(
             self.subscribe_from(realm, pattern, options, Some(shared), false, feed.coverage).await?,
         ))
@@ -98,6 +100,13 @@ impl FeedHandle {
     #[must_use]
     pub fn partial(&self) -> Self {
         Self { coverage: Coverage::Part, ..self.clone() }
+    }
+
+    /// Returns a handle whose patterns are not announced, so that they draw no traffic from other nodes. They match
+    /// this node's messages, and those that arrive for its other subscriptions.
+    #[must_use]
+    pub fn unannounced(&self) -> Self {
+        Self { is_announced: false, ..self.clone() }
     }
 
     /// Returns the number of [awaited](Message::is_awaited) messages that the feed has evicted under

@@ -32,6 +32,8 @@ pub(crate) struct Subscriber {
     pub(crate) mailbox: Arc<Mailbox>,
     /// Owner of the mailbox: either this subscription or a feed.
     pub(crate) receiver: SubscriptionId,
+    /// Whether other nodes are asked to send their messages.
+    pub(crate) is_announced: bool,
     /// Key of the overflow page on which the subscription is announced, if any.
     pub(crate) page: OnceLock<Key>,
     /// Whether the policy forbids any of the pattern. The subscription then receives only what `topic_check` allows.
@@ -54,7 +56,7 @@ pub(crate) struct LocalTable {
 struct State {
     realms: BTreeMap<Realm, Trie<SubscriptionId, Arc<Subscriber>>>,
     by_id: BTreeMap<SubscriptionId, Arc<Subscriber>>,
-    /// Number of subscriptions per pattern, excluding queue groups.
+    /// Number of announced subscriptions per pattern, excluding queue groups.
     plain: BTreeMap<(Realm, Pattern), usize>,
     feeds: Vec<Weak<Mailbox>>,
     feeds_made: u64,
@@ -87,13 +89,14 @@ impl LocalTable {
         if state.by_id.len() >= self.subscriptions_max {
             return Err(SubscribeError::Full(self.subscriptions_max));
         }
-        if options.group.is_none() {
+        let is_announced = shared.as_ref().is_none_or(|shared| shared.is_announced);
+        if is_announced && options.group.is_none() {
             *state.plain.entry((realm.clone(), pattern.clone())).or_insert(0) += 1;
         }
         state.last_id += 1;
         let id = SubscriptionId(state.last_id);
         let (receiver, mailbox) = match shared {
-            Some(SharedQueue { id, mailbox }) => (id, mailbox.clone()),
+            Some(SharedQueue { id, mailbox, .. }) => (id, mailbox.clone()),
             None => (id, Arc::new(Mailbox::new(options))),
         };
         let want = Want { pattern, filter: options.filter.clone(), group: options.group.clone() };
@@ -101,8 +104,18 @@ impl LocalTable {
         let is_forbidden = AtomicBool::new(allowed == Coverage::Part);
         let lag = options.lag;
         let page = OnceLock::new();
-        let subscriber =
-            Arc::new(Subscriber { id, realm, want, lag, mailbox, receiver, page, is_forbidden, topic_check });
+        let subscriber = Arc::new(Subscriber {
+            id,
+            realm,
+            want,
+            lag,
+            mailbox,
+            receiver,
+            is_announced,
+            page,
+            is_forbidden,
+            topic_check,
+        });
         state.by_id.insert(id, subscriber.clone());
         let trie = state.realms.entry(subscriber.realm.clone()).or_default();
         trie.insert(&subscriber.want.pattern, id, subscriber.clone());
@@ -136,7 +149,7 @@ impl LocalTable {
                 state.realms.remove(&subscriber.realm);
             }
         }
-        if subscriber.want.group.is_none() {
+        if subscriber.is_announced && subscriber.want.group.is_none() {
             count_down(&mut state.plain, &(subscriber.realm.clone(), subscriber.want.pattern.clone()));
         }
         self.generation.fetch_add(1, Release);
@@ -209,7 +222,7 @@ impl LocalTable {
         }
     }
 
-    /// Returns whether a subscription outside any queue group has exactly this pattern.
+    /// Returns whether an announced subscription outside any queue group has exactly this pattern.
     pub(crate) fn has_plain(&self, realm: &Realm, pattern: &Pattern) -> bool {
         self.state.read().plain.contains_key(&(realm.clone(), pattern.clone()))
     }

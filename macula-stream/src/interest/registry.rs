@@ -4,10 +4,10 @@
 //! subscriptions, the readers are derived from the announcement.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
+use macula_pubsub::DurableOptions;
 use prost::Message as _;
 
 use super::table::{Announcement, Table};
@@ -32,7 +32,7 @@ impl Shared {
         &self,
         realm: &Realm,
         definition: wire::DurableDefinition,
-        expiry: Option<Duration>,
+        options: Option<&DurableOptions>,
     ) -> Result<(ReaderId, Option<Announcement>), DurableError> {
         if !self.realms.contains(realm) {
             return Err(DurableError::NotInRealm(realm.clone()));
@@ -41,7 +41,8 @@ impl Shared {
             return Err(DurableError::NoDataDirectory);
         }
         self.check_patterns(self.me, realm, &definition)?;
-        let expiry = expiry.unwrap_or_else(|| *self.default_expiry.lock());
+        let expiry =
+            options.and_then(|options| options.expiry).unwrap_or_else(|| *self.default_expiry.lock());
 
         self.update(|table, ledger| {
             let known = find(ledger, realm, None, &definition.name);
@@ -58,6 +59,7 @@ impl Shared {
                     .map_or_else(|| ledger.base_ordinal(&definition.name), |existing| existing.base_ordinal),
                 definition,
                 group: String::new(),
+                is_unannounced: options.is_some_and(|options| !options.is_announced),
             };
             if let Some(id) = known.filter(|_| existing == Some(&destination)) {
                 return Ok((id, table.get(&self.me).filter(|_| table.unconfirmed.contains(&id)).cloned()));
@@ -320,7 +322,8 @@ impl Shared {
                 definition: self.gate.seal(&realm, &Key::from(self.me), definition),
             }
         };
-        let mut entries: Vec<wire::DurableListEntry> = subscriptions.map(describe).collect();
+        let mut entries: Vec<wire::DurableListEntry> =
+            subscriptions.filter(|destination| !destination.is_unannounced).map(describe).collect();
         entries.sort_unstable_by_key(|entry| entry.id);
         let current = table.get(&self.me).map(|current| &current.list);
         if current.map_or(entries.is_empty(), |current| current.entries == entries) {
@@ -343,7 +346,7 @@ fn former_patterns(existing: &Destination, new: &[String]) -> Vec<String> {
     all.filter(|pattern| !new.contains(pattern)).take(FORMER_PATTERNS_MAX).cloned().collect()
 }
 
-/// Returns the subscriptions that this node announces.
+/// Returns this node's subscriptions.
 fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
     let destinations = ledger.readers().map(|(_, reader)| &reader.destination);
     destinations.filter(|destination| destination.is_local() && destination.group.is_empty())

@@ -147,6 +147,9 @@ pub(crate) struct Destination {
     /// The ordinal that precedes a local subscription's first message.
     #[prost(uint64, tag = "8")]
     pub(crate) base_ordinal: u64,
+    /// Whether this local subscription is withheld from other nodes.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_unannounced: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
