@@ -22,6 +22,7 @@
 //!  ├── state.blobs/           the payloads of large retained values
 //!  ├── state.role             whether a node behind a NAT is a replica of shared state
 //!  ├── durable/               the outbox, and the queues of durable subscriptions
+//!  ├── plugins/               the plugins' deployments, modules and state
 //!  ├── gateway.redb           sessions of gateway clients
 //!  ├── gateway-lapses.json    wills and messages that other gateways may have missed
 //!  └── *.redb.damaged*        unreadable databases that were replaced

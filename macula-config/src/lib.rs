@@ -58,8 +58,8 @@ pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;
 pub use schema::{
     AdminSection, BootstrapSection, DurableSection, GatewaySection, KEYS, LogSection, MembershipSection,
-    NodeSection, PlatformSection, PubsubSection, QuicSection, RelaySection, RoutingSection, RpcSection,
-    Sections, SecuritySection, StateSection, SupervisionSection, TunnelSection,
+    NodeSection, PlatformSection, PluginsSection, PubsubSection, QuicSection, RelaySection, RoutingSection,
+    RpcSection, Sections, SecuritySection, StateSection, SupervisionSection, TunnelSection,
 };
 pub use source::RawConfig;
 pub use source::encoding::{TextError, decoded, first_line};

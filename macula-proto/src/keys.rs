@@ -71,6 +71,8 @@ impl Domain {
     pub const CERTIFY: Self = Self("macula/1 certify");
     /// A node's list of its durable subscriptions.
     pub const DURABLE: Self = Self("macula/1 durable");
+    /// A deployment of a plugin, signed by an operator's node.
+    pub const PLUGIN: Self = Self("macula/1 plugin");
 
     /// Returns the input to the signature: the tag, a zero byte and `bytes`.
     pub fn message(self, bytes: &[u8]) -> Vec<u8> {

@@ -8,8 +8,8 @@ pub use macula_config::{
     AdminSection, Anonymous, AuthMethods, BootstrapSection, Change, Config, ConfigError, ConfigErrors,
     DurableSection, Entry, ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key,
     Kind, ListenerKind, ListenerSetting, LogFormat, LogSection, MembershipSection, NodeIdSetting,
-    NodeSection, Origin, PlatformSection, PubsubSection, QuicSection, Raw, RawConfig, RelaySection,
-    RoutingSection, RoutingStrategy, RpcSection, Rule, Sections, SecuritySection, StateSection,
+    NodeSection, Origin, PlatformSection, PluginsSection, PubsubSection, QuicSection, Raw, RawConfig,
+    RelaySection, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections, SecuritySection, StateSection,
     SupervisionSection, Tag, TagError, TextError, TunnelSection, Value, WhenFull, decoded, expanded,
     first_line, reference_page,
 };

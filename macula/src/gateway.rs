@@ -22,7 +22,8 @@ use crate::BoxFuture;
 /// request itself. Clients may not.
 pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
 
-/// The prefix of all procedures that gateways use among themselves. Clients and links cannot call or serve them.
+/// The prefix of all procedures that gateways and plugin hosts use among themselves.
+/// Clients, links and plugins cannot call or serve them.
 pub const INTERNAL_PROCEDURE_PREFIX: &str = "-_24gateway.";
 
 /// The interface of a gateway that serves external clients next to a [`Node`](crate::Node).

@@ -124,6 +124,7 @@ pub mod mesh;
 pub mod network;
 mod node;
 pub mod payload;
+pub mod plugin;
 pub mod pubsub;
 pub mod rpc;
 #[cfg(feature = "coordination")]

@@ -314,6 +314,27 @@ schema! {
         expiry: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), Change::Live;
     }
 
+    /// WebAssembly plugins. The limits apply to each plugin.
+    plugins: PluginsSection {
+        /// Whether this node runs the plugins that are deployed to it. They need a data directory.
+        enabled: bool = Kind::Flag, Some("false"), Change::Live;
+
+        /// Maximum number of plugins that this node runs. Each has its own thread.
+        count_max: usize = count(1, 256, "plugins"), Some("16"), Change::Live;
+
+        /// Maximum work for one message, call or tick. A WebAssembly instruction takes about one unit.
+        fuel_max: u64 = count(1_000, 100_000_000_000, "units of fuel"), Some("100000000"), Change::Live;
+
+        /// Maximum size of a plugin's memory.
+        memory_max: usize = size(1 << 16, 1 << 30), Some("32MiB"), Change::Live;
+
+        /// Maximum number of messages that a plugin may emit for one message, call or tick.
+        outputs_max: usize = count(1, 10_000, "messages"), Some("64"), Change::Live;
+
+        /// Maximum size of a module.
+        module_bytes_max: usize = size(1 << 10, 8 << 20), Some("8MiB"), Change::Live;
+    }
+
     /// Remote procedure calls.
     rpc: RpcSection {
         /// Timeout for calls that do not set their own.

@@ -61,6 +61,8 @@ pub mod name {
     pub const PORT_CERTIFICATE: &str = "port_certificate";
     /// The gateway's listeners.
     pub const GATEWAY: &str = "gateway";
+    /// The WebAssembly plugins that are assigned to the node.
+    pub const PLUGINS: &str = "plugins";
     /// Free space for the data directory.
     pub const DISK: &str = "disk";
     /// The node's Raft storage.

@@ -120,6 +120,9 @@ impl Node {
         if let Some(gateway) = self.operator().gateway() {
             gateway.register(&mut registry);
         }
+        if let Some(plugins) = self.operator().plugins() {
+            plugins.register(&mut registry);
+        }
         registry
     }
 }

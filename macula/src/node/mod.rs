@@ -7,6 +7,7 @@ pub(crate) mod core;
 #[cfg(feature = "coordination")]
 mod handover;
 pub(crate) mod lifetime;
+mod plugins;
 mod reconfigure;
 mod router;
 mod shutdown;
@@ -32,7 +33,7 @@ use macula_diagnostics::health::{self, HealthFinding};
 use macula_diagnostics::probe::runtime::RuntimeProbes;
 use macula_membership::names::{self, EventReceiver};
 use macula_membership::{EventError, Member, MemberState, Membership};
-use macula_proto::{Contact, Events, Key, NodeId, Realm, Timestamp};
+use macula_proto::{Contact, Events, Key, NodeId, Realm, Signer, Timestamp};
 use macula_transport::{PeerInfo, Transport};
 use macula_trust::CredentialFiles;
 use macula_trust::gossip::TrustStore;
@@ -55,6 +56,7 @@ use crate::node::wiring::authorization::Authorization;
 use crate::node::wiring::certificates::Certificates;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
+use crate::plugin::PluginHost;
 use crate::supervisor::{Supervisor, TaskStatus};
 use crate::{Answer, Error, StartError};
 
@@ -128,6 +130,8 @@ pub(crate) struct Inner {
     pub(crate) clock: Arc<dyn macula_proto::Clock>,
     pub(crate) admin: AdminSocket,
     pub(crate) gateway: OnceLock<Arc<dyn GatewayHooks>>,
+    pub(crate) plugins: OnceLock<Arc<dyn PluginHost>>,
+    pub(crate) signer: Arc<dyn Signer>,
     pub(crate) data: Option<DataDir>,
     pub(crate) started: StartTime,
     pub(crate) runtime: Handle,

@@ -67,6 +67,9 @@ impl Node {
         }
         self.inner.core.durable.set_limits(durable::limits(&config));
         self.inner.config.store(Arc::new(config));
+        if let Some(plugins) = self.inner.plugins.get() {
+            plugins.config_changed();
+        }
         Ok(())
     }
 }

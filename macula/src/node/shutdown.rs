@@ -38,6 +38,11 @@ pub(crate) async fn shutdown(node: &Node) {
                 gateway.close().await;
             }
         })
+        .stage("stop plugins", STAGE_TIMEOUT, async {
+            if let Some(plugins) = inner.plugins.get() {
+                plugins.close().await;
+            }
+        })
         // Stop joining.
         .stage("stop intake", STAGE_TIMEOUT, async {
             tasks.stop_task(BOOTSTRAP, STAGE_TIMEOUT).await;

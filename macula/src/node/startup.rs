@@ -233,7 +233,7 @@ fn open(
 
     let seed = rand::random();
     let env = Environment {
-        signer,
+        signer: signer.clone(),
         clock: clock.clone(),
         gate: start_options.gate.clone(),
         trust_store: trust_store.clone(),
@@ -264,6 +264,8 @@ fn open(
         id,
         admin: AdminSocket::at(base_dirs.admin_socket(&config)?),
         gateway: OnceLock::new(),
+        plugins: OnceLock::new(),
+        signer,
         config_lock: Mutex::new(()),
         realm: config.node.realms.first().cloned().unwrap_or_default(),
         config: ArcSwap::from_pointee(config),

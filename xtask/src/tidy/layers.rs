@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 25] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 26] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -32,7 +32,8 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 25] = [
     ("macula-http", 7, Some(&["macula-proto", "macula"])),
     ("macula-console", 8, Some(&["macula-proto", "macula", "macula-http"])),
     ("macula-gateway", 8, Some(&["macula-proto", "macula-platform", "macula", "macula-http"])),
-    ("macula-ctl", 9, Some(&["macula-proto", "macula", "macula-console", "macula-gateway"])),
+    ("macula-plugin", 8, Some(&["macula-proto", "macula"])),
+    ("macula-ctl", 9, Some(&["macula-proto", "macula", "macula-console", "macula-gateway", "macula-plugin"])),
     ("macula-sim", 9, None),
     ("macula-bench", 9, None),
     ("macula-torture", 9, None),
@@ -42,13 +43,14 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 25] = [
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 25] = [
+const FACADE: [&str; 26] = [
     "data_dir",
     "descriptors",
     "directory",
     "telemetry",
     "bootstrap",
     "gateway",
+    "plugin",
     "supervisor",
     "testing",
     "payload Decode Json MsgPack Protobuf reply",

@@ -1,7 +1,7 @@
 //! Collects the facts that a node's health is evaluated from.
 
 use macula_diagnostics::Finding;
-use macula_diagnostics::health::name::GATEWAY;
+use macula_diagnostics::health::name::{GATEWAY, PLUGINS};
 use macula_diagnostics::health::{
     BacklogFacts, CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks,
     ListenerCertificate, MeshFacts, TaskCondition, durable_delivery, lost_contact, network,
@@ -34,7 +34,8 @@ impl Node {
             .chain(self.contact_check())
             .chain(self.platform_checks())
             .chain(self.durable_check())
-            .chain(self.gateway_checks());
+            .chain(self.gateway_checks())
+            .chain(self.plugin_checks());
         let settled = positions.members.iter().filter(|it| it.is_settled && positions.is_routable(it));
         let kademlia = core.directory.as_kademlia();
         let outdated = core.pubsub.outdated_subscribers().into_iter();
@@ -129,6 +130,20 @@ impl Node {
         for link in gateway.links().into_iter().filter(|link| link.is_standby) {
             let reason = link.trouble.unwrap_or_default();
             findings.push(Finding::ok(GATEWAY, format!("`{}` is on standby: {reason}", link.name)));
+        }
+        findings
+    }
+
+    fn plugin_checks(&self) -> Vec<HealthFinding> {
+        let Some(host) = self.operator().plugins() else { return Vec::new() };
+        let warning = |(problem, fix)| Finding::warning(PLUGINS, problem, fix);
+        let mut findings: Vec<HealthFinding> = host.problems().into_iter().map(warning).collect();
+        let assigned = host.statuses().len();
+        if findings.is_empty() && assigned > 0 {
+            findings.push(Finding::ok(
+                PLUGINS,
+                format!("{} assigned", count(assigned, "plugin is", "plugins are")),
+            ));
         }
         findings
     }

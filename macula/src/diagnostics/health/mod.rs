@@ -17,7 +17,7 @@ use crate::diagnostics::Verdict;
 pub struct HealthCheck {
     /// Name of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`, `rpc`,
     /// `mesh`, `files`, `policy`, `network`, `relay`, `compatibility`, `disk`, `store`, `group`, `state`,
-    /// `gateway`, `port_certificate` or `certificate`. Future versions may add more.
+    /// `gateway`, `plugins`, `port_certificate` or `certificate`. Future versions may add more.
     pub name: &'static str,
     /// Severity of the result.
     pub verdict: Verdict,
