@@ -73,6 +73,8 @@ pub(crate) struct Client {
     traffic: Arc<Traffic>,
     ended: CancellationToken,
     revocation: OnceLock<Revocation>,
+    /// Held while plugins validate a message, so that later messages do not overtake it.
+    pub(crate) validating: tokio::sync::Mutex<()>,
     _connection: Charge,
     all: Arc<Clients>,
 }
@@ -260,6 +262,7 @@ impl Clients {
             traffic,
             ended,
             revocation: OnceLock::new(),
+            validating: tokio::sync::Mutex::default(),
             _connection: connection,
             all,
         });

@@ -3,14 +3,17 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, OptionFuture};
 use macula::authorization::Right;
 use macula::directory::DirectoryError;
+use macula::plugin::Rejection;
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::{
     Acknowledged, MissHandler, MissReason, Payload, PublishError, Published, RetainError, Turn,
 };
 use macula::{Error, Name, Node, Publish};
 use macula_http::retained::CLEARED;
+use tokio::task::unconstrained;
 
 use crate::client::Client;
 use crate::clock;
@@ -52,6 +55,18 @@ impl Outgoing {
         }
         self
     }
+
+    /// Returns the verdict of the plugins that validate the topic, or `None` if there are none. They do not see
+    /// messages that the policy forbids.
+    pub(crate) fn validation(
+        &self,
+        node: &Node,
+        rights: &Rights,
+    ) -> Option<BoxFuture<'static, Result<(), Rejection>>> {
+        let verdict =
+            node.operator().plugins()?.validate(rights.user(), &self.topic, &self.payload, self.retain)?;
+        rights.allows(Right::Publish, self.topic.as_str()).then_some(verdict)
+    }
 }
 
 /// The delivery counts of a published message.
@@ -78,6 +93,9 @@ pub(crate) enum PublishFailure {
     /// down.
     #[error(transparent)]
     Mesh(#[from] Error),
+    /// The message has not passed a plugin's validation.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
     /// The directory lookup of the subscribers timed out.
     #[error("the subscribers could not be looked up, so the message was not sent")]
     Unresolved,
@@ -113,6 +131,7 @@ impl PublishFailure {
             Self::Unresolved
                 | Self::NotStored
                 | Self::Overloaded
+                | Self::Rejected(Rejection::Overloaded(_))
                 | Self::Mesh(
                     Error::NotJoined { .. }
                         | Error::Closed
@@ -141,7 +160,7 @@ impl Hub {
         client: &Client,
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
-        admit(client, &message)?;
+        admit(&self.node, client, &message).await.inspect_err(|_| client.count_refusal())?;
         publish(&self.node, client.rights(), message, None).await.inspect_err(|_| client.count_refusal())
     }
 
@@ -153,14 +172,26 @@ impl Hub {
         client: &Client,
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
-        admit(client, &message)?;
+        admit(&self.node, client, &message).await.inspect_err(|_| client.count_refusal())?;
         self.sessions.publish(client.rights(), message).await.inspect_err(|_| client.count_refusal())
     }
 }
 
-fn admit(client: &Client, message: &Outgoing) -> Result<(), Forbidden> {
+/// Checks a message against its client's access and the plugins. Messages pass in the order of their first poll.
+async fn admit(node: &Node, client: &Client, message: &Outgoing) -> Result<(), PublishFailure> {
     client.count_in(message.payload.bytes.len());
-    client.check_access(Right::Publish, message.topic.as_str()).inspect_err(|_| client.count_refusal())
+    client.check_access(Right::Publish, message.topic.as_str())?;
+    let validation = message.validation(node, client.rights());
+    if validation.is_none() && client.validating.try_lock().is_ok() {
+        return Ok(());
+    }
+    // Boxed, since few messages get here.
+    Box::pin(async move {
+        // A yield for fairness would cost the message its place in the queue.
+        let _in_order = unconstrained(client.validating.lock()).await;
+        Ok(OptionFuture::from(validation).await.unwrap_or(Ok(()))?)
+    })
+    .await
 }
 
 /// Publishes a message with a user's rights. With `on_miss`, this is [local first](Publish::local_first).

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use macula::plugin::Rejection;
 use macula::Error;
 use macula_http::{ErrorCode, Failure};
 
@@ -45,7 +46,10 @@ impl From<PublishFailure> for Failure {
             PublishFailure::Forbidden(error) => error.into(),
             PublishFailure::Mesh(error) => error.into(),
             PublishFailure::Unresolved => Self::new(ErrorCode::Unreachable, error),
-            PublishFailure::NotStored | PublishFailure::Overloaded => Self::new(ErrorCode::Overloaded, error),
+            PublishFailure::Rejected(Rejection::Invalid { .. }) => Self::invalid(error),
+            PublishFailure::NotStored | PublishFailure::Overloaded | PublishFailure::Rejected(_) => {
+                Self::new(ErrorCode::Overloaded, error)
+            }
         }
     }
 }

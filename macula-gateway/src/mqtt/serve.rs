@@ -589,6 +589,7 @@ async fn publish(
                 PublishFailure::Forbidden(_) => Reason::NotAuthorized,
                 PublishFailure::Mesh(error) if is_forbidden(error) => Reason::NotAuthorized,
                 _ if error.is_temporary() => Reason::ServerBusy,
+                PublishFailure::Rejected(_) => Reason::ImplementationSpecific,
                 // Only MQTT 5 can report the failure, which lets the client continue with its other messages.
                 _ if error.is_storage_failure() && version != Version::V5 => Reason::ServerBusy,
                 PublishFailure::Mesh(_)

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
+use macula::plugin::Rejection;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -105,7 +107,13 @@ impl Sessions {
             sessions.replication().will_published(&name);
             // The will outlives a crash in the outbox or as a retained value, so the duty to report it must too.
             sessions.replication().save_lapses().await;
-            if let Err(error) = sessions.publish(&rights, message).await {
+            let validation = OptionFuture::from(message.validation(sessions.node(), &rights));
+            let result = match validation.await {
+                // Nobody could send the will again, so an overloaded plugin does not hold it back.
+                Some(Err(rejection @ Rejection::Invalid { .. })) => Err(rejection.into()),
+                _ => sessions.publish(&rights, message).await,
+            };
+            if let Err(error) = result {
                 tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
             }
             if begun.elapsed() >= TAKEOVER_TIMEOUT {
