@@ -1,0 +1,153 @@
+//! `plugin new`: generates a plugin project from the `celsius` example and a copy of the SDK.
+//!
+//! `plugin-template/` reaches the SDKs and examples in the repository's `plugins/` through symbolic links,
+//! which `cargo package` replaces with the files.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use crate::error::CliError;
+
+/// Maximum length of a plugin's name.
+const NAME_BYTES_MAX: usize = 48;
+
+/// Language of a new plugin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Language {
+    Rust,
+    #[value(name = "assemblyscript")]
+    AssemblyScript,
+}
+
+/// Writes a project for the plugin `name` into `directory`, creating it if needed, and returns the new files.
+///
+/// Fails before writing anything if one of the files exists.
+pub(crate) fn create(name: &str, language: Language, directory: &Path) -> Result<Vec<PathBuf>, CliError> {
+    check_name(name)?;
+    let templates = match language {
+        Language::Rust => RUST,
+        Language::AssemblyScript => ASSEMBLYSCRIPT,
+    };
+    let paths: Vec<_> = templates.iter().map(|(path, _)| directory.join(path)).collect();
+    if let Some(existing) = paths.iter().find(|path| path.symlink_metadata().is_ok()) {
+        let message = format!("{} already exists", existing.display());
+        return Err(CliError::usage(message, "choose another name or directory"));
+    }
+    for (path, (_, template)) in paths.iter().zip(templates) {
+        write_new(path, &render(template, name)).map_err(CliError::io(path.display()))?;
+    }
+    Ok(paths)
+}
+
+macro_rules! template {
+    ($path:literal) => {
+        include_str!(concat!("../../../plugin-template/", $path))
+    };
+}
+
+/// Path and template of each file in a Rust project.
+const RUST: &[(&str, &str)] = &[
+    (".gitignore", "/target\n/*.wasm\n"),
+    ("Cargo.toml", template!("rust/project.toml")),
+    ("README.md", template!("rust/README.md")),
+    ("src/lib.rs", template!("rust/example/lib.rs")),
+    ("sdk/Cargo.toml", template!("rust/sdk.toml")),
+    ("sdk/src/abi.rs", template!("rust/sdk/abi.rs")),
+    ("sdk/src/export.rs", template!("rust/sdk/export.rs")),
+    ("sdk/src/fake.rs", template!("rust/sdk/fake.rs")),
+    ("sdk/src/lib.rs", template!("rust/sdk/lib.rs")),
+    ("sdk/src/log.rs", template!("rust/sdk/log.rs")),
+    ("sdk/src/message.rs", template!("rust/sdk/message.rs")),
+    ("sdk/src/node.rs", template!("rust/sdk/node.rs")),
+    ("sdk/src/output.rs", template!("rust/sdk/output.rs")),
+    ("sdk/src/settings.rs", template!("rust/sdk/settings.rs")),
+    ("sdk/src/state.rs", template!("rust/sdk/state.rs")),
+    ("sdk/src/testing.rs", template!("rust/sdk/testing.rs")),
+];
+
+/// Path and template of each file in an AssemblyScript project.
+const ASSEMBLYSCRIPT: &[(&str, &str)] = &[
+    (".gitignore", "/node_modules\n/*.wasm\n"),
+    ("package.json", template!("assemblyscript/project.json")),
+    ("tsconfig.json", "{ \"extends\": \"assemblyscript/std/assembly.json\", \"include\": [\"**/*.ts\"] }\n"),
+    ("README.md", template!("assemblyscript/README.md")),
+    ("src/plugin.ts", template!("assemblyscript/example/plugin.ts")),
+    ("src/plugin.test.js", template!("assemblyscript/example/plugin.test.js")),
+    ("sdk/asconfig.json", template!("assemblyscript/sdk/asconfig.json")),
+    ("sdk/index.ts", template!("assemblyscript/sdk/index.ts")),
+    ("sdk/macula.ts", template!("assemblyscript/sdk/macula.ts")),
+    ("sdk/runtime.ts", template!("assemblyscript/sdk/runtime.ts")),
+    ("sdk/testing.js", template!("assemblyscript/sdk/testing.js")),
+    ("sdk/wasi_snapshot_preview1.ts", template!("assemblyscript/sdk/wasi_snapshot_preview1.ts")),
+];
+
+fn check_name(name: &str) -> Result<(), CliError> {
+    let is_valid = name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'));
+    if is_valid {
+        return Ok(());
+    }
+    Err(CliError::usage(
+        format!("`{name}` is not a valid plugin name"),
+        format!("use up to {NAME_BYTES_MAX} lower-case letters, digits, `-` and `_`, starting with a letter"),
+    ))
+}
+
+fn render(template: &str, name: &str) -> String {
+    template
+        // In the repository, the AssemblyScript example is one level further from the SDK and has a fixed name.
+        .replace("'../../sdk", "'../sdk")
+        .replace("'build/celsius.wasm'", "'{{name}}.wasm'")
+        .replace("{{name}}", name)
+        .replace("{{crate}}", &name.replace('-', "_"))
+}
+
+fn write_new(path: &Path, text: &str) -> std::io::Result<()> {
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    File::create_new(path)?.write_all(text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn projects_use_the_plugin_name() {
+        for language in [Language::Rust, Language::AssemblyScript] {
+            let directory = tempfile::tempdir().unwrap();
+            for file in create("my-filter", language, directory.path()).unwrap() {
+                let text = fs::read_to_string(&file).unwrap();
+                for leftover in ["{{name}}", "{{crate}}", "celsius.wasm", "../../sdk"] {
+                    assert!(!text.contains(leftover), "{} contains {leftover}", file.display());
+                }
+            }
+            let readme = fs::read_to_string(directory.path().join("README.md")).unwrap();
+            assert!(readme.contains("plugin add my-filter my-filter.wasm"), "{readme}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_written_if_a_file_exists() {
+        let directory = tempfile::tempdir().unwrap();
+        let readme = directory.path().join("README.md");
+        fs::write(&readme, "mine").unwrap();
+        let error = create("celsius", Language::Rust, directory.path()).unwrap_err();
+        assert!(error.to_string().ends_with("README.md already exists"), "{error}");
+        assert_eq!(fs::read_to_string(readme).unwrap(), "mine");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn names_are_validated() {
+        for name in ["a", "a-1_b", &"a".repeat(48)] {
+            assert!(check_name(name).is_ok(), "{name}");
+        }
+        for name in ["", "1a", "-a", "Celsius", "a.b", "../a", "ä", &"a".repeat(49)] {
+            assert!(check_name(name).is_err(), "{name}");
+        }
+    }
+}
