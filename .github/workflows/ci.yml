@@ -22,7 +22,7 @@ jobs:
       - name: Install the Rust toolchain
         run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal --component rustfmt,clippy
+          rustup toolchain install "$version" --profile minimal --component rustfmt,clippy --target wasm32-unknown-unknown
           rustup default "$version"
       # `.ci/run` installs these only when run as root.
       - name: Install the programs that tests need
@@ -36,5 +36,5 @@ jobs:
             ~/.cargo/bin/cargo-nextest
             target
           # No restore keys: cargo never deletes stale artifacts, so `target` would grow with every change.
-          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
+          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'plugins/Cargo.lock') }}
       - run: .ci/run

@@ -7,7 +7,7 @@
 //! - `GET /v1/elections/observe`, `/v1/elections/campaign`, `/v1/locks/hold` and `/v1/logs/tail`
 //!
 //! Errors have an [`ErrorBody`]. Request bodies are limited to 8 MiB, which fits the largest payload in any
-//! encoding.
+//! encoding. The deployment of a plugin may be larger, to fit a module of 8 MiB in base64.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,7 @@ mod health;
 mod live;
 mod mesh;
 mod network;
+mod plugins;
 mod queues;
 mod state;
 mod survey;
@@ -61,6 +62,7 @@ pub use macula_http::durable::Pull;
 pub use macula_http::{Encoding, ErrorBody, ErrorCode, ErrorInfo, JSON, Payload, PayloadError};
 pub use mesh::*;
 pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, WithPath};
+pub use plugins::{DeployPlugin, HIDDEN_SETTING, Plugin, PluginCondition, PluginRemoved, TracedPlugin};
 pub use queues::{
     Capture, CapturedMessage, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, Job, JobBatch,
     JobReceipt, OpenConsumer, StartCapture, StopCapture,

@@ -51,6 +51,7 @@ mod messages;
 mod network;
 mod node;
 mod openapi;
+mod plugins;
 mod previews;
 mod queues;
 mod reconfigure;

@@ -28,7 +28,7 @@ use crate::request::Request;
 use crate::serve::{self, Server};
 use crate::{
     authz, clients, durable, events, groups, health, members, mesh, mesh_clients, messages, node, openapi,
-    previews, queues, retained, state, survey, web,
+    plugins, previews, queues, retained, state, survey, web,
 };
 
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
@@ -91,6 +91,7 @@ pub(crate) fn sections() -> Vec<Section> {
         Section { name: "coordination", routes: coordination_routes() },
         Section { name: "state", routes: state_routes() },
         Section { name: "clients", routes: clients_routes() },
+        Section { name: "plugins", routes: plugins_routes() },
         Section { name: "access", routes: access_routes() },
         Section { name: "sessions", routes: sessions_routes() },
     ]
@@ -321,6 +322,37 @@ fn clients_routes() -> Vec<Route> {
     ]
 }
 
+fn plugins_routes() -> Vec<Route> {
+    vec![
+        get("/v1/plugins", VIEWER, plugins::list, "Lists plugins and their status on each node."),
+        get("/v1/plugins/{name}", VIEWER, plugins::get, "Returns one plugin and its status on each node."),
+        put(
+            "/v1/plugins/{name}",
+            OPERATOR,
+            plugins::deploy,
+            "Adds a plugin, or replaces its module and options.",
+        ),
+        delete(
+            "/v1/plugins/{name}",
+            OPERATOR,
+            plugins::remove,
+            "Removes a plugin with its state and backlog.",
+        ),
+        post(
+            "/v1/plugins/{name}/rollback",
+            OPERATOR,
+            plugins::rollback,
+            "Deploys a plugin's previous module and options as a new version.",
+        ),
+        get(
+            "/v1/plugins/{name}/logs",
+            VIEWER,
+            plugins::logs,
+            "Returns a plugin's recent log lines on one node.",
+        ),
+    ]
+}
+
 fn access_routes() -> Vec<Route> {
     vec![
         get("/v1/authz", VIEWER, authz::status, "Returns the status of the authorization policy."),
@@ -391,11 +423,14 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
     let routes = sections().into_iter().flat_map(|section| section.routes).chain(console_routes());
     let node = shared.node.clone();
     let bytes_max = shared.request_bytes_max;
-    let admit = move |request: HttpRequest, level: Option<AdminLevel>| {
+    let admit = move |mut request: HttpRequest, level: Option<AdminLevel>| {
         let shared = shared.clone();
         async move {
             let caller = request.extensions().get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
             caller.check(level)?;
+            if plugins::is_deployment(&request) {
+                DefaultBodyLimit::max(plugins::DEPLOYMENT_BYTES_MAX).apply(&mut request);
+            }
             let request = Request::receive(request, caller, shared).await?;
             // The credentials may have been revoked while the client was sending the body.
             if let Some(admitted) = request.head.extensions.get::<StillAdmitted>() {

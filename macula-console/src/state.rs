@@ -2,6 +2,7 @@
 
 use axum::Json;
 use macula::Node;
+use macula::plugin::OBJECT_PREFIX;
 use macula::state::{ObjectInfo, ObjectList};
 use macula_http::state::{self, content, size};
 use schemars::JsonSchema;
@@ -24,7 +25,8 @@ const LISTED_MEMORY_MAX: usize = 16 * LISTED_BYTES_MAX;
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct ListQuery {
-    /// Only lists objects whose name starts with this prefix.
+    /// Only lists objects whose name starts with this prefix. The internal objects of plugins are listed only if
+    /// it starts with `-_24plugins.`, which requires an operator.
     #[serde(default)]
     prefix: String,
     /// Realm name. Defaults to the node's first realm.
@@ -35,8 +37,12 @@ pub(crate) async fn list(
     request: Request,
     Query(ListQuery { prefix, realm }): Query<ListQuery>,
 ) -> Result<Replicated<Lines<api::StateObject>>, Failure> {
+    check_access(&request, &prefix)?;
     let state = request.node.state_in(request.realm(realm.as_deref())?);
-    let ObjectList { objects, is_complete, .. } = state.list(&prefix, LISTED_MEMORY_MAX).await?;
+    let ObjectList { mut objects, is_complete, .. } = state.list(&prefix, LISTED_MEMORY_MAX).await?;
+    if !prefix.starts_with(OBJECT_PREFIX) {
+        objects.retain(|object| !object.id.name.as_str().starts_with(OBJECT_PREFIX));
+    }
     let answer = request.stream(LINES_MAX, |lines| async move {
         for object in objects {
             send(&lines, &listed(object)).await?;
@@ -44,6 +50,11 @@ pub(crate) async fn list(
         Some(())
     })?;
     Ok(Replicated { answer, is_complete })
+}
+
+/// Requires an operator for the internal objects of plugins, because they contain the plugins' settings.
+fn check_access(request: &Request, name: &str) -> Result<(), Failure> {
+    if name.starts_with(OBJECT_PREFIX) { request.caller.check_operator() } else { Ok(()) }
 }
 
 fn listed(ObjectInfo { id, bytes, view, .. }: ObjectInfo) -> api::StateObject {
@@ -58,6 +69,7 @@ pub(crate) async fn get(
     request: Request,
     location: api::StateLocation,
 ) -> Result<Replicated<Json<api::StateObject>>, Failure> {
+    check_access(&request, &location.name)?;
     state::read(&request.node, location).await
 }
 

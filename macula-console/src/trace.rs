@@ -8,7 +8,7 @@ use macula::trace::{
     Trace, TraceCause, TraceOptions, TraceOutcome, TraceReason, TraceStep, TracedAnswer, TracedEntry,
     TracedNode,
 };
-use macula::{Error, Node};
+use macula::{Error, Node, Realm};
 use macula_http::messaging::with_readable_topics;
 
 use crate::answer::{Document, json};
@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::input::Body;
 use crate::messages::message;
 use crate::network::NodePaths;
+use crate::plugins::{self, Traced};
 use crate::request::{Request, micros};
 
 /// The W3C Trace Context headers.
@@ -57,9 +58,15 @@ pub(crate) async fn publish(
     if let Some(within) = params.within_ms {
         options = options.within(Duration::from_millis(within).min(WITHIN_MAX));
     }
+    let message = message(&request, &params.message)?;
+    let realm = request.realm(params.message.realm.as_deref())?;
     let begun = Instant::now();
-    let trace = request.node.operator().trace_publish(message(&request, &params.message)?, options).await?;
-    let mut document = to_api(&request.node, trace, false, begun);
+    let tracing = async {
+        let trace = request.node.operator().trace_publish(message, options).await?;
+        Ok::<_, Failure>(to_api(&request.node, trace, false, begun))
+    };
+    let mut document =
+        with_plugins(&request.node, &realm, Traced::Topic(&params.message.topic), tracing).await?;
     make_topics_readable(&mut document.trace);
     json(document)
 }
@@ -88,10 +95,25 @@ pub(crate) async fn call(
         return Err(Failure::invalid("a trace supports only plain calls: leave out `leader_of` and `parts`"));
     }
     let call = call_request(&request, &params.call)?;
+    let realm = request.realm(params.call.realm.as_deref())?;
+    let options = TraceOptions::default().dry_run(params.dry_run);
     let begun = Instant::now();
-    let trace =
-        request.node.operator().trace_call(call, TraceOptions::default().dry_run(params.dry_run)).await?;
-    json(to_api(&request.node, trace, params.call.exact, begun))
+    let tracing = async {
+        let trace = request.node.operator().trace_call(call, options).await?;
+        Ok::<_, Failure>(to_api(&request.node, trace, params.call.exact, begun))
+    };
+    json(with_plugins(&request.node, &realm, Traced::Procedure(&params.call.procedure), tracing).await?)
+}
+
+/// Runs `tracing`, and looks up the matching plugins at the same time.
+async fn with_plugins(
+    node: &Node,
+    realm: &Realm,
+    traced: Traced<'_>,
+    tracing: impl Future<Output = Result<api::TraceWithPaths, Failure>>,
+) -> Result<api::TraceWithPaths, Failure> {
+    let (document, plugins) = tokio::join!(tracing, plugins::for_trace(node, realm, traced));
+    Ok(api::TraceWithPaths { plugins, ..document? })
 }
 
 /// Requires an operator unless this is a dry run.
@@ -123,7 +145,7 @@ fn to_api(node: &Node, trace: Trace, exact: bool, begun: Instant) -> api::TraceW
         error,
         took_us: micros(trace.took),
     };
-    api::TraceWithPaths { trace, paths }
+    api::TraceWithPaths { trace, paths, plugins: None }
 }
 
 const fn outcome(outcome: TraceOutcome) -> api::TraceOutcome {

@@ -409,6 +409,59 @@ export interface Explanation {
   rules: { section: string; right: string; value: string; source: string }[];
 }
 
+/** A row of the live view `plugins`, and the response of `GET /v1/plugins/{name}`. */
+export interface Plugin {
+  name: string;
+  version: number;
+  module: string;
+  module_bytes: number;
+  previous_module: string | null;
+  deployed_by: string;
+  mesh_wide: boolean;
+  spec: PluginSpec;
+  /** By node id. */
+  nodes: Record<string, PluginStatus>;
+  /** By node id. */
+  conditions: Record<string, PluginCondition>;
+}
+
+export interface PluginSpec {
+  on: string[];
+  serve: string[];
+  validate: string[];
+  every_ms: number | null;
+  tags: Record<string, string>;
+  /** The live view has a placeholder for each value. */
+  settings: Record<string, string>;
+  durable: boolean;
+  local: boolean;
+  single: boolean;
+  errors: string | null;
+}
+
+export type PluginCondition = 'running' | 'standby' | 'starting' | 'outdated' | 'failed' | 'offline';
+
+export interface PluginStatus {
+  node_name: string;
+  version: number | null;
+  error: string | null;
+  /** Only known for the node that serves the console. */
+  counts: PluginCounts | null;
+}
+
+export interface PluginCounts {
+  inputs: number;
+  outputs: number;
+  errors: number;
+  dropped: number;
+}
+
+export interface PluginLogLine {
+  time_ms: number;
+  level: 'debug' | 'info' | 'warning' | 'error';
+  text: string;
+}
+
 /** Response of `POST /v1/trace/publish` and `POST /v1/trace/call`. */
 export interface Trace {
   name: string;
@@ -425,6 +478,16 @@ export interface Trace {
   reply?: Payload & { took_us: number };
   error?: ErrorInfo;
   took_us: number;
+  /** Absent if the plugins could not be listed in time. */
+  plugins?: TracedPlugin[];
+}
+
+export interface TracedPlugin {
+  name: string;
+  option: 'on' | 'validate' | 'serve';
+  pattern: string;
+  status: string;
+  problems: string[];
 }
 
 export type TraceCause = 'name' | 'filter' | 'right' | 'realm' | 'full' | 'dead' | 'alone' | 'handler' | 'nobody' | 'other';

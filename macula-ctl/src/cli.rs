@@ -14,6 +14,7 @@ mod help;
 mod import;
 mod mesh;
 mod monitoring;
+mod plugin;
 #[cfg(test)]
 mod released_test;
 mod run;
@@ -44,6 +45,7 @@ pub(crate) use import::{ImportCommand, ImportMosquitto};
 use macula_console::api;
 pub(crate) use mesh::{CertCommand, Invite, InviteCommand, MeshCommand, PassphraseSource, StoppedNodeArgs};
 pub(crate) use monitoring::{DebugCommand, Events, Top};
+pub(crate) use plugin::{PluginAdd, PluginCommand, PluginTest};
 pub(crate) use run::{Dev, Start, Stop};
 pub(crate) use settings::{ConfigCommand, ContextCommand, TagsCommand};
 pub(crate) use state::{Elements, Replication, StateCommand, StatePath};
@@ -110,7 +112,11 @@ impl Command {
                 "`--file` edits a file without contacting a node"
             }
             Self::Import(_) => "`import` sets up a new node; `--to DIR` selects its directory",
-            Self::Completions { .. } | Self::Man { .. } => "this command does not contact a node",
+            Self::Completions { .. }
+            | Self::Man { .. }
+            | Self::Plugin(PluginCommand::New { .. } | PluginCommand::Test(_)) => {
+                "this command does not contact a node"
+            }
             Self::Bench(bench) if bench.target().is_elsewhere() => {
                 "`--join` and `--alone` already select the mesh"
             }
@@ -118,19 +124,28 @@ impl Command {
         })
     }
 
-    /// Returns the first header or tag name that is given more than once.
+    /// Returns the first name of a header, tag or setting that is given more than once.
     fn repeated(&self) -> Option<&str> {
-        let pairs = match self {
-            Self::Publish(Publish { header, .. }) | Self::Call(Call { header, .. }) => header,
-            Self::Tags(TagsCommand::Set { tags }) => tags,
-            _ => return None,
-        };
-        let names = || pairs.iter().map(|(name, _)| name);
-        names()
-            .enumerate()
-            .find(|(at, name)| names().take(*at).any(|other| other == *name))
-            .map(|(_, name)| &**name)
+        match self {
+            Self::Publish(Publish { header, .. }) | Self::Call(Call { header, .. }) => repeated_name(header),
+            Self::Tags(TagsCommand::Set { tags }) => repeated_name(tags),
+            Self::Plugin(PluginCommand::Add(add)) => {
+                repeated_name(&add.tags).or(repeated_name(&add.settings))
+            }
+            Self::Plugin(PluginCommand::Test(test)) => {
+                [&test.header, &test.settings, &test.tags].into_iter().find_map(|pairs| repeated_name(pairs))
+            }
+            _ => None,
+        }
     }
+}
+
+fn repeated_name(pairs: &[(String, String)]) -> Option<&str> {
+    let names = || pairs.iter().map(|(name, _)| name);
+    names()
+        .enumerate()
+        .find(|(at, name)| names().take(*at).any(|other| other == *name))
+        .map(|(_, name)| &**name)
 }
 
 /// Options shared by all commands.
@@ -260,6 +275,9 @@ pub(crate) enum Command {
     /// Set up a node that replaces a mosquitto broker
     #[command(subcommand, arg(no_node()))]
     Import(ImportCommand),
+    /// Create, test and deploy WebAssembly plugins that process messages and calls
+    #[command(subcommand)]
+    Plugin(PluginCommand),
     /// Show or change the seed addresses used to join a mesh
     #[command(subcommand)]
     Seeds(SeedsCommand),

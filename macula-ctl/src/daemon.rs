@@ -27,6 +27,8 @@ pub(crate) async fn run(
         let control = Control::new(stop.clone(), move |level| log.set(level)).with_log(log_buffer::last);
         let socket = node.operator().admin_socket().to_owned();
         admins.push(Admin::bind(&socket, node.clone(), control).map_err(|error| failed(&error))?);
+        // Validators must be in place before the gateway accepts its first message.
+        macula_plugin::open(node).await;
         macula_gateway::open(node).map_err(|error| {
             CliError::start(error.to_string(), Some(error.hint().into()), error.is_in_use())
         })?;

@@ -38,6 +38,8 @@ pub(crate) enum Kind {
     Forbidden,
     /// A check failed.
     CheckFailed,
+    /// A plugin failed on an input, or failed to start on a node.
+    PluginFailed,
     /// The required subscriber, provider or object does not exist.
     NotFound,
     NotStarted,
@@ -76,6 +78,7 @@ impl Kind {
             Self::Unreachable => ("unreachable", 10, members),
             Self::Forbidden => ("forbidden", 6, None),
             Self::CheckFailed => ("check_failed", 1, None),
+            Self::PluginFailed => ("plugin_failed", 7, None),
             Self::NotFound => ("not_found", 4, members),
             Self::NotStarted => ("not_started", 1, None),
             Self::InUse => ("conflict", 9, None),

@@ -128,6 +128,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Links => clients::links(&node().await?).await,
         Command::User(command) => clients::user(global, command).await,
         Command::Import(command) => commands::import::import(command).await,
+        Command::Plugin(command) => commands::plugin::plugin(global, command).await,
         Command::Seeds(command) => manage::seeds(&node().await?, &command).await,
         Command::Tags(command) => manage::tags(&node().await?, command).await,
         Command::Log(LogArgs { command: Some(command), .. }) => logs::log(&node().await?, command).await,

@@ -21,7 +21,7 @@ use crate::deploy::{self, Change};
 use crate::monitor::Monitor;
 use crate::sandbox::{Input, Sender};
 use crate::storage::{Records, Storage};
-use crate::{manager, metrics, remote_logs};
+use crate::{metrics, reconciler, remote_logs};
 
 /// Maximum time that [`open`] waits for the stored plugins to start.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ pub async fn open(node: &Node) -> Arc<dyn PluginHost> {
     });
     if node.operator().attach_plugins(Arc::new(Host(shared.clone()))) {
         let (started, has_started) = oneshot::channel();
-        tokio::spawn(manager::run(shared, started));
+        tokio::spawn(reconciler::run(shared, started));
         let _ = timeout(START_TIMEOUT, has_started).await;
     }
     node.operator().plugins().expect("a host was attached").clone()
@@ -60,11 +60,11 @@ pub(crate) struct Shared {
     pub(crate) records: tokio::sync::Mutex<Records>,
     /// The plugins that are assigned to this node.
     pub(crate) monitors: RwLock<BTreeMap<String, Arc<Monitor>>>,
-    /// The manager's own problems, each with a fix.
+    /// The reconciler's own problems, each with a fix.
     pub(crate) problems: Mutex<Vec<(String, String)>>,
     /// Held while this node makes a deployment.
     pub(crate) deploying: tokio::sync::Mutex<()>,
-    /// Wakes the manager.
+    /// Wakes the reconciler.
     pub(crate) changed: Arc<Notify>,
     pub(crate) stop: CancellationToken,
     pub(crate) stopped: CancellationToken,

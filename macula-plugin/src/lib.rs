@@ -1,9 +1,9 @@
 //! Deploys and runs WebAssembly plugins on the nodes of a Macula mesh. docs/PLUGINS.md is the manual.
 //!
 //! ```text
-//!   operator ──► deploy ──► catalog (shared state) ──► manager ──► runner, one thread per plugin ──► sandbox
-//!                           signed deployments,        verifies,   subscriptions, calls, timer,
-//!                           modules, status reports    stores      journal
+//!   operator ──► deploy ──► catalog (shared state) ──► reconciler ──► runner, one thread per plugin ──► sandbox
+//!                           signed deployments,        verifies,      subscriptions, calls, timer,
+//!                           modules, status reports    stores         journal
 //! ```
 //!
 //! [`open`] attaches a host to a node. [`Operator::plugins`](macula::Operator::plugins) then deploys and inspects
@@ -34,9 +34,9 @@ mod catalog;
 mod deploy;
 mod deployment;
 mod host;
-mod manager;
 mod metrics;
 mod monitor;
+mod reconciler;
 mod remote_logs;
 mod runner;
 pub mod sandbox;

@@ -34,7 +34,7 @@ pub(crate) struct Monitor {
     lines: Mutex<VecDeque<LogLine>>,
     validator: RwLock<Option<Arc<Validator>>>,
     events: Events,
-    /// Wakes the manager.
+    /// Wakes the reconciler.
     changed: Arc<Notify>,
 }
 
@@ -43,7 +43,7 @@ struct Status {
     latest_version: u32,
     running: Option<Version>,
     is_standby: bool,
-    /// The reason why the manager cannot pass the latest version to the runner.
+    /// The reason why the reconciler cannot pass the latest version to the runner.
     obstacle: Option<String>,
     /// The reason why the runner does not run the version that it prefers.
     failure: Option<String>,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::command::{cargo, output, watch};
 use crate::tally::Tally;
-use crate::{clients, tidy, web};
+use crate::{clients, plugins, tidy, web};
 
 /// A step's name and its cargo arguments.
 type Step = (&'static str, &'static str);
@@ -18,8 +18,9 @@ type Step = (&'static str, &'static str);
 // These steps need tools other than cargo, and are skipped if those are missing.
 const WEB: &str = "web";
 const CLIENTS: &str = "clients";
+const PLUGINS: &str = "plugins";
 
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 10] = [
     ("format", "fmt --all --check"),
     ("tidy", "xtask tidy"),
     ("clippy", "clippy --workspace --all-targets --all-features --locked -- -Dwarnings"),
@@ -27,6 +28,7 @@ const STEPS: [Step; 9] = [
     ("tests", "nextest run --workspace --all-features --locked --no-fail-fast --status-level slow"),
     (WEB, "xtask web"),
     (CLIENTS, "xtask clients"),
+    (PLUGINS, "xtask plugins"),
     ("doctests", "test --doc --workspace --all-features --locked"),
     ("docs", "doc --workspace --no-deps --all-features --locked"),
 ];
@@ -53,6 +55,7 @@ pub(crate) fn run(root: &Path, keep_going: bool) -> Result<(), String> {
         let missing = match name {
             WEB => web::missing(),
             CLIENTS => clients::missing(),
+            PLUGINS => plugins::missing(),
             _ => Vec::new(),
         };
         if !missing.is_empty() {
@@ -88,6 +91,7 @@ fn run_step(root: &Path, name: &str, arguments: &str) -> (Result<(), String>, Ta
         "tidy" => return (tidy::run(root), tests),
         WEB => return web::step(root),
         CLIENTS => return clients::step(root),
+        PLUGINS => return plugins::step(root),
         _ => {}
     }
     let mut command = cargo(root, &arguments.split(' ').collect::<Vec<_>>());

@@ -1,7 +1,7 @@
 //! Running cargo and other external tools.
 
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, BufReader, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,6 +25,11 @@ pub(crate) fn target(root: &Path) -> PathBuf {
 /// Builds a command for the cargo executable that launched xtask.
 pub(crate) fn cargo(root: &Path, args: &[&str]) -> Command {
     let program = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
+    cargo_at(&program, root, args)
+}
+
+/// Builds a command for the cargo executable `program`.
+pub(crate) fn cargo_at(program: &OsStr, root: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(args).current_dir(root);
     let ours = |name: &str| XTASK_VARIABLES.iter().any(|prefix| name.starts_with(prefix));

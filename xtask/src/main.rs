@@ -9,6 +9,7 @@
 //!      ├───► compat ─► mesh, admin         compatibility with all releases
 //!      ├───► web                           browser tests of the console
 //!      ├───► clients ► web                 JavaScript and Python client libraries
+//!      ├───► plugins ► mesh, web           plugin SDKs, examples and project templates
 //!      ├───► house ──► clients             smart home simulation with injected faults
 //!      ├───► proof ──► chaos, mesh         fault, load and scaling scenarios with targets
 //!      ├───► nat ────► mesh, admin         nodes behind NATs and firewalls, in network namespaces
@@ -35,6 +36,7 @@ mod house;
 mod installed;
 mod mesh;
 mod nat;
+mod plugins;
 mod pods;
 mod proof;
 mod tally;
@@ -55,7 +57,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run all required checks: format, tidy, clippy, check, tests, web, clients, doctests, docs
+    /// Run all required checks: format, tidy, clippy, check, tests, web, clients, plugins, doctests, docs
     Ci {
         /// Continue after a failed step, and report all failures at the end
         #[arg(long)]
@@ -105,6 +107,8 @@ enum Task {
     Web(web::Options),
     /// Lint, type-check and test the JavaScript and Python client libraries
     Clients(clients::Options),
+    /// Lint, test and build the plugin SDKs, examples and project templates, and run the modules on a node
+    Plugins(plugins::Options),
     /// Simulate a home with 50 MQTT devices and two web pages, inject faults, and check the delivery
     /// guarantees
     House(house::Options),
@@ -139,6 +143,7 @@ fn main() -> ExitCode {
         Some(Task::Torture { arguments }) => tools::run(&root, "release", "macula-torture", &arguments),
         Some(Task::Web(options)) => web::run(&root, options),
         Some(Task::Clients(options)) => clients::run(&root, options),
+        Some(Task::Plugins(options)) => plugins::run(&root, options),
         Some(Task::House(options)) => house::run(&root, options),
         Some(Task::Dist(options)) => dist::run(&root, options),
         Some(Task::Bare(options)) => bare::run(&root, options),

@@ -147,7 +147,7 @@ fn is_installed(folder: &Path) -> bool {
     installed.is_some() && installed >= changed("package-lock.json")
 }
 
-fn npm(folder: &Path, args: &[&str]) -> Command {
+pub(crate) fn npm(folder: &Path, args: &[&str]) -> Command {
     let mut command = Command::new("npm");
     command.args(args).current_dir(folder);
     command

@@ -57,6 +57,9 @@ pub struct TraceWithPaths {
     /// The paths to the trace's nodes at the time when it ended, by node id.
     #[serde(default)]
     pub paths: BTreeMap<String, NodePath>,
+    /// The plugins that match the topic or procedure. Absent if the plugins could not be listed in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plugins: Option<Vec<super::TracedPlugin>>,
 }
 
 /// Response to `GET /v1/status`: the node's status and its position in the network.

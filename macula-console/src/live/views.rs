@@ -24,6 +24,7 @@ use crate::members::certificate;
 use crate::mesh_clients;
 use crate::network::{NodePaths, own_network};
 use crate::node::{node_status, visible_registrations};
+use crate::plugins;
 use crate::request::{micros, millis, now_ms, texts};
 
 /// Default polling interval of a view.
@@ -103,6 +104,10 @@ pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
         "links" => view(|node| async move {
             let key = |row: &api::LinkWithRole| format!("{} {}", row.link.name, row.link.with);
             rows(clients::links_of(&node).into_iter().map(|link| (key(&link), without("since_s", link))))
+        }),
+        "plugins" => view(|node| async move {
+            let plugins = plugins::for_live_view(&node).await?;
+            rows(plugins.iter().map(|plugin| (&plugin.info.name, plugin)))
         }),
         "peers" => view(|node| async move {
             rows(node.operator().peers().into_iter().map(|peer| (peer.id, api::Peer::from(peer))))

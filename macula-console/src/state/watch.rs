@@ -20,6 +20,7 @@ type Leaves = BTreeMap<Path, View>;
 
 /// Watches the objects with a name, optionally of one kind only. They need not exist yet.
 pub(crate) async fn watch(request: Request, location: StateLocation) -> Stream<StateLine> {
+    super::check_access(&request, &location.name)?;
     let chosen = requested_kind(&location)?;
     let realm = request.realm(location.realm.as_deref())?;
     let right = RequiredRight::new(&request.node, &realm, Right::State, &location.name);

@@ -8,6 +8,7 @@ import events from './events.js';
 import members from './members.js';
 import metrics from './metrics.js';
 import overview from './overview.js';
+import plugins from './plugins.js';
 import procedures from './procedures.js';
 import state from './state.js';
 import topics from './topics.js';
@@ -18,7 +19,7 @@ import users from './users.js';
 export const groups = [
   { pages: [overview] },
   { title: 'Mesh', pages: [members, directory] },
-  { title: 'Messages', pages: [topics, procedures, clients, users, trace] },
+  { title: 'Messages', pages: [topics, procedures, plugins, clients, users, trace] },
   { title: 'Shared', pages: [coordination, state] },
   { title: 'Node', pages: [metrics, events, access] },
 ];

@@ -92,6 +92,7 @@ function report(kind, trace, again) {
     kind === 'publish' && trace.outcome === 'arrived' && h('p', {}, 'This result applies to messages published by this node. If messages from another node are missing, check ',
       h('a', { href: to('topics', [], { realm: trace.realm }) }, 'which topics they use'), ', or run this trace in the console of that node.'),
     trace.reply && h('div', {}, h('h3', {}, `Reply after ${duration(trace.reply.took_us / 1000)}`), content(trace.reply)),
+    trace.plugins?.length ? h('div', {}, h('h3', {}, 'Plugins'), h('ul', { class: 'asked-nodes' }, trace.plugins.map(pluginItem))) : null,
     trace.nodes.length > 0 && h('div', {}, h('h3', {}, 'Queried nodes'), h('ul', { class: 'asked-nodes' }, trace.nodes.map(nodeItem))),
     trace.steps.length > 0 && h('div', {}, h('h3', {}, 'Timeline'), timeline(trace)),
     h('p', { class: 'about' }, `${trace.asked} of ${count(trace.members, 'member')} ${trace.asked === 1 ? 'was' : 'were'} queried in ${duration(trace.took_us / 1000)}. `,
@@ -117,6 +118,13 @@ function reasonItem({ cause, text, mend, node: id, instead }, again, list) {
     h('p', {}, prose(text)), mend && h('p', { class: 'mend' }, h('strong', {}, 'Fix: '), prose(mend)),
     h('p', { class: 'links' }, id && node(id), change && h('a', { href: again(change) }, 'Try ', h('span', { class: 'mono' }, instead)), cause === 'nobody' && list)));
 }
+
+/** @param {import('../types.d.ts').TracedPlugin} plugin */
+const pluginItem = ({ name, option, pattern, status, problems }) => h('li', {},
+  h('p', {}, h('a', { href: to('plugins', [name]) }, name)),
+  h('ul', {},
+    h('li', {}, badge(problems.length ? 'warning' : 'ok', status), ' ', h('span', { class: 'mono' }, `${option} ${pattern}`)),
+    problems.map((problem) => h('li', { class: 'wrap' }, prose(problem)))));
 
 /** @param {TraceNode} asked */
 function nodeItem({ id, is_self, rtt_us, note, entries }) {

@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 
 import { checkAccessibility, openBrowser, openTab, PHONE, reach, saveScreenshot } from './browser.js';
+import { GUEST } from './guest.js';
 import { serveLarge } from './large.js';
 import { Mesh, until } from './mesh.js';
 import { fleet, homes, lan } from './networks.js';
@@ -21,6 +22,7 @@ const PAGES = /** @type {Record<string, string>} */ ({
   'procedures/text.upper': 'Turns text into capitals',
   'topics?show=durable': 'no durable subscription',
   'topics?show=subscriptions': 'home.kitchen.temp',
+  plugins: 'No plugin is deployed',
   clients: 'thermostat',
   users: 'No user has a password',
   coordination: 'heating.controller',
@@ -135,6 +137,61 @@ async function ownMesh(context, ...names) {
   context.after(() => own.stop());
   return own;
 }
+
+test('the plugins page shows each node’s status and log as text, and lets operators roll back and remove', async (context) => {
+  const own = await closedMesh(context);
+  const [server] = own.nodes;
+  const shed = await own.add('shed', await server.run('invite'));
+  await shed.run('tags', 'set', 'broken=yes');
+  for (const node of own.nodes) await node.run('config', 'set', 'plugins.enabled', 'true');
+  const deploy = (/** @type {string} */ text) => server.ask('PUT', '/v1/plugins/celsius', { module: GUEST, spec: { on: ['raw.#'], settings: { text, key: 'hunter2' } } });
+  await deploy('the first version');
+  await deploy(MARKUP);
+  await until('both nodes have reported', async () => {
+    const { conditions } = await server.get('/v1/plugins/celsius');
+    return conditions[server.id] === 'running' && conditions[shed.id] === 'failed';
+  });
+  await server.run('publish', 'raw.kitchen', '70.2');
+
+  const { tab, faults, close } = await openConsole({}, server);
+  await show(tab, 'trace/publish?name=raw.kitchen', 'failed on shed');
+  await checkAccessibility(tab, 'plugins-trace');
+  await show(tab, 'plugins', '1 failed');
+  await checkAccessibility(tab, 'plugins-list');
+  await tab.getByRole('link', { name: 'celsius' }).click();
+  const row = (/** @type {string} */ name) => tab.getByRole('row').filter({ has: tab.getByRole('link', { name, exact: true }) });
+  await row('shed').getByText(MARKUP).waitFor();
+  await until('the failed message is counted', async () => /^server,running\s*,2,1,0,1,0,/.test((await row('server').getByRole('cell').allInnerTexts()).join()));
+  const log = (/** @type {string} */ name) => tab.locator('section').filter({ has: tab.getByRole('heading', { name: `Log on ${name}` }) });
+  await log('server').getByText(MARKUP).first().waitFor();
+  await checkAccessibility(tab, 'plugins-details');
+  await tab.getByRole('link', { name: 'Show the log on shed' }).click();
+  await log('shed').getByText(MARKUP).first().waitFor();
+  assert.equal(await tab.locator('img, #injected').count(), 0);
+  await tab.setViewportSize(PHONE);
+  await checkAccessibility(tab, 'plugins-phone');
+
+  const viewer = await openAsViewer(server);
+  await show(viewer.tab, 'plugins/celsius', 'key, text');
+  assert.ok(await viewer.tab.getByRole('button', { name: 'Remove' }).isDisabled());
+  assert.equal(await viewer.tab.getByRole('button', { name: 'Show values' }).count(), 0);
+  await viewer.close();
+
+  const dialog = tab.getByRole('dialog');
+  await tab.getByRole('button', { name: 'Show values' }).click();
+  await dialog.getByText('hunter2').waitFor();
+  await dialog.getByRole('button', { name: 'Close' }).click();
+  await tab.getByRole('button', { name: 'Roll back' }).click();
+  await dialog.getByRole('button', { name: 'Roll back' }).click();
+  await row('shed').getByText('the first version').waitFor();
+  assert.deepEqual(faults, []);
+
+  await tab.getByRole('button', { name: 'Remove' }).click();
+  assert.equal((await server.get('/v1/plugins')).length, 1, 'nothing is removed before the confirmation');
+  await dialog.getByRole('button', { name: 'Remove' }).click();
+  await tab.getByText('No plugin is deployed.').waitFor();
+  await close();
+});
 
 /** @type {(node: import('./mesh.js').Node, topic: string, payload: string) => Promise<unknown>} */
 const retain = (node, topic, payload) => node.post('/v1/publish-retained', { topic, encoding: 'text', payload });

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ),
     (
         "Topics and procedures",
-        &["retained", "durable", "outbox", "subscriptions", "registrations", "providers", "survey"],
+        &["retained", "durable", "outbox", "subscriptions", "registrations", "providers", "survey", "plugin"],
     ),
     ("Shared state and coordination", &["state", "lock", "election", "log", "raft"]),
     ("Nodes and membership", &["nodes", "join", "leave", "seeds", "tags", "config"]),
@@ -51,7 +51,7 @@ Exit codes:
    4  procedure, key, log or other object not found
    5  timeout
    6  denied by a policy
-   7  the procedure's handler failed
+   7  the procedure's handler failed, or a plugin failed
    8  overloaded
    9  already exists or is in use
   10  another node was unreachable, or the connection to it was lost

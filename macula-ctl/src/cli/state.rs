@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::RealmArg;
-use super::values::{lifetime, text, whole};
+use super::values::{canonical_topic, lifetime, text, whole};
 
 /// Path to a state object or to a field of a map.
 #[derive(Debug, Args)]
@@ -72,8 +72,8 @@ pub(crate) enum StateCommand {
     },
     /// List objects and their values
     List {
-        /// List only objects whose name starts with this prefix
-        #[arg(default_value = "")]
+        /// List only objects whose name starts with this prefix; `$plugins.` shows the internal objects of plugins
+        #[arg(default_value = "", value_parser = canonical_topic)]
         prefix: String,
         #[command(flatten)]
         scope: RealmArg,

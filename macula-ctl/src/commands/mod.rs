@@ -27,6 +27,7 @@ mod mesh_clients;
 pub(crate) mod messages;
 mod names;
 mod paths;
+pub(crate) mod plugin;
 mod program;
 mod program_output;
 mod queues;

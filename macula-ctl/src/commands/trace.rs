@@ -1,9 +1,11 @@
 //! `trace`: explains why a message or call does not arrive.
 
+use std::collections::BTreeSet;
+
 use hyper::Method;
 use macula_console::api::{
     Call, ErrorInfo, NodeEntry, NodePath, Publish, TraceCall, TraceCause, TraceEntry, TraceNode,
-    TraceOutcome, TracePublish, TraceStep, TraceWithPaths,
+    TraceOutcome, TracePublish, TraceStep, TraceWithPaths, TracedPlugin,
 };
 use serde::Serialize;
 
@@ -99,6 +101,9 @@ fn explain(result: &TraceWithPaths) -> Result<(), CliError> {
         paths::explain(&result.paths);
         output::print("")?;
     }
+    if let Some(plugins) = result.plugins.as_deref().filter(|plugins| !plugins.is_empty()) {
+        explain_plugins(plugins)?;
+    }
     if !trace.steps.is_empty() {
         output::rows(&trace.steps)?;
     }
@@ -116,6 +121,29 @@ fn explain(result: &TraceWithPaths) -> Result<(), CliError> {
         output::say(&trace.summary);
     }
     Ok(())
+}
+
+fn explain_plugins(plugins: &[TracedPlugin]) -> Result<(), CliError> {
+    output::rows(plugins)?;
+    let mut printed = BTreeSet::new();
+    for plugin in plugins {
+        let lines = plugin.problems.iter().map(|problem| format!("plugin {}: {problem}", plugin.name));
+        // A plugin that both receives and validates the topic has two entries with the same failures.
+        for line in lines.filter(|line| printed.insert(line.clone())) {
+            output::print(&output::one_line(&line))?;
+        }
+    }
+    output::print("")
+}
+
+impl Row for TracedPlugin {
+    fn cells(&self) -> Vec<Cell> {
+        vec![
+            ("plugin", self.name.clone()),
+            ("input", format!("{} {}", self.option, self.pattern)),
+            ("nodes", self.status.clone()),
+        ]
+    }
 }
 
 /// A subscription or procedure, with the node it belongs to.

@@ -43,6 +43,7 @@ mod mesh;
 mod mistakes;
 mod objects;
 mod operator;
+mod plugins;
 mod production;
 mod projects;
 mod pubsub;

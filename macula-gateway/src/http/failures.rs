@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use macula::plugin::Rejection;
 use macula::Error;
+use macula::plugin::Rejection;
 use macula_http::{ErrorCode, Failure};
 
 use crate::error::{Forbidden, SignInError};

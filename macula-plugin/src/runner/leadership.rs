@@ -9,12 +9,14 @@ use std::time::Duration;
 use macula::coordination::{ElectionChanges, FencingToken};
 use macula::{Election, Error};
 use tokio::runtime::Handle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Failure, Plugin, group_object_name};
 
 /// Time for which a standby must be stalled before it asks for a turn.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const READY: &str = "ready";
 const STALLED: &str = "stalled";
@@ -31,7 +33,18 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    pub(super) fn new(plugin: &Plugin) -> Result<Self, Error> {
+    /// Opens the election once this node is in contact with the mesh from which `signer` deployed the plugin.
+    pub(super) async fn open(plugin: &Plugin, signer: &str) -> Result<Self, Failure> {
+        let node = &plugin.node;
+        // A node that has restarted without seeds would otherwise found a Raft group of its own.
+        let needs_peer =
+            signer != node.node_id().to_string() && !node.operator().has_group_copy(&node.realm());
+        let contact = async {
+            node.arrived().await;
+            if needs_peer { node.joined().await } else { Ok(()) }
+        };
+        let unreachable = |_| Failure::Refused("the election needs contact with the mesh".into());
+        timeout(CONTACT_TIMEOUT, contact).await.map_err(unreachable)??;
         let election = plugin.node.election(&group_object_name(&plugin.monitor.name, plugin.incarnation))?;
         let changes = election.changes();
         let runtime = plugin.runtime.clone();

@@ -7,7 +7,7 @@
 //!                        leadership   validator ◄── gateway
 //! ```
 //!
-//! The manager sends a [`Plan`], and the runner starts the first version of it that works. After a failure of the
+//! The reconciler sends a [`Plan`], and the runner starts the first version of it that works. After a failure of the
 //! disk or the mesh it starts again from the journal, as it does after a crash.
 
 mod checkpoint;
@@ -59,7 +59,7 @@ pub(crate) struct Launch {
     environment: Environment,
 }
 
-/// The manager's handle to a plugin's thread. Dropping it stops the plugin.
+/// The reconciler's handle to a plugin's thread. Dropping it stops the plugin.
 pub(crate) struct Runner {
     plan: watch::Sender<Plan>,
     attempted: CancellationToken,

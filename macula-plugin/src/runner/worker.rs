@@ -71,13 +71,17 @@ impl Worker {
         let policy_generation = plugin.node.operator().policy_generation();
         let (checkpoint, state) = Checkpoint::open(&plugin, spec)?;
         let (bindings, guest) = instantiate(&plugin, &launch, state)?;
+        let leadership = match spec.single {
+            true => Some(Leadership::open(&plugin, &launch.version.signer).await?),
+            false => None,
+        };
         let mut worker = Self {
             executor: Executor::new(plugin.clone(), guest, spec),
             source: Source::new(&plugin, spec),
             procedures: Procedures::new(),
             outlet: Outlet::new(plugin.clone(), spec),
             checkpoint,
-            leadership: spec.single.then(|| Leadership::new(&plugin)).transpose()?,
+            leadership,
             timer: None,
             review: timer(REVIEW_INTERVAL),
             policy_generation,

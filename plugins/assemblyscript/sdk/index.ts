@@ -52,6 +52,11 @@ export namespace input {
     return getText(Table.Headers, name);
   }
 
+  /** Returns the value of a header as bytes, or null if it is missing. */
+  export function headerBytes(name: string): ArrayBuffer | null {
+    return getBytes(Table.Headers, name);
+  }
+
   /** Returns whether the message is or becomes its topic's retained value. */
   export function isRetained(): bool {
     return abi.read(Field.Retain, 0, 0) > 0;

@@ -9,6 +9,7 @@
 //!      ├───► coordination   writes compared with etcd; failover times
 //!      ├───► durable  durable delivery compared with NATS JetStream
 //!      ├───► mqtt     the gateway compared with other brokers
+//!      ├───► plugins  WebAssembly plugins compared with native code
 //!      └───► state    propagation latency and counter accuracy
 //! ```
 //!
@@ -25,6 +26,7 @@ mod growth;
 mod mqtt;
 mod outcome;
 mod plot;
+mod plugins;
 mod relay;
 mod report;
 mod role;
@@ -96,6 +98,8 @@ enum Role {
     /// Node process of `mqtt`
     #[command(hide = true)]
     MqttNode(mqtt::GatewayArgs),
+    /// Measure the throughput of plugins, compared with native code
+    Plugins(plugins::Options),
     /// Hub process of `floor`
     #[command(hide = true)]
     FloorHub,
@@ -123,6 +127,7 @@ fn main() -> ExitCode {
         Some(Role::StateCounter(counting)) => role::run(state::counter(counting)),
         Some(Role::Mqtt(options)) => role::run(mqtt::run(&options)),
         Some(Role::MqttNode(serving)) => role::run(mqtt::serve(&serving)),
+        Some(Role::Plugins(options)) => role::run(plugins::run(&options)),
         Some(Role::FloorHub) => role::run(floor::hub()),
         Some(Role::FloorPeers(peers)) => role::run(floor::peers(peers)),
         Some(Role::Sink(sink)) => role::sink(&sink),

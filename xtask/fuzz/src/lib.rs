@@ -18,6 +18,7 @@ mod files;
 mod inputs;
 mod layers;
 mod paths;
+mod plugins;
 mod proto;
 #[path = "../../../macula-proto/tests/schema/mod.rs"]
 mod schema;
@@ -54,6 +55,7 @@ pub fn targets() -> impl Iterator<Item = &'static Target> {
         settings::TARGETS,
         files::TARGETS,
         clients::TARGETS,
+        plugins::TARGETS,
     ];
     all.into_iter().flatten()
 }

@@ -36,7 +36,8 @@ pub(crate) fn get_text(table: Table, key: &str) -> Option<String> {
 }
 
 fn into_text(bytes: Vec<u8>) -> String {
-    String::from_utf8(bytes).expect("the node passes text as UTF-8")
+    String::from_utf8(bytes)
+        .unwrap_or_else(|invalid| String::from_utf8_lossy(invalid.as_bytes()).into_owned())
 }
 
 #[cfg(target_family = "wasm")]

@@ -41,9 +41,14 @@ impl Message {
         Some(abi::read_text(Field::ContentType)).filter(|content_type| !content_type.is_empty())
     }
 
-    /// Returns the value of a header.
+    /// Returns the value of a header as text, with invalid UTF-8 replaced.
     pub fn header(&self, name: &str) -> Option<String> {
         abi::get_text(Table::Headers, name)
+    }
+
+    /// Returns the value of a header as bytes.
+    pub fn header_bytes(&self, name: &str) -> Option<Vec<u8>> {
+        abi::get(Table::Headers, name.as_bytes())
     }
 
     /// Returns whether the message is or becomes its topic's retained value.

@@ -25,6 +25,7 @@ fn a_handler_reads_its_input_and_its_node() {
         assert_eq!((message.topic(), message.text()?), ("in", "70"));
         assert_eq!(message.content_type().as_deref(), Some("text/plain"));
         assert_eq!((message.header("unit").as_deref(), message.header("other")), (Some("°F"), None));
+        assert_eq!(message.header_bytes("unit"), Some("°F".into()));
         assert!(message.is_retained());
         assert_eq!(message.sender(), "ada");
         assert_eq!((node::name().as_str(), node::tag("site").as_deref()), ("test", Some("home")));

@@ -1,4 +1,4 @@
-//! The manager's background tasks, which wait for the mesh and retry until they are dropped.
+//! The reconciler's background tasks, which wait for the mesh and retry until they are dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Task {
     AbortOnDropHandle::new(tokio::spawn(task))
 }
 
-/// Follows the catalog, and wakes the manager after each change.
+/// Follows the catalog, and wakes the reconciler after each change.
 pub(super) struct CatalogFollower {
     pub(super) fields: watch::Receiver<Result<Fields, Error>>,
     _task: Task,
@@ -54,7 +54,7 @@ impl CatalogFollower {
     }
 }
 
-/// Copies a module from the mesh to the disk, and then wakes the manager.
+/// Copies a module from the mesh to the disk, and then wakes the reconciler.
 pub(super) struct Download {
     started: Instant,
     error: watch::Receiver<Option<String>>,

@@ -28,7 +28,7 @@ use crate::storage::{Record, Records, Version};
 /// Interval at which certificates and the policy are checked again.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
-struct Manager {
+struct Reconciler {
     shared: Arc<Shared>,
     node: Node,
     runners: BTreeMap<String, Runner>,
@@ -46,7 +46,7 @@ pub(crate) async fn run(shared: Arc<Shared>, started: oneshot::Sender<()>) {
     let _stopped = shared.stopped.clone().drop_guard();
     let Ok(node) = shared.node() else { return };
     let saved = shared.records.lock().await.clone();
-    let mut manager = Manager {
+    let mut reconciler = Reconciler {
         shared: shared.clone(),
         node,
         runners: BTreeMap::new(),
@@ -57,29 +57,29 @@ pub(crate) async fn run(shared: Arc<Shared>, started: oneshot::Sender<()>) {
         saved,
         problems: Vec::new(),
     };
-    manager.reconcile().await;
-    let attempts = join_all(manager.runners.values().map(Runner::first_attempt));
+    reconciler.reconcile().await;
+    let attempts = join_all(reconciler.runners.values().map(Runner::first_attempt));
     tokio::spawn(async move {
         attempts.await;
         let _ = started.send(());
     });
     loop {
-        let is_enabled = manager.node.operator().config().plugins.enabled;
+        let is_enabled = reconciler.node.operator().config().plugins.enabled;
         tokio::select! {
             biased;
             () = shared.stop.cancelled() => break,
             () = shared.changed.notified() => {}
             () = sleep(REVIEW_INTERVAL), if is_enabled => {}
         }
-        manager.reconcile().await;
+        reconciler.reconcile().await;
     }
     let mut records = shared.records.lock().await;
-    records.values_mut().for_each(|record| manager.note_running(record));
-    let runners = std::mem::take(&mut manager.runners).into_values();
-    tokio::join!(join_all(runners.map(Runner::stop)), manager.save(&records));
+    records.values_mut().for_each(|record| reconciler.note_running(record));
+    let runners = std::mem::take(&mut reconciler.runners).into_values();
+    tokio::join!(join_all(runners.map(Runner::stop)), reconciler.save(&records));
 }
 
-impl Manager {
+impl Reconciler {
     async fn reconcile(&mut self) {
         let shared = self.shared.clone();
         let is_enabled = self.node.operator().config().plugins.enabled;
