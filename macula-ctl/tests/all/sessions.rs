@@ -1,6 +1,6 @@
 //! Nodes and commands across login sessions, closed terminals and resource limits.
 
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -198,18 +198,25 @@ fn node_survives_running_out_of_file_descriptors() {
     let user = User::new();
     let limited = ["sh", "-c", "ulimit -n 48; exec \"$0\" \"$@\""];
     let node = user.launched("node", user.command_by(&limited, &[&START[..], &["node"]].concat()));
-    let subscribe = |_| user.command(&["subscribe", "a.b"]).stderr(Stdio::null()).spawn().unwrap();
-    let mut clients: Vec<_> = (0..45).map(subscribe).collect();
-    let refused = |clients: &mut Vec<std::process::Child>| {
-        clients.iter_mut().find_map(|client| client.try_wait().unwrap()).map(|status| status.code())
+    // Clients start one by one. If they connect at once, all may be rejected during a peak that then passes.
+    let mut clients = Vec::new();
+    let (mut rejected, printed) = loop {
+        assert!(clients.len() < 48, "no client was rejected");
+        let mut client = user.command(&["subscribe", "a.b"]).stderr(Stdio::piped()).spawn().unwrap();
+        let mut stderr = BufReader::new(client.stderr.as_mut().unwrap());
+        let mut printed = String::new();
+        stderr.read_line(&mut printed).unwrap();
+        if !printed.contains("subscribed to") {
+            stderr.read_to_string(&mut printed).unwrap();
+            break (client, printed);
+        }
+        clients.push(client);
     };
-    wait_until("a client is rejected", || refused(&mut clients) == Some(Some(8)));
+    assert_eq!(rejected.wait().unwrap().code(), Some(8));
+    assert!(printed.contains("48 open files"), "{printed}");
     let status = user.json(&["status"]);
     let health = status["health"].as_str().unwrap();
     assert!(health.contains("its limit of 48 open files") && !health.contains(['\\', '\n']), "{health}");
-    let subscribed = user.ctl(&["subscribe", "a.b"]);
-    assert_eq!(subscribed.code(), 8);
-    assert!(subscribed.stderr().contains("48 open files"), "{}", subscribed.stderr());
     let log = user.wait_for_log("node", "serving only one client at a time");
     assert_eq!(log.matches("serving only one client at a time").count(), 1, "{log}");
     for client in &mut clients {
