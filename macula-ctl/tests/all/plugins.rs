@@ -111,24 +111,20 @@ fn test_runs_a_module_without_a_node() {
 
     let options = "--topic raw/t --payload -3.5 --payload ! --payload b --tick --set label=x --header unit=F";
     let printed = test(options, 7);
-    let expected =
-        ["info: ready", "message raw.t  [unit=F]  -3.5", "out  [count=000001 label=x unit=F]  -3.5"];
-    assert_contains(&printed.stdout(), &expected);
-    assert_contains(&printed.stderr(), &["the plugin failed on 1 of 4 inputs"]);
-    let report: Value = serde_json::from_str(&test(&format!("{options} -o json"), 7).stdout()).unwrap();
-    let runs = report["runs"].as_array().unwrap();
+    assert_contains(&printed.stdout(), &["info: ready\nout  -3.5\n", "units of fuel"]);
+    assert_contains(&printed.stderr(), &["the plugin failed: trapped"]);
+    let lines = test(&format!("{options} -o json"), 7).stdout();
+    let runs: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(runs[1]["error"]["kind"], "trap");
-    assert_eq!(count_of(&runs[2]["outputs"][0]), 2, "the trap has discarded its change to the state");
-    assert_eq!(runs[3]["handler"], "tick");
+    let headers = json!([["unit", "F"], ["count", "000002"], ["label", "x"]]);
+    assert_eq!(runs[2]["outputs"][0]["headers"], headers, "the trap has not changed the state");
+    assert_eq!(runs[3]["handler"], "on_tick");
     assert!(runs[3]["fuel"].as_u64().unwrap() > 0);
 
-    assert_contains(&test("--call echo --payload hello", 0).stdout(), &["reply     hello"]);
-    assert_contains(&test("--topic t --validate --payload {}", 0).stdout(), &["accepted"]);
-    assert_contains(
-        &test("--topic t --validate --payload 1", 7).stdout(),
-        &["rejected  expected a JSON object"],
-    );
-    assert_contains(&test("--tick --tag broken=1", 7).stderr(), &["failed to start: no sensor attached"]);
+    assert_contains(&test("--call echo --payload hello", 0).stdout(), &["reply: hello"]);
+    assert_contains(&test("--topic t --validate --payload {}", 0).stdout(), &["succeeded"]);
+    assert_contains(&test("--topic t --validate --payload 1", 7).stderr(), &["expected a JSON object"]);
+    assert_contains(&test("--tick --tag broken=1", 7).stderr(), &["no sensor attached"]);
     for options in ["", "--tick --payload 1", "--topic t --call c", "--topic a..b", "--tick --node b"] {
         test(options, 2);
     }
@@ -136,14 +132,14 @@ fn test_runs_a_module_without_a_node() {
     let module = wat::parse_str(GUEST).unwrap();
     let no_handlers =
         wat::parse_str(r#"(module (memory (export "memory") 1) (func (export "macula_abi_1")))"#);
-    for (name, content, cause) in [
-        ("empty.wasm", &b""[..], "not a binary WebAssembly module"),
-        ("guest.wat", GUEST.as_bytes(), "wat2wasm"),
-        ("truncated.wasm", &module[..100], "truncated.wasm"),
-        ("idle.wasm", &no_handlers.unwrap(), "on_tick"),
+    for (name, content, code, cause) in [
+        ("empty.wasm", &b""[..], 2, "not a binary WebAssembly module"),
+        ("guest.wat", GUEST.as_bytes(), 2, "wat2wasm"),
+        ("truncated.wasm", &module[..100], 7, "end-of-file"),
+        ("idle.wasm", &no_handlers.unwrap(), 7, "on_tick"),
     ] {
         fs::write(user.home().join(name), content).unwrap();
-        assert_contains(&run(&user, &format!("plugin test ~/{name} --tick"), 2).stderr(), &[cause]);
+        assert_contains(&run(&user, &format!("plugin test ~/{name} --tick"), code).stderr(), &[cause]);
     }
 }
 

@@ -96,7 +96,10 @@ fn print(handler: Handler, result: &Result<Outcome, Fault>, log: &[LogLine]) -> 
             document["error"] = json!({ "kind": fault.kind(), "message": fault.to_string() });
         }
     }
-    output::next(&document, || lines.join("\n"))
+    if !output::is_human_readable() {
+        return output::line(&document);
+    }
+    lines.iter().try_for_each(|line| output::print(&one_line(line)))
 }
 
 fn to_json(payload: &Payload) -> Value {
