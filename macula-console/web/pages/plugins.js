@@ -202,7 +202,7 @@ function nodeTable(name) {
       { title: 'Version', kind: 'number', width: '5.5rem', wide: true, by: ({ version }) => version ?? 0, show: ({ version }) => version },
       counter('Inputs', 'inputs'), counter('Outputs', 'outputs'), counter('Errors', 'errors', true), counter('Dropped', 'dropped', true),
       {
-        title: 'Log', width: '4rem', by: () => 0,
+        title: 'Log', width: '5rem', by: () => 0,
         show: ({ id, node_name, condition }) => condition !== 'offline' && h('a', { href: to('plugins', [name], { log: id }), 'aria-label': `Show the log on ${node_name}` }, 'Show'),
       },
     ]),
