@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use macula::authorization::{Principal, Right};
 use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
+use macula::plugin::OBJECT_PREFIX;
 use macula::{Node, Realm};
 use macula_proto::spelling::readable;
 use macula_proto::{Events, report};
@@ -136,8 +137,11 @@ impl Rights {
     /// Like [`check`](Self::check), but does not count or log a denial.
     pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
         let generation = self.shared.node.operator().policy_generation();
-        let is_internal =
-            matches!(right, Right::Call | Right::Register) && name.starts_with(INTERNAL_PROCEDURE_PREFIX);
+        let is_internal = match right {
+            Right::Call | Right::Register => name.starts_with(INTERNAL_PROCEDURE_PREFIX),
+            Right::State => name.starts_with(OBJECT_PREFIX),
+            _ => false,
+        };
         // Generation 0 means that there has never been a policy.
         if is_internal || generation == 0 {
             return !is_internal;
@@ -255,6 +259,7 @@ mod tests {
             !may(Right::Call, macula::gateway::SESSIONS_PROCEDURE),
             "clients must not reach other clients' sessions"
         );
+        assert!(!may(Right::State, "-_24plugins.catalog"), "it holds the plugins' settings");
         let policy = |text| Some(Policy::parse("test", text).unwrap());
         node.operator().set_policy(policy("[user.anna]\npublish = [\"home.#\"]\nsubscribe = [\"home.*\"]\n"));
         for _ in 0..2 {
