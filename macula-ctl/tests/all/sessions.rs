@@ -198,25 +198,24 @@ fn node_survives_running_out_of_file_descriptors() {
     let user = User::new();
     let limited = ["sh", "-c", "ulimit -n 48; exec \"$0\" \"$@\""];
     let node = user.launched("node", user.command_by(&limited, &[&START[..], &["node"]].concat()));
-    // Clients start one by one. If they connect at once, all may be rejected during a peak that then passes.
+    // A client briefly needs more than one descriptor, so it can be rejected before the shortage is permanent.
     let mut clients = Vec::new();
-    let (mut rejected, printed) = loop {
-        assert!(clients.len() < 48, "no client was rejected");
+    let mut health = String::new();
+    wait_until("a client and the status both name the limit", || {
         let mut client = user.command(&["subscribe", "a.b"]).stderr(Stdio::piped()).spawn().unwrap();
         let mut stderr = BufReader::new(client.stderr.as_mut().unwrap());
         let mut printed = String::new();
         stderr.read_line(&mut printed).unwrap();
-        if !printed.contains("subscribed to") {
-            stderr.read_to_string(&mut printed).unwrap();
-            break (client, printed);
+        if printed.contains("subscribed to") {
+            clients.push(client);
+            return false;
         }
-        clients.push(client);
-    };
-    assert_eq!(rejected.wait().unwrap().code(), Some(8));
-    assert!(printed.contains("48 open files"), "{printed}");
-    let status = user.json(&["status"]);
-    let health = status["health"].as_str().unwrap();
-    assert!(health.contains("its limit of 48 open files") && !health.contains(['\\', '\n']), "{health}");
+        stderr.read_to_string(&mut printed).unwrap();
+        assert_eq!(client.wait().unwrap().code(), Some(8), "{printed}");
+        health = user.json(&["status"])["health"].as_str().unwrap().to_owned();
+        printed.contains("48 open files") && health.contains("its limit of 48 open files")
+    });
+    assert!(!health.contains(['\\', '\n']), "{health}");
     let log = user.wait_for_log("node", "serving only one client at a time");
     assert_eq!(log.matches("serving only one client at a time").count(), 1, "{log}");
     for client in &mut clients {
