@@ -128,7 +128,7 @@ fn generate(binary: &Path, language: &str, project: &Path) -> Result<(), String>
 fn run_tests(command: Command, tests: &mut Tally) -> Result<(), String> {
     let passed_before = tests.passed;
     watch(command, |line| {
-        *tests += Tally::of_line(line).or_else(|| Tally::of_node_line(line)).unwrap_or_default()
+        *tests += Tally::of_line(line).or_else(|| Tally::of_node_line(line)).unwrap_or_default();
     })?;
     if tests.passed > passed_before { Ok(()) } else { Err("no test ran".into()) }
 }
