@@ -57,6 +57,7 @@ pages! {
     bridges: "docs/BRIDGES.md";
     mqtt_needs_mosquitto: "docs/MQTT.md";
     http_needs_curl: "docs/HTTP.md";
+    graphql_needs_curl: "docs/GRAPHQL.md";
     policy: "docs/POLICY.md";
     console_needs_curl: "docs/CONSOLE.md";
     state: "docs/STATE.md";
