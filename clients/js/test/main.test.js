@@ -1,48 +1,18 @@
-// Tests of the client against real nodes.
+// Tests of the client against real nodes. The imports add the other tests.
 
 import assert from 'node:assert/strict';
-import { once } from 'node:events';
-import { readFile } from 'node:fs/promises';
-import { createServer } from 'node:http';
-import { after, before, test } from 'node:test';
+import { test } from 'node:test';
 
-import { chromium } from 'playwright-core';
 import { WebSocket } from 'ws';
 
-import { Mesh, until } from '../../../macula-console/web/test/mesh.js';
+import { until } from '../../../macula-console/web/test/mesh.js';
 import { connect } from '../macula.js';
 import './faults.js';
+import { gateway, mesh, openPage } from './fixture.js';
+import './graphql/clients.js';
+import './graphql/conformance.js';
+import './graphql/example.js';
 import { TcpProxy } from './proxy.js';
-
-const PAGES = new URL('../', import.meta.url);
-const TYPES = { html: 'text/html', js: 'text/javascript' };
-
-let mesh;
-let pages;
-let gateway;
-
-before(async () => {
-  pages = createServer(async ({ url }, response) => {
-    const { pathname } = new URL(url, 'http://pages');
-    response.setHeader('content-type', TYPES[pathname.split('.').pop()] ?? 'text/plain');
-    response.end(await readFile(new URL(`.${pathname}`, PAGES)).catch(() => ''));
-  });
-  pages.listen(0, '127.0.0.1');
-  await once(pages, 'listening');
-  process.env.MACULA_GATEWAY_ORIGINS = origin();
-  process.env.MACULA_GATEWAY_HTTP = '127.0.0.1:0';
-  mesh = await Mesh.start({ kitchen: [], attic: [] });
-  gateway = await address(mesh.nodes[0]);
-});
-
-after(async () => {
-  pages?.close();
-  await mesh?.stop();
-});
-
-const origin = () => `http://127.0.0.1:${pages.address().port}`;
-
-const address = async (node) => (await node.get('/v1/status')).doors.find(({ key }) => key === 'gateway.http').addr;
 
 /** Connects a client that is closed when the test ends. */
 async function client(context, where = `ws://${gateway}`, options = {}) {
@@ -230,12 +200,9 @@ test('removing the user ends the client and its subscriptions', async (context) 
 });
 
 test('the dashboard shows retained and new messages as text', async (context) => {
-  const browser = await chromium.launch({ executablePath: process.env.MACULA_BROWSER ?? '/usr/bin/chromium' });
-  context.after(() => browser.close());
   const [kitchen] = mesh.nodes;
   await kitchen.run('publish', 'home.name', '<b>Anna</b>', '--retain');
-  const tab = await browser.newPage();
-  await tab.goto(`${origin()}/example/dashboard.html?gateway=ws://${gateway}`);
+  const tab = await openPage(context, `example/dashboard.html?gateway=ws://${gateway}`);
   await tab.getByRole('row', { name: 'home.name <b>Anna</b>' }).waitFor();
   await tab.getByRole('textbox', { name: 'Message' }).fill('off');
   await tab.getByRole('button', { name: 'Publish' }).click();
