@@ -55,9 +55,14 @@ impl Hub {
 
     /// Waits until the policy no longer allows the client to subscribe durably to `pattern`.
     pub(crate) async fn until_forbidden(&self, client: &Client, pattern: &str) -> Forbidden {
+        self.until_denied(|| check_rights(client, pattern)).await
+    }
+
+    /// Repeats `check` after each change of the policy, until it fails.
+    pub(crate) async fn until_denied(&self, check: impl Fn() -> Result<(), Forbidden>) -> Forbidden {
         loop {
             let changed = self.policy_changed.notified();
-            if let Err(forbidden) = check_rights(client, pattern) {
+            if let Err(forbidden) = check() {
                 return forbidden;
             }
             changed.await;

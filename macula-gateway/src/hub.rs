@@ -44,7 +44,9 @@ pub(crate) struct Hub {
     pub(crate) statistics: Statistics,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) durable_reservations: Reservations,
-    /// Wakes the consumers of durable subscriptions when the policy changes.
+    #[cfg(feature = "graphql")]
+    pub(crate) graphql_windows: crate::http::DurableWindows,
+    /// Wakes the consumers of durable subscriptions and shared state when the policy changes.
     pub(crate) policy_changed: Notify,
     /// Locked during [`refresh`](Self::refresh), so that no caller returns while another is still applying a
     /// change.
@@ -103,6 +105,8 @@ impl Hub {
             events,
             quotas,
             durable_reservations: Reservations::default(),
+            #[cfg(feature = "graphql")]
+            graphql_windows: crate::http::DurableWindows::default(),
             policy_changed: Notify::new(),
             enforced: Mutex::default(),
             started: Instant::now(),
@@ -120,7 +124,7 @@ impl Hub {
         let client = self.admit(&login).await;
         match &client {
             // Every HTTP request signs in separately, so logging them would be too noisy.
-            Ok(client) if client.protocol == Protocol::Http => {}
+            Ok(client) if client.protocol.is_per_request() => {}
             Ok(client) => {
                 let user = client.user().escape_debug();
                 let id = client.id.escape_debug();

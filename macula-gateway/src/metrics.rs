@@ -17,17 +17,27 @@ pub(crate) enum Protocol {
     Mqtt,
     Http,
     WebSocket,
+    /// GraphQL over HTTP, including server-sent events.
+    GraphQl,
+    GraphQlSocket,
 }
 
 impl Protocol {
-    const ALL: [Self; 3] = [Self::Mqtt, Self::Http, Self::WebSocket];
+    const ALL: [Self; 5] = [Self::Mqtt, Self::Http, Self::WebSocket, Self::GraphQl, Self::GraphQlSocket];
 
     pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::Mqtt => "mqtt",
             Self::Http => "http",
             Self::WebSocket => "websocket",
+            Self::GraphQl => "graphql",
+            Self::GraphQlSocket => "graphql-ws",
         }
+    }
+
+    /// Returns whether a client signs in for each request.
+    pub(crate) const fn is_per_request(self) -> bool {
+        matches!(self, Self::Http | Self::GraphQl)
     }
 }
 

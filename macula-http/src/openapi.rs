@@ -225,6 +225,12 @@ impl<'d> Operation<'d> {
             Some(json!({ "required": true, "content": { "application/json": { "schema": schema } } }));
     }
 
+    /// Declares a JSON request body that the handler validates itself, for protocols that prescribe their own errors.
+    pub fn takes_unchecked_body<B: JsonSchema>(&mut self) {
+        self.takes_body::<B>();
+        self.accepted.body = AcceptedBody::Anything;
+    }
+
     /// Declares fields that may be sent either as a query or as a JSON body.
     pub fn takes_query_or_body<W: JsonSchema>(&mut self) {
         let others = self.parameters.len();

@@ -20,14 +20,14 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
 use super::message::as_event;
-use super::request::{Request, pattern};
+use super::request::Request;
 use super::session::{self, ResumePoint, SESSION_EXPIRY, Session};
 use super::topics::TopicValue;
 use crate::client::Client;
-use crate::session::{Attached, Promise, Quality, RetainedWanted, Wanted};
+use crate::session::{Attached, Promise, RetainedWanted};
 
 /// Idle time after which a comment is sent, so that both sides detect a broken connection.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Maximum number of events buffered for writing. Further messages stay in the session's queue.
 const WAITING_MAX: usize = 64;
@@ -108,16 +108,7 @@ pub(super) async fn subscribe(
 
     let retained = if options.retained { RetainedWanted::IfNew } else { RetainedWanted::No };
     for text in std::iter::once(first).chain(options.also.iter().map(String::as_str)) {
-        let wanted = Wanted {
-            pattern: pattern(text)?,
-            group: None,
-            quality: Quality::AtLeastOnce,
-            raises_quality: true,
-            no_local: false,
-            retained,
-            keeps_retain_flag: false,
-            identifier: None,
-        };
+        let wanted = session::subscription(text, None, retained)?;
         attached.adopt_spelling(text);
         attached.subscribe(wanted).await?;
     }

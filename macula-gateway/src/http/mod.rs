@@ -2,13 +2,17 @@
 //!
 //! ```text
 //!   serve ──► origin (CORS) ──► routes (authentication) ──┬─► topics, events, durable, procedures, state
+//!                                                         ├─► graphql
 //!                                                         └─► socket ── hello ──► session, calls
 //! ```
 
+mod consumer;
 mod content;
 mod durable;
 mod events;
 mod failures;
+#[cfg(feature = "graphql")]
+mod graphql;
 mod message;
 mod origin;
 mod procedures;
@@ -29,6 +33,8 @@ use crate::hub::Hub;
 use crate::listen::Connection;
 use upgraded::Upgrades;
 
+#[cfg(feature = "graphql")]
+pub(crate) use graphql::DurableWindows;
 pub(crate) use socket::{WebSocket, link_config};
 
 /// Serves a connection on the `gateway.http` listener until it closes.

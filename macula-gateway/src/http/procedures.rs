@@ -21,9 +21,9 @@ use crate::hub::Hub;
 pub(super) struct CallOptions {
     /// Timeout in milliseconds. Defaults to the node's call timeout, which is 5 s unless configured.
     #[serde(deserialize_with = "whole_if_any")]
-    timeout_ms: Option<u64>,
+    pub(super) timeout_ms: Option<u64>,
     /// Whether the procedure may safely run twice, which allows a retry on another provider.
-    idempotent: bool,
+    pub(super) idempotent: bool,
 }
 
 impl CallOptions {

@@ -25,6 +25,9 @@ use crate::metrics::Protocol;
 pub(super) enum Users {
     /// Authenticated clients, subject to the policy.
     Clients,
+    /// Like `Clients`, except that a WebSocket authenticates after its upgrade.
+    #[cfg(feature = "graphql")]
+    GraphQlClients,
     Anybody,
 }
 
@@ -32,8 +35,8 @@ impl Users {
     /// Returns the text for the OpenAPI description, or `None` for a public route.
     pub(super) const fn description(self) -> Option<&'static str> {
         match self {
-            Self::Clients => Some("gateway clients, subject to the policy"),
             Self::Anybody => None,
+            _ => Some("gateway clients, subject to the policy"),
         }
     }
 }
@@ -67,12 +70,18 @@ impl Request {
         request: extract::Request,
         users: Users,
     ) -> Result<Self, Failure> {
-        let client = match users {
+        let protocol = match users {
             Users::Anybody => None,
-            Users::Clients => {
+            Users::Clients => Some(Protocol::Http),
+            #[cfg(feature = "graphql")]
+            Users::GraphQlClients => (!is_upgrade(request.headers())).then_some(Protocol::GraphQl),
+        };
+        let client = match protocol {
+            None => None,
+            Some(protocol) => {
                 let line = request.extensions().get::<ConnectionInfo>().ok_or(Error::Closed)?;
                 let given = Credentials::of(request.headers())?;
-                let client = sign_in(&hub, line, &given, Protocol::Http).await?;
+                let client = sign_in(&hub, line, &given, protocol).await?;
                 hub.clients.requesters.check(&client, Instant::now()).map_err(|wait| too_fast(&hub, wait))?;
                 Some(client)
             }
@@ -97,6 +106,12 @@ impl Request {
     pub(super) fn client(&self) -> Result<&Arc<Client>, Failure> {
         self.client.as_ref().ok_or_else(|| SignInError::PasswordNeeded.into())
     }
+}
+
+/// Returns whether a request asks for a WebSocket.
+#[cfg(feature = "graphql")]
+pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
+    headers.get("upgrade").is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 /// Counts a rate-limited request and returns its 429 response.
@@ -126,6 +141,18 @@ impl Credentials {
             ))
         })?;
         Ok(Self { user: Some(user.into()), password: Some(password.into()) })
+    }
+
+    /// Returns these credentials from a WebSocket's first message, or those of its upgrade request if it names no
+    /// user.
+    pub(super) fn or_header(self, headers: &HeaderMap) -> Result<Self, Failure> {
+        match self.user {
+            Some(_) => Ok(self),
+            None if self.password.is_some_and(|password| !password.is_empty()) => {
+                Err(Failure::invalid("`password` needs `user`"))
+            }
+            None => Self::of(headers),
+        }
     }
 }
 

@@ -90,7 +90,29 @@ fn sections() -> Vec<Section> {
         Section { name: "durable", routes: durable },
         Section { name: "procedures", routes: procedures },
         Section { name: "state", routes: state },
+        #[cfg(feature = "graphql")]
+        Section { name: "graphql", routes: graphql_routes() },
         Section { name: "connections", routes: connections },
+    ]
+}
+
+#[cfg(feature = "graphql")]
+fn graphql_routes() -> Vec<macula_http::Route<Request, Users>> {
+    use super::graphql::endpoint;
+
+    vec![
+        get(
+            "/v1/graphql",
+            Users::GraphQlClients,
+            endpoint::get,
+            "Runs a GraphQL query or subscription, or opens a WebSocket for `graphql-transport-ws`.",
+        ),
+        post(
+            "/v1/graphql",
+            Users::GraphQlClients,
+            endpoint::post,
+            "Runs a GraphQL operation. A subscription needs `Accept: text/event-stream`.",
+        ),
     ]
 }
 

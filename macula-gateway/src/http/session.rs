@@ -7,9 +7,10 @@ use data_encoding::BASE64URL_NOPAD;
 use macula_http::Failure;
 use sha2::{Digest as _, Sha256};
 
+use super::request;
 use crate::client::Client;
 use crate::hub::Hub;
-use crate::session::{Attached, Promise, SessionName, SessionOptions};
+use crate::session::{Attached, Promise, Quality, RetainedWanted, SessionName, SessionOptions, Wanted};
 
 /// How long a session is kept after its client disconnects.
 pub(super) const SESSION_EXPIRY: Duration = Duration::from_secs(60);
@@ -68,6 +69,27 @@ pub(super) async fn resume(
     let (attached, _) = attach(&token).await?;
     client.session_id.get_or_init(|| session_id(&token).into());
     Ok(Session { token, attached: Arc::new(attached), is_resumed: false })
+}
+
+/// Validates a client's request to subscribe to `pattern`, which may be in any spelling.
+pub(super) fn subscription(
+    pattern: &str,
+    group: Option<String>,
+    retained: RetainedWanted,
+) -> Result<Wanted, Failure> {
+    if group.is_some() && retained != RetainedWanted::No {
+        return Err(macula::Error::Subscribe(macula::pubsub::SubscribeError::RetainedInGroup).into());
+    }
+    Ok(Wanted {
+        pattern: request::pattern(pattern)?,
+        group: group.map(Into::into),
+        quality: Quality::AtLeastOnce,
+        raises_quality: true,
+        no_local: false,
+        retained,
+        keeps_retain_flag: false,
+        identifier: None,
+    })
 }
 
 /// Derives the session id shown in client lists and logs. Showing the token would allow session hijacking.

@@ -1,6 +1,7 @@
 //! HTTP access to shared state.
 
 use axum::Json;
+use bytes::Bytes;
 use macula::authorization::Right;
 use macula_http::answer::{Document, Replicated, json};
 use macula_http::input::{Path, Query};
@@ -11,11 +12,13 @@ use serde::Deserialize;
 
 use super::content::Content;
 use super::request::Request;
+use crate::client::Client;
+use crate::hub::Hub;
 
 /// The operation to apply with the request body.
 #[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-enum Change {
+pub(super) enum Change {
     /// Sets the value.
     #[default]
     Set,
@@ -33,12 +36,12 @@ enum Change {
 #[schemars(rename = "How")]
 pub(super) struct ChangeOptions {
     /// The operation. Defaults to `set`.
-    change: Change,
+    pub(super) change: Change,
     /// Lifetime of the value in milliseconds. Only valid with `set`.
     #[serde(deserialize_with = "whole_if_any")]
-    for_ms: Option<u64>,
+    pub(super) for_ms: Option<u64>,
     /// `lww`, `mv`, `counter`, `set` or `map`. Required only if several objects share the name.
-    kind: Option<String>,
+    pub(super) kind: Option<String>,
 }
 
 /// Selects one of several objects that share a name.
@@ -48,9 +51,40 @@ pub(super) struct WhichKind {
     kind: Option<String>,
 }
 
+impl ChangeOptions {
+    /// Changes the object `name` on behalf of `client`. `bytes` is the value, set element or increment.
+    pub(super) async fn apply(
+        self,
+        hub: &Hub,
+        client: &Client,
+        name: String,
+        bytes: Bytes,
+    ) -> Result<StateChanged, Failure> {
+        let location = location(client, name, self.kind)?;
+        let update = match (self.change, self.for_ms) {
+            (Change::Set, for_ms) => StateUpdate::Write { value: bytes, for_ms },
+            (_, Some(_)) => return Err(Failure::invalid("`for_ms` applies only to `change=set`")),
+            (Change::Add, None) => StateUpdate::Add(vec![bytes]),
+            (Change::Remove, None) => StateUpdate::Remove(vec![bytes]),
+            (Change::Incr, None) => {
+                let by = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse().ok());
+                let by = by.ok_or_else(|| {
+                    Failure::invalid("a counter increment must be an integer, such as `-1`")
+                })?;
+                StateUpdate::Increment(by)
+            }
+        };
+        state::apply(&hub.node, &location, update, 0).await
+    }
+}
+
 /// Checks that the client may access the object, and returns its address.
-fn location(request: &Request, name: String, kind: Option<String>) -> Result<StateLocation, Failure> {
-    request.client()?.may(Right::State, &name)?;
+pub(super) fn location(
+    client: &Client,
+    name: String,
+    kind: Option<String>,
+) -> Result<StateLocation, Failure> {
+    client.may(Right::State, &name)?;
     Ok(StateLocation { name, kind, ..StateLocation::default() })
 }
 
@@ -59,7 +93,7 @@ pub(super) async fn read(
     Path(name): Path<String>,
     Query(which): Query<WhichKind>,
 ) -> Result<Replicated<Json<StateObject>>, Failure> {
-    let location = location(&request, name, which.kind)?;
+    let location = location(request.client()?, name, which.kind)?;
     state::read(&request.hub.node, location).await
 }
 
@@ -69,24 +103,10 @@ pub(super) async fn change(
     Query(options): Query<ChangeOptions>,
     Content(payload): Content,
 ) -> Document<StateChanged> {
-    let location = location(&request, name, options.kind)?;
     if let Some((name, _)) = payload.headers.iter().next() {
         return Err(Failure::invalid(format!("shared state has no headers: leave out `Macula-{name}`")));
     }
-    let bytes = payload.bytes;
-    let update = match (options.change, options.for_ms) {
-        (Change::Set, for_ms) => StateUpdate::Write { value: bytes, for_ms },
-        (_, Some(_)) => return Err(Failure::invalid("`for_ms` applies only to `change=set`")),
-        (Change::Add, None) => StateUpdate::Add(vec![bytes]),
-        (Change::Remove, None) => StateUpdate::Remove(vec![bytes]),
-        (Change::Incr, None) => {
-            let by = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse().ok());
-            let by =
-                by.ok_or_else(|| Failure::invalid("a counter increment must be an integer, such as `-1`"))?;
-            StateUpdate::Increment(by)
-        }
-    };
-    json(state::apply(&request.hub.node, &location, update, 0).await?)
+    json(options.apply(&request.hub, request.client()?, name, payload.bytes).await?)
 }
 
 pub(super) async fn delete(
@@ -94,6 +114,6 @@ pub(super) async fn delete(
     Path(name): Path<String>,
     Query(which): Query<WhichKind>,
 ) -> Document<StateChanged> {
-    let location = location(&request, name, which.kind)?;
+    let location = location(request.client()?, name, which.kind)?;
     json(state::delete(&request.hub.node, &location, 0).await?)
 }

@@ -7,7 +7,7 @@ use axum::response::Response;
 use macula::Name;
 use macula::authorization::Right;
 use macula::pubsub::spelling::{Spelling, canonical, readable};
-use macula::pubsub::{Payload, RetainedMessage, Turn};
+use macula::pubsub::{Pattern, Payload, RetainedMessage, Turn};
 use macula_http::answer::{Answer, Document, Events, JsonBody, Replicated, json, line};
 use macula_http::input::{Path, Query};
 use macula_http::messaging::{check_lifetime, name};
@@ -20,6 +20,8 @@ use serde::{Deserialize, Serialize};
 use super::content::{Content, JsonPayload};
 use super::events::{self, Subscribe};
 use super::request::{Request, pattern};
+use crate::client::Client;
+use crate::hub::Hub;
 use crate::mqtt::is_reserved;
 use crate::publish::{Outgoing, Reached};
 use crate::router::is_shown;
@@ -180,9 +182,8 @@ pub(super) async fn read(
             .hint(Some("send the header `Accept: text/event-stream`, or leave them out")));
     }
     let pattern = pattern(&topic)?;
-    request.client()?.may(Right::Subscribe, pattern.as_str())?;
     let node = &request.hub.node;
-    let mut found = RetainedList::find(node, node.realm(), pattern.as_str()).await?;
+    let mut found = find_retained(&request.hub, request.client()?, &pattern).await?;
     let is_complete = found.failed == 0;
     if !pattern.is_exact() {
         let format = ValuesFormat(Spelling::for_pattern(&topic));
@@ -199,6 +200,16 @@ pub(super) async fn read(
         Failure::not_found(format!("`{topic}` has no retained value")).hint(hint)
     })?;
     Ok(Replicated { answer: Read::One(Content(visible(value.payload))), is_complete })
+}
+
+/// Looks up retained values on behalf of `client`.
+pub(super) async fn find_retained(
+    hub: &Hub,
+    client: &Client,
+    pattern: &Pattern,
+) -> Result<RetainedList, Failure> {
+    client.may(Right::Subscribe, pattern.as_str())?;
+    RetainedList::find(&hub.node, hub.node.realm(), pattern.as_str()).await
 }
 
 /// Removes internal headers.

@@ -89,7 +89,7 @@ impl CloseReason {
     }
 
     /// Returns the status code and reason of the close frame (RFC 6455, section 7.4).
-    const fn close_frame(self) -> Option<(u16, &'static str)> {
+    pub(super) const fn close_frame(self) -> Option<(u16, &'static str)> {
         Some(match self {
             Self::Gone => return None,
             Self::Refused => (1008, "not signed in"),
@@ -168,7 +168,13 @@ pub(super) async fn serve(
         }
         Err(end) => end,
     };
-    let Some((code, reason)) = end.close_frame() else { return };
+    if let Some((code, reason)) = end.close_frame() {
+        close(sink, reader, code, reason).await;
+    }
+}
+
+/// Sends a close frame, and briefly waits for the client's.
+pub(super) async fn close(mut sink: Sink, mut reader: Reader, code: u16, reason: &str) {
     let close = async {
         let frame = CloseFrame { code: code.into(), reason: reason.into() };
         sink.send(Message::Close(Some(frame))).await?;
@@ -221,13 +227,7 @@ async fn hello(
         return Err(Failure::invalid("the first message must be `hello`, as in {\"id\":1,\"do\":\"hello\"}"));
     }
     let Hello { user, password, confirm, resume } = command.rest()?;
-    let given = match user {
-        Some(_) => Credentials { user, password },
-        None if password.as_ref().is_some_and(|password| !password.is_empty()) => {
-            return Err(Failure::invalid("`password` needs `user`"));
-        }
-        None => Credentials::of(headers)?,
-    };
+    let given = Credentials { user, password }.or_header(headers)?;
     let client = sign_in(hub, line, &given, Protocol::WebSocket).await?;
     let after = resume.as_ref().map_or(0, |resume| resume.after);
     let resume_point = resume.map(|resume| ResumePoint { token: resume.session, after: resume.after });
@@ -300,14 +300,14 @@ async fn listen(
 }
 
 /// The receiving half of a client's WebSocket.
-struct Reader {
-    stream: SplitStream<WebSocket>,
-    progress: Progress,
+pub(super) struct Reader {
+    pub(super) stream: SplitStream<WebSocket>,
+    pub(super) progress: Progress,
 }
 
 impl Reader {
     /// Returns the next text message. Cancel-safe.
-    async fn next(&mut self) -> Result<Utf8Bytes, CloseReason> {
+    pub(super) async fn next(&mut self) -> Result<Utf8Bytes, CloseReason> {
         loop {
             match self.progress.unless_idle(IDLE_TIMEOUT, self.stream.next()).await.flatten() {
                 Some(Ok(Message::Text(text))) => return Ok(text),

@@ -1,35 +1,25 @@
 //! Delivery of durable subscriptions to a WebSocket client.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
-use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
+use macula::pubsub::Pattern;
 use macula::pubsub::spelling::Spelling;
-use macula::pubsub::{Message, Pattern, SubscribeOptions};
 use macula_http::{ErrorCode, Failure, whole};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use tokio::task::coop::consume_budget;
 
 use super::writer::Responses;
 use crate::client::Client;
-use crate::durable::{check_rights, may_read};
+use crate::http::consumer::{Consumed, Consumer, Window};
 use crate::http::durable::DurableMessage;
 use crate::http::request::pattern;
 use crate::hub::Hub;
 
 /// Maximum number of durable subscriptions that one connection consumes at once.
 const CONSUMERS_MAX: usize = 64;
-
-/// Number and total size of one subscription's unacknowledged messages at which delivery pauses.
-const WINDOW_MESSAGES: usize = 1_000;
-const WINDOW_BYTES: usize = 1024 * 1024;
 
 /// The fields of a durable `subscribe` command.
 #[derive(Deserialize)]
@@ -53,7 +43,7 @@ struct ConsumerHandle {
 }
 
 /// The task that sends one subscription's messages to the client.
-struct Consumer {
+struct Forwarder {
     hub: Arc<Hub>,
     client: Arc<Client>,
     responses: Responses,
@@ -63,24 +53,6 @@ struct Consumer {
     spelling: Spelling,
     window: Arc<Window>,
 }
-
-/// The messages that have been sent to the client but not acknowledged.
-#[derive(Default)]
-struct Window {
-    state: Mutex<WindowState>,
-    advanced: Notify,
-}
-
-#[derive(Default)]
-struct WindowState {
-    messages: VecDeque<Unacknowledged>,
-    bytes: usize,
-    /// Highest sequence number that the client has acknowledged.
-    acknowledged: u64,
-}
-
-/// Declines a message when it is dropped. Dropping the bare [`Message`] would acknowledge it.
-struct Unacknowledged(Message);
 
 #[derive(Serialize)]
 struct MessageEvent {
@@ -113,10 +85,9 @@ impl Consumers {
             return Err(Failure::new(ErrorCode::Overloaded, why));
         }
         let window = Arc::<Window>::default();
-        window.acknowledge(after);
         let spelling = Spelling::for_pattern(&wanted);
-        let consumer = Consumer { hub, client, responses, id, pattern, spelling, window: window.clone() };
-        let task = tokio::spawn(consumer.run(name.clone(), after));
+        let forwarder = Forwarder { hub, client, responses, id, pattern, spelling, window: window.clone() };
+        let task = tokio::spawn(forwarder.run(name.clone(), after));
         self.0.insert(name, ConsumerHandle { task, window });
         Ok(())
     }
@@ -140,18 +111,26 @@ impl Drop for ConsumerHandle {
     }
 }
 
-impl Consumer {
+impl Forwarder {
     async fn run(self, name: String, after: u64) {
-        let (subscription, backlog) = match self.attach(&name, after).await {
-            Ok(attached) => attached,
+        let attaching = Consumer::attach(
+            &self.hub,
+            self.client.clone(),
+            &name,
+            self.pattern.clone(),
+            after,
+            self.window.clone(),
+        );
+        let consumer = match attaching.await {
+            Ok(consumer) => consumer,
             Err(failure) => {
                 let failure = failure.with_names(&self.hub.node);
                 return self.responses.answer::<()>(Some(self.id), Err(failure)).await;
             }
         };
-        self.responses.answer(Some(self.id), Ok(json!({ "resumed": backlog.is_some() }))).await;
+        self.responses.answer(Some(self.id), Ok(json!({ "resumed": consumer.is_resumed }))).await;
         let Err(failure) = tokio::select! {
-            ended = self.deliver(subscription, backlog.unwrap_or(0)) => ended,
+            ended = self.deliver(consumer) => ended,
             forbidden = self.hub.until_forbidden(&self.client, self.pattern.as_str()) => Err(Failure::from(forbidden)),
         };
         // Do not report a shutdown. The connection is about to close, and the client resubscribes after reconnecting.
@@ -163,114 +142,18 @@ impl Consumer {
         }
     }
 
-    /// Returns the subscription and, unless it is new, the number of messages in its backlog.
-    async fn attach(&self, name: &str, after: u64) -> Result<(DurableSubscription, Option<u64>), Failure> {
-        let admitted = self.hub.admit_durable(&self.client, name, self.pattern.as_str())?;
-        if after > 0 && admitted.backlog.is_none() {
-            return Err(Failure::from(DurableError::NotFound(name.into()))
-                .hint(Some("it was deleted or has expired: subscribe without `after` to create it again")));
-        }
-        macula_http::durable::check_position(name, admitted.backlog.as_ref(), after)?;
-        let options =
-            SubscribeOptions::default().durable(admitted.name.as_str()).map_err(Failure::invalid)?;
-        let node = &self.hub.node;
-        let subscription = node.subscribe_durable(node.realm(), self.pattern.as_str(), options).await?;
-        Ok((subscription, admitted.backlog.as_ref().map(|backlog| backlog.messages)))
-    }
-
-    /// Sends messages and gaps until the subscription ends. Only the first `backlog` messages can have reached
-    /// the client on an earlier connection.
-    async fn deliver(
-        &self,
-        mut subscription: DurableSubscription,
-        mut backlog: u64,
-    ) -> Result<Infallible, Failure> {
-        // A gap is held back until the next message shows whether the client has already passed it.
-        let mut lost = 0;
+    /// Sends messages and gaps until the subscription ends.
+    async fn deliver(&self, mut consumer: Consumer) -> Result<Infallible, Failure> {
         loop {
-            consume_budget().await;
-            if self.window.is_full() {
-                self.window.advanced.notified().await;
-                continue;
+            let Consumed { lost, message } =
+                consumer.next(|message| DurableMessage::of(message, self.spelling)).await?;
+            if lost > 0 {
+                self.responses.send_event(&json!({ "gap": { "subscription": self.id, "lost": lost } })).await;
             }
-            let mut next = pin!(subscription.recv());
-            let ready = next.as_mut().now_or_never();
-            let delivery = match ready {
-                Some(delivery) => delivery,
-                None => {
-                    self.send_gap(std::mem::take(&mut lost)).await;
-                    next.await
-                }
-            };
-            let mut message = match delivery? {
-                Delivery::Message(message) => Unacknowledged(message),
-                Delivery::Gap(gap) => {
-                    lost += gap.messages;
-                    continue;
-                }
-            };
-            check_rights(&self.client, self.pattern.as_str())?;
-            let is_repeated = backlog > 0 && message.0.sequence <= self.window.state.lock().acknowledged;
-            backlog = backlog.saturating_sub(1);
-            if is_repeated {
-                message.0.acknowledge();
-                lost = 0;
-            } else if may_read(&self.client, message.0.topic.as_str()) {
-                self.send_message(message, std::mem::take(&mut lost)).await;
-            } else {
-                message.0.acknowledge();
-                lost += 1;
+            if let Some(message) = message {
+                let durable = SubscribedMessage { subscription: self.id, message };
+                self.responses.send_event(&MessageEvent { durable }).await;
             }
         }
-    }
-
-    /// Sends a message, preceded by a gap of `lost` messages.
-    async fn send_message(&self, message: Unacknowledged, lost: u64) {
-        let durable = SubscribedMessage {
-            subscription: self.id,
-            message: DurableMessage::of(&message.0, self.spelling),
-        };
-        self.client.count_out(message.0.payload.len());
-        self.window.push(message);
-        self.send_gap(lost).await;
-        self.responses.send_event(&MessageEvent { durable }).await;
-    }
-
-    async fn send_gap(&self, lost: u64) {
-        if lost > 0 {
-            self.responses.send_event(&json!({ "gap": { "subscription": self.id, "lost": lost } })).await;
-        }
-    }
-}
-
-impl Window {
-    fn is_full(&self) -> bool {
-        let state = self.state.lock();
-        state.messages.len() >= WINDOW_MESSAGES || state.bytes >= WINDOW_BYTES
-    }
-
-    fn push(&self, message: Unacknowledged) {
-        let mut state = self.state.lock();
-        state.bytes += message.0.payload.len();
-        state.messages.push_back(message);
-    }
-
-    fn acknowledge(&self, sequence: u64) {
-        let mut state = self.state.lock();
-        state.acknowledged = state.acknowledged.max(sequence);
-        while state.messages.front().is_some_and(|message| message.0.sequence <= sequence)
-            && let Some(mut message) = state.messages.pop_front()
-        {
-            state.bytes -= message.0.payload.len();
-            message.0.acknowledge();
-        }
-        self.advanced.notify_one();
-    }
-}
-
-impl Drop for Unacknowledged {
-    fn drop(&mut self) {
-        // This does nothing after `acknowledge`.
-        self.0.decline();
     }
 }

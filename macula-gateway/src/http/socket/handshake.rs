@@ -66,10 +66,14 @@ impl Handshake {
         Ok(Self { on_upgrade, response, offered })
     }
 
+    /// Returns whether the client offers the subprotocol `name`.
+    pub(super) fn offers(&self, name: &str) -> bool {
+        self.offered.iter().any(|offer| offer == name)
+    }
+
     /// Selects the first of these subprotocols that the client offers, if any.
-    pub(super) fn protocols(mut self, supported: [&'static str; 2]) -> Self {
-        if let Some(name) = supported.into_iter().find(|name| self.offered.iter().any(|offer| offer == name))
-        {
+    pub(super) fn protocols(mut self, supported: &[&'static str]) -> Self {
+        if let Some(name) = supported.iter().copied().find(|name| self.offers(name)) {
             self.response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
         }
         self

@@ -1,5 +1,5 @@
 //! WebSocket endpoints: `GET /v1/socket` for the JSON protocol, `GET /v1/link` for links from other meshes,
-//! `GET /v1/tunnel` for nodes without UDP, and `GET /mqtt` for MQTT.
+//! `GET /v1/tunnel` for nodes without UDP, `GET /mqtt` for MQTT, and the upgrade of `GET /v1/graphql`.
 //!
 //! ```text
 //!   client ── text ──► command ──► connection ──┬─► publish, subscribe, call ─► responses ─┐
@@ -13,6 +13,8 @@ mod connection;
 mod durable;
 #[cfg(feature = "testing")]
 mod fuzzing;
+#[cfg(feature = "graphql")]
+mod graphql;
 mod handshake;
 mod output;
 mod requests;
@@ -63,6 +65,24 @@ pub(super) async fn open(
     Ok(UpgradeResponse(upgrade.on_upgrade(message_bytes_max(&request.hub.node), serve)))
 }
 
+#[cfg(feature = "graphql")]
+pub(super) fn open_graphql(mut request: Request) -> Result<axum::response::Response, Failure> {
+    let (upgrade, upgraded, line) = upgrade(&mut request)?;
+    if !upgrade.offers(graphql::SUBPROTOCOL) {
+        return Err(Failure::invalid(format!(
+            "the WebSocket subprotocol must be `{}`",
+            graphql::SUBPROTOCOL
+        ))
+        .hint(Some("use the client library `graphql-ws`, not `subscriptions-transport-ws`")));
+    }
+    let hub = request.hub.clone();
+    let headers = request.head.headers.clone();
+    let allowance = upgraded.unauthenticated_allowance();
+    let serve =
+        move |socket, progress| upgraded.run(graphql::serve(hub, line, headers, allowance, socket, progress));
+    Ok(upgrade.protocols(&[graphql::SUBPROTOCOL]).on_upgrade(message_bytes_max(&request.hub.node), serve))
+}
+
 /// Authenticates another mesh and accepts its link.
 pub(super) async fn open_link(mut request: Request) -> Result<UpgradeResponse, Failure> {
     let (upgrade, upgraded, line) = upgrade(&mut request)?;
@@ -102,7 +122,7 @@ pub(super) async fn open_mqtt(mut request: Request) -> Result<UpgradeResponse, F
     let (upgrade, upgraded, line) = upgrade(&mut request)?;
     let hub = request.hub.clone();
     // The server must select the `mqtt` subprotocol (MQTT 5, section 6).
-    let upgrade = upgrade.protocols(["mqtt", "mqttv3.1"]);
+    let upgrade = upgrade.protocols(&["mqtt", "mqttv3.1"]);
     let serve = move |socket, progress| {
         let stream = ByteStream::new(socket, progress);
         let progress = stream.progress();

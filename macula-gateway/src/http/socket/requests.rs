@@ -21,11 +21,12 @@ use super::writer::Responses;
 use crate::client::Client;
 use crate::http::content::JsonPayload;
 use crate::http::request::pattern;
+use crate::http::session::subscription;
 use crate::http::topics::PublishResult;
 use crate::http::{procedures, topics};
 use crate::hub::Hub;
 use crate::offers::IncomingCall;
-use crate::session::{Attached, Quality, RetainedWanted, Wanted};
+use crate::session::{Attached, RetainedWanted, Wanted};
 
 /// Maximum number of requests and incoming calls in flight per client. Further ones are refused.
 const IN_FLIGHT_MAX: usize = 256;
@@ -224,19 +225,8 @@ impl Requests {
     async fn subscribe(&mut self, command: Command<'_>) -> Result<(), Failure> {
         let id = needed(command.id)?;
         let Subscribe { pattern: text, group, retained } = command.rest()?;
-        if retained && group.is_some() {
-            return Err(macula::Error::Subscribe(macula::pubsub::SubscribeError::RetainedInGroup).into());
-        }
-        let wanted = Wanted {
-            pattern: pattern(&text)?,
-            group: group.map(Into::into),
-            quality: Quality::AtLeastOnce,
-            raises_quality: true,
-            no_local: false,
-            retained: if retained { RetainedWanted::Always } else { RetainedWanted::No },
-            keeps_retain_flag: false,
-            identifier: Some(id),
-        };
+        let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
+        let wanted = Wanted { identifier: Some(id), ..subscription(&text, group, retained)? };
         self.session.adopt_spelling(&text);
         let session = self.session.clone();
         let subscribing =

@@ -3,6 +3,7 @@
 mod access;
 mod client;
 mod durable;
+mod graphql;
 mod origins;
 mod proxies;
 mod requests;

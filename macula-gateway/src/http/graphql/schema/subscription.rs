@@ -1,0 +1,232 @@
+//! The `Subscription` type.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream, SelectAll};
+use futures_util::{FutureExt as _, StreamExt as _};
+use juniper::graphql_subscription;
+use macula::authorization::Right;
+use macula::pubsub::Pattern;
+use macula::pubsub::spelling::Spelling;
+use macula::state::Shared;
+use macula_http::{ErrorCode, Failure};
+use tokio::task::coop::consume_budget;
+
+use super::message::{Delivery, DurableDelivery, Message};
+use super::state::{Lookup, Snapshot, State, StateKind};
+use super::unsigned;
+use crate::http::consumer::{Consumed, Consumer, Window};
+use crate::http::graphql::context::{Caller, Context};
+use crate::http::graphql::errors::ResolverError;
+use crate::http::graphql::scalars::{Long, Scalar};
+use crate::http::request::pattern;
+use crate::http::session::{self, subscription};
+use crate::http::state::location;
+use crate::session::{Attached, Promise, RetainedWanted};
+
+pub(in crate::http::graphql) struct Subscription;
+
+type Events<T> = BoxStream<'static, Result<T, ResolverError>>;
+
+#[graphql_subscription(context = Context, scalar = Scalar)]
+impl Subscription {
+    /// Streams the messages of a topic or pattern.
+    async fn messages(
+        context: &Context,
+        pattern: String,
+        #[graphql(description = "A queue group. Each message goes to one of its members.")] group: Option<
+            String,
+        >,
+        #[graphql(default = false, description = "Starts with the retained values. Not valid with `group`.")]
+        retained: Option<bool>,
+    ) -> Result<Events<Delivery>, ResolverError> {
+        let caller = &context.caller;
+        let source = LiveMessages::open(caller, &pattern, group, retained.unwrap_or_default()).await;
+        events(caller, source)
+    }
+
+    /// Streams the messages of a durable subscription, and creates it if necessary. Delivery pauses while 1,000
+    /// messages or 1 MiB are unacknowledged.
+    async fn durable_messages(
+        context: &Context,
+        name: String,
+        pattern: String,
+        #[graphql(
+            description = "Acknowledges all messages up to this sequence number, and resumes after it."
+        )]
+        after: Option<Long>,
+    ) -> Result<Events<DurableDelivery>, ResolverError> {
+        let caller = &context.caller;
+        let after = after.map_or(Ok(0), |after| unsigned("after", after))?;
+        events(caller, DurableMessages::open(caller, &name, &pattern, after).await)
+    }
+
+    /// Streams a shared state object: at first and after each change, or null while it does not exist. Changes in
+    /// quick succession may be merged.
+    async fn state(
+        context: &Context,
+        name: String,
+        #[graphql(description = "Required only if several objects share the name.")] kind: Option<StateKind>,
+    ) -> Result<Events<Option<State>>, ResolverError> {
+        let caller = &context.caller;
+        events(caller, StateChanges::open(caller, name, kind).await)
+    }
+}
+
+/// The origin of a subscription's events.
+trait Source: Send + 'static {
+    type Event;
+
+    /// Waits for the next event. An error ends the subscription.
+    fn next(&mut self, caller: &Caller) -> impl Future<Output = Result<Self::Event, Failure>> + Send;
+}
+
+fn events<S: Source>(caller: &Caller, source: Result<S, Failure>) -> Result<Events<S::Event>, ResolverError> {
+    let source = source.map_err(|failure| caller.error(failure))?;
+    let next = |(caller, mut source): (Caller, S)| async move {
+        // Yield periodically, so that a long queue cannot starve other clients.
+        consume_budget().await;
+        let event = source.next(&caller).await.map_err(|failure| caller.error(failure));
+        Some((event, (caller, source)))
+    };
+    Ok(stream::unfold((caller.clone(), source), next).boxed())
+}
+
+/// Refuses a subscription that consumes messages if it came in a `GET` request.
+fn require_post(caller: &Caller, what: &str) -> Result<(), Failure> {
+    if caller.is_get {
+        return Err(Failure::invalid(format!("{what} needs a POST request or a WebSocket")));
+    }
+    Ok(())
+}
+
+/// A subscription with a session of its own, which ends with it.
+struct LiveMessages {
+    session: Arc<Attached>,
+    spelling: Spelling,
+}
+
+impl LiveMessages {
+    async fn open(
+        caller: &Caller,
+        pattern: &str,
+        group: Option<String>,
+        retained: bool,
+    ) -> Result<Self, Failure> {
+        if group.is_some() {
+            require_post(caller, "a queue group")?;
+        }
+        let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
+        let wanted = subscription(pattern, group, retained)?;
+        let session =
+            session::resume(&caller.hub, &caller.client, None, Promise::Queued, u16::MAX).await?.attached;
+        session.expire_after(Duration::ZERO);
+        session.subscribe(wanted).await?;
+        Ok(Self { session, spelling: Spelling::for_pattern(pattern) })
+    }
+}
+
+impl Source for LiveMessages {
+    type Event = Delivery;
+
+    async fn next(&mut self, caller: &Caller) -> Result<Delivery, Failure> {
+        let mut deliveries = Vec::new();
+        tokio::select! {
+            biased;
+            withdrawn = self.session.withdrawn() => return Err(withdrawn.error.into()),
+            _ = self.session.next(&mut deliveries, 1) => {}
+        }
+        let delivery =
+            deliveries.pop().ok_or_else(|| Failure::new(ErrorCode::Closed, "the session has ended"))?;
+        self.session.taken(delivery.number);
+        let routed = &delivery.message;
+        caller.client.count_out(routed.payload.bytes.len());
+        let message = Message::new(&routed.topic, &routed.payload, self.spelling, delivery.retain);
+        Ok(Delivery { message, lost: self.session.lost() })
+    }
+}
+
+struct DurableMessages {
+    consumer: Consumer,
+    pattern: Pattern,
+    spelling: Spelling,
+}
+
+impl DurableMessages {
+    async fn open(caller: &Caller, name: &str, wanted: &str, after: u64) -> Result<Self, Failure> {
+        require_post(caller, "a durable subscription")?;
+        let Caller { hub, client, .. } = caller;
+        let pattern = pattern(wanted)?;
+        let window = Arc::<Window>::default();
+        let consumer =
+            Consumer::attach(hub, client.clone(), name, pattern.clone(), after, window.clone()).await?;
+        hub.graphql_windows.insert(client, name, &window);
+        Ok(Self { consumer, pattern, spelling: Spelling::for_pattern(wanted) })
+    }
+}
+
+impl Source for DurableMessages {
+    type Event = DurableDelivery;
+
+    async fn next(&mut self, caller: &Caller) -> Result<DurableDelivery, Failure> {
+        let spelling = self.spelling;
+        let convert = |message: &macula::Message| (message.sequence, Message::of_durable(message, spelling));
+        let Consumed { lost, message } = tokio::select! {
+            consumed = self.consumer.next(convert) => consumed?,
+            forbidden = caller.hub.until_forbidden(&caller.client, self.pattern.as_str()) => return Err(forbidden.into()),
+        };
+        let (sequence, message) = message.unzip();
+        Ok(DurableDelivery { message, sequence, lost })
+    }
+}
+
+struct StateChanges {
+    name: String,
+    kind: Option<StateKind>,
+    /// Notifications from the objects of all kinds with this name. Each starts with one.
+    changes: SelectAll<BoxStream<'static, ()>>,
+    previous: Option<Snapshot>,
+    is_first: bool,
+}
+
+impl StateChanges {
+    async fn open(caller: &Caller, name: String, kind: Option<StateKind>) -> Result<Self, Failure> {
+        let location = location(&caller.client, name.clone(), None)?;
+        let objects = macula_http::state::objects(&caller.hub.node, &location).await?;
+        let notifications = |object: &Shared| {
+            let next = |mut changes: macula::state::Changes<_>| async move {
+                changes.next().await.map(|_| ((), changes))
+            };
+            stream::unfold(object.changes(), next).boxed()
+        };
+        let changes = objects.iter().map(notifications).collect();
+        Ok(Self { name, kind, changes, previous: None, is_first: true })
+    }
+}
+
+impl Source for StateChanges {
+    type Event = Option<State>;
+
+    async fn next(&mut self, caller: &Caller) -> Result<Option<State>, Failure> {
+        loop {
+            let denied = caller.hub.until_denied(|| caller.client.may(Right::State, &self.name));
+            tokio::select! {
+                changed = self.changes.next() => changed.ok_or(macula::Error::Closed)?,
+                forbidden = denied => return Err(forbidden.into()),
+            }
+            // One read covers all notifications that are already there.
+            for _ in 0..self.changes.len() {
+                self.changes.next().now_or_never();
+            }
+            let current = match Lookup::read(caller, &self.name, self.kind).await? {
+                Lookup::Found(snapshot) => Some(snapshot),
+                Lookup::Absent | Lookup::Unconfirmed(_) => None,
+            };
+            if std::mem::take(&mut self.is_first) || current != self.previous {
+                self.previous.clone_from(&current);
+                return Ok(current.and_then(Snapshot::into_state));
+            }
+        }
+    }
+}
