@@ -4,12 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 
 use wasmi::{CompilationMode, Engine, ExternType, Linker, ValType};
+use wasmparser::{Parser, Payload};
 
 use super::context::Context;
 use super::{Fault, Handler, Limits, abi, wasi};
 
 const MAGIC: &[u8] = b"\0asm";
 const ABI_PREFIX: &str = "macula_abi_";
+
+/// Number of locals that a module may declare beyond one for each of its bytes.
+const SPARE_LOCALS: usize = 50_000;
+
+const PARAMETERS_MAX: usize = 64;
 
 /// A validated and compiled module. Cheap to clone.
 #[derive(Clone)]
@@ -34,14 +40,16 @@ impl Module {
         if !wasm.starts_with(MAGIC) {
             return Err(Fault::Module("not a WebAssembly module: pass the compiled `.wasm` file".into()));
         }
+        check_complexity(wasm)?;
         let mut config = wasmi::Config::default();
+        // A branch out of a block with 1,000 results takes two bytes, and compiles to 1,000 instructions.
+        config.wasm_multi_value(false);
         // Lazy compilation would charge its fuel to whichever message first reaches a function.
         config.compilation_mode(CompilationMode::Eager);
         config.consume_fuel(true).ignore_custom_sections(true).wasm_multi_memory(false);
         // An engine never frees compiled code, so each module has its own.
         let engine = Engine::new(&config);
-        let inner = wasmi::Module::new(&engine, wasm)
-            .map_err(|error| Fault::Module(format!("invalid or unsupported WebAssembly: {error}")))?;
+        let inner = wasmi::Module::new(&engine, wasm).map_err(invalid)?;
         check_abi(&inner)?;
         let linker = link(&inner).map_err(|error| Fault::Module(error.to_string()))?;
         Ok(Self { inner, linker: Arc::new(linker) })
@@ -61,6 +69,39 @@ impl Module {
 
 pub(super) fn missing(handler: Handler) -> Fault {
     Fault::Module(format!("the module has no handler `{}`", handler.export()))
+}
+
+fn invalid(error: impl fmt::Display) -> Fault {
+    Fault::Module(format!("invalid or unsupported WebAssembly: {error}"))
+}
+
+/// Keeps the time to compile a module proportional to its size. A few bytes can declare thousands of locals, or
+/// refer to a type with hundreds of parameters.
+fn check_complexity(wasm: &[u8]) -> Result<(), Fault> {
+    let mut allowance = wasm.len() + SPARE_LOCALS;
+    for payload in Parser::new(0).parse_all(wasm) {
+        match payload.map_err(invalid)? {
+            Payload::TypeSection(types) => {
+                for ty in types.into_iter_err_on_gc_types() {
+                    if ty.map_err(invalid)?.params().len() > PARAMETERS_MAX {
+                        return Err(invalid(format_args!(
+                            "a function has more than {PARAMETERS_MAX} parameters"
+                        )));
+                    }
+                }
+            }
+            Payload::CodeSectionEntry(function) => {
+                for locals in function.get_locals_reader().map_err(invalid)? {
+                    let (count, _) = locals.map_err(invalid)?;
+                    allowance = allowance
+                        .checked_sub(count as usize)
+                        .ok_or_else(|| invalid("its functions declare more locals than they can use"))?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 fn check_abi(module: &wasmi::Module) -> Result<(), Fault> {

@@ -136,3 +136,17 @@ fn a_flood_of_log_lines_is_cut_short() {
     assert_eq!(lines.len(), 101);
     assert!(lines.iter().all(|line| line.text.len() < 1100));
 }
+
+#[test]
+fn modules_that_expand_when_compiled_are_refused() {
+    let locals = format!("(func (local {}))", "i32 ".repeat(20_000));
+    let results = "(func (result i32 i32) (i32.const 0) (i32.const 0))";
+    let parameters = format!("(func (param {}))", "i32 ".repeat(65));
+    assert!(Module::compile(&forwarder(&locals), &limits()).is_ok());
+    for (items, cause) in
+        [(locals.repeat(3).as_str(), "more locals"), (results, "multi-value"), (&parameters, "64 parameters")]
+    {
+        let fault = Module::compile(&forwarder(items), &limits()).unwrap_err();
+        assert!(fault.to_string().contains(cause), "{fault}");
+    }
+}
