@@ -104,7 +104,10 @@ fn parse_name(text: &str) -> Result<Name, String> {
 }
 
 /// Checks a plugin's name, which becomes part of file names and topics.
-pub(crate) fn check_plugin_name(name: &str) -> Result<(), String> {
+///
+/// # Errors
+/// A description of the valid names, if it is not.
+pub fn check_plugin_name(name: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '_' | '-');
     if name.len() <= NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_lowercase())

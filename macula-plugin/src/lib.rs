@@ -42,4 +42,5 @@ mod runner;
 pub mod sandbox;
 mod storage;
 
+pub use bindings::check_plugin_name;
 pub use host::open;

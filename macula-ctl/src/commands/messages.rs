@@ -205,11 +205,7 @@ const INTERNAL_HEADERS: [&str; 2] = [macula::pubsub::MESSAGE_ID, "macula-link"];
 
 /// Formats a message as its topic, headers (if any) and payload.
 fn line(message: &Message) -> String {
-    message_line(&message.topic, &message.headers, &message.payload)
-}
-
-/// Formats the parts of a message like [`line()`].
-pub(super) fn message_line(topic: &str, headers: &BTreeMap<String, String>, payload: &Payload) -> String {
+    let Message { topic, headers, payload, .. } = message;
     let text = in_a_line(payload);
     let shown = headers.iter().filter(|(name, _)| !INTERNAL_HEADERS.contains(&name.as_str()));
     let header = |(name, value): (&String, &String)| format!("{name}={value}");

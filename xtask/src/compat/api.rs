@@ -27,9 +27,15 @@ const LIBRARIES: [&str; 9] = [
 /// The libraries that came with the gateway.
 const GATEWAY_LIBRARIES: [&str; 2] = ["macula-http", "macula-gateway"];
 
-/// The libraries that were split from the facade after the last release.
-const UNRELEASED_LIBRARIES: [&str; 5] =
-    ["macula-stream", "macula-trust", "macula-discovery", "macula-config", "macula-diagnostics"];
+/// The libraries that were added after the last release.
+const UNRELEASED_LIBRARIES: [&str; 6] = [
+    "macula-plugin",
+    "macula-stream",
+    "macula-trust",
+    "macula-discovery",
+    "macula-config",
+    "macula-diagnostics",
+];
 
 /// The rustdoc flags that `cargo semver-checks` needs. They require `RUSTC_BOOTSTRAP` on a stable toolchain.
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";

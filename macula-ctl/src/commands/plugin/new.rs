@@ -7,10 +7,9 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::error::CliError;
+use macula_plugin::check_plugin_name;
 
-/// Maximum length of a plugin's name.
-const NAME_BYTES_MAX: usize = 48;
+use crate::error::CliError;
 
 /// Language of a new plugin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -24,7 +23,7 @@ pub(crate) enum Language {
 ///
 /// Fails before writing anything if one of the files exists.
 pub(crate) fn create(name: &str, language: Language, directory: &Path) -> Result<Vec<PathBuf>, CliError> {
-    check_name(name)?;
+    check_plugin_name(name).map_err(|problem| CliError::usage(problem, "choose another name"))?;
     let templates = match language {
         Language::Rust => RUST,
         Language::AssemblyScript => ASSEMBLYSCRIPT,
@@ -82,19 +81,6 @@ const ASSEMBLYSCRIPT: &[(&str, &str)] = &[
     ("sdk/wasi_snapshot_preview1.ts", template!("assemblyscript/sdk/wasi_snapshot_preview1.ts")),
 ];
 
-fn check_name(name: &str) -> Result<(), CliError> {
-    let is_valid = name.len() <= NAME_BYTES_MAX
-        && name.starts_with(|c: char| c.is_ascii_lowercase())
-        && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'));
-    if is_valid {
-        return Ok(());
-    }
-    Err(CliError::usage(
-        format!("`{name}` is not a valid plugin name"),
-        format!("use up to {NAME_BYTES_MAX} lower-case letters, digits, `-` and `_`, starting with a letter"),
-    ))
-}
-
 fn render(template: &str, name: &str) -> String {
     template
         // In the repository, the AssemblyScript example is one level further from the SDK and has a fixed name.
@@ -144,10 +130,10 @@ mod tests {
     #[test]
     fn names_are_validated() {
         for name in ["a", "a-1_b", &"a".repeat(48)] {
-            assert!(check_name(name).is_ok(), "{name}");
+            assert!(check_plugin_name(name).is_ok(), "{name}");
         }
         for name in ["", "1a", "-a", "Celsius", "a.b", "../a", "ä", &"a".repeat(49)] {
-            assert!(check_name(name).is_err(), "{name}");
+            assert!(check_plugin_name(name).is_err(), "{name}");
         }
     }
 }

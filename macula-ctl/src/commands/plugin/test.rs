@@ -1,7 +1,5 @@
 //! `plugin test`: runs a module on sample input, without a node.
 
-use std::io::Read as _;
-
 use macula::plugin::LogLine;
 use macula::pubsub::Payload;
 use macula::pubsub::spelling::{canonical, readable};
@@ -11,6 +9,7 @@ use serde_json::{Value, json};
 use super::logs::level_name;
 use super::module_file;
 use crate::cli::PluginTest;
+use crate::commands::messages::input;
 use crate::error::{CliError, Kind};
 use crate::output::{self, one_line};
 
@@ -46,7 +45,7 @@ fn inputs(args: &PluginTest) -> Result<Vec<(Handler, Input)>, CliError> {
         };
         let empty = args.payload.is_empty().then_some("");
         for text in args.payload.iter().map(String::as_str).chain(empty) {
-            let mut payload = Payload::new(read_payload(text)?);
+            let mut payload = read_payload(text)?;
             for (name, value) in &args.header {
                 payload = payload.header(name, value.clone());
             }
@@ -59,13 +58,10 @@ fn inputs(args: &PluginTest) -> Result<Vec<(Handler, Input)>, CliError> {
     Ok(inputs)
 }
 
-fn read_payload(text: &str) -> Result<Vec<u8>, CliError> {
-    if text != "-" {
-        return Ok(text.into());
-    }
-    let mut bytes = Vec::new();
-    std::io::stdin().read_to_end(&mut bytes).map_err(CliError::io("stdin"))?;
-    Ok(bytes)
+/// Reads a payload as `publish` does.
+fn read_payload(text: &str) -> Result<Payload, CliError> {
+    let (bytes, content_type) = input(text)?.to_bytes().expect("the encoding was derived from the content");
+    Ok(Payload::new(bytes).content_type(content_type))
 }
 
 fn print(handler: Handler, result: &Result<Outcome, Fault>, log: &[LogLine]) -> Result<(), CliError> {
