@@ -11,8 +11,8 @@ use crate::text::count;
 use crate::{Finding, Severity, worst};
 
 /// Advice to append to a message that says that a realm's group was not found.
-pub const FOUNDING_ADVICE: &str = "if all nodes were started with `--join`, none of them founds a group: restart one without `--join`, \
-     or restart them with `platform.founders_expected` set to their number";
+pub const FOUNDING_ADVICE: &str = "if all nodes were started with `--join`, none of them founds a group: restart one without `--join` \
+     if it never used a ticket, or restart them with `platform.founders_expected` set to their number";
 
 /// Advice for a node without a data directory.
 pub const DATA_DIR_ADVICE: &str =

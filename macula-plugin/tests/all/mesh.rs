@@ -277,3 +277,19 @@ async fn a_standby_gets_a_turn_for_messages_that_the_leader_never_had() {
     assert_eq!(counted(&next_stored(&mut archive).await), (3, "last".into()));
     shut_down([&pair.hub, &a, &b]).await;
 }
+
+/// Otherwise the candidates of a `--single` plugin could end up in rival Raft groups.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_that_restarts_without_its_ticket_founds_no_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = Host::founder(builder(dir.path(), "hub")()).await;
+    let site_builder = builder(dir.path(), "site");
+    let site = hub.invite(site_builder(), Invite::default()).await;
+    site.node.shutdown().await;
+    hub.node.shutdown().await;
+
+    let site = Host::start(site_builder()).await;
+    let appended = site.node.log("orders").unwrap().append("one chair").await;
+    assert!(appended.is_err(), "{appended:?}");
+    assert!(!site.node.operator().has_group_copy(&site.node.realm()));
+}

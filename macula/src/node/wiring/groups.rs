@@ -14,6 +14,7 @@ use macula_platform::{
 };
 use macula_proto::{Clock, FrameKind, Liveness, NetworkInfo, NodeId, Reachability, Realm};
 use macula_transport::{HangUp as _, TokioClock, Transport as _};
+use macula_trust::MeshFiles;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
@@ -70,7 +71,7 @@ impl Groups {
             gate: start_options.gate.clone(),
             seed,
         };
-        let settings = settings(config, start_options, core.transport.local().id, data.is_some());
+        let settings = settings(config, start_options, core.transport.local().id, data);
         let layer = Coordination::new(environment, config.node.realms.clone(), &settings);
         let role = Arc::new(ReplicaRole::new(core, config, start_options.gate.clone(), data));
         let state = state::layer(core, config, start_options, data, role.clone(), seed);
@@ -325,10 +326,18 @@ fn store(
 }
 
 /// Derives the founding mode and voter settings from the configuration.
-fn settings(config: &Config, _start_options: &StartOptions, me: NodeId, kept: bool) -> CoordinationConfig {
+fn settings(
+    config: &Config,
+    _start_options: &StartOptions,
+    me: NodeId,
+    data: Option<&DataDir>,
+) -> CoordinationConfig {
     let platform = &config.platform;
     let founders: BTreeSet<NodeId> = platform.founders.iter().copied().collect();
-    let is_first = config.bootstrap.seeds.is_empty() && config.bootstrap.ticket.is_none();
+    // A ticket is needed only once, so a node that joined with one usually restarts without it.
+    let has_ticket = config.bootstrap.ticket.is_some()
+        || data.is_some_and(|data| MeshFiles::of(data.path()).used_ticket().is_some());
+    let is_first = config.bootstrap.seeds.is_empty() && !has_ticket;
     let founding = match (founders.is_empty(), is_first) {
         (false, _) if founders.contains(&me) => Founding::With(founders),
         (true, true) => Founding::Alone,
@@ -338,7 +347,7 @@ fn settings(config: &Config, _start_options: &StartOptions, me: NodeId, kept: bo
         founding,
         founders_expected: platform.founders_expected,
         voters: platform.voters,
-        eligible: platform.eligible && kept,
+        eligible: platform.eligible && data.is_some(),
         replace_after: platform.replace_after,
         session_ttl: platform.session_ttl,
         timing: match platform.timing {
