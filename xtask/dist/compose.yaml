@@ -3,6 +3,8 @@ name: macula
 
 x-node: &node
   image: macula/macula:${MACULA_VERSION:-0.2.0}
+  # Load the image first. We do not own this name in any registry.
+  pull_policy: never
   restart: unless-stopped
   read_only: true
   # TCP carries the tunnels of nodes that cannot use UDP.

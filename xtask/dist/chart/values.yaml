@@ -5,7 +5,8 @@ image:
   repository: macula/macula
   # Defaults to the chart's appVersion.
   tag: ""
-  pullPolicy: IfNotPresent
+  # Defaults to IfNotPresent, or to Never for `macula/macula`, a name that we do not own in any registry.
+  pullPolicy: ""
 
 # Credentials for a private registry, for example `[{name: registry}]`.
 imagePullSecrets: []

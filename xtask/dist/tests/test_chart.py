@@ -115,6 +115,18 @@ def test_settings_of_each_type_are_encoded_as_variables() -> None:
     assert "MACULA_NODE_REALMS" not in settings
 
 
+@pytest.mark.parametrize(
+    ("image", "policy"),
+    [
+        ({}, "Never"),
+        ({"repository": "registry.example.org/macula"}, "IfNotPresent"),
+        ({"pullPolicy": "Always"}, "Always"),
+    ],
+)
+def test_default_image_is_not_pulled(image: dict[str, str], policy: str) -> None:
+    assert pod_of(rendered({"image": image}))["containers"][0]["imagePullPolicy"] == policy
+
+
 def test_schema_lists_the_documented_keys() -> None:
     reference = (CHART.parents[2] / "docs/CONFIGURATION.md").read_text()
     documented = set(re.findall(r"^### (\w+\.\w+)$", reference, re.MULTILINE))

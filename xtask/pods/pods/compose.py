@@ -12,7 +12,7 @@ from .system import Manifest, run
 
 # Fields that are either emulated or irrelevant without Docker.
 FIELDS = {"command", "environment", "volumes", "healthcheck", "stop_grace_period", "read_only", "image", "restart"}
-FIELDS |= {"expose"}
+FIELDS |= {"expose", "pull_policy"}
 
 
 def run_container(machine: Machine, name: str, service: Manifest, search: str = "") -> Pod:

@@ -31,7 +31,8 @@ spec:
       containers:
         - name: macula
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- $isLocal := eq .Values.image.repository "macula/macula" }}
+          imagePullPolicy: {{ .Values.image.pullPolicy | default (ternary "Never" "IfNotPresent" $isLocal) }}
           args: [start, --config, "/etc/macula/$(MACULA_NODE_NAME).toml"]
           env:
             - name: MACULA_NODE_NAME
