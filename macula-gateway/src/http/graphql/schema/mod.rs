@@ -76,7 +76,7 @@ mod tests {
                 MetaType::InputObject(input) => check("inputFields", input.input_fields.len()),
                 MetaType::Enum(values) => check("enumValues", values.values.len()),
                 MetaType::Interface(_) | MetaType::Union(_) => {
-                    check("possibleTypes", SCHEMA.schema.possible_types(meta).len())
+                    check("possibleTypes", SCHEMA.schema.possible_types(meta).len());
                 }
                 _ => {}
             }
