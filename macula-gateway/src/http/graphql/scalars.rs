@@ -3,7 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use juniper::{DefaultScalarValue, GraphQLScalar, ScalarValue};
+use juniper::{
+    DefaultScalarValue, GraphQLScalar, ParseScalarResult, ParseScalarValue, ScalarToken, ScalarValue,
+};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -32,7 +34,7 @@ pub(super) struct Json(Arc<RawValue>);
 
 /// A 64-bit integer. It is returned as a decimal string, and accepted as a string or a number.
 #[derive(Clone, Copy, Debug, GraphQLScalar)]
-#[graphql(scalar = Scalar, parse_token(i32, f64, String), to_output_with = Self::decimal)]
+#[graphql(scalar = Scalar, to_output_with = Self::decimal)]
 pub(super) struct Long(i128);
 
 impl Json {
@@ -72,6 +74,14 @@ impl Long {
     /// Returns the value, or `None` if it is out of range.
     pub(super) fn to_u64(self) -> Option<u64> {
         self.0.try_into().ok()
+    }
+
+    /// Treats an integer literal as a string, because juniper parses only 32 bits.
+    fn parse_token(token: ScalarToken<'_>) -> ParseScalarResult<Scalar> {
+        match token {
+            ScalarToken::Int(digits) => Ok(Scalar::String(digits.to_owned())),
+            other => <String as ParseScalarValue<Scalar>>::from_str(other),
+        }
     }
 
     fn decimal(&self) -> String {
