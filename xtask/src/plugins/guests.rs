@@ -21,20 +21,23 @@ struct Case {
     expected: &'static [&'static str],
 }
 
-const CONVERSION: Case =
-    Case { module: "celsius", arguments: "--topic raw.t --payload 70.2", expected: &["celsius.t 21.2"] };
+const CONVERSION: Case = Case {
+    module: "celsius",
+    arguments: "--topic raw.t --payload 70.2",
+    expected: &["celsius.t 21.2 application/json"],
+};
 
 const BOTH_LANGUAGES: &[Case] = &[
     CONVERSION,
     Case {
         module: "celsius",
         arguments: "--topic raw/v1.0 --payload warm --payload 212",
-        expected: &["error: expected a number", "celsius/v1.0 100.0"],
+        expected: &["error: expected a number", "celsius/v1.0 100.0 application/json"],
     },
     Case {
         module: "deadband",
         arguments: "--topic t --set band=0.5 --payload 20 --payload 20.25 --payload 20.5",
-        expected: &["filtered.t 20", "filtered.t 20.5"],
+        expected: &["filtered.t 20 application/json", "filtered.t 20.5 application/json"],
     },
     Case {
         module: "deadband",
@@ -44,25 +47,25 @@ const BOTH_LANGUAGES: &[Case] = &[
     Case {
         module: "conformance",
         arguments: "--topic forward --payload é --header h=1 --retain",
-        expected: &["out é h=1 retained"],
+        expected: &["out é text/plain h=1 retained"],
     },
     Case {
         module: "conformance",
         arguments: "--topic amend --payload old --header h=1 --retain",
-        expected: &["out new h=1 added=2"],
+        expected: &["out new text/plain h=1 added=2"],
     },
     Case {
         module: "conformance",
         arguments: "--topic describe --header h=é --set s=2 --tag t=3 --retain",
         expected: &[
-            "out header=é setting=2 tag=3 retained=true type=- sender= node=test text/plain retained",
+            "out header=é setting=2 tag=3 retained=true type=text/plain sender= node=test text/plain retained",
         ],
     },
     Case {
         module: "conformance",
         arguments: "--topic describe",
         expected: &[
-            "out header=- setting=- tag=- retained=false type=- sender= node=test text/plain retained",
+            "out header=- setting=- tag=- retained=false type=text/plain sender= node=test text/plain retained",
         ],
     },
     Case {
@@ -101,7 +104,7 @@ const RUST_ONLY: &[Case] = &[
     Case {
         module: "celsius",
         arguments: r#"--topic raw.t --payload {"fahrenheit":70.2,"id":1}"#,
-        expected: &[r#"celsius.t {"fahrenheit":70.2,"id":1,"celsius":21.2}"#],
+        expected: &[r#"celsius.t {"fahrenheit":70.2,"id":1,"celsius":21.2} application/json"#],
     },
     Case {
         module: "validate_json",
