@@ -13,10 +13,7 @@ pub(crate) fn run(root: &Path, profile: &str, package: &str, arguments: &[String
 
 /// Regenerates the checked-in wire code through the test that normally compares it with the `.proto` files.
 pub(crate) fn wire(root: &Path) -> Result<(), String> {
-    let mut test = cargo(
-        root,
-        &["test", "--locked", "--package", "macula-proto", "--all-features", "--test", "wire_code"],
-    );
+    let mut test = cargo(root, &["test", "--locked", "--package", "macula-proto", "--test", "wire_code"]);
     test.env("MACULA_WRITE_WIRE", "1");
     watch(test, |_| ())
 }

@@ -48,7 +48,7 @@ pub(crate) fn macula_ctl(root: &Path, given: Option<PathBuf>) -> Result<PathBuf,
     if let Some(given) = given {
         return std::path::absolute(&given).map_err(|cause| format!("{}: {cause}", given.display()));
     }
-    watch(cargo(root, &["build", "--locked", "--package", "macula-ctl"]), |_| ())?;
+    watch(cargo(root, &["build", "--locked", "--bin", "macula_ctl"]), |_| ())?;
     Ok(target(root).join("debug/macula_ctl"))
 }
 
