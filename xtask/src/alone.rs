@@ -42,7 +42,7 @@ mod tests {
     use crate::command::workspace_root;
 
     fn package(name: &str, has_default_features: bool) -> Package {
-        Package { name: name.into(), dependencies: Vec::new(), has_default_features, is_published: true }
+        Package { name: name.into(), has_default_features, ..Package::default() }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Development tasks, run as `cargo xtask <task>`. Plain `cargo xtask` lists them.
 //!
 //! ```text
-//!   main ──► ci ──► command ──► tally      all checks in sequence, with a summary of test counts
+//!   main ──► ci ──► command ──► tally      all checks in sequence, or the quick ones for what has changed
 //!      ├───► alone                         standalone build of each crate
 //!      ├───► installed                     downstream projects
 //!      ├───► tidy ► lines, layers, …       repository-specific lints
@@ -57,7 +57,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run all required checks: format, tidy, clippy, check, tests, web, clients, plugins, doctests, docs
+    /// Run format, tidy, clippy and the quick tests for the crates that have changed
+    Check(ci::changed::Options),
+    /// Run all required checks, including the tests of the console, the clients and the plugin SDKs
     Ci {
         /// Continue after a failed step, and report all failures at the end
         #[arg(long)]
@@ -128,6 +130,7 @@ fn main() -> ExitCode {
     let root = command::workspace_root();
     let outcome = match Arguments::parse().task {
         None => list_tasks(),
+        Some(Task::Check(options)) => ci::changed::run(&root, &options),
         Some(Task::Ci { keep_going }) => ci::run(&root, keep_going),
         Some(Task::Tidy) => tidy::run(&root),
         Some(Task::Alone) => alone::run(&root),

@@ -34,8 +34,7 @@ mod tests {
         Package {
             name: "a".into(),
             dependencies: dependencies.iter().map(of).collect(),
-            has_default_features: false,
-            is_published: true,
+            ..Package::default()
         }
     }
 

@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 26] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 27] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -38,6 +38,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 26] = [
     ("macula-bench", 9, None),
     ("macula-torture", 9, None),
     ("macula-fuzz", 9, None),
+    ("macula-features-all", 10, None),
     ("xtask", 10, Some(&["macula-testkit"])),
 ];
 
@@ -100,7 +101,9 @@ fn check_package(package: &Package) -> Vec<Finding> {
         let who = if dep.dev { "the tests of this crate" } else { "this crate" };
         format!("{who} must not use `{}`: let the facade wire the two", dep.name)
     };
-    let wrong = package.dependencies.iter().filter(|dep| dep.local && !is_allowed(dep));
+    // `macula-features` has no code.
+    let local = package.dependencies.iter().filter(|dep| dep.local && dep.name != "macula-features");
+    let wrong = local.filter(|dep| !is_allowed(dep));
     wrong.map(|dep| Finding::new(&manifest, 1, RULE, advice(dep))).collect()
 }
 
@@ -142,13 +145,8 @@ mod tests {
 
     fn findings(name: &str, uses: &str, dev: bool) -> usize {
         let dependency = Dependency { name: uses.into(), dev, local: true };
-        check_package(&Package {
-            name: name.into(),
-            dependencies: vec![dependency],
-            has_default_features: false,
-            is_published: true,
-        })
-        .len()
+        check_package(&Package { name: name.into(), dependencies: vec![dependency], ..Package::default() })
+            .len()
     }
 
     #[test]

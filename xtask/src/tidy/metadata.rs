@@ -1,19 +1,23 @@
 //! Workspace crates and their dependencies, read from `cargo metadata`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
 use crate::command::{cargo, output};
 
 /// A crate of the workspace.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Package {
     pub(crate) name: String,
+    /// The package's directory, relative to the workspace root.
+    pub(crate) directory: PathBuf,
     pub(crate) dependencies: Vec<Dependency>,
     pub(crate) has_default_features: bool,
     /// Whether the crate is published to the registry.
     pub(crate) is_published: bool,
+    /// Whether `cargo test` builds any of its targets.
+    pub(crate) has_tests: bool,
 }
 
 /// A dependency declared in a crate's `Cargo.toml`.
@@ -34,15 +38,23 @@ pub(crate) fn packages(root: &Path) -> Result<Vec<Package>, String> {
 
 fn parse(json: &str) -> Option<Vec<Package>> {
     let metadata: Value = serde_json::from_str(json).ok()?;
-    metadata["packages"].as_array()?.iter().map(package).collect()
+    let root = Path::new(metadata["workspace_root"].as_str()?);
+    metadata["packages"].as_array()?.iter().map(|value| package(root, value)).collect()
 }
 
-fn package(value: &Value) -> Option<Package> {
+fn package(root: &Path, value: &Value) -> Option<Package> {
     let dependencies = value["dependencies"].as_array()?.iter().map(dependency).collect::<Option<_>>()?;
     let default = value["features"]["default"].as_array();
     let has_default_features = default.is_some_and(|features| !features.is_empty());
-    let is_published = value["publish"].is_null();
-    Some(Package { name: value["name"].as_str()?.into(), dependencies, has_default_features, is_published })
+    let manifest = Path::new(value["manifest_path"].as_str()?);
+    Some(Package {
+        name: value["name"].as_str()?.into(),
+        directory: manifest.parent()?.strip_prefix(root).ok()?.into(),
+        dependencies,
+        has_default_features,
+        is_published: value["publish"].is_null(),
+        has_tests: value["targets"].as_array()?.iter().any(|target| target["test"] == true),
+    })
 }
 
 fn dependency(value: &Value) -> Option<Dependency> {
@@ -59,12 +71,20 @@ mod tests {
 
     #[test]
     fn names_kinds_and_paths_are_read() {
-        let json = r#"{"packages": [{"name": "a", "features": {"default": ["x"], "x": []}, "dependencies": [
+        let json = r#"{"workspace_root": "/w", "packages": [{"name": "a", "manifest_path": "/w/x/a/Cargo.toml",
+            "targets": [{"test": true}], "features": {"default": ["x"], "x": []}, "dependencies": [
             {"name": "b", "kind": null, "path": "somewhere/b"}, {"name": "c", "kind": "dev"}]}]}"#;
         let b = Dependency { name: "b".into(), dev: false, local: true };
         let c = Dependency { name: "c".into(), dev: true, local: false };
         let dependencies = vec![b, c];
-        let a = Package { name: "a".into(), dependencies, has_default_features: true, is_published: true };
+        let a = Package {
+            name: "a".into(),
+            directory: "x/a".into(),
+            dependencies,
+            has_default_features: true,
+            is_published: true,
+            has_tests: true,
+        };
         assert_eq!(parse(json), Some(vec![a]));
         assert_eq!(parse("{}"), None);
     }
