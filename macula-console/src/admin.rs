@@ -8,6 +8,7 @@ use std::sync::Arc;
 use axum::Extension;
 use macula::Node;
 use macula_http::{SHUTDOWN_GRACE, serve_local};
+use macula_proto::erase::boxed;
 use tokio::net::UnixListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -129,11 +130,16 @@ impl Admin {
         let router = routes::router(shared.clone()).layer(Extension(Caller::local()));
         let following = shared.clone();
         let followed = closed.clone();
-        tokio::spawn(async move { following.http_server.watch_config(&following, followed).await });
+        tokio::spawn(boxed(async move { following.http_server.watch_config(&following, followed).await }));
         let mut listening = SocketListener::new(listener, file.0.clone());
         let connections = TaskTracker::new();
         while let Some((stream, admission)) = closed.run_until_cancelled(listening.accept()).await {
-            connections.spawn(serve_local(Box::new(stream), admission, router.clone(), closed.clone()));
+            connections.spawn(boxed(serve_local(
+                Box::new(stream),
+                admission,
+                router.clone(),
+                closed.clone(),
+            )));
         }
         drop(listening);
         connections.close();

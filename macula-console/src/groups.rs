@@ -12,6 +12,7 @@ use macula::error::NameError;
 use macula::pubsub::spelling::readable;
 use macula::{Error, Node, NodeId, Realm};
 use macula_http::RequiredRight;
+use macula_proto::erase::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -256,7 +257,7 @@ pub(crate) async fn campaign(
     let (lines, response) = lines(LINES_MAX);
     let me = request.node.node_id();
     let down = request.node.closed();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         let error = election.campaign(value).await.err();
         let error = error.map(|error| Failure::from(error).with_names(&request.node).into_info());
         let is_candidate = error.is_none() || election.is_candidate();
@@ -280,7 +281,7 @@ pub(crate) async fn campaign(
         if let Err(error) = election.resign().await {
             tracing::debug!(%error, "could not resign; the candidacy ends with the node's session");
         }
-    });
+    }));
     Ok(response)
 }
 
@@ -333,7 +334,7 @@ pub(crate) struct LockQuery {
 pub(crate) async fn hold(request: Request, Query(params): Query<LockQuery>) -> Stream<LockEvent> {
     let lock = request.node.lock_in(request.realm(params.realm.as_deref())?, &params.name)?;
     let (lines, response) = lines(LINES_MAX);
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         let wait = params.wait_ms.map_or(LOCK_WAIT, Duration::from_millis);
         let acquiring = match (wait.is_zero(), params.shared) {
             (true, true) => lock.try_lock(LockMode::Shared),
@@ -352,7 +353,7 @@ pub(crate) async fn hold(request: Request, Query(params): Query<LockQuery>) -> S
                 let _ = send(&lines, &LockEvent::Failed(failed)).await;
             }
         }
-    });
+    }));
     Ok(response)
 }
 

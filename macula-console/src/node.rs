@@ -8,6 +8,7 @@ use macula::config::{self, Change, Entry};
 use macula::diagnostics::Health;
 use macula::directory::{Key, StepOutcome};
 use macula::pubsub::spelling::{canonical, readable};
+use macula_proto::erase::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -406,7 +407,7 @@ pub(crate) async fn stop(request: Request) -> Stream<api::StopEvent> {
     let (lines, response) = lines(LINES_MAX);
     send(&lines, &api::StopEvent { event: "stopping".into(), handover_failure: None }).await;
     request.shared.control.stop.cancel();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         request.node.closed().cancelled().await;
         if let Some(failure) = handover_failure(&request.node) {
             send(
@@ -415,6 +416,6 @@ pub(crate) async fn stop(request: Request) -> Stream<api::StopEvent> {
             )
             .await;
         }
-    });
+    }));
     Ok(response)
 }

@@ -15,6 +15,7 @@ use macula::authorization::Right;
 use macula::rpc::{RegisterOptions, RequestParts};
 use macula::{Call, HandlerError, Reply};
 use macula_http::RequiredRight;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -83,7 +84,7 @@ pub(crate) async fn serve(request: Request, Query(offer): Query<Offer>) -> Strea
     let right = RequiredRight::new(&request.node, &realm, Right::Register, &offer.procedure);
     let registration = request.node.register_in(realm, &offer.procedure, options, handler).await?;
     let down = request.node.closed();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         tokio::select! {
             _ = right.guard(&server.lines, pending()) => {}
             () = server.lines.closed() => {}
@@ -94,7 +95,7 @@ pub(crate) async fn serve(request: Request, Query(offer): Query<Offer>) -> Strea
         if !down.is_cancelled() {
             registration.unregister().await;
         }
-    });
+    }));
     Ok(response)
 }
 

@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use macula::{Node, NodeBuilder};
+use macula_proto::erase::boxed;
 use tokio_util::sync::CancellationToken;
 
 use crate::socket_links::numbered_paths;
@@ -106,12 +107,12 @@ fn shutting_down(node: &Node) -> Control {
     let stop = CancellationToken::new();
     let weak = node.downgrade();
     let stop_requested = stop.clone();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         stop_requested.cancelled().await;
         if let Some(node) = weak.upgrade() {
             node.shutdown().await;
         }
-    });
+    }));
     Control::new(stop, |_| Err("the log level of this node is controlled by its application".into()))
 }
 

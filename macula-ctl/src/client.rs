@@ -14,6 +14,7 @@ use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use macula::data_dir::SOCKET_PATH_BYTES_MAX;
 use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER};
+use macula_proto::erase::boxed;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
@@ -138,7 +139,7 @@ impl Client {
             CliError::new(Kind::NodeLost, message)
         };
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        tokio::spawn(connection);
+        tokio::spawn(boxed(connection));
         let mut request = Request::builder()
             .method(method)
             .uri(path)

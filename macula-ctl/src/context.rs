@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use macula::config::{ConfigError, ConfigErrors, RawConfig, decoded, expanded};
 use macula_console::api::Status;
+use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
@@ -110,13 +111,13 @@ pub(crate) struct Running {
 pub(crate) async fn running() -> Result<Vec<Running>, CliError> {
     let mut probes = JoinSet::new();
     for (index, NodeSocket { name, path, .. }) in socket_discovery::sockets()?.into_iter().enumerate() {
-        probes.spawn(async move {
+        probes.spawn(boxed(async move {
             let client = Client::new(path);
             // A socket without a listener was left behind by a dead process.
             let pid = client.listener().await?;
             let status = tokio::time::timeout(STATUS_TIMEOUT, client.get::<Status>("/v1/status")).await;
             Some((index, Running { name, client, pid, status: status.ok().and_then(Result::ok) }))
-        });
+        }));
     }
     let mut nodes: Vec<_> = probes.join_all().await.into_iter().flatten().collect();
     nodes.sort_by(|(index, one), (other_index, other)| (&one.name, index).cmp(&(&other.name, other_index)));

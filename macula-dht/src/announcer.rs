@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::Key;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -158,7 +159,7 @@ impl<D: Directory, R: Records> Announcer<D, R> {
                 && let Some((nth, name)) = rest.next()
             {
                 let announcer = self.clone();
-                running.spawn(async move { (nth, announcer.sync(&name).await) });
+                running.spawn(boxed(async move { (nth, announcer.sync(&name).await) }));
             }
             match running.join_next().await {
                 Some(Ok((0, Ok(first)))) => outcome = outcome.map(|_| first),
@@ -215,7 +216,7 @@ impl<D: Directory, R: Records> Announcer<D, R> {
                 && let Some(name) = self.next_changed()
             {
                 let announcer = self.clone();
-                running.spawn(async move { (announcer.lock_and_reconcile(&name).await, name) });
+                running.spawn(boxed(async move { (announcer.lock_and_reconcile(&name).await, name) }));
             }
             tokio::select! {
                 biased;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use macula_proto::erase::boxed;
 use macula_proto::{Events, report};
 use macula_transport::{find_ticket, is_global};
 use parking_lot::Mutex;
@@ -184,7 +185,7 @@ impl Advertiser {
         let mut lookups = JoinSet::new();
         for host in hosts {
             let lookup = timeout(LOOKUP_TIMEOUT, look_up(host.clone()));
-            lookups.spawn(async move { (host, lookup.await.unwrap_or_else(|late| Err(late.into()))) });
+            lookups.spawn(boxed(async move { (host, lookup.await.unwrap_or_else(|late| Err(late.into()))) }));
         }
         let mut is_complete = true;
         while let Some(Ok((host, answer))) = lookups.join_next().await {

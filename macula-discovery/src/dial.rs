@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_transport::{PeerInfo, Target, Transport, TransportError};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -29,7 +30,7 @@ pub async fn first_to_answer<T: Transport>(
     loop {
         if let Some(at) = left.next() {
             let transport = transport.clone();
-            dials.spawn(async move { (at, transport.connect(Target::Addr(at)).await) });
+            dials.spawn(boxed(async move { (at, transport.connect(Target::Addr(at)).await) }));
         }
         let dialled = tokio::select! {
             dialled = dials.join_next() => dialled,

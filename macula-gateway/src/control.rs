@@ -1,7 +1,6 @@
 //! The interface through which the node inspects and administers its gateway.
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use macula::NodeId;
@@ -9,6 +8,7 @@ use macula::gateway::{
     ClientInfo, ClientReport, ClientRequest, GatewayHooks, GatewayListener, MeshLink, UserError,
 };
 use macula_proto::UnixMillis;
+use macula_proto::erase::{BoxFuture, boxed};
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -30,8 +30,6 @@ pub(crate) struct GatewayControl {
     /// Cancelled once all clients have disconnected and their sessions are persisted.
     over: CancellationToken,
 }
-
-type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 impl GatewayControl {
     /// Must be called on the gateway's runtime.
@@ -113,7 +111,7 @@ impl GatewayHooks for GatewayControl {
         Box::pin(async {
             let Some(ports) = self.ports.upgrade() else { return Ok(()) };
             // Sockets are tied to the runtime that opens them, so bind on the gateway's runtime.
-            let followed = self.runtime.spawn(async move { ports.refresh().await }).await;
+            let followed = self.runtime.spawn(boxed(async move { ports.refresh().await })).await;
             followed.unwrap_or(Ok(()))
         })
     }

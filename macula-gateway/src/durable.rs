@@ -8,6 +8,7 @@ use macula::authorization::Right;
 use macula::pubsub::durable::{Backlog, DurableError, SUBSCRIPTIONS_MAX};
 use macula::{Error, Name};
 use macula_http::{ErrorCode, Failure, messaging};
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 
 use crate::client::{ANONYMOUS, Client};
@@ -110,12 +111,12 @@ impl Hub {
                 continue;
             }
             let deletion = self.node.operator().delete_durable(self.node.realm(), &name);
-            self.sessions.runtime().spawn(async move {
+            self.sessions.runtime().spawn(boxed(async move {
                 match deletion.await {
                     Ok(()) => tracing::info!(%name, messages, "deleted a durable subscription of a removed user"),
                     Err(error) => tracing::warn!(%name, %error, "could not delete a durable subscription of a removed user"),
                 }
-            });
+            }));
         }
     }
 

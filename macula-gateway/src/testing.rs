@@ -35,6 +35,7 @@ use std::time::{Duration, SystemTime};
 
 use macula::testing::MemoryNetwork;
 use macula::{Node, NodeBuilder, NodeId, WeakNode};
+use macula_proto::erase::boxed;
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -106,7 +107,7 @@ impl TestMesh {
         let gateway = Gateway::start(handle).await.expect("the gateway should start");
         let hub = gateway.hub.clone();
         hub.sessions.expect_clients();
-        tokio::spawn(gateway.run());
+        tokio::spawn(boxed(gateway.run()));
         TestGateway { node, hub }
     }
 
@@ -168,7 +169,7 @@ impl TestGateway {
             cross_origin: None,
             dead_peer_timeout: macula_http::DeadPeerTimeout::default(),
         };
-        tokio::spawn(mqtt::serve_peer(hub, Box::new(server), peer, Progress::default(), ()));
+        tokio::spawn(boxed(mqtt::serve_peer(hub, Box::new(server), peer, Progress::default(), ())));
         client
     }
 

@@ -12,6 +12,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -220,13 +221,13 @@ where
 {
     let (lines, response) = lines(waiting_max);
     let work = write(lines.clone());
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         tokio::select! {
             _ = work => {}
             () = lines.closed() => {}
             () = end.cancelled() => {}
         }
-    });
+    }));
     response
 }
 

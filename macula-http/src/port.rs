@@ -10,6 +10,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use macula::config::AuthMethods;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -247,10 +248,10 @@ impl Port {
                 let opened = port.stop.run_until_cancelled(port.open(stream, from, permit)).await;
                 opened.flatten().map(|(stream, info)| serve(stream, info))
             });
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 let Some(served) = opening.await else { return };
                 served.await;
-            });
+            }));
         }
     }
 

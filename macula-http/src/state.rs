@@ -9,6 +9,7 @@ use axum::Json;
 use bytes::Bytes;
 use macula::state::{Edit, Kind, ObjectId, Shared, View};
 use macula::{Error, Name, Node, Realm, State};
+use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 
 use crate::answer::Replicated;
@@ -298,7 +299,7 @@ pub async fn objects(node: &Node, location: &StateLocation) -> Result<Vec<Shared
     let name: Name = location.name.parse().map_err(Error::Name)?;
     let mut opening = JoinSet::new();
     for kind in Kind::ALL {
-        opening.spawn(state.open(ObjectId { name: name.clone(), kind }));
+        opening.spawn(boxed(state.open(ObjectId { name: name.clone(), kind })));
     }
     Ok(opening.join_all().await.into_iter().collect::<Result<_, _>>()?)
 }

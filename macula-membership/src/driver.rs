@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, NodeId};
 use macula_transport::{Target, Transport, TransportError};
 use tokio::task::JoinSet;
@@ -122,9 +123,9 @@ fn spawn_io_tasks<T: Transport>(shared: &Arc<Shared<T>>, list: Vec<IoTask>, task
     for task in list {
         let shared = shared.clone();
         match task {
-            IoTask::Dial(contact) => tasks.spawn(async move { dial(&shared, &contact).await }),
-            IoTask::Sync(contact) => tasks.spawn(async move { sync(&shared, &contact).await }),
-            IoTask::RetrySeeds => tasks.spawn(async move { retry_seeds(&shared).await }),
+            IoTask::Dial(contact) => tasks.spawn(boxed(async move { dial(&shared, &contact).await })),
+            IoTask::Sync(contact) => tasks.spawn(boxed(async move { sync(&shared, &contact).await })),
+            IoTask::RetrySeeds => tasks.spawn(boxed(async move { retry_seeds(&shared).await })),
         };
     }
 }

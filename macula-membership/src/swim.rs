@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use macula_proto::erase::boxed;
 use macula_proto::{Clock, Contact, Frame, NodeId, Signer, Timestamp, Verifier};
 use macula_transport::{FairLimiter, PeerEvent, ResetCode, StreamTx as _, Target, Transport, TransportError};
 use parking_lot::Mutex;
@@ -309,7 +310,7 @@ impl<T: Transport> Membership for Swim<T> {
         let mut attempts = JoinSet::new();
         for target in seeds {
             let shared = self.shared.clone();
-            attempts.spawn(async move { (join_through(&shared, target.clone()).await, target) });
+            attempts.spawn(boxed(async move { (join_through(&shared, target.clone()).await, target) }));
         }
         let mut failures = Vec::new();
         while let Some(done) = attempts.join_next().await {

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use macula::plugin::{LogLine, PluginError, PluginHost, PluginInfo, PluginSpec, PluginStatus, Rejection};
 use macula::pubsub::Payload;
 use macula::{Name, Node, NodeId, WeakNode};
+use macula_proto::erase::boxed;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, oneshot};
@@ -47,7 +48,7 @@ pub async fn open(node: &Node) -> Arc<dyn PluginHost> {
     });
     if node.operator().attach_plugins(Arc::new(Host(shared.clone()))) {
         let (started, has_started) = oneshot::channel();
-        tokio::spawn(reconciler::run(shared, started));
+        tokio::spawn(boxed(reconciler::run(shared, started)));
         let _ = timeout(START_TIMEOUT, has_started).await;
     }
     node.operator().plugins().expect("a host was attached").clone()

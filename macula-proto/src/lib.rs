@@ -28,6 +28,8 @@
 
 mod clock;
 mod contact;
+#[doc(hidden)]
+pub mod erase;
 mod event;
 mod frame;
 mod gate;

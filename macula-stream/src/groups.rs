@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Gate, Name, NodeId, Realm, wire};
 use macula_pubsub::{Group, Message, Payload, SubscribeOptions};
 use parking_lot::Mutex;
@@ -213,13 +214,13 @@ impl Shared {
                     let redelivery =
                         Redelivery { shared: self.clone(), reader, realm, group, window: VecDeque::new() };
                     let deliver = deliver.clone();
-                    tasks.spawn(async move {
+                    tasks.spawn(boxed(async move {
                         if let Err(error) = redelivery.run(deliver).await {
                             tracing::debug!(%error, "cannot read the backlog of a queue group");
                             sleep(RETRY_DELAY).await;
                         }
                         reader
-                    });
+                    }));
                 }
             }
             tokio::select! {
@@ -323,7 +324,7 @@ impl Redelivery {
         let mut attempts = JoinSet::new();
         for (index, message) in self.window.iter().take(count).enumerate() {
             let delivering = deliver(self.outgoing(&message.0));
-            attempts.spawn(async move { delivering.await.then_some(index) });
+            attempts.spawn(boxed(async move { delivering.await.then_some(index) }));
         }
         let mut taken: Vec<usize> = attempts.join_all().await.into_iter().flatten().collect();
         taken.sort_unstable();

@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::BoxFuture;
 use macula_proto::{Contact, Frame, NodeId};
 use tokio_util::sync::CancellationToken;
 
@@ -13,8 +13,6 @@ use crate::{
     FrameBatch, HangUp, Inbound, LaneId, LaneMemory, LaneSender, PeerEvent, PeerInfo, QuicRx, QuicTransport,
     QuicTx, ResetCode, StreamError, StreamRx, StreamTx, Target, Transport, TransportError,
 };
-
-type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Either a [`QuicTransport`] or any other [`Transport`], without a type parameter.
 ///

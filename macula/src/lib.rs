@@ -201,7 +201,7 @@ pub use rpc::{Call, CallRequest, HandlerError, Registration, Reply};
 #[doc(inline)]
 pub use state::State;
 
-type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+use macula_proto::erase::BoxFuture;
 
 /// Runs the examples in docs/LIBRARY.md as doctests.
 #[cfg(doctest)]

@@ -15,6 +15,7 @@ use macula_http::{
     Certificates, ConnectionLimits, OpenStreams, PlaintextPolicy, Port, SignInLimiter, Tls, TooManyFailures,
     serve_http,
 };
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::net::TcpListener;
@@ -226,11 +227,11 @@ impl HttpServer {
         let places = self.places.clone();
         let closing = stop.clone();
         let port = Port { name: NAME, plain: PlaintextPolicy::ThisMachine, tls, places, stop: stop.clone() };
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             port.run(listener, move |stream, line| serve_http(stream, line, router.clone(), closing.clone()))
                 .await;
             drop(handle);
-        });
+        }));
         tracing::info!(%at, "serving the web console and the admin API over HTTP");
         Ok(OpenListener { wanted, at, stop, listener: weak_handle })
     }

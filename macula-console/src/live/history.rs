@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use macula::WeakNode;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -66,7 +67,7 @@ impl History {
         }
         let history = self.clone();
         let node = node.clone();
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let mut steps = interval(STEP);
             steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
@@ -81,7 +82,7 @@ impl History {
                     Metrics::read(&node.operator().metrics()),
                 );
             }
-        });
+        }));
     }
 
     /// Returns all metrics by name.

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use macula::WeakNode;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use tokio::sync::watch;
@@ -69,7 +70,7 @@ impl Sources {
         }
         let view = views::named(name, self)?;
         let (sender, latest) = watch::channel(None);
-        let task = AbortOnDropHandle::new(tokio::spawn(read(view, node.clone(), sender)));
+        let task = AbortOnDropHandle::new(tokio::spawn(boxed(read(view, node.clone(), sender))));
         let source = Arc::new(Source { latest, _task: task });
         used.insert(name.to_owned(), Arc::downgrade(&source));
         Ok(source)

@@ -13,6 +13,7 @@ use std::time::Duration;
 use macula::pubsub::{SubscribeOptions, spelling};
 use macula::{Error, Node, Realm, Subscription};
 use macula_http::retained::is_clearing;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -81,7 +82,7 @@ impl TopicsInUse {
     async fn subscribe(&self, node: &Node, realm: Realm) -> Result<AbortOnDropHandle<()>, Error> {
         let subscription = node.subscribe_in(realm, &self.pattern, SubscribeOptions::default()).await?;
         node.operator().hide_from_traces(&subscription);
-        Ok(AbortOnDropHandle::new(tokio::spawn(watch(subscription, self.stats.clone()))))
+        Ok(AbortOnDropHandle::new(tokio::spawn(boxed(watch(subscription, self.stats.clone())))))
     }
 
     /// Updates the retained value of one topic or of all. Returns the size of the values loaded.

@@ -6,6 +6,7 @@ use macula::authorization::Right;
 use macula::state::{Kind, Shared, View};
 use macula_http::RequiredRight;
 use macula_http::state::{content, objects, requested_kind, to_payload};
+use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 
 use crate::answer::{LINES_MAX, LineSender, Stream, send};
@@ -35,7 +36,7 @@ pub(crate) async fn watch(request: Request, location: StateLocation) -> Stream<S
         for object in objects {
             let path = location.path.clone();
             let lines = lines.clone();
-            watching.spawn(async move { follow(&object, &path, &lines).await });
+            watching.spawn(boxed(async move { follow(&object, &path, &lines).await }));
         }
         let all = async {
             while let Some(ended) = watching.join_next().await {

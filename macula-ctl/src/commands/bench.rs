@@ -18,6 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use macula::error::JoinError;
 use macula::{Node, Realm};
 use macula_console::api::Status;
+use macula_proto::erase::boxed;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -130,7 +131,7 @@ impl Mesh {
     async fn leave(self) {
         let mut ends: JoinSet<()> = JoinSet::new();
         for node in self.nodes {
-            ends.spawn(async move { node.shutdown().await });
+            ends.spawn(boxed(async move { node.shutdown().await }));
         }
         ends.join_all().await;
     }

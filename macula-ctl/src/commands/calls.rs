@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use data_encoding::BASE64;
 use hyper::Method;
 use macula_console::api::{Call, CallEvent, CallParts, CallResult, ErrorCode, Provider};
+use macula_proto::erase::boxed;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -88,7 +89,7 @@ async fn stream(client: &Client, body: &Call) -> Result<(), CliError> {
         match event {
             None => return Err(CliError::stopped()),
             Some(CallEvent::Started { id }) => {
-                _ = sending.spawn(send_lines(client.clone(), id, sent.clone()));
+                _ = sending.spawn(boxed(send_lines(client.clone(), id, sent.clone())));
             }
             Some(CallEvent::Failed(info)) => return Err(CliError::Node(info)),
             Some(event) => {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use hyper::Method;
 use macula_console::api::{ServeEvent, ServePart, ServeReply};
+use macula_proto::erase::boxed;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -102,7 +103,7 @@ impl Serving {
                 let id = self.id;
                 let in_parts = self.stream && streamed;
                 let time_limit = Duration::from_millis(timeout_ms).saturating_add(GRACE);
-                let run = self.runs.spawn(async move {
+                let run = self.runs.spawn(boxed(async move {
                     let (parts, lines) = mpsc::channel(1);
                     let parts = in_parts.then_some(parts);
                     let (to_program, more) = mpsc::channel(1);
@@ -129,7 +130,7 @@ impl Serving {
                         output::say(&format!("could not answer call {call}: {error}"));
                     }
                     call
-                });
+                }));
                 self.calls.insert(call, run);
             }
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use macula_console::api::{HandoverFailure, StopEvent};
+use macula_proto::erase::boxed;
 use rustix::process::test_kill_process;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -76,7 +77,7 @@ async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
     let progress = super::progress("stopping");
     let mut ends = JoinSet::new();
     for (name, client) in nodes {
-        ends.spawn(async move { (name, end(&client).await) });
+        ends.spawn(boxed(async move { (name, end(&client).await) }));
     }
     let mut ends = ends.join_all().await;
     progress.finish_and_clear();

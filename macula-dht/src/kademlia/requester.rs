@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, Frame, FrameKind, NodeId};
 use macula_transport::{StreamRx as _, StreamTx as _, Target, Transport};
 use tokio::sync::mpsc;
@@ -73,7 +74,7 @@ impl<T: Transport> Requester<T> {
         if is_find && exchange.requests.len() < PIPELINED_MAX {
             self.queued.insert(peer, exchange);
         } else {
-            self.tasks.spawn(exchange.run());
+            self.tasks.spawn(boxed(exchange.run()));
         }
     }
 
@@ -81,7 +82,7 @@ impl<T: Transport> Requester<T> {
     pub(super) fn flush(&mut self) {
         while self.tasks.try_join_next().is_some() {}
         for exchange in std::mem::take(&mut self.queued).into_values() {
-            self.tasks.spawn(exchange.run());
+            self.tasks.spawn(boxed(exchange.run()));
         }
     }
 
@@ -129,7 +130,7 @@ impl<T: Transport> Exchange<T> {
                 requests: VecDeque::from([request]),
                 completions: self.completions.clone(),
             };
-            retries.spawn(async move { retry.attempt().await });
+            retries.spawn(boxed(async move { retry.attempt().await }));
         }
         while retries.join_next().await.is_some() {}
     }

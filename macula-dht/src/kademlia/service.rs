@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{
     Capabilities, Clock, Contact, Events, Frame, FrameKind, Gate, Key, NetworkInfo, NodeId, Signer, Verifier,
     wire,
@@ -121,7 +122,7 @@ impl<T: Transport> Kademlia<T> {
                 && let Some(seed) = seeds.next()
             {
                 let transport = self.transport.clone();
-                dials.spawn(async move { transport.connect(seed).await });
+                dials.spawn(boxed(async move { transport.connect(seed).await }));
             }
             let Some(dialled) = dials.join_next().await else { break };
             if let Ok(Ok(peer)) = dialled {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use macula_dht::kademlia::{Find, Request, Response};
+use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Clock as _, NodeId, SystemClock, UnixMillis};
 use macula_transport::{
     PathKind, PeerInfo, QuicTransport, StreamRx as _, StreamTx as _, Target, Transport as _,
@@ -29,13 +30,13 @@ pub async fn probe_all(transport: &QuicTransport, nodes: Vec<(String, Target)>) 
     let mut probes = JoinSet::new();
     for (index, (name, target)) in nodes.into_iter().take(PROBED_MAX).enumerate() {
         let transport = transport.clone();
-        probes.spawn(async move {
+        probes.spawn(boxed(async move {
             let outcome = match transport.connect(target).await {
                 Ok(peer) => Ok(probe(&transport, &peer).await),
                 Err(error) => Err(error),
             };
             (index, PeerReport { name, outcome })
-        });
+        }));
     }
     let mut reports = probes.join_all().await;
     reports.sort_by_key(|(index, _)| *index);

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use macula_proto::erase::boxed;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -70,7 +71,7 @@ impl RuntimeProbe {
         });
         if was_idle {
             let guard = PendingGuard(self.pending_since.clone());
-            self.runtime.spawn(async move { drop(guard) });
+            self.runtime.spawn(boxed(async move { drop(guard) }));
         }
         delay
     }

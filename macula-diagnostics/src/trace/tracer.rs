@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use macula_dht::Directory;
+use macula_proto::erase::boxed;
 use macula_proto::{NodeId, Realm};
 use macula_rpc::{CallError, Reply};
 use macula_transport::Transport;
@@ -77,7 +78,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
             {
                 let service = self.clone();
                 let query = query.clone();
-                queries.spawn(async move { service.query(id, &query).await });
+                queries.spawn(boxed(async move { service.query(id, &query).await }));
             }
             match queries.join_next().await {
                 None => return nodes,

@@ -13,6 +13,7 @@ use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts,
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::{Resolver, TokioResolver};
+use macula_proto::erase::boxed;
 use macula_proto::limits::CONTACT_ADDRS_MAX;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -86,7 +87,7 @@ async fn addresses_of_targets(
         records.into_iter().filter(|record| !record.target.is_empty()).take(TARGETS_MAX).enumerate()
     {
         let resolver = resolver.clone();
-        lookups.spawn(async move {
+        lookups.spawn(boxed(async move {
             if !record.addrs.is_empty() {
                 return (index, at_port(record.addrs, record.port));
             }
@@ -94,7 +95,7 @@ async fn addresses_of_targets(
                 timeout(TARGET_LOOKUP_TIMEOUT, addresses(resolver.as_ref(), &record.target, record.port))
                     .await;
             (index, found.ok().and_then(Result::ok).unwrap_or_default())
-        });
+        }));
     }
     let mut found = lookups.join_all().await;
     found.sort_by_key(|(index, _)| *index);

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use macula_proto::erase::boxed;
 use macula_proto::{Clock, Contact, Events, NodeId, report};
 use macula_transport::{Target, Transport as _, TransportError, is_global};
 use parking_lot::Mutex;
@@ -70,7 +71,9 @@ impl PeerSources {
         let mut lookups = JoinSet::new();
         for SeedEntry { seed, .. } in seeds {
             let resolver = self.resolver.clone();
-            lookups.spawn(async move { timeout(JOIN_TIMEOUT, resolver.addresses(&seed)).await.ok()?.ok() });
+            lookups.spawn(boxed(
+                async move { timeout(JOIN_TIMEOUT, resolver.addresses(&seed)).await.ok()?.ok() },
+            ));
         }
         let resolved = lookups.join_all().await.into_iter().flatten().flatten();
         resolved.chain(self.nearby.addrs()).collect()
@@ -197,10 +200,10 @@ impl<M: Mesh> Joiner<M> {
             }
             for target in due.drain(..) {
                 let joiner = self.clone();
-                attempts.spawn(async move {
+                attempts.spawn(boxed(async move {
                     let outcome = joiner.attempt(&target).await;
                     (target, outcome)
-                });
+                }));
             }
             self.update_progress(&plan, attempts.is_empty());
             // The plan is not polled after a leave, so its deadline would stay in the past.

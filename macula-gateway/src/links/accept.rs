@@ -9,6 +9,7 @@ use macula::gateway::MeshLink;
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::Backlog;
 use macula::{Name, Node, Realm};
+use macula_proto::erase::boxed;
 use macula_proto::report;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
@@ -180,7 +181,7 @@ impl Accepted {
         });
         match LinkEndpoint::open(&context).await {
             Ok(end) => {
-                tokio::spawn(serve(end, arrival, arriving));
+                tokio::spawn(boxed(serve(end, arrival, arriving)));
                 Ok(())
             }
             Err(error) => Err((arrival.wire, format!("the remote node refused the link: {error}"))),

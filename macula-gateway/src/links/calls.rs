@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::{Call, CallRequest, Error, HandlerError, Name, Node, Realm, Reply};
+use macula_proto::erase::boxed;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -111,7 +112,7 @@ impl Calls {
         let number = self.last;
         let (reply, replied) = oneshot::channel();
         self.pending.insert(number, reply);
-        self.callers.spawn(async move {
+        self.callers.spawn(boxed(async move {
             tokio::select! {
                 outcome = replied => {
                     // If the link was lost, just drop `answer`. The caller then gets a "handler stopped" error.
@@ -122,7 +123,7 @@ impl Calls {
                 }
                 () = answer.closed() => Some(number),
             }
-        });
+        }));
         let timeout_ms = u64::try_from(call.remaining().as_millis()).unwrap_or(u64::MAX);
         let Call { payload, content_type, mut headers, .. } = call;
         headers.insert(path::HEADER.into(), path.header());
@@ -171,7 +172,7 @@ impl Calls {
         request.headers = called.headers;
         let node = self.node.clone();
         let call = async move { answer(number, node.call_with(request).await) };
-        self.handles.insert(number, self.running.spawn(call));
+        self.handles.insert(number, self.running.spawn(boxed(call)));
         Ok(())
     }
 

@@ -17,6 +17,7 @@ use futures_util::FutureExt as _;
 use macula::pubsub::{Payload, Sequence, Turn};
 use macula::{Error, Name, Publish};
 use macula_http::retained::{CLEARED, QUALITY_HEADER};
+use macula_proto::erase::boxed;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
@@ -251,7 +252,7 @@ impl Inbox {
         match unconstrained(attempt.as_mut()).now_or_never() {
             Some(attempt) => self.settle(attempt),
             None => {
-                self.publishing.spawn(attempt);
+                self.publishing.spawn(boxed(attempt));
                 None
             }
         }

@@ -41,6 +41,7 @@ use std::sync::Arc;
 
 use macula::Node;
 use macula::gateway::MeshLink;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::task::JoinSet;
@@ -151,7 +152,7 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
     let own = || Some(hub.node.operator().data_dir()?.join("links.toml")).filter(|path| path.exists());
     let file = configured.or_else(own);
     let cleaning = hub.clone();
-    tokio::spawn(async move { cleaning.links.accepted.delete_obsolete(&cleaning).await });
+    tokio::spawn(boxed(async move { cleaning.links.accepted.delete_obsolete(&cleaning).await }));
     let mut dialled = hub.links.dialled.lock();
     let needed = dialled.links.values().flat_map(|entry| &entry.link.files);
     let needed = needed.chain(dialled.bridges.iter().flat_map(|entry| &entry.bridge.files));
@@ -183,7 +184,7 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
         dialled.links.entry(link.name.clone()).or_insert_with(|| {
             let status = Arc::new(Status::new(&link.name, link.url()));
             let mut task = JoinSet::new();
-            task.spawn(dial::maintain(hub.clone(), link.clone(), status.clone()));
+            task.spawn(boxed(dial::maintain(hub.clone(), link.clone(), status.clone())));
             DialledLink { link, status, _task: task }
         });
     }
@@ -199,7 +200,7 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
 /// Deletes the queues of links that are no longer in the links file, on both sides.
 fn delete_removed(hub: &Arc<Hub>, dialled: &mut Dialled) {
     for link in std::mem::take(&mut dialled.removed) {
-        tokio::spawn(dial::announce_removal(hub.clone(), link));
+        tokio::spawn(boxed(dial::announce_removal(hub.clone(), link)));
     }
     for backlog in subscriptions::local(&hub.node) {
         let is_owner = |entry: &DialledLink| {
@@ -215,7 +216,9 @@ fn delete_removed(hub: &Arc<Hub>, dialled: &mut Dialled) {
             && !dialled.bridges.iter().any(is_owning_bridge)
         {
             let hub = hub.clone();
-            tokio::spawn(async move { subscriptions::delete(&hub, &backlog.realm, &backlog.name).await });
+            tokio::spawn(boxed(
+                async move { subscriptions::delete(&hub, &backlog.realm, &backlog.name).await },
+            ));
         }
     }
 }

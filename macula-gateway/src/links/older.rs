@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, Stream};
 use macula::membership::EventError;
 use macula::{Node, NodeId};
+use macula_proto::erase::boxed;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -19,7 +20,7 @@ use super::source::{BATCH, Unconfirmed, subscribe_live};
 pub(super) fn messages(link: &Arc<LinkContext>) -> impl Stream<Item = Unconfirmed> + Send + 'static {
     let capacity = link.hub.node.operator().config().gateway.queue_messages_max.clamp(1, 1 << 24);
     let (sender, mut receiver) = mpsc::channel(capacity);
-    let task = AbortOnDropHandle::new(tokio::spawn(collect(link.clone(), sender)));
+    let task = AbortOnDropHandle::new(tokio::spawn(boxed(collect(link.clone(), sender))));
     stream::poll_fn(move |context| {
         let _ = &task;
         receiver.poll_recv(context)

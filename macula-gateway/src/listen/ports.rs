@@ -13,6 +13,7 @@ use macula::config::{GatewaySection, ListenerSetting};
 use macula::data_dir::file::is_pipe;
 use macula::gateway::GatewayListener;
 use macula_http::{Certificates, ConnectionLimits, DeviceSettings, PlaintextPolicy, Port, Tls};
+use macula_proto::erase::boxed;
 use macula_proto::report;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
@@ -253,7 +254,7 @@ impl Ports {
             stop: stop.clone(),
         };
         report!(hub.events, Info, "door_opened", "listening for clients", at = at, key = key);
-        let accepting = tokio::spawn(port.run(listener, move |stream, mut line| {
+        let accepting = tokio::spawn(boxed(port.run(listener, move |stream, mut line| {
             line.methods = methods;
             let ended = ended.clone();
             // Created outside the future, which would otherwise keep room for the arguments.
@@ -262,7 +263,7 @@ impl Ports {
                 let cancelled = pin!(ended.cancelled());
                 select(cancelled, serving).await;
             }
-        }));
+        })));
         Ok(Listener { wanted, at, stop, accepting })
     }
 }

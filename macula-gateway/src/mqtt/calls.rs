@@ -9,6 +9,7 @@ use bytes::Bytes;
 use macula::authorization::Right;
 use macula::pubsub::Payload;
 use macula::{CallRequest, Error, HandlerError, Name, Reply};
+use macula_proto::erase::boxed;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -81,10 +82,10 @@ impl Calls {
             call = call.timeout(timeout);
         }
         let node = hub.node.clone();
-        self.outgoing.spawn(async move {
+        self.outgoing.spawn(boxed(async move {
             let result = node.call_with(call).await;
             response_topic.map(|topic| (topic, answer(result, correlation)))
-        });
+        }));
         Reason::Success
     }
 

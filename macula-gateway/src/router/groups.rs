@@ -12,6 +12,7 @@ use data_encoding::BASE32_NOPAD;
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::{self, Pattern, SubscribeOptions};
 use macula::{Message, Name, Node, Subscription};
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
@@ -109,7 +110,7 @@ impl Groups {
             let subscription =
                 self.node.operator().subscribe_partly(self.node.realm(), wanted.pattern.as_str(), options);
             let serving = serve(share, subscription.await?, offers);
-            Ok::<_, macula::Error>(AbortOnDropHandle::new(tokio::spawn(serving)))
+            Ok::<_, macula::Error>(AbortOnDropHandle::new(tokio::spawn(boxed(serving))))
         };
         group.task.get_or_try_init(begin).await?;
         Ok(membership)

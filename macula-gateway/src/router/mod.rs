@@ -32,6 +32,7 @@ use macula::directory::DirectoryError;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, SubscribeError, SubscribeOptions};
 use macula::{Error, Message, Name, Node};
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 use tokio::task::coop::consume_budget;
@@ -125,7 +126,7 @@ impl Router {
             has_older: Arc::default(),
             node,
         });
-        tokio::spawn(router.clone().run(feed));
+        tokio::spawn(boxed(router.clone().run(feed)));
         router
     }
 
@@ -279,7 +280,7 @@ impl Router {
         let (shared, cell) = self.interest(pattern);
         if !cell.initialized() {
             let announcing = announce(self.node.clone(), self.feed.clone(), pattern.clone(), cell.clone());
-            if let Ok(Ok(Err(error))) = timeout(ANNOUNCE_TIMEOUT, tokio::spawn(announcing)).await {
+            if let Ok(Ok(Err(error))) = timeout(ANNOUNCE_TIMEOUT, tokio::spawn(boxed(announcing))).await {
                 drop(cell);
                 self.forget(pattern);
                 return Err(error);

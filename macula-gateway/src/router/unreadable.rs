@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use macula::pubsub::Group;
 use macula::{Message, Node, Publish};
+use macula_proto::erase::boxed;
 use tokio::sync::Semaphore;
 
 use super::{QUALITY, Routed};
@@ -48,11 +49,11 @@ impl Offers {
         let operator = self.node.operator();
         let offer =
             operator.publish_to_group(publish, self.group.clone(), message.is_last_value(), OFFER_TIMEOUT);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             if let Err(error) = offer.await {
                 tracing::debug!(%error, "could not pass on a QoS 0 message that no local member may read");
             }
             drop(slot);
-        });
+        }));
     }
 }

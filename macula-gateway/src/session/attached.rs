@@ -7,6 +7,7 @@ use macula::Name;
 use macula::authorization::Right;
 use macula::pubsub::spelling::Spelling;
 use macula::pubsub::{Pattern, Turn};
+use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
 use tokio::task::JoinHandle;
 
@@ -177,7 +178,7 @@ impl Attached {
             let start = state.starts.begin(wanted.pattern.clone());
             let starting =
                 self.sessions.track_lookup(self.sessions.clone().start(self.session.clone(), start, wanted));
-            return Ok(Some(tokio::spawn(starting)));
+            return Ok(Some(tokio::spawn(boxed(starting))));
         }
         Ok(None)
     }

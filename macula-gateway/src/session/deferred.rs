@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use macula::Name;
 use macula::pubsub::{DeferredValue, Pattern};
+use macula_proto::erase::boxed;
 
 use super::sessions::Sessions;
 use super::start::{Held, StartId};
@@ -147,7 +148,7 @@ impl Sessions {
         }
         if let Some((pattern, value)) = state.next_deferred() {
             state.deferred.is_loading = true;
-            tokio::spawn(self.clone().deliver_deferred(session.clone(), pattern, value));
+            tokio::spawn(boxed(self.clone().deliver_deferred(session.clone(), pattern, value)));
         } else if state.queue.is_ready_for_retained(1) {
             for pattern in std::mem::take(&mut state.deferred.by_pattern).into_keys() {
                 state.set_unfinished(&pattern, false);
@@ -162,7 +163,11 @@ impl Sessions {
             all.filter(|wanted| state.needs_lookup(wanted)).map(|wanted| wanted.pattern.clone()).collect();
         for pattern in patterns {
             let start = state.starts.begin(pattern.clone());
-            tokio::spawn(self.track_lookup(self.clone().repeat_lookup(session.clone(), start, pattern)));
+            tokio::spawn(boxed(self.track_lookup(self.clone().repeat_lookup(
+                session.clone(),
+                start,
+                pattern,
+            ))));
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
+use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
 use super::protocol::{Decision, Ownership};
@@ -182,7 +183,7 @@ impl Sessions {
         let id = rand::random();
         state.replica().fetch = Some(id);
         drop(state);
-        tokio::spawn(self.clone().fetch(session, owner, id, has_missed_notes));
+        tokio::spawn(boxed(self.clone().fetch(session, owner, id, has_missed_notes)));
     }
 
     /// Subscribes so that no later message is missed, and then merges the owner's snapshot.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use macula::Error;
 use macula::directory::DirectoryError;
 use macula::pubsub::SubscribeError;
+use macula_proto::erase::boxed;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -133,7 +134,7 @@ impl Sessions {
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         state.will_writer = self.writer(id);
         let waiting = self.clone().publish_restored_will(session.clone());
-        state.timer = Some(AbortOnDropHandle::new(tokio::spawn(waiting)));
+        state.timer = Some(AbortOnDropHandle::new(tokio::spawn(boxed(waiting))));
         drop(state);
         self.add(session)
     }
@@ -182,10 +183,10 @@ impl Sessions {
                 let Ok(place) = places.clone().acquire_owned().await else { return };
                 let sessions = self.clone();
                 let session = session.clone();
-                tasks.spawn(async move {
+                tasks.spawn(boxed(async move {
                     sessions.subscribe_again(&session, wanted).await;
                     drop(place);
-                });
+                }));
             }
         }
         tokio::join!(tasks.join_all(), self.inbox().include(&durable));

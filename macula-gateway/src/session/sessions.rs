@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula::pubsub::{Pattern, Turn};
 use macula::{Name, Node};
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -114,17 +115,19 @@ impl Sessions {
         }));
         if !loaded.is_empty() {
             let restored = sessions.restore(loaded, age);
-            sessions.0.restoring.spawn(sessions.clone().subscribe_all(restored));
+            sessions.0.restoring.spawn(boxed(sessions.clone().subscribe_all(restored)));
         }
         // Shared subscriptions are restored only once it is known that no other gateway has resumed them.
         let has_groups = sessions.all().iter().any(|session| session.state.lock().has_groups());
         let reclaiming = has_groups.then(|| sessions.0.restoring.token());
         sessions.0.restoring.close();
-        tokio::spawn(sessions.replication().clone().run(sessions.clone(), reclaiming));
-        tokio::spawn(sessions.clone().run_inbox());
-        tokio::spawn(sessions.clone().report_overflows());
-        tokio::spawn(sessions.node().closed().run_until_cancelled_owned(sessions.clone().refresh_retained()));
-        tokio::spawn(sessions.clone().relieve_offline_members());
+        tokio::spawn(boxed(sessions.replication().clone().run(sessions.clone(), reclaiming)));
+        tokio::spawn(boxed(sessions.clone().run_inbox()));
+        tokio::spawn(boxed(sessions.clone().report_overflows()));
+        tokio::spawn(boxed(
+            sessions.node().closed().run_until_cancelled_owned(sessions.clone().refresh_retained()),
+        ));
+        tokio::spawn(boxed(sessions.clone().relieve_offline_members()));
         sessions
     }
 
@@ -471,7 +474,7 @@ impl Sessions {
         let left = state.expires_after.saturating_sub(away);
         let will_after = state.will.as_ref().map(|will| will.delay.saturating_sub(away));
         let waiting = self.clone().wait(session.clone(), will_after, left);
-        state.timer = Some(AbortOnDropHandle::new(tokio::spawn(waiting)));
+        state.timer = Some(AbortOnDropHandle::new(tokio::spawn(boxed(waiting))));
     }
 
     /// Publishes the will of an ended connection, unless it is delayed. `is_followed` means that a new connection

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use macula::Publish;
 use macula::pubsub::Group;
+use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -63,7 +64,7 @@ impl Sessions {
             let count = if round.is_multiple_of(PROBES_MAX) { BATCH_MAX } else { 1 };
             let mut tasks = JoinSet::new();
             for (group, members) in self.offline_members() {
-                tasks.spawn(self.clone().relieve(group, members, count));
+                tasks.spawn(boxed(self.clone().relieve(group, members, count)));
             }
             while tasks.join_next().await.is_some() {}
         }
@@ -117,7 +118,7 @@ impl Sessions {
         self.report_undelivered(&name, lost);
         let within = if promise == Promise::Written { ENDED_TIMEOUT } else { Duration::ZERO };
         for (group, deliveries) in by_group {
-            self.runtime().spawn(self.clone().pass_to_mesh(name.clone(), group, deliveries, within));
+            self.runtime().spawn(boxed(self.clone().pass_to_mesh(name.clone(), group, deliveries, within)));
         }
     }
 
@@ -153,7 +154,7 @@ impl Sessions {
             let message = outgoing(&delivery.message, eligible);
             let operator = self.node().operator();
             let offer = operator.publish_to_group(message, group.clone(), delivery.retain, OFFER_TIMEOUT);
-            offers.spawn(async move { matches!(offer.await, Ok(true)).then_some(index) });
+            offers.spawn(boxed(async move { matches!(offer.await, Ok(true)).then_some(index) }));
         }
         let mut taken = Vec::new();
         while let Some(outcome) = offers.join_next().await {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
+use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -36,7 +37,7 @@ impl Sessions {
         }
         // Spawn a task so that the transfer finishes even if the client disconnects. A partially transferred
         // session would otherwise be treated as complete.
-        tokio::spawn(self.clone().acquire_now(name.clone())).await.unwrap_or(false)
+        tokio::spawn(boxed(self.clone().acquire_now(name.clone()))).await.unwrap_or(false)
     }
 
     async fn acquire_now(self, name: SessionName) -> bool {
@@ -69,7 +70,7 @@ impl Sessions {
             changes
         };
         self.subscriptions_changed(&session, changes);
-        let subscribing = tokio::spawn(self.clone().subscribe_all(vec![session.clone()]));
+        let subscribing = tokio::spawn(boxed(self.clone().subscribe_all(vec![session.clone()])));
         let _ = timeout(SUBSCRIBE_TIMEOUT, subscribing).await;
         // Messages that arrived between the snapshot and the subscriptions must precede the later ones.
         if let Some(previous) = previous
@@ -157,7 +158,7 @@ impl Sessions {
         }
         if !taken.is_empty() {
             tracing::info!(sessions = taken.len(), "took over the sessions of a departed gateway");
-            tokio::spawn(self.clone().subscribe_all(taken));
+            tokio::spawn(boxed(self.clone().subscribe_all(taken)));
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use macula::plugin::Rejection;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -127,7 +128,7 @@ impl Sessions {
                 latest.remove(&name);
             }
         };
-        self.wills().tasks.spawn_on(publish, self.runtime());
+        self.wills().tasks.spawn_on(boxed(publish), self.runtime());
     }
 
     /// Waits briefly until the wills of these sessions are published, so that they precede the messages that

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{mem, thread};
 
 use macula::Message;
+use macula_proto::erase::boxed;
 use parking_lot::{Condvar, Mutex};
 use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
@@ -114,7 +115,7 @@ impl Shared {
         let shared = Arc::new(Self { pending, ..Self::default() });
         #[cfg(feature = "testing")]
         if crate::testing::simulated_time().is_some() {
-            tokio::spawn(simulated::write_batches(shared.clone(), writer));
+            tokio::spawn(boxed(simulated::write_batches(shared.clone(), writer)));
             return Ok(shared);
         }
         let served = shared.clone();

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{NodeId, Realm};
 use macula_transport::{CloseReason, LaneError, LaneId, LaneSender, PeerEvent, Transport};
 use tokio::task::JoinSet;
@@ -150,11 +151,11 @@ impl<T: Transport> SharedState<T> {
         drop(links);
         for node in begun {
             let mut sending = SendGuard { state: self.clone(), node, is_done: false };
-            tasks.spawn(async move {
+            tasks.spawn(boxed(async move {
                 if sending.state.send_to(node).await.is_some() {
                     sending.end();
                 }
-            });
+            }));
         }
     }
 

@@ -14,6 +14,7 @@ use macula::plugin::PluginSpec;
 use macula::pubsub::durable::DurableError;
 use macula::state::StateError;
 use macula::{Error, Node};
+use macula_proto::erase::boxed;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -59,10 +60,10 @@ pub(crate) async fn run(shared: Arc<Shared>, started: oneshot::Sender<()>) {
     };
     reconciler.reconcile().await;
     let attempts = join_all(reconciler.runners.values().map(Runner::first_attempt));
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         attempts.await;
         let _ = started.send(());
-    });
+    }));
     loop {
         let is_enabled = reconciler.node.operator().config().plugins.enabled;
         tokio::select! {
@@ -295,7 +296,7 @@ impl Reconciler {
             && let Ok(log) = self.node.log(&runner::group_object_name(&name, incarnation))
         {
             // Every candidate tries this, and a failure only leaves garbage behind.
-            tokio::spawn(log.delete());
+            tokio::spawn(boxed(log.delete()));
         }
         record.installed = None;
         record.active = None;

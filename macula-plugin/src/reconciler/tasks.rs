@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::{Error, Node};
+use macula_proto::erase::boxed;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -21,7 +22,7 @@ const DOWNLOAD_WARNING: Duration = Duration::from_secs(60);
 pub(super) type Task = AbortOnDropHandle<()>;
 
 fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Task {
-    AbortOnDropHandle::new(tokio::spawn(task))
+    AbortOnDropHandle::new(tokio::spawn(boxed(task)))
 }
 
 /// Follows the catalog, and wakes the reconciler after each change.

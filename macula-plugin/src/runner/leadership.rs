@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use macula::coordination::{ElectionChanges, FencingToken};
 use macula::{Election, Error};
+use macula_proto::erase::boxed;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
@@ -108,6 +109,6 @@ impl Leadership {
 impl Drop for Leadership {
     fn drop(&mut self) {
         // This must outlive the plugin's thread.
-        self.runtime.spawn(self.election.resign());
+        self.runtime.spawn(boxed(self.election.resign()));
     }
 }

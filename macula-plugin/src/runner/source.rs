@@ -9,6 +9,7 @@ use macula::plugin::PluginSpec;
 use macula::pubsub::durable::{Delivery, DurableSubscription, OutboxPosition};
 use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, Payload, SubscribeOptions};
 use macula::{Error, Message, NodeId};
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
@@ -215,7 +216,8 @@ impl Live {
         let handle = if is_local { feed.handle().unannounced() } else { feed.handle().clone() };
         let queue = Arc::<Queue>::default();
         let only_from = is_local.then(|| plugin.node.node_id());
-        let intake = plugin.runtime.spawn(intake(feed, only_from, queue.clone(), plugin.monitor.clone()));
+        let intake =
+            plugin.runtime.spawn(boxed(intake(feed, only_from, queue.clone(), plugin.monitor.clone())));
         Self { feed: handle, interests: Vec::new(), queue, _intake: AbortOnDropHandle::new(intake) }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::Directory;
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, Frame, NodeId};
 use macula_transport::Transport;
 
@@ -112,12 +113,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             Offered::Waits(_, sent) => sent,
         };
         let inner = self.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn(boxed(async move {
             let sent = tokio::time::timeout(inner.config.dial_timeout, sent).await;
             if !matches!(sent, Ok(Ok(Sent::Yes))) {
                 failed(&inner);
             }
-        });
+        }));
         true
     }
 

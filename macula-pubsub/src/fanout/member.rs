@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::Directory;
+use macula_proto::erase::boxed;
 use macula_proto::{Access, Action, Contact, Frame, FrameKind, NodeId, Realm, Timestamp};
 use macula_transport::Transport;
 use rand::Rng as _;
@@ -179,7 +180,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             member.next_discovery = now + DISCOVERY_INTERVAL;
             let inner = self.clone();
             let key = key.clone();
-            self.tasks.spawn(async move { inner.look_up_peers(&key).await });
+            self.tasks.spawn(boxed(async move { inner.look_up_peers(&key).await }));
         }
     }
 
@@ -413,7 +414,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         if member.reviewed_at <= now {
             member.reviewed_at = now + state.rng.random_range(REVIEW_INTERVAL..2 * REVIEW_INTERVAL);
-            self.tasks.spawn(self.clone().review(key.clone()));
+            self.tasks.spawn(boxed(self.clone().review(key.clone())));
         }
     }
 }

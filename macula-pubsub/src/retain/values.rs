@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::{Announced, Directory, DirectoryError, Found, Record};
+use macula_proto::erase::boxed;
 use macula_proto::{Access, Action, Key, Name, NodeId, Realm};
 use macula_transport::Transport;
 use tokio::task::{JoinError, JoinSet};
@@ -365,7 +366,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         subscription.put_retained(&contents, failed);
         if !large.is_empty() {
             let subscriber = subscription.defer_retained(large.len());
-            tokio::spawn(self.inner.clone().deliver_deferred(subscriber, large));
+            tokio::spawn(boxed(self.inner.clone().deliver_deferred(subscriber, large)));
         }
         self.inner.metrics.retained_delivered.inc_by(subscription.retained().queued as u64);
         Ok(subscription)
@@ -574,7 +575,7 @@ where
         if running.len() >= LOOKUPS_MAX {
             answers.extend(running.join_next().await);
         }
-        running.spawn(lookup);
+        running.spawn(boxed(lookup));
     }
     while let Some(answer) = running.join_next().await {
         answers.push(answer);

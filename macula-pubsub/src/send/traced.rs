@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::Directory;
+use macula_proto::erase::boxed;
 use macula_proto::{Name, NodeId, Realm};
 use macula_transport::Transport;
 use tokio::task::JoinSet;
@@ -114,27 +115,27 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut results: JoinSet<CopyResult> = JoinSet::new();
         for unacked_copy in unacked_copies {
             let inner = self.clone();
-            results.spawn(async move {
+            results.spawn(boxed(async move {
                 let (node, outcome) = inner.trace_copy(unacked_copy, deadline).await;
                 (Some(node), None, outcome.into())
-            });
+            }));
         }
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
             let inner = self.clone();
             let content = content.clone();
             let group = pick.group.clone();
-            results.spawn(async move {
+            results.spawn(boxed(async move {
                 let node = inner.serve_group(&content, pick, options.into(), deadline).await;
                 let outcome = if node.is_some() { CopyOutcome::Taken } else { CopyOutcome::Unserved };
                 (node, Some(group), outcome)
-            });
+            }));
         }
         if let Some(outcome) = local_outcome {
             let me = self.me;
-            results.spawn(async move {
+            results.spawn(boxed(async move {
                 let outcome = timeout_at(deadline, outcome).await.ok().and_then(Result::ok);
                 (Some(me), None, read_outcome(outcome).into())
-            });
+            }));
         }
         let refused = |peer| (Some(peer), None, CopyOutcome::Missed(MissReason::Full));
         let copy =

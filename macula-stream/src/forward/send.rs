@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, NodeId, wire};
 use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
@@ -71,7 +72,7 @@ pub(crate) async fn run<T: Transport>(transport: &T, shared: &Arc<Shared>) {
             if !reader.destination.is_local() && !reader.is_drained() {
                 running.entry(id).or_insert_with(|| {
                     let forwarder = Forwarder::new(transport.clone(), shared.clone(), id);
-                    forwarders.spawn(forwarder.run())
+                    forwarders.spawn(boxed(forwarder.run()))
                 });
             }
         }

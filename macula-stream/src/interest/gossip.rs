@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Frame, FrameKind, NodeId, decode, wire};
 use macula_transport::{PeerEvent, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
@@ -141,7 +142,7 @@ impl<T: Transport> Gossip<T> {
                 if peer.needs_comparison && !peer.is_comparing {
                     peer.needs_comparison = false;
                     peer.is_comparing = true;
-                    comparisons.spawn(self.clone().compare_until_done(*id));
+                    comparisons.spawn(boxed(self.clone().compare_until_done(*id)));
                 }
             }
             tokio::select! {
@@ -307,12 +308,12 @@ impl<T: Transport> Gossip<T> {
             };
             let gossip = self.clone();
             let announcements = announcements.clone();
-            let push = tokio::spawn(async move {
+            let push = tokio::spawn(boxed(async move {
                 if !matches!(timeout(EXCHANGE_TIMEOUT, gossip.push(id, &announcements)).await, Ok(Ok(()))) {
                     gossip.request_comparison(id);
                 }
                 drop(permit);
-            });
+            }));
             if self.transport.silent_for(&id).is_none() && !self.shared.liveness.is_suspect(&id) {
                 pushes.push(push);
             }

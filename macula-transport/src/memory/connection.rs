@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Contact, Frame, NodeId, Realm, Version};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -153,7 +154,7 @@ impl Connection {
             silent_since: Mutex::default(),
             work_ended: Notify::new(),
         });
-        tokio::spawn(supervise(connection.clone()));
+        tokio::spawn(boxed(supervise(connection.clone())));
         connection
     }
 

@@ -13,6 +13,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, NodeId};
 
 use super::connection::{Connection, ConnectionEnd};
@@ -53,11 +54,11 @@ pub(super) async fn connect(
         // Dial in a separate task, so that other callers are unaffected if the first one is cancelled.
         let endpoint = endpoint.clone();
         let dial = dial.clone();
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let outcome = run(&endpoint, &key).await;
             endpoint.pool.lock().forget_dial(&key);
             dial.settle(outcome);
-        });
+        }));
     }
     dial.outcome().await
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Frame, NodeId, Service};
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -109,7 +110,7 @@ impl<H: Inbound<MemoryTransport>> Serving<H> {
             let next = self.endpoint.pool.lock().attach(|peer| !self.peers.contains_key(peer));
             let Some(end) = next else { return };
             let peer = end.peer();
-            let task = self.sides.spawn(run_side(end, self.handler.clone()));
+            let task = self.sides.spawn(boxed(run_side(end, self.handler.clone())));
             self.peers.insert(peer, task.id());
         }
     }
@@ -131,17 +132,17 @@ async fn run_side<H: Inbound<MemoryTransport>>(end: ConnectionEnd, handler: Arc<
     handler.on_peer(PeerEvent::Up(end.info()));
     let mut lanes = JoinSet::new();
     let mut streams = JoinSet::new();
-    streams.spawn(read_datagrams(end.clone(), handler.clone()));
+    streams.spawn(boxed(read_datagrams(end.clone(), handler.clone())));
     loop {
         tokio::select! {
             biased;
             () = end.closed() => break,
             arrival = end.next_arrival() => match arrival {
                 Arrival::Lane(lane, pipe, work) => {
-                    lanes.spawn(read_lane(end.clone(), lane, pipe, work, handler.clone()));
+                    lanes.spawn(boxed(read_lane(end.clone(), lane, pipe, work, handler.clone())));
                 }
                 Arrival::Stream(tx, rx) => {
-                    streams.spawn(run_stream(end.clone(), tx, rx, handler.clone()));
+                    streams.spawn(boxed(run_stream(end.clone(), tx, rx, handler.clone())));
                 }
             },
             Some(done) = lanes.join_next() => if is_panic(&end, done) {

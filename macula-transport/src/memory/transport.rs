@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, Frame, NodeId};
 use tokio_util::sync::CancellationToken;
 
@@ -133,7 +134,7 @@ fn open_lane(end: &ConnectionEnd, lane: LaneId) -> Result<LaneSender, TransportE
     lanes.insert(lane, (sender.clone(), tx.probe()));
     drop(lanes);
     end.hand_over(Arrival::Lane(lane, rx, end.connection().lane_work()));
-    tokio::spawn(write_lane(end.clone(), queue, tx));
+    tokio::spawn(boxed(write_lane(end.clone(), queue, tx)));
     Ok(sender)
 }
 

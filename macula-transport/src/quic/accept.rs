@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use macula_proto::erase::boxed;
 use macula_proto::report;
 use parking_lot::Mutex;
 use quinn::{Connecting, ConnectionError, Incoming};
@@ -120,7 +121,7 @@ impl Inner {
             inner.metrics.handshake(false, ok);
             drop(guard);
         };
-        self.tasks.spawn_on(accepted, &self.runtime);
+        self.tasks.spawn_on(boxed(accepted), &self.runtime);
     }
 
     /// Returns the number of quinn connections that are not in the pool.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula_proto::NodeId;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError};
 use tokio::task::{JoinHandle, JoinSet};
@@ -102,13 +103,13 @@ impl Attempt {
             } else {
                 RELAY_DELAY
             };
-            indirect.spawn(self.clone().through_relay(id, search, delay, direct_failed.clone()));
+            indirect.spawn(boxed(self.clone().through_relay(id, search, delay, direct_failed.clone())));
         }
         let delay = if is_udp_blocked && relayed.is_none() { Duration::ZERO } else { TUNNEL_DELAY };
         let is_outside = |addr: &&SocketAddr| !is_virtual(**addr) && !interfaces.is_on_link(addr.ip());
         let outside = addrs.iter().filter(|addr| !is_private && is_outside(addr));
         for addr in outside.take(TUNNELS_MAX) {
-            indirect.spawn(self.clone().through_tunnel(*addr, delay));
+            indirect.spawn(boxed(self.clone().through_tunnel(*addr, delay)));
         }
 
         let addr_count = addrs.len();
@@ -188,7 +189,7 @@ impl Attempt {
         }
         let tunnel = inner.paths.socket.open_tunnel(addr);
         let virtual_addr = tunnel.addr;
-        let mut pump = AbortOnDrop(Some(inner.runtime.spawn(connector.run(addr, tunnel))));
+        let mut pump = AbortOnDrop(Some(inner.runtime.spawn(boxed(connector.run(addr, tunnel)))));
         let late = usize::from(!delay.is_zero());
         self.late_tunnels.fetch_add(late, Relaxed);
         let error = tokio::select! {
@@ -218,7 +219,7 @@ impl Attempt {
         let mut worst = None;
         loop {
             if let Some(addr) = left.next() {
-                attempts.spawn(self.clone().at(addr));
+                attempts.spawn(boxed(self.clone().at(addr)));
             } else if attempts.is_empty() {
                 return Err(worst.unwrap_or_else(|| self.timed_out(addrs, Duration::ZERO)));
             }

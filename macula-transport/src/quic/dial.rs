@@ -4,6 +4,7 @@
 //! another address is reached while the dial to its old address is still timing out. The first successful
 //! connection completes all dials to that peer.
 
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, NodeId};
 use quinn::Connection;
 use std::net::SocketAddr;
@@ -132,7 +133,7 @@ impl Inner {
             drop(done);
             sender.send_replace(Some(result));
         };
-        self.tasks.spawn_on(dial, &self.runtime);
+        self.tasks.spawn_on(boxed(dial), &self.runtime);
         outcome
     }
 

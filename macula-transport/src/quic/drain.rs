@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, wire};
 use quinn::SendStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -52,7 +53,7 @@ impl Inner {
         if !link.stop_lanes() {
             return;
         }
-        self.tasks.spawn_on(drain(self.clone(), link.clone(), reason), &self.runtime);
+        self.tasks.spawn_on(boxed(drain(self.clone(), link.clone(), reason)), &self.runtime);
     }
 }
 

@@ -20,6 +20,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{NodeId, Timestamp, report};
 use quinn::{Connection, ConnectionError};
 use tokio::time::{sleep, timeout};
@@ -151,7 +152,7 @@ impl Inner {
             inner.probe_duplicate(vec![at]).await;
             inner.duplicates.lock().is_probing = false;
         };
-        self.tasks.spawn_on(probe, &self.runtime);
+        self.tasks.spawn_on(boxed(probe), &self.runtime);
     }
 
     /// Probes a process that has this node's key. Returns a `Duplicate` refusal if the other process is
@@ -264,7 +265,7 @@ impl Inner {
                 "the other process with this node's key is gone; connecting again"
             );
         };
-        self.tasks.spawn_on(wait, &self.runtime);
+        self.tasks.spawn_on(boxed(wait), &self.runtime);
     }
 
     async fn until_original_gone(self: &Arc<Self>) {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -72,7 +73,7 @@ impl LineFaults {
     /// is dropped.
     pub(crate) fn on(&self, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
         let (late, waiting) = mpsc::channel(LATE_MAX);
-        tokio::spawn(send_late(socket.clone(), waiting));
+        tokio::spawn(boxed(send_late(socket.clone(), waiting)));
         Arc::new(FaultySocket { inner: socket, faults: self.clone(), late })
     }
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Clock, Frame, FrameKind, NodeId, Timestamp, wire};
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionStats, SendStream, VarInt};
@@ -163,7 +164,7 @@ impl Link {
             return None;
         }
         let (sender, queue) = lane_queue(self.lane_bytes);
-        self.writers.spawn_on(lane::write(self.clone(), id, queue), &self.runtime);
+        self.writers.spawn_on(boxed(lane::write(self.clone(), id, queue)), &self.runtime);
         Some(slot.insert(sender).clone())
     }
 

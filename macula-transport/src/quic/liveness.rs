@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::NodeId;
+use macula_proto::erase::boxed;
 use tokio::time::timeout;
 
 use super::attempt::Attempt;
@@ -33,7 +34,7 @@ impl Inner {
                 link.close(CloseReason::GivenUp);
             }
         };
-        self.tasks.spawn_on(probe, &self.runtime);
+        self.tasks.spawn_on(boxed(probe), &self.runtime);
     }
 
     /// Returns whether a new TLS handshake succeeds. The connection is closed before its hello, so the peer

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use macula_proto::erase::boxed;
 use macula_proto::{NodeId, UnixMillis};
 use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
@@ -165,7 +166,7 @@ impl Inner {
             let _ = timeout(max_wait, link.connection.closed()).await;
             link.close(CloseReason::Evicted);
         };
-        self.tasks.spawn_on(close, &self.runtime);
+        self.tasks.spawn_on(boxed(close), &self.runtime);
     }
 
     /// Records that `peer` refused this node, if the refusal concerns this node's certificate.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, Frame, FrameKind, NodeId, SecretKey, wire};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod,
@@ -105,11 +106,11 @@ pub(crate) fn start_slow(config: QuicConfig, lane_pause: Duration) -> Node {
     let transport = QuicTransport::bind(config, book.clone()).unwrap();
     let (seen, receiver) = mpsc::channel(SEEN_MAX);
     let stop = CancellationToken::new();
-    let serving = tokio::spawn({
+    let serving = tokio::spawn(boxed({
         let transport = transport.clone();
         let stop = stop.clone();
         async move { transport.serve(Recorder { seen, lane_pause }, stop).await }
-    });
+    }));
     Node { transport, book, seen: Mutex::new(receiver), stop, serving }
 }
 

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Contact, Frame, NodeId};
 use parking_lot::{Mutex, RwLock};
 use quinn::{Connection, Endpoint, SendDatagramError, ServerConfig, TransportConfig};
@@ -536,7 +537,7 @@ impl Inner {
         self.peer_refusals.accepted(&id, self.config.clock.now());
         added.dead.iter().for_each(|link| link.close(CloseReason::Lost));
         self.on_path_added(&link, remote, &older);
-        self.tasks.spawn_on(run(self.clone(), link.clone()), &self.runtime);
+        self.tasks.spawn_on(boxed(run(self.clone(), link.clone())), &self.runtime);
         added.superseded.iter().for_each(|link| self.begin_drain(link, CloseReason::Evicted));
         if self.stopping.is_cancelled() {
             self.begin_drain(&link, CloseReason::Shutdown);

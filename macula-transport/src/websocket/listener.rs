@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::task::Poll;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::{self, JoinSet};
@@ -102,7 +103,7 @@ impl TunnelListener {
                     let (id, opened) = finished.unwrap_or_else(|panicked| (panicked.id(), None));
                     sources.remove(&id);
                     if let Some((socket, tunnel)) = opened {
-                        tunnels.spawn(pump::serve(socket, tunnel));
+                        tunnels.spawn(boxed(pump::serve(socket, tunnel)));
                     }
                 }
                 accepted = self.accept(not_before), if sources.len() < PENDING_MAX => {
@@ -113,7 +114,7 @@ impl TunnelListener {
                     let from_source = source(from.ip().to_canonical());
                     if sources.values().filter(|it| **it == from_source).count() < PENDING_PER_SOURCE_MAX {
                         let opening = open(self.transport.clone(), tls.clone(), stream, from);
-                        sources.insert(handshakes.spawn(opening).id(), from_source);
+                        sources.insert(handshakes.spawn(boxed(opening)).id(), from_source);
                         not_before = Instant::now() + HANDSHAKE_INTERVAL;
                     }
                 }

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use macula_proto::Capabilities;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -33,7 +34,7 @@ pub(crate) fn without_udp() -> QuicConfig {
 pub(crate) fn listen(transport: &QuicTransport) -> SocketAddr {
     let mut listener = TunnelListener::new(transport.clone());
     let addr = listener.bind(LOOPBACK.into()).unwrap();
-    tokio::spawn(listener.run(CancellationToken::new()));
+    tokio::spawn(boxed(listener.run(CancellationToken::new())));
     addr
 }
 
@@ -49,11 +50,11 @@ impl MockProxy {
         let listener = TcpListener::bind(LOOPBACK).await.unwrap();
         let proxy = Self { addr: listener.local_addr().unwrap(), requests: Arc::default() };
         let requests = proxy.requests.clone();
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(forward(client, upstream, requests.clone()));
+                tokio::spawn(boxed(forward(client, upstream, requests.clone())));
             }
-        });
+        }));
         proxy
     }
 

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, Timestamp};
 use tokio::task::JoinSet;
 
@@ -119,7 +120,9 @@ impl CertificateManager {
             let own = self.transport.identity();
             let name = self.name.clone();
             let known = self.hooks.addrs(&issuer.id);
-            requests.spawn(async move { (issuer.id, request_renewal(&own, &issuer, &known, &name).await) });
+            requests.spawn(boxed(
+                async move { (issuer.id, request_renewal(&own, &issuer, &known, &name).await) },
+            ));
         }
         let mut outcome = Err(MeshError::NoIssuer);
         while let Some(joined) = requests.join_next().await {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 
 use macula_proto::{Capabilities, Frame, FrameKind, NodeId, Timestamp, wire};
 use macula_transport::{
@@ -245,7 +246,7 @@ impl<T: Transport> CertificateGossip<T> {
         let next = || self.store.shared.scheduler.lock().next(now);
         while let Some((id, exchange_kind)) = next() {
             let exchange = self.clone();
-            tasks.spawn(async move { exchange.run_exchange(id, exchange_kind).await });
+            tasks.spawn(boxed(async move { exchange.run_exchange(id, exchange_kind).await }));
         }
         self.store.shared.scheduler.lock().deadline()
     }

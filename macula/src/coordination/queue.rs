@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_pubsub::Pattern;
 
 use super::{
@@ -78,7 +79,7 @@ impl Log {
 
 /// Runs `work` to its end, even if the returned future is dropped after its first poll.
 async fn uncancelled(work: impl Future<Output = Result<(), Error>> + Send + 'static) -> Result<(), Error> {
-    tokio::spawn(work).await.unwrap_or(Err(Error::Closed))
+    tokio::spawn(boxed(work)).await.unwrap_or(Err(Error::Closed))
 }
 
 /// A named position in a log that workers on any number of nodes share, returned by [`Log::consumer`].

@@ -9,6 +9,7 @@ use macula_dht::{Kademlia, KademliaConfig};
 use macula_discovery::{Resolver, Seed, first_to_answer};
 use macula_membership::Member;
 use macula_membership::names::{self, Names};
+use macula_proto::erase::boxed;
 use macula_proto::{AllowAll, Clock, Ed25519Verifier, Frame, Name, NodeId, Realm, Signer, Unwatched};
 use macula_rpc::{Procedures, ProviderInfo, Rpc, RpcConfig};
 use macula_transport::{
@@ -96,10 +97,10 @@ impl MeshInspector {
             Rpc::new(transport.clone(), directory.clone(), gate, Arc::new(Unwatched), clock, rpc_config);
         let realm = config.node.realms.first().cloned().unwrap_or_default();
         let stop = CancellationToken::new();
-        tokio::spawn(driver.run(stop.clone()));
+        tokio::spawn(boxed(driver.run(stop.clone())));
         let serving = transport.clone();
         let stopped = stop.clone();
-        let server = tokio::spawn(async move { serving.serve(RejectAll, stopped).await });
+        let server = tokio::spawn(boxed(async move { serving.serve(RejectAll, stopped).await }));
         let names = Names::default();
         let resolver = Resolver::new(&config.bootstrap.dns_servers);
         let config = config.clone();

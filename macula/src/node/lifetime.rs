@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
+use macula_proto::erase::{Opaque, WeakOpaque};
 use parking_lot::Mutex;
 
 use crate::Node;
@@ -11,11 +12,11 @@ use crate::Operator;
 use crate::node::Inner;
 
 /// A guard shared by all clones of a [`Node`], which stops the node when the last clone is dropped.
-pub(crate) struct LifetimeGuard(Weak<Inner>);
+pub(crate) struct LifetimeGuard(WeakOpaque<Inner>);
 
 impl LifetimeGuard {
-    pub(crate) fn of(inner: &Arc<Inner>) -> Arc<Self> {
-        Arc::new(Self(Arc::downgrade(inner)))
+    pub(crate) fn of(inner: &Opaque<Inner>) -> Arc<Self> {
+        Arc::new(Self(Opaque::downgrade(inner)))
     }
 }
 
@@ -44,7 +45,7 @@ impl Drop for LifetimeGuard {
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct WeakNode(Weak<Inner>);
+pub struct WeakNode(WeakOpaque<Inner>);
 
 impl WeakNode {
     /// Returns the node if it still exists. The returned handle does not keep it running either.
@@ -88,7 +89,7 @@ impl AdminSocket {
 impl Node {
     /// Returns a handle that does not keep this node running.
     pub fn downgrade(&self) -> WeakNode {
-        WeakNode(Arc::downgrade(&self.inner))
+        WeakNode(Opaque::downgrade(&self.inner))
     }
 }
 

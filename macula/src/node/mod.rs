@@ -33,6 +33,7 @@ use macula_diagnostics::health::{self, HealthFinding};
 use macula_diagnostics::probe::runtime::RuntimeProbes;
 use macula_membership::names::{self, EventReceiver};
 use macula_membership::{EventError, Member, MemberState, Membership};
+use macula_proto::erase::{Opaque, boxed};
 use macula_proto::{Contact, Events, Key, NodeId, Realm, Signer, Timestamp};
 use macula_transport::{PeerInfo, Transport};
 use macula_trust::CredentialFiles;
@@ -88,7 +89,7 @@ pub struct Node {
     /// `None` if this handle does not keep the node running. Declared first, because its `Drop` needs
     /// `inner`.
     pub(crate) _lifetime: Option<Arc<LifetimeGuard>>,
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Opaque<Inner>,
 }
 
 /// The methods for monitoring and administering a node, returned by [`Node::operator`].
@@ -175,7 +176,7 @@ impl Node {
     }
 
     pub(crate) fn from_inner(inner: Inner) -> Self {
-        let inner = Arc::new(inner);
+        let inner = Opaque::new(inner);
         Self { _lifetime: Some(LifetimeGuard::of(&inner)), inner }
     }
 
@@ -195,7 +196,7 @@ impl Node {
 
     fn shutting_down(&self) -> JoinHandle<()> {
         let node = self.clone();
-        self.inner.runtime.spawn(async move { shutdown::shutdown(&node).await })
+        self.inner.runtime.spawn(boxed(async move { shutdown::shutdown(&node).await }))
     }
 
     /// Returns a token that is cancelled once the node has shut down, or its last clone was dropped.

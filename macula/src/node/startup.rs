@@ -17,6 +17,7 @@ use macula_diagnostics::probe::runtime::RuntimeProbes;
 use macula_discovery::multicast::MulticastPeers;
 use macula_discovery::{Resolver, SavedFiles};
 use macula_membership::SwimConfig;
+use macula_proto::erase::boxed;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{AllowAll, Capabilities, Clock, Contact, Gate, report};
 use macula_pubsub::PubSubConfig;
@@ -118,7 +119,7 @@ async fn start_here(config: Config, start_options: StartOptions) -> Result<Node,
     let inner = enter_and_open(config, start_options, None, dropped.clone()).await?;
     let closed = inner.closed.clone();
     let supervisor = inner.supervisor.clone();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         tokio::select! {
             biased;
             () = dropped.cancelled() => {
@@ -126,7 +127,7 @@ async fn start_here(config: Config, start_options: StartOptions) -> Result<Node,
             }
             () = closed.cancelled() => {}
         }
-    });
+    }));
     Ok(Node::from_inner(inner))
 }
 

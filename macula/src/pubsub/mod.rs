@@ -6,10 +6,11 @@ pub mod durable;
 pub(crate) mod message;
 
 use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use macula_diagnostics::spans;
+use macula_proto::erase::Opaque;
 pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use macula_proto::spelling;
 use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
@@ -442,7 +443,7 @@ impl Node {
         &self,
         message: Publish,
         mode: Mode,
-        publish: impl FnOnce(Arc<Inner>, Publish, Option<Recorded>) -> F + Send + 'static,
+        publish: impl FnOnce(Opaque<Inner>, Publish, Option<Recorded>) -> F + Send + 'static,
     ) -> Answer<T> {
         let node = self.clone();
         Answer::new(async move {

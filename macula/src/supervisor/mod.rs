@@ -22,6 +22,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Clock, Events, UnixMillis};
 use parking_lot::Mutex;
 use rand::SeedableRng;
@@ -328,7 +329,7 @@ impl Supervisor {
         let monitor = Monitor { shared: shared.clone(), name, policy, factory, hook, stop, ended };
         let mut monitors = self.monitors.lock();
         while monitors.try_join_next().is_some() {}
-        monitors.spawn(monitor.run());
+        monitors.spawn(boxed(monitor.run()));
         Ok(())
     }
 }

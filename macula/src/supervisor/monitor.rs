@@ -4,6 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::report;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
@@ -52,10 +53,11 @@ impl Monitor {
         let factory = self.factory.clone();
         let stop = self.stop.clone();
         // Call the factory inside the task, so that a panic in it counts as a failure of the task.
-        let mut task = AbortOnDropHandle::new(tokio::spawn(async move { factory(stop).await }));
+        let mut task = AbortOnDropHandle::new(tokio::spawn(boxed(async move { factory(stop).await })));
         self.started(task.abort_handle(), restarted);
         let hook = self.hook.as_ref().filter(|_| restarted).cloned();
-        let mut hook = hook.map(|hook| AbortOnDropHandle::new(tokio::spawn(async move { hook().await })));
+        let mut hook =
+            hook.map(|hook| AbortOnDropHandle::new(tokio::spawn(boxed(async move { hook().await }))));
         loop {
             let replayed = async {
                 match hook.as_mut() {

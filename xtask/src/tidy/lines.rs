@@ -17,6 +17,9 @@ const LOCAL_PATHS: [&str; 5] = [
     concat!("/wo", "rk/"),
 ];
 
+/// Parts of the paths that may spawn unboxed futures: test support, and code that spawns for each message or call.
+const UNBOXED_TASKS: [&str; 4] = ["/conformance", "/mock.rs", "macula-pubsub/src/send/", "macula-rpc/src/"];
+
 /// The name of a violated rule and the suggested fix.
 type Violation = (&'static str, String);
 
@@ -33,7 +36,11 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
         let mut broken: Vec<Violation> = local_path(line).into_iter().collect();
         if is_rust {
             let code = code(line);
-            let of_kind = if at < tests { decoding(&code) } else { sleep(&code, is_paused) };
+            let of_kind = if at < tests {
+                decoding(&code).or_else(|| spawn(path, &code))
+            } else {
+                sleep(&code, is_paused)
+            };
             let rules = [note(line), module(&code), ignored(&code), unbounded(&code), of_kind];
             broken.extend(rules.into_iter().flatten());
         }
@@ -114,6 +121,16 @@ fn decoding(code: &str) -> Option<Violation> {
     path.contains("wire::").then(|| ("decode", advice.to_owned()))
 }
 
+/// Flags `tokio::spawn` of a future that is not boxed, in the product's crates.
+fn spawn(path: &str, code: &str) -> Option<Violation> {
+    let (_, future) = code.split_once("tokio::spawn(")?;
+    let is_exempt = UNBOXED_TASKS.iter().any(|part| path.contains(part));
+    let is_product = path.starts_with("macula") && path.contains("/src/") && !is_exempt;
+    let advice =
+        "each type of future compiles tokio's task code again: wrap it in `macula_proto::erase::boxed`";
+    (is_product && !future.is_empty() && !future.starts_with("boxed(")).then(|| ("spawn", advice.to_owned()))
+}
+
 fn is_test_file(path: &str) -> bool {
     path.ends_with("_test.rs") || path.split('/').any(|folder| matches!(folder, "tests" | "benches"))
 }
@@ -178,6 +195,15 @@ mod tests {
 
     fn rules(path: &str, text: &str) -> Vec<(usize, &'static str)> {
         check(path, text).iter().map(|finding| (finding.line, finding.rule)).collect()
+    }
+
+    #[test]
+    fn product_code_spawns_only_boxed_futures() {
+        assert_eq!(rules("macula/src/x.rs", "//! x\ntokio::spawn(run());"), [(2, "spawn")]);
+        assert_eq!(rules("macula/src/x.rs", "//! x\ntokio::spawn(boxed(run()));"), []);
+        for exempt in ["macula/examples/x.rs", "macula/src/x_test.rs", "xtask/bench/src/x.rs"] {
+            assert_eq!(rules(exempt, "//! x\ntokio::spawn(run());"), [], "{exempt}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use macula::{Call, Node, Registration, Reply};
+use macula_proto::erase::boxed;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -41,7 +42,7 @@ pub(super) async fn measure(args: &Rpc, mesh: &mut Mesh) -> Result<(), CliError>
         let caller = node.caller(&procedure).map_err(failed)?;
         let clients = (0..args.in_flight).map(|_| Client::Caller(caller.clone(), request.clone())).collect();
         let progress = progress.clone();
-        calling.spawn(on_thread(move || async move { run(clients, calls, &progress).await }));
+        calling.spawn(boxed(on_thread(move || async move { run(clients, calls, &progress).await })));
     }
     let called = progress.during(all(&mut calling)).await?;
     let report = Report::of(args, called);

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use macula::pubsub::{LagPolicy, Published, SubscribeOptions};
 use macula::{Message, Node, Subscription};
+use macula_proto::erase::boxed;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -103,7 +104,7 @@ pub(super) async fn measure(args: &Pubsub, mesh: &mut Mesh) -> Result<(), CliErr
         let progress = progress.clone();
         let done = published_all.clone();
         let alone = (args.publishers == 0).then_some(total);
-        receiving.spawn(on_thread(move || receive(messages, stamp, progress, done, alone)));
+        receiving.spawn(boxed(on_thread(move || receive(messages, stamp, progress, done, alone))));
     }
     let mut sending = JoinSet::new();
     for (node, messages) in publishers.into_iter().zip(shares(total, args.publishers.max(1))) {
@@ -114,7 +115,7 @@ pub(super) async fn measure(args: &Pubsub, mesh: &mut Mesh) -> Result<(), CliErr
         let together = args.together.into();
         let plan = Plan { topic: topic.clone(), messages, size, wait, rate, together, stamp, subscribers };
         let progress = progress.clone();
-        sending.spawn(on_thread(move || publish(node, plan, progress)));
+        sending.spawn(boxed(on_thread(move || publish(node, plan, progress))));
     }
     let work = async {
         let sent = all(&mut sending).await?;

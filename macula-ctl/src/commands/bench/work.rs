@@ -9,6 +9,7 @@ use bytes::Bytes;
 use macula::directory::Key;
 use macula::rpc::Caller;
 use macula::{Error, Lock, Log, Node};
+use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 
 use super::latency::Latencies;
@@ -69,7 +70,7 @@ pub(super) async fn run(clients: Vec<Client>, total: u64, progress: &Progress) -
     let mut working = JoinSet::new();
     for (client, times) in clients.into_iter().zip(shares) {
         let progress = progress.clone();
-        working.spawn(async move {
+        working.spawn(boxed(async move {
             let mut tally = Tally::new();
             let work = async {
                 for _ in 0..times {
@@ -82,7 +83,7 @@ pub(super) async fn run(clients: Vec<Client>, total: u64, progress: &Progress) -
             };
             progress.work(work).await;
             tally
-        });
+        }));
     }
     let mut sum = Tally::new();
     while let Some(tally) = working.join_next().await {

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use macula::{Node, Publish};
 use macula_gateway::{RetainedMessage, RetainedMessages, download_retained};
+use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 
 use crate::cli::ImportMosquitto;
@@ -59,10 +60,10 @@ impl Snapshot {
         loop {
             for (topic, message) in waiting.by_ref().take(CONCURRENCY - running.len()) {
                 let node = node.clone();
-                running.spawn(async move {
+                running.spawn(boxed(async move {
                     let outcome = retain(&node, message).await;
                     outcome.map_err(|cause| format!("the retained message `{topic}` was not copied: {cause}"))
-                });
+                }));
             }
             match running.join_next().await {
                 Some(Ok(Ok(()))) => stored += 1,

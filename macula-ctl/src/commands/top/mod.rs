@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use macula_console::api::Status;
+use macula_proto::erase::boxed;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
@@ -55,7 +56,7 @@ async fn on_screen(client: &Client) -> Result<(), CliError> {
         Signals::of([SignalKind::window_change(), SignalKind::from_raw(Signal::CONT.as_raw())])?;
     let view = watch::Sender::default();
     let (samples, mut sampled) = mpsc::channel(1);
-    let following = tokio::spawn(follow(client.clone(), view.subscribe(), samples));
+    let following = tokio::spawn(boxed(follow(client.clone(), view.subscribe(), samples)));
     let mut keyboard = tokio::io::stdin();
     let mut typed = [0; 64];
     let mut frame = Frame::default();

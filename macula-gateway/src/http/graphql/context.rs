@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use macula_http::Failure;
+use macula_proto::erase::Opaque;
 
 use super::budget::Budget;
 use super::errors::ResolverError;
@@ -22,7 +23,7 @@ pub(in crate::http) struct Caller {
 
 /// The state of one running operation.
 pub(super) struct Context {
-    pub(super) caller: Caller,
+    pub(super) caller: Opaque<Caller>,
     pub(super) budget: Budget,
     pub(super) reads: Reads,
 }

@@ -6,6 +6,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use juniper::{OperationType, Value, Variables};
 use macula_http::Failure;
+use macula_proto::erase::Opaque;
 use serde::Serialize;
 
 use super::budget::{Budget, too_large};
@@ -88,7 +89,7 @@ impl Operation {
 
         let Cost { root_fields, request_bytes, object_bytes, .. } = cost;
         let context = Context {
-            caller,
+            caller: Opaque::new(caller),
             budget: Budget::new(response_bytes_max, object_bytes),
             reads: Reads::default(),
         };

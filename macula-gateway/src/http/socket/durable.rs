@@ -7,6 +7,7 @@ use std::sync::Arc;
 use macula::pubsub::Pattern;
 use macula::pubsub::spelling::Spelling;
 use macula_http::{ErrorCode, Failure, whole};
+use macula_proto::erase::boxed;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinHandle;
@@ -87,7 +88,7 @@ impl Consumers {
         let window = Arc::<Window>::default();
         let spelling = Spelling::for_pattern(&wanted);
         let forwarder = Forwarder { hub, client, responses, id, pattern, spelling, window: window.clone() };
-        let task = tokio::spawn(forwarder.run(name.clone(), after));
+        let task = tokio::spawn(boxed(forwarder.run(name.clone(), after)));
         self.0.insert(name, ConsumerHandle { task, window });
         Ok(())
     }

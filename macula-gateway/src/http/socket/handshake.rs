@@ -12,6 +12,7 @@ use hyper_util::rt::TokioIo;
 use macula::Node;
 use macula::pubsub::LARGE_PAYLOAD_BYTES_MAX;
 use macula_http::{Failure, Stream};
+use macula_proto::erase::boxed;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
@@ -107,11 +108,11 @@ impl Handshake {
         F: Future<Output = ()> + Send + 'static,
     {
         let Self { on_upgrade, response, .. } = self;
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             // The upgrade fails only if the client has disconnected.
             let Ok(upgraded) = on_upgrade.await else { return };
             serve(Box::new(TokioIo::new(upgraded))).await;
-        });
+        }));
         response.map(|()| Body::empty())
     }
 }

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use macula::HandlerError;
 use macula_http::messaging::name;
 use macula_http::{ErrorCode, Failure, whole};
+use macula_proto::erase::boxed;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -217,7 +218,7 @@ impl Requests {
             hub.publish(&client, message).await.map(PublishResult::from).map_err(Failure::from)
         };
         if let Some(publishing) = self.begin_now(id, publishing).await? {
-            self.publishing.spawn(publishing);
+            self.publishing.spawn(boxed(publishing));
         }
         Ok(())
     }
@@ -293,7 +294,7 @@ impl Requests {
             self.last_call += 1;
             let served = self.served.clone();
             let answers = self.answers.clone();
-            self.in_flight.spawn(served.forward(self.last_call, incoming, answers));
+            self.in_flight.spawn(boxed(served.forward(self.last_call, incoming, answers)));
         }
     }
 
@@ -304,7 +305,7 @@ impl Requests {
         request: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<Option<AbortHandle>, Failure> {
         let begun = self.begin_now(id, request).await?;
-        Ok(begun.map(|request| self.in_flight.spawn(request)))
+        Ok(begun.map(|request| self.in_flight.spawn(boxed(request))))
     }
 
     /// Polls a request once, so that messages are published in arrival order. Returns the future if it is

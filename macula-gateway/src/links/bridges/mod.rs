@@ -30,6 +30,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use macula_proto::erase::boxed;
 use macula_proto::report;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -77,7 +78,7 @@ impl RunningBridge {
             status: status.clone(),
             progress: bridge.has_failover.then(Arc::default),
         });
-        let task = tokio::spawn(maintain(bridge.clone(), context));
+        let task = tokio::spawn(boxed(maintain(bridge.clone(), context)));
         Self { bridge, status, _task: AbortOnDropHandle::new(task) }
     }
 }

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::report;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
@@ -72,7 +73,7 @@ impl BridgeSession {
             bridge.mappings.0.iter().any(|mapping| mapping.is_out && mapping.qos == Quality::ExactlyOnce);
         let (is_up, changes) = watch::channel(false);
         if let Some(topic) = bridge.state_topic.as_deref().and_then(|topic| mesh_name(topic).ok()) {
-            tokio::spawn(state::publish_changes(link.clone(), topic, changes));
+            tokio::spawn(boxed(state::publish_changes(link.clone(), topic, changes)));
         }
         Self {
             sender: Sender::new(bridge.version, uses_qos_2),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::rpc::CallError;
 use macula::{CallRequest, Error, Node, NodeId};
+use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -60,11 +61,11 @@ impl Replication {
         let node = self.0.node.clone();
         let request = Request::Unreleased { of: Of::from(name), packets }.to_bytes().into();
         let request = request_to(&node, owner, request).timeout(TRANSFER_TIMEOUT).idempotent(true);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             if let Err(error) = node.call_with(request).await {
                 tracing::debug!(%error, "could not report unfinished exchanges to a session's owner");
             }
-        });
+        }));
     }
 
     /// Returns, for each session, whether another gateway owns it with at least the given connection timestamp.
@@ -111,7 +112,7 @@ impl Replication {
         let mut silent: BTreeSet<NodeId> = gateways.borrow_and_update().iter().copied().collect();
         let mut asked = JoinSet::new();
         for id in &silent {
-            asked.spawn(take(self.0.node.clone(), *id, Of::from(name)));
+            asked.spawn(boxed(take(self.0.node.clone(), *id, Of::from(name))));
         }
         let mut found: Vec<(NodeId, Snapshot)> = Vec::new();
         while !silent.is_empty() {

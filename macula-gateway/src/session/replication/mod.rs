@@ -36,6 +36,7 @@ use macula::pubsub::MissHandler;
 use macula::rpc::RegisterOptions;
 use macula::{Call, HandlerError, Name, Node, NodeId, Reply};
 use macula_proto::Capabilities;
+use macula_proto::erase::boxed;
 use macula_proto::limits::{PAYLOAD_BYTES_MAX, is_long_name};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -210,7 +211,7 @@ impl Replication {
     /// Serves and tracks the other gateways until the node stops. For `reclaiming`, see [`Sessions::query_owners`].
     pub(crate) async fn run(self, sessions: Sessions, mut reclaiming: Option<TaskTrackerToken>) {
         let node = &self.0.node;
-        tokio::spawn(self.0.lapses.clone().run(node.closed()));
+        tokio::spawn(boxed(self.0.lapses.clone().run(node.closed())));
         tokio::select! {
             () = node.closed().cancelled_owned() => return,
             () = self.0.is_wanted.notified() => {}
@@ -236,7 +237,7 @@ impl Replication {
             let has_found = self.discover(&sessions, &mut listed).await;
             let may_begin = has_found || begun.elapsed() > ARRIVAL_TIMEOUT;
             if may_begin && !self.0.has_discovered.send_replace(true) {
-                tokio::spawn(sessions.clone().query_owners(reclaiming.take()));
+                tokio::spawn(boxed(sessions.clone().query_owners(reclaiming.take())));
                 self.announce_self();
             }
             self.reconcile(&sessions);
@@ -255,7 +256,7 @@ impl Replication {
         let gateways = self.0.gateways.borrow().clone();
         for id in gateways.into_iter().filter(|id| self.rank(id) < REPLICAS) {
             let node = self.0.node.clone();
-            tokio::spawn(async move { peer::notify(&node, id, &[]).await });
+            tokio::spawn(boxed(async move { peer::notify(&node, id, &[]).await }));
         }
     }
 
@@ -479,7 +480,7 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
         }
         Request::More { of } => {
             if gateway.may_change(&sessions, &of.name()) {
-                tokio::spawn(sessions.complete(call.caller, of.name()));
+                tokio::spawn(boxed(sessions.complete(call.caller, of.name())));
             }
         }
         Request::Unreleased { of, packets } => {

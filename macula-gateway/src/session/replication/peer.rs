@@ -9,6 +9,7 @@ use macula::gateway::SESSIONS_PROCEDURE;
 use macula::pubsub::PAYLOAD_BYTES_MAX;
 use macula::rpc::CallError;
 use macula::{CallRequest, Error, Node, NodeId};
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
@@ -81,7 +82,7 @@ impl Peer {
         let filled = Notify::new();
         let acked = watch::Sender::new(0);
         let shared = Arc::new(Shared { waiting, filled, acked, has_failed: watch::Sender::new(false) });
-        let task = AbortOnDropHandle::new(tokio::spawn(serve(shared.clone(), node, id, sessions)));
+        let task = AbortOnDropHandle::new(tokio::spawn(boxed(serve(shared.clone(), node, id, sessions))));
         Arc::new(Self { instance, shared, _task: task })
     }
 

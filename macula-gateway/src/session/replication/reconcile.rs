@@ -15,6 +15,7 @@ use macula::gateway::SESSIONS_PROCEDURE;
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 use macula::rpc::CallError;
 use macula::{CallRequest, Error, Name, Node, NodeId};
+use macula_proto::erase::boxed;
 use serde::{Deserialize, Serialize};
 
 use super::Replication;
@@ -60,10 +61,10 @@ impl Replication {
         for due in due {
             let replication = self.clone();
             let sessions = sessions.clone();
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 let processed = send_report(&replication.0.node, &sessions, &due).await;
                 replication.0.lapses.with(|lapses| lapses.reported(&due, processed));
-            });
+            }));
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_transport::Transport;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
@@ -270,17 +271,17 @@ impl<S: LogStore> Group<S> {
         let panicked = PanicCell::default();
         let ended = panicked.clone();
         let running = raft.clone();
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             ticker.run().await;
             ended.record(id, &running).await;
-        });
+        }));
         // Wait for the first metrics, or the member would look as if it had not been admitted. A failure
         // shows up in the metrics.
         let _ = raft.with_raft_state(|_| ()).await;
         let ending = CancellationToken::new();
         let entries = log_entries.clone();
         let until = ending.clone();
-        tokio::spawn(super::restore::write_images(raft.clone(), entries, image_due, until));
+        tokio::spawn(boxed(super::restore::write_images(raft.clone(), entries, image_due, until)));
         Ok(Self { id, me, raft, view, log, log_entries, election_state, panicked, ending })
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -283,7 +284,7 @@ impl LogStore for MemoryStore {
                 inner.sync(&self.metrics)
             } else {
                 if !std::mem::replace(&mut inner.is_syncing, true) {
-                    tokio::spawn(self.clone().sync_slowly());
+                    tokio::spawn(boxed(self.clone().sync_slowly()));
                 }
                 Vec::new()
             }

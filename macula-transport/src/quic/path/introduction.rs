@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, IdPrefix, NodeId, wire};
 use quinn::Connection;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -89,7 +90,7 @@ impl Inner {
             connection.close(CloseReason::Shutdown.code().into(), b"");
             drop(slot);
         };
-        self.tasks.spawn_on(host, &self.runtime);
+        self.tasks.spawn_on(boxed(host), &self.runtime);
         Ok(())
     }
 
@@ -159,7 +160,7 @@ impl Inner {
                             let _ = timeout(GUEST_TIME_MAX, relayed.closed()).await;
                             drop(relay);
                         };
-                        self.runtime.spawn(hold);
+                        self.runtime.spawn(boxed(hold));
                         return Some((connection, addr));
                     }
                     Err(error) => {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{NetworkInfo, NodeId, Timestamp, report};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -67,7 +68,7 @@ impl Inner {
                 running.0.stopping.run_until_cancelled(work).await;
                 drop(running);
             };
-            self.tasks.spawn_on(task, &self.runtime);
+            self.tasks.spawn_on(boxed(task), &self.runtime);
         }
     }
 

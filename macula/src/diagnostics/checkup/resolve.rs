@@ -10,6 +10,7 @@ use macula_diagnostics::checkup::{CheckupFinding, PeerReport, Subject, network};
 use macula_diagnostics::probe::peer;
 use macula_discovery::{Resolver, Seed, first_to_answer};
 use macula_proto::NodeId;
+use macula_proto::erase::boxed;
 use macula_transport::QuicTransport;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -55,10 +56,10 @@ pub(super) async fn check_names(resolver: &Resolver, seeds: Vec<Seed>) -> Vec<Ch
     let mut lookups = JoinSet::new();
     for seed in seeds.into_iter().filter(has_name).take(NAMES_MAX) {
         let resolver = resolver.clone();
-        lookups.spawn(async move {
+        lookups.spawn(boxed(async move {
             let resolved = resolve(&resolver, &seed).await;
             network::dns(&seed.to_string(), resolved.as_deref())
-        });
+        }));
     }
     let mut findings = lookups.join_all().await;
     findings.sort_by(|a, b| a.message.cmp(&b.message));
@@ -73,7 +74,7 @@ pub(super) async fn resolve_all(resolver: &Resolver, seeds: Vec<Seed>) -> BTreeS
     let mut lookups = JoinSet::new();
     for seed in seeds {
         let resolver = resolver.clone();
-        lookups.spawn(async move { resolve(&resolver, &seed).await.unwrap_or_default() });
+        lookups.spawn(boxed(async move { resolve(&resolver, &seed).await.unwrap_or_default() }));
     }
     lookups.join_all().await.into_iter().flatten().collect()
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use macula_platform::node::{Coordination, Log};
 use macula_platform::objects::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use macula_platform::{CapturedMessage, CoordinationError, LogName, Nonce, Refusal};
+use macula_proto::erase::boxed;
 use macula_proto::{Name, Realm};
 use macula_pubsub::{Message, Pattern, SubscribeOptions};
 use macula_stream::{Backlog, Delivery, Durable, DurableError, DurableSubscription};
@@ -145,7 +146,7 @@ impl Captures {
     fn spawn(&self, target: Target, source: Source) {
         let mut table = self.table.lock();
         if table.is_running {
-            let task = tokio::spawn(self.clone().drive(target.clone(), source));
+            let task = tokio::spawn(boxed(self.clone().drive(target.clone(), source)));
             table.tasks.insert(target, AbortOnDropHandle::new(task));
         }
     }

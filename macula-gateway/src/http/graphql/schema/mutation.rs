@@ -44,7 +44,7 @@ impl Mutation {
         #[graphql(default = false, description = "Waits up to 10 s for all subscribers to acknowledge.")]
         acknowledged: Option<bool>,
     ) -> RootResult<Published> {
-        let caller @ Caller { hub, client, .. } = &context.caller;
+        let caller @ Caller { hub, client, .. } = &*context.caller;
         let options = PublishOptions {
             retain: retain.unwrap_or_default(),
             for_ms: milliseconds("forMs", for_ms)?,
@@ -71,7 +71,7 @@ impl Mutation {
         )]
         idempotent: Option<bool>,
     ) -> RootResult<Content> {
-        let caller @ Caller { hub, client, .. } = &context.caller;
+        let caller @ Caller { hub, client, .. } = &*context.caller;
         let options = CallOptions {
             timeout_ms: milliseconds("timeoutMs", timeout_ms)?,
             idempotent: idempotent.unwrap_or_default(),
@@ -95,7 +95,7 @@ impl Mutation {
         )]
         kind: Option<StateKind>,
     ) -> RootResult<StateChangeResult> {
-        let caller @ Caller { hub, client, .. } = &context.caller;
+        let caller @ Caller { hub, client, .. } = &*context.caller;
         let options = ChangeOptions {
             change: change.into(),
             for_ms: milliseconds("forMs", for_ms)?,
@@ -111,7 +111,7 @@ impl Mutation {
         name: String,
         #[graphql(description = "Required only if several objects share the name.")] kind: Option<StateKind>,
     ) -> RootResult<bool> {
-        let caller @ Caller { hub, client, .. } = &context.caller;
+        let caller @ Caller { hub, client, .. } = &*context.caller;
         let location = location(client, name, kind.map(StateKind::parameter))?;
         match state::delete(&hub.node, &location, 0).await {
             Ok(_) => Ok(Some(true)),
@@ -122,7 +122,7 @@ impl Mutation {
 
     /// Appends an entry to a log, and returns its offset.
     async fn append(context: &Context, log: String, content: ContentInput) -> RootResult<Long> {
-        let caller = &context.caller;
+        let caller = &*context.caller;
         let offset = log::append(caller, &log, content.into_bytes()?).await;
         Ok(Some(offset.map_err(|failure| caller.error(failure))?.into()))
     }
@@ -130,7 +130,7 @@ impl Mutation {
     /// Acknowledges the messages of `durableMessages` up to and including `sequence`. Returns false, and has no
     /// effect, if that subscription is not running on this gateway.
     fn acknowledge(context: &Context, name: String, sequence: Long) -> RootResult<bool> {
-        let Caller { hub, client, .. } = &context.caller;
+        let Caller { hub, client, .. } = &*context.caller;
         client.check_access(Right::Durable, &name)?;
         let sequence = unsigned("sequence", sequence)?;
         let Some(window) = hub.graphql_windows.get(client, &name) else { return Ok(Some(false)) };
@@ -140,7 +140,7 @@ impl Mutation {
 
     /// Deletes a durable subscription and its messages, and returns whether it existed.
     async fn delete_durable(context: &Context, name: String) -> RootResult<bool> {
-        let caller @ Caller { hub, client, .. } = &context.caller;
+        let caller @ Caller { hub, client, .. } = &*context.caller;
         hub.delete_durable(client, &name).await.map(Some).map_err(|failure| caller.error(failure))
     }
 }

@@ -29,7 +29,7 @@ impl Query {
         first: Option<i32>,
         #[graphql(description = "The `next` field of the previous page.")] after: Option<String>,
     ) -> RootResult<Arc<RetainedPage>> {
-        let caller = &context.caller;
+        let caller = &*context.caller;
         let first = page_size(first)?;
         let read = async {
             let page = RetainedPage::read(caller, &pattern, first, after.as_deref()).await;
@@ -44,7 +44,7 @@ impl Query {
         name: String,
         #[graphql(description = "Required only if several objects share the name.")] kind: Option<StateKind>,
     ) -> RootResult<Arc<State>> {
-        let caller = &context.caller;
+        let caller = &*context.caller;
         let read = async {
             match Lookup::read(caller, &name, kind).await {
                 Ok(Lookup::Found(snapshot)) => Ok(snapshot.into_state()),
@@ -64,7 +64,7 @@ impl Query {
             i32,
         >,
     ) -> RootResult<Arc<LogPage>> {
-        let caller = &context.caller;
+        let caller = &*context.caller;
         let from = from.map_or(Ok(0), |from| unsigned("from", from))?;
         let first = page_size(first)?;
         let read =

@@ -11,6 +11,7 @@ use macula::pubsub::Pattern;
 use macula::pubsub::spelling::Spelling;
 use macula::state::Shared;
 use macula_http::{ErrorCode, Failure};
+use macula_proto::erase::BoxFuture;
 use tokio::task::coop::consume_budget;
 
 use super::message::{Delivery, DurableDelivery, Message};
@@ -29,6 +30,12 @@ pub(in crate::http::graphql) struct Subscription;
 
 type Events<T> = BoxStream<'static, Result<T, ResolverError>>;
 
+/// A subscription that is being opened.
+///
+/// The resolvers must await only boxed futures. The macro gives them lifetime bounds, with which the compiler does not
+/// cache its proofs that a future is `Send`, and proving it for these futures would take half a minute.
+type Opening<'a, T> = BoxFuture<'a, Result<Events<T>, ResolverError>>;
+
 #[graphql_subscription(context = Context, scalar = Scalar)]
 impl Subscription {
     /// Streams the messages of a topic or pattern.
@@ -41,9 +48,7 @@ impl Subscription {
         #[graphql(default = false, description = "Starts with the retained values. Not valid with `group`.")]
         retained: Option<bool>,
     ) -> Result<Events<Delivery>, ResolverError> {
-        let caller = &context.caller;
-        let source = LiveMessages::open(caller, &pattern, group, retained.unwrap_or_default()).await;
-        events(caller, source)
+        LiveMessages::events(&context.caller, pattern, group, retained.unwrap_or_default()).await
     }
 
     /// Streams the messages of a durable subscription, and creates it if necessary. Delivery pauses while 1,000
@@ -57,9 +62,8 @@ impl Subscription {
         )]
         after: Option<Long>,
     ) -> Result<Events<DurableDelivery>, ResolverError> {
-        let caller = &context.caller;
         let after = after.map_or(Ok(0), |after| unsigned("after", after))?;
-        events(caller, DurableMessages::open(caller, &name, &pattern, after).await)
+        DurableMessages::events(&context.caller, name, pattern, after).await
     }
 
     /// Streams a shared state object: at first and after each change, or null while it does not exist. Changes in
@@ -69,8 +73,7 @@ impl Subscription {
         name: String,
         #[graphql(description = "Required only if several objects share the name.")] kind: Option<StateKind>,
     ) -> Result<Events<Option<State>>, ResolverError> {
-        let caller = &context.caller;
-        events(caller, StateChanges::open(caller, name, kind).await)
+        StateChanges::events(&context.caller, name, kind).await
     }
 }
 
@@ -108,6 +111,15 @@ struct LiveMessages {
 }
 
 impl LiveMessages {
+    fn events(
+        caller: &Caller,
+        pattern: String,
+        group: Option<String>,
+        retained: bool,
+    ) -> Opening<'_, Delivery> {
+        Box::pin(async move { events(caller, Self::open(caller, &pattern, group, retained).await) })
+    }
+
     async fn open(
         caller: &Caller,
         pattern: &str,
@@ -154,6 +166,10 @@ struct DurableMessages {
 }
 
 impl DurableMessages {
+    fn events(caller: &Caller, name: String, pattern: String, after: u64) -> Opening<'_, DurableDelivery> {
+        Box::pin(async move { events(caller, Self::open(caller, &name, &pattern, after).await) })
+    }
+
     async fn open(caller: &Caller, name: &str, wanted: &str, after: u64) -> Result<Self, Failure> {
         require_post(caller, "a durable subscription")?;
         let Caller { hub, client, .. } = caller;
@@ -191,6 +207,10 @@ struct StateChanges {
 }
 
 impl StateChanges {
+    fn events(caller: &Caller, name: String, kind: Option<StateKind>) -> Opening<'_, Option<State>> {
+        Box::pin(async move { events(caller, Self::open(caller, name, kind).await) })
+    }
+
     async fn open(caller: &Caller, name: String, kind: Option<StateKind>) -> Result<Self, Failure> {
         let location = location(&caller.client, name.clone(), None)?;
         let objects = macula_http::state::objects(&caller.hub.node, &location).await?;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use futures_util::StreamExt as _;
 use macula_http::{ErrorCode, Failure};
+use macula_proto::erase::boxed;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -62,7 +63,7 @@ impl Operations {
             Ok(operation) => {
                 let cancelled = CancellationToken::new();
                 self.by_id.insert(id, Running { finished, _cancel: cancelled.clone().drop_guard() });
-                self.tasks.spawn(responder.run(operation, cancelled));
+                self.tasks.spawn(boxed(responder.run(operation, cancelled)));
             }
         }
     }

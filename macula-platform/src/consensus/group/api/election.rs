@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_transport::Transport;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -201,7 +202,7 @@ impl<T: Transport, S: LogStore> Election<T, S> {
         let mut changes = self.changes();
         let stop = CancellationToken::new();
         let stopped = stop.clone();
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             loop {
                 tokio::select! {
                     biased;
@@ -209,7 +210,7 @@ impl<T: Transport, S: LogStore> Election<T, S> {
                     view = changes.next() => callback(view),
                 }
             }
-        });
+        }));
         let mut callbacks = self.callbacks.lock();
         callbacks.last += 1;
         let id = CallbackId(callbacks.last);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_proto::NodeId;
+use macula_proto::erase::boxed;
 use macula_transport::Transport;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -141,7 +142,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let group = self.group.clone();
         let agent = self.agent.clone();
         let timeout = self.group.timing().silence_max();
-        self.work.spawn(async move {
+        self.work.spawn(boxed(async move {
             if let Step::SetVoters(rest) = &step
                 && !has_quorum_of(&group, rest, timeout).await
             {
@@ -161,7 +162,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 call(agent, node, RequestBody::Discover);
             }
             Done::Step(Some(answer), removed)
-        });
+        }));
     }
 
     /// Prompts non-members to offer themselves as a replacement for a departing voter that the quorum still
@@ -197,14 +198,14 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         };
         let group = self.group.clone();
         let agent = self.agent.clone();
-        self.work.spawn(async move {
+        self.work.spawn(boxed(async move {
             let transferred = group.transfer(successor, TRANSFER_TIMEOUT).await;
             if let Some(to) = to.filter(|_| transferred.is_ok()) {
                 // Repeat the request to the new leader, to mark it as chosen by an operator.
                 call(agent, to, RequestBody::Manage(Manage::Transfer(Some(to))));
             }
             Done::Step(Some(answer), transferred.and(then))
-        });
+        }));
         self.stepping = true;
     }
 

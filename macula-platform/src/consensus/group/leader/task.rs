@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{NetworkInfo, NodeId, Timestamp, report};
 use macula_transport::Transport;
 use tokio::sync::broadcast::error::RecvError;
@@ -254,12 +255,12 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     fn barrier(&mut self, term: u64, pause: Duration) {
         let group = self.group.clone();
         let agent = self.agent.clone();
-        self.work.spawn(async move {
+        self.work.spawn(boxed(async move {
             tokio::time::sleep(pause).await;
             let is_ready =
                 agent.raise_epoch_after_copies(&group).await.is_ok() && group.read_barrier().await.is_ok();
             Done::Ready(term, is_ready)
-        });
+        }));
     }
 
     fn on_change(&mut self, change: &Change) {
@@ -340,9 +341,9 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                     let since = self.agent.state.lock().serving_since;
                     let is_urgent = self.lease_table.shortest() < beat * SHORT_TTL_HEARTBEATS
                         || since.is_some_and(|since| since.elapsed() < beat * FAILOVER_HEARTBEATS);
-                    self.work.spawn(async move {
+                    self.work.spawn(boxed(async move {
                         Done::Round(round, skips || group.next_round(is_urgent).await.is_ok())
-                    });
+                    }));
                 }
                 LeaseTableEffect::Answer { ticket, answer } => {
                     if let Some(waiting) = self.waiting.remove(&ticket) {
@@ -368,7 +369,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 
     pub(super) fn propose(&mut self, command: Command) {
         let group = self.group.clone();
-        self.work.spawn(async move { Done::Proposed(group.propose(&command).await.map(drop)) });
+        self.work.spawn(boxed(async move { Done::Proposed(group.propose(&command).await.map(drop)) }));
     }
 
     fn on_request(&mut self, request: LeaderRequest) {
@@ -410,7 +411,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             if !peers.is_gone(&member.node) {
                 peers.insist(&member.node);
                 let agent = self.agent.clone();
-                tokio::spawn(async move { agent.probe(member.node).await });
+                tokio::spawn(boxed(async move { agent.probe(member.node).await }));
             }
         }
     }
@@ -488,10 +489,10 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             let group = self.group.clone();
             let agent = self.agent.clone();
             let before = group.with_objects(Objects::version);
-            self.work.spawn(async move {
+            self.work.spawn(boxed(async move {
                 agent.upgrade(&group, wanted).await;
                 Done::Upgraded { before, wanted }
-            });
+            }));
         }
     }
 
@@ -562,7 +563,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             call(self.agent.clone(), learner.node, RequestBody::Discover);
         }
         let group = self.group.clone();
-        self.work.spawn(async move { Done::Step(None, apply_step(&group, step).await) });
+        self.work.spawn(boxed(async move { Done::Step(None, apply_step(&group, step).await) }));
     }
 }
 
@@ -580,7 +581,7 @@ pub(super) async fn apply_step<S: LogStore>(group: &Group<S>, step: Step) -> Res
 /// Sends `body` to a node and ignores the reply. This prompts the node to check its membership: an idle
 /// node offers itself, and a removed one leaves.
 pub(super) fn call<T: Transport, S: LogStore>(agent: Arc<Agent<T, S>>, node: NodeId, body: RequestBody) {
-    tokio::spawn(async move { agent.call_node(node, &agent.envelope(body)).await });
+    tokio::spawn(boxed(async move { agent.call_node(node, &agent.envelope(body)).await }));
 }
 
 /// Sends a request to the member's task. Returns `None` if the task is not running.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Events, NodeId, Realm, Timestamp, report};
 use macula_transport::Transport;
 use parking_lot::Mutex;
@@ -340,7 +341,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 }
                 Effect::Stop => {
                     if let Some(member) = self.member() {
-                        tokio::spawn(async move { member.group.stop().await });
+                        tokio::spawn(boxed(async move { member.group.stop().await }));
                     }
                 }
             }

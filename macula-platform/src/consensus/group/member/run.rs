@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use macula_proto::erase::boxed;
 use macula_proto::{NodeId, Timestamp, report};
 use macula_transport::Transport;
 use tokio::runtime::Handle;
@@ -76,7 +77,7 @@ impl<S: LogStore> Drop for Running<S> {
     fn drop(&mut self) {
         if let Ok(runtime) = Handle::try_current() {
             let group = self.group.clone();
-            runtime.spawn(async move { group.stop().await });
+            runtime.spawn(boxed(async move { group.stop().await }));
         }
     }
 }
@@ -391,7 +392,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let stop = CancellationToken::new();
         let duties = LeaderTask::new(self.clone(), group.clone()).run(inbox, stop.clone());
         let since = self.env.clock.now();
-        Ok(Some(Running { group, since, duties: tokio::spawn(duties), _stop: stop.drop_guard() }))
+        Ok(Some(Running { group, since, duties: tokio::spawn(boxed(duties)), _stop: stop.drop_guard() }))
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use macula_proto::erase::boxed;
 use macula_proto::{Object, Timestamp, report};
 use macula_transport::Transport;
 use tokio::sync::watch;
@@ -229,10 +230,10 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                     HolderEffect::Send(keep_alive) => {
                         let agent = self.agent.clone();
                         let ttl = holder.ttl();
-                        answers.spawn(async move {
+                        answers.spawn(boxed(async move {
                             let reply = agent.call(RequestBody::KeepAlive(keep_alive), ttl).await.ok()?;
                             KeptAlive::decode(reply.answer).ok()
-                        });
+                        }));
                     }
                     HolderEffect::Lease(lease) => {
                         let lease = self.published_lease(lease);
@@ -285,9 +286,9 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         // Outside a runtime, the lock is released when the session ends.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             // Retry until it succeeds, since the lock stays blocked for as long as the session lives.
-            runtime.spawn(
+            runtime.spawn(boxed(
                 self.retry_in_session(session, Request::Release { session, lock: lock.clone(), acquired }),
-            );
+            ));
         }
     }
 
@@ -306,7 +307,9 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         let campaigns: Vec<_> =
             self.watched.campaigns(|| self.next_request()).into_iter().map(again).collect();
         let campaigns = futures_util::stream::iter(campaigns);
-        tokio::spawn(campaigns.for_each_concurrent(CONCURRENT_CAMPAIGNS_MAX, |campaigning| campaigning));
+        tokio::spawn(boxed(
+            campaigns.for_each_concurrent(CONCURRENT_CAMPAIGNS_MAX, |campaigning| campaigning),
+        ));
     }
 
     /// Campaigns in an election and returns the group's answer.

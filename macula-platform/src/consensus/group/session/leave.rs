@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_transport::Transport;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -102,11 +103,11 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     async fn run_session_and_member(self: Arc<Self>, stop: CancellationToken) {
         let mut tasks = JoinSet::new();
         let member_stop = CancellationToken::new();
-        tasks.spawn(self.agent.clone().run(member_stop.clone()));
-        tasks.spawn(async move {
+        tasks.spawn(boxed(self.agent.clone().run(member_stop.clone())));
+        tasks.spawn(boxed(async move {
             tokio::join!(self.clone().watch(stop.clone()), self.maintain_session(stop));
             member_stop.cancel();
-        });
+        }));
         while let Some(ended) = tasks.join_next().await {
             if let Err(cause) = ended
                 && cause.is_panic()

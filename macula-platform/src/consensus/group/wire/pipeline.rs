@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
+use macula_proto::erase::boxed;
 use macula_proto::{Frame, NodeId};
 use macula_transport::{FrameBatch, ResetCode, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
@@ -82,7 +83,7 @@ impl RequestPipeline {
             return requests.clone();
         }
         let (requests, queue) = mpsc::channel(BATCH_MAX);
-        tokio::spawn(drive_stream(transport.clone(), node, queue));
+        tokio::spawn(boxed(drive_stream(transport.clone(), node, queue)));
         *open = Some((node, requests.clone()));
         requests
     }
