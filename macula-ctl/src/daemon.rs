@@ -1,9 +1,12 @@
 //! Serves the admin sockets and gateways of running nodes until shutdown.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 
 use macula::Node;
 use macula_console::{Admin, AdminError, Control};
+use macula_proto::erase::boxed;
+use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -12,11 +15,21 @@ use crate::logging::LogHandle;
 use crate::signals::{second_stop_signal, stop_requested};
 use crate::{log_buffer, output, process, stderr};
 
+/// Whether a node that stops can start again with its data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// The node keeps its vote in the Raft group, so that it can resume after a restart.
+    Temporary,
+    /// The node's data is about to be deleted, so it leaves the mesh first.
+    Permanent,
+}
+
 /// Runs until a signal arrives or `stop` has been sent to every node. `ready` is called once the admin
 /// sockets accept requests.
 pub(crate) async fn run(
     nodes: Vec<Node>,
     log: LogHandle,
+    departure: Departure,
     ready: impl AsyncFnOnce() -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     process::raise_open_files();
@@ -33,7 +46,7 @@ pub(crate) async fn run(
             CliError::start(error.to_string(), Some(error.hint().into()), error.is_in_use())
         })?;
     }
-    let sockets: Vec<_> = admins.into_iter().map(|admin| tokio::spawn(admin.serve())).collect();
+    let sockets: Vec<_> = admins.into_iter().map(|admin| tokio::spawn(boxed(admin.serve()))).collect();
     // Programs that wait for the ready document expect the startup log to be complete.
     if !output::is_human_readable() {
         stderr::flush();
@@ -41,7 +54,7 @@ pub(crate) async fn run(
     // Install the signal handlers first, since a signal may follow the announcement immediately.
     let signal = stop_requested();
     ready().await?;
-    shut_down_on_request(nodes, signal).await?;
+    shut_down_on_request(nodes, departure, signal).await?;
     for socket in sockets {
         // A task that panicked has nothing left to clean up.
         let _ = socket.await;
@@ -53,16 +66,29 @@ pub(crate) async fn run(
 /// all nodes are stopping, Ctrl-C or SIGTERM skips the rest of the shutdown.
 async fn shut_down_on_request(
     nodes: Vec<(Node, CancellationToken)>,
+    departure: Departure,
     signal: impl Future<Output = Result<(), CliError>>,
 ) -> Result<(), CliError> {
     let mut stops = Vec::new();
     let mut shutdowns = JoinSet::new();
+    let own: Arc<[_]> = nodes.iter().map(|(node, _)| node.node_id()).collect();
+    let leaving = Arc::new(Mutex::new(()));
     for (node, stop) in nodes {
         stops.push(stop.clone());
-        shutdowns.spawn(async move {
+        let own = own.clone();
+        let leaving = leaving.clone();
+        shutdowns.spawn(boxed(async move {
             stop.cancelled().await;
+            // Other members would lose their Raft group if a majority of its voters disappeared at once.
+            if departure == Departure::Permanent
+                && node.members().iter().any(|member| !own.contains(&member.id()))
+            {
+                let _one_at_a_time = leaving.lock().await;
+                // This fails only if the node has already shut down.
+                let _ = node.leave().await;
+            }
             node.shutdown().await;
-        });
+        }));
     }
     let all_stopping = async {
         for stop in &stops {
@@ -128,7 +154,7 @@ mod tests {
         let start = async || Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let nodes =
             vec![(start().await, CancellationToken::new()), (start().await, CancellationToken::new())];
-        let daemon = tokio::spawn(shut_down_on_request(nodes.clone(), pending()));
+        let daemon = tokio::spawn(shut_down_on_request(nodes.clone(), Departure::Temporary, pending()));
         for (node, stop) in nodes.iter().rev() {
             assert!(!daemon.is_finished() && !node.closed().is_cancelled());
             stop.cancel();

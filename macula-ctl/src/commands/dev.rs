@@ -1,12 +1,17 @@
 //! `dev`: runs a local test mesh in one process.
 
+use std::env;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+
 use macula::Node;
 use macula::config::{LogFormat, RawConfig};
+use tempfile::TempDir;
 use tokio::net::UnixStream;
 
 use crate::cli::Dev;
 use crate::client::Client;
-use crate::daemon;
+use crate::daemon::{self, Departure};
 use crate::error::CliError;
 use crate::{logging, output, socket_discovery};
 
@@ -14,6 +19,7 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
     let wanted = RawConfig::new().set("log.level", &args.log_level).build();
     let wanted = wanted.map_err(|errors| super::start::misconfigured(&errors))?;
     let log = logging::init(&wanted.log.level, LogFormat::Text, None)?;
+    let data = data_directory()?;
     let progress = super::progress(&format!("starting {}", output::count(args.nodes, "node")));
     let mut nodes: Vec<Node> = Vec::new();
     for name in free_names(args.nodes, is_running).await {
@@ -21,8 +27,7 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
             .name(&name)
             .listen("127.0.0.1:0")
             .set("bootstrap.multicast", !args.alone)
-            // These nodes have no persistent storage.
-            .set("platform.eligible", "false");
+            .data_dir(data.path().join(&name));
         // Seed each node with its predecessor only. Membership discovers the rest.
         if let Some(before) = nodes.last() {
             builder = builder.seed(&before.listen_addrs()[0].to_string());
@@ -36,17 +41,28 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
     let rows: Vec<_> = nodes.iter().map(row).collect();
     let first_name = nodes[0].name();
     let first_node = Client::new(nodes[0].operator().admin_socket().to_owned());
-    daemon::run(nodes, log, async || {
+    daemon::run(nodes, log, Departure::Permanent, async || {
         output::rows(&rows)?;
         if output::is_human_readable() {
             print_console_link(&first_node, &first_name).await;
         }
+        output::say(&format!("the nodes' data is in {}, and is deleted on exit", data.path().display()));
         output::say(&format!(
             "`macula_ctl --node {first_name} members` shows the mesh; press Ctrl-C to stop"
         ));
         Ok(())
     })
     .await
+}
+
+/// Creates the directory for the nodes' data directories. It is deleted when the value is dropped.
+fn data_directory() -> Result<TempDir, CliError> {
+    let private = Permissions::from_mode(0o700);
+    tempfile::Builder::new().prefix("macula-dev-").permissions(private).tempdir().map_err(|cause| {
+        let message =
+            format!("cannot create a data directory in {}: {}", env::temp_dir().display(), cause.kind());
+        CliError::start(message, Some("set $TMPDIR to a writable directory".into()), false)
+    })
 }
 
 /// Returns the first `count` names of the sequence `dev1`, `dev2`, … that are not taken.

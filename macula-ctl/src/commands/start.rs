@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::messages::text_of_stdin;
 use crate::cli::Start;
-use crate::daemon;
+use crate::daemon::{self, Departure};
 use crate::error::CliError;
 use crate::{logging, output, stderr};
 
@@ -53,7 +53,7 @@ pub(crate) async fn start(args: Start) -> Result<(), CliError> {
         socket if has_own_socket => socket.clone(),
         _ => ready.name.clone(),
     };
-    daemon::run(vec![node], log, async || announce(&ready, &reached_by)).await
+    daemon::run(vec![node], log, Departure::Temporary, async || announce(&ready, &reached_by)).await
 }
 
 fn announce(ready: &Ready, reached_by: &str) -> Result<(), CliError> {

@@ -18,6 +18,7 @@ mod certificates;
 mod churn;
 mod codes;
 mod coordination;
+mod dev;
 mod devices;
 mod directory;
 mod discovery;

@@ -1,0 +1,89 @@
+//! The temporary data directories of `macula_ctl dev`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use macula_testkit::process::{Process, send_signal};
+use macula_testkit::{TIMEOUT, reserve_addr};
+
+use crate::support::User;
+
+/// Starts three nodes, and waits until they know each other.
+fn start_dev(user: &User) -> Process {
+    let mut command = user.command(&["dev", "--nodes", "3", "--alone"]);
+    let dev = Process::spawn(command.stderr(fs::File::create(user.log("dev")).unwrap())).unwrap();
+    user.wait_for_log("dev", "Ctrl-C");
+    user.wait_for_members("dev1", 3);
+    dev
+}
+
+fn interrupt(mut dev: Process) {
+    send_signal("INT", dev.id().unwrap()).unwrap();
+    assert!(dev.wait(TIMEOUT).unwrap().success());
+}
+
+#[track_caller]
+fn run(user: &User, line: &str) {
+    let outcome = user.ctl_with(&line.split(' ').collect::<Vec<_>>(), b"a long secret\n");
+    assert_eq!(outcome.code(), 0, "{line}: {}", outcome.stderr());
+}
+
+#[test]
+fn nodes_store_data_until_dev_exits() {
+    let user = User::with_relaxed_timing();
+    let dev = start_dev(&user);
+    let printed = user.wait_for_log("dev", "deleted on exit");
+    let data = printed.split("the nodes' data is in ").nth(1).unwrap().split(',').next().unwrap();
+    let data = PathBuf::from(data);
+    assert_eq!(data.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+
+    let guest = wat::parse_str(include_str!("plugins/guest.wat")).unwrap();
+    fs::write(user.home().join("guest.wasm"), guest).unwrap();
+    run(&user, "--node dev1 config set plugins.enabled true");
+    run(&user, "--node dev1 plugin add relay ~/guest.wasm --on raw.# --wait 30s");
+    run(&user, "--node dev1 user add anna");
+    run(&user, "--node dev2 lock run inventory -- true");
+    let subscribe = ["--node", "dev2", "subscribe", "--durable", "archive", "meter.#", "-o", "ndjson"];
+    let mut archive = user.stream(&subscribe, "subscribed to");
+    run(&user, "--node dev3 publish --ack meter.water 7");
+    assert_eq!(archive.json()["topic"], "meter.water");
+
+    interrupt(dev);
+    assert!(!data.exists(), "{} was left behind", data.display());
+}
+
+#[test]
+fn a_node_that_joined_keeps_its_locks_after_dev_exits() {
+    let user = User::with_relaxed_timing();
+    let dev = start_dev(&user);
+    run(&user, "--node dev1 lock run inventory -- true");
+    let nodes = user.json(&["nodes"]);
+    let _own = user.start("own", &["--join", nodes[0]["listen"][0].as_str().unwrap()]);
+    run(&user, "--node own lock run inventory -- true");
+
+    interrupt(dev);
+    run(&user, "--node own lock run inventory -- true");
+}
+
+#[test]
+fn mqtt_message_reaches_another_node_needs_mosquitto() {
+    let user = User::new();
+    let _dev = start_dev(&user);
+    let port = reserve_addr().port();
+    run(&user, &format!("--node dev1 config set gateway.mqtt {port}"));
+    let mut rooms = user.stream(&["--node", "dev3", "subscribe", "home.*"], "subscribed to");
+    let published = user.shell(&format!("mosquitto_pub -p {port} -q 1 -t home/attic -m 18.5")).status();
+    assert!(published.unwrap().success());
+    assert_eq!(rooms.line().split_whitespace().collect::<Vec<_>>(), ["home.attic", "18.5"]);
+}
+
+#[test]
+fn unusable_temporary_directory_is_named() {
+    let user = User::new();
+    let missing = user.home().join("missing");
+    let output = user.command(&["dev"]).env("TMPDIR", &missing).output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success());
+    assert!(printed.contains(missing.to_str().unwrap()) && printed.contains("$TMPDIR"), "{printed}");
+}
