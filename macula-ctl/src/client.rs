@@ -14,7 +14,7 @@ use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use macula::data_dir::SOCKET_PATH_BYTES_MAX;
 use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER};
-use macula_proto::erase::boxed;
+use macula_proto::erase::{BoxFuture, boxed};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
@@ -61,7 +61,7 @@ impl Client {
 
     /// Sends a GET request and parses the JSON response.
     pub(crate) async fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, CliError> {
-        read(&collect(self.request(Method::GET, path, Bytes::new()).await?).await?)
+        read(&self.fetch(Method::GET, path, Bytes::new()).await?)
     }
 
     /// Sends a JSON request and parses the JSON response.
@@ -71,12 +71,12 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<A, CliError> {
-        read(&collect(self.request(method, path, encode(body)?).await?).await?)
+        read(&self.fetch(method, path, encode(body)?).await?)
     }
 
     /// Sends a GET request and returns the response as text.
     pub(crate) async fn text(&self, path: &str) -> Result<String, CliError> {
-        let body = collect(self.request(Method::GET, path, Bytes::new()).await?).await?;
+        let body = self.fetch(Method::GET, path, Bytes::new()).await?;
         String::from_utf8(body.to_vec()).map_err(CliError::broken)
     }
 
@@ -88,6 +88,17 @@ impl Client {
     /// Sends a JSON POST request and returns the streaming NDJSON response.
     pub(crate) async fn lines_of(&self, path: &str, body: &impl Serialize) -> Result<Lines, CliError> {
         Ok(Lines::of(self.request(Method::POST, path, encode(body)?).await?))
+    }
+
+    /// Sends a request and returns the response body. The future is boxed, so that its code is not compiled again for
+    /// each type of response.
+    fn fetch<'a>(
+        &'a self,
+        method: Method,
+        path: &'a str,
+        body: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, CliError>> {
+        boxed(async move { collect(self.request(method, path, body).await?).await })
     }
 
     /// Sends a request and waits for the response head. There is no timeout while the node answers liveness

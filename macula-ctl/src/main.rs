@@ -26,6 +26,7 @@ mod terminal;
 use std::process::ExitCode;
 
 use macula_console::api;
+use macula_proto::erase::boxed;
 
 use crate::cli::{Cli, Command, ConfigCommand, LogArgs};
 use crate::commands::access;
@@ -80,7 +81,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
     if let Some(at) = &global.at {
         return remote::run(at, cli.command).await;
     }
-    let node = async || context::client(global.node.as_deref()).await;
+    let node = || boxed(context::client(global.node.as_deref()));
     match cli.command {
         Command::Start(args) => start::start(args).await,
         Command::Dev(args) => dev::dev(args).await,

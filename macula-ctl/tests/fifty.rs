@@ -1,4 +1,4 @@
-//! Runs fifty node processes, kills and restarts ten, and checks that connections and handshakes stay within
+//! Runs up to fifty node processes, kills and restarts a fifth of them, and checks that connections and handshakes stay within
 //! the budget documented in `macula-membership`.
 
 // Clippy allows `unwrap` in test functions, but not in the functions they call.
@@ -11,13 +11,10 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
+use macula_testkit::{TIMEOUT, scaled};
 
 use support::{NodeProcess, ProcessMesh, alive};
-
-const NODES: usize = 50;
-const KILLED: usize = 10;
 
 const PERIOD: Duration = Duration::from_millis(500);
 const IDLE: Duration = Duration::from_secs(3);
@@ -146,27 +143,30 @@ fn in_periods(time: Duration) -> f64 {
     time.as_secs_f64() / PERIOD.as_secs_f64()
 }
 
-/// Joins fifty nodes, kills and restarts ten, and checks the steady state before and after. Convergence times
+/// Joins the nodes, kills and restarts every fifth, and checks the steady state before and after. Convergence times
 /// depend on the machine and are only printed; the simulator's `crash` and `restart` scenarios assert them.
-fn fifty_come_ten_die_and_return(pool: &'static str) {
+fn join_kill_and_restart(pool: &'static str) {
+    // Even the smaller mesh would exceed the budget and the smaller pool if every node were connected to all others.
+    let nodes: usize = scaled(25, 50);
+    let victims = nodes / 5;
     let mut mesh = ProcessMesh::new(&[&COMMON[..], &[("MACULA_QUIC_CONNECTIONS_MAX", pool)]].concat());
     let pool: f64 = pool.parse().unwrap();
     let begun = Instant::now();
-    (0..NODES).for_each(|n| mesh.start(&format!("n{n}"), seed(&mesh)));
+    (0..nodes).for_each(|n| mesh.start(&format!("n{n}"), seed(&mesh)));
     let started = begun.elapsed();
     let (_, all) = converge(&mesh, begun);
     let joined = sample(&mesh);
-    let dials = joined.dials / NODES as f64;
+    let dials = joined.dials / nodes as f64;
     let most = joined.most();
     println!(
-        "{NODES} started after {started:.1?}, converged after {all:.1?}; {dials:.1} dials per node so \
+        "{nodes} started after {started:.1?}, converged after {all:.1?}; {dials:.1} dials per node so \
          far, at most {most} connections"
     );
 
     assert_within_budget(&mesh, "steady", pool);
 
     // The victims include the seed node.
-    let names: Vec<String> = (0..KILLED).map(|n| format!("n{}", n * NODES / KILLED)).collect();
+    let names: Vec<String> = (0..victims).map(|n| format!("n{}", n * nodes / victims)).collect();
     let (killed, left): (Vec<_>, Vec<_>) =
         std::mem::take(&mut mesh.nodes).into_iter().partition(|node| names.contains(&node.name));
     mesh.nodes = left;
@@ -176,7 +176,7 @@ fn fifty_come_ten_die_and_return(pool: &'static str) {
     killed.into_iter().for_each(NodeProcess::kill);
     let (first, last) = converge(&mesh, at);
     println!(
-        "{KILLED} killed: first detected after {first:.1?} ({:.0} periods), by all after {last:.1?} ({:.0})",
+        "{victims} killed: first detected after {first:.1?} ({:.0} periods), by all after {last:.1?} ({:.0})",
         in_periods(first),
         in_periods(last)
     );
@@ -186,7 +186,7 @@ fn fifty_come_ten_die_and_return(pool: &'static str) {
     let started = Instant::now();
     let (_, all) = converge(&mesh, started);
     println!(
-        "{KILLED} restarted in {:.1?}; converged {all:.1?} later ({:.1} periods)",
+        "{victims} restarted in {:.1?}; converged {all:.1?} later ({:.1} periods)",
         started - at,
         in_periods(all)
     );
@@ -195,11 +195,11 @@ fn fifty_come_ten_die_and_return(pool: &'static str) {
 }
 
 #[test]
-fn fifty_nodes_stay_within_budget_while_ten_restart() {
-    fifty_come_ten_die_and_return("100");
+fn nodes_stay_within_budget_while_a_fifth_restart() {
+    join_kill_and_restart("100");
 }
 
 #[test]
-fn fifty_nodes_work_with_twenty_connections_each() {
-    fifty_come_ten_die_and_return("20");
+fn nodes_work_with_twenty_connections_each() {
+    join_kill_and_restart("20");
 }

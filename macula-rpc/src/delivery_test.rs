@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use macula_proto::{NodeId, Realm};
+use macula_testkit::scaled;
 use macula_transport::memory::Faults;
 use proptest::prelude::{Just, ProptestConfig, Strategy as _, TestCaseError, any};
 use proptest::{prop_assert, prop_assert_eq, prop_oneof, proptest};
@@ -64,7 +65,7 @@ fn scenario() -> impl proptest::strategy::Strategy<Value = Scenario> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(100, 300)))]
 
     #[test]
     fn call_runs_at_most_once_and_error_is_accurate(scenario in scenario()) {

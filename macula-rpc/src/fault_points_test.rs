@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use macula_dht::{MemoryDirectory, MemoryDirectoryNetwork};
 use macula_proto::{AllowAll, Gate, NodeId, Realm, Unwatched};
+use macula_testkit::scaled;
 use macula_transport::HangUp;
 use macula_transport::memory::{Faults, MemoryNetwork, MemoryTransport};
 use parking_lot::Mutex;
@@ -491,7 +492,7 @@ fn injection() -> impl proptest::strategy::Strategy<Value = Injection> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(ProptestConfig::with_cases(scaled(100, 400)))]
 
     #[test]
     fn several_faults_in_one_call(

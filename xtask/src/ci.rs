@@ -23,7 +23,7 @@ pub(crate) fn run(root: &Path, keep_going: bool) -> Result<(), String> {
         steps::tidy(),
         steps::clippy(&workspace),
         // The program as `cargo install` builds it, without the features that only tests enable.
-        CargoRun::new("check --package macula-ctl --locked").step("defaults"),
+        CargoRun::new("check --package macula-ctl --locked").denying_warnings().step("defaults"),
     ];
     all.extend(steps::tests(steps::has_nextest(root), &workspace, "default"));
     all.extend([

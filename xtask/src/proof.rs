@@ -4,6 +4,7 @@
 //!   proof ──┬─► crashes ────────────────────► chaos            node processes are killed
 //!           ├─► partition, loss, slow ──────► mesh ► network   a relay partitions, drops and delays packets
 //!           ├─► load ───────────────────────► rig              `macula_ctl bench` and the simulator
+//!           ├─► full_size                                      the tests, with more seeds and nodes
 //!           └─► growth ─► jobs, drawing ────► mesh, usage      resource usage at ten times the size
 //! ```
 //!
@@ -12,6 +13,7 @@
 
 mod application;
 mod crashes;
+mod full_size;
 mod growth;
 mod load;
 mod loss;
@@ -68,6 +70,8 @@ enum Scenario {
     Members,
     /// CPU time and memory grow in proportion to the workload
     Growth,
+    /// The Rust tests pass with their full numbers of seeds and nodes
+    Tests,
 }
 
 /// Runs the scenarios in sequence, continuing after failures.
@@ -108,6 +112,7 @@ impl Scenario {
             Self::Calls => load::calls(rig),
             Self::Hops => load::hops(rig),
             Self::Members => load::members(rig),
+            Self::Tests => full_size::run(root).map(|()| Vec::new()),
             Self::Growth => {
                 let file = options.drawing.clone().unwrap_or_else(|| target(root).join("proof/growth.svg"));
                 growth::run(rig, options.only.as_deref().unwrap_or_default(), &file)

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::support::{NodeProcess, Stream, User};
 use hostile::{Client, Ending};
 use macula_testkit::blocking::wait_until;
+use macula_testkit::scaled;
 
 /// Maximum memory growth during an attack: enough for a hundred connections and their flow control windows.
 const GROWTH_KIB_MAX: u64 = 96 * 1024;
@@ -130,9 +131,10 @@ fn survives_a_flood_of_garbage_packets() {
 #[test]
 fn survives_unfinished_handshakes() {
     let mut target = Target::new();
+    let rounds = scaled(60, 200);
     for (what, ending) in [("aborted", Ending::Aborted), ("left hanging", Ending::Hanging)] {
-        target.under(&format!("10,000 handshakes started and {what}"), move |addr| {
-            (0..200).for_each(|_| hostile::begin_handshakes(addr, 50, ending));
+        target.under(&format!("{} handshakes started and {what}", 50 * rounds), move |addr| {
+            (0..rounds).for_each(|_| hostile::begin_handshakes(addr, 50, ending));
         });
     }
     let failed = |target: &Target| target.count("handshakes", "failed");

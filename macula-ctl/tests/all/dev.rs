@@ -59,8 +59,11 @@ fn a_node_that_joined_keeps_its_locks_after_dev_exits() {
     let dev = start_dev(&user);
     run(&user, "--node dev1 lock run inventory -- true");
     let nodes = user.json(&["nodes"]);
-    let _own = user.start("own", &["--join", nodes[0]["listen"][0].as_str().unwrap()]);
-    run(&user, "--node own lock run inventory -- true");
+    let own = user.start("own", &["--join", nodes[0]["listen"][0].as_str().unwrap()]);
+    user.wait_for(&["--node", "own", "raft", "status"], "the node as a member of the group", |groups| {
+        let has_node = |role| groups[0][role].as_array().is_some_and(|ids| ids.contains(&own.id().into()));
+        has_node("voters") || has_node("learners")
+    });
 
     interrupt(dev);
     run(&user, "--node own lock run inventory -- true");

@@ -1,14 +1,13 @@
-//! Forty subscriber processes form a fan-out tree. Each gets every message once and in order, the publisher
+//! Up to forty subscriber processes form a fan-out tree. Each gets every message once and in order, the publisher
 //! sends few copies, and delivery continues when some are killed.
 
 use std::collections::BTreeSet;
 
 use macula_testkit::blocking::wait_until;
+use macula_testkit::scaled;
 
 use crate::support::{NodeProcess, Stream, User};
 
-const SUBSCRIBERS: usize = 40;
-const KILLED: [usize; 3] = [5, 17, 33];
 const TOPIC: &str = "news.today";
 
 /// A small directory, so that most connections belong to the tree.
@@ -41,7 +40,9 @@ fn publish(user: &User, number: u32) -> serde_json::Value {
 }
 
 #[test]
-fn forty_processes_form_a_tree_that_survives_three_crashes() {
+fn many_processes_form_a_tree_that_survives_three_crashes() {
+    let count: usize = scaled(18, 40);
+    let killed = scaled([2, 7, 14], [5, 17, 33]);
     let user = User::new();
     let publisher = launch(&user, "publisher", None);
     let seed = publisher.addr();
@@ -51,8 +52,8 @@ fn forty_processes_form_a_tree_that_survives_three_crashes() {
         let stream = user.stream(&args, "subscribed to news.*");
         Subscriber { node, stream }
     };
-    let mut subscribers: Vec<Subscriber> = (0..SUBSCRIBERS).map(subscriber).collect();
-    user.wait_for_members("publisher", SUBSCRIBERS + 1);
+    let mut subscribers: Vec<Subscriber> = (0..count).map(subscriber).collect();
+    user.wait_for_members("publisher", count + 1);
 
     // The publisher sends directly to subscribers that have not joined the tree yet.
     let mut published = 0;
@@ -61,11 +62,11 @@ fn forty_processes_form_a_tree_that_survives_three_crashes() {
     let mut first = None;
     wait_until("the tree covers all", || {
         let reached = publish(&user, published);
-        if first.is_none() && reached["peers"] == SUBSCRIBERS {
+        if first.is_none() && reached["peers"] == count {
             first = Some(published);
         }
         published += 1;
-        reached["by_trees"] == SUBSCRIBERS
+        reached["by_trees"] == count
     });
     let first = first.expect("all subscribers were reached before the tree formed");
     let sent = user.metric("publisher", "macula_pubsub_sent_total", "");
@@ -76,7 +77,7 @@ fn forty_processes_form_a_tree_that_survives_three_crashes() {
     let copies = user.metric("publisher", "macula_pubsub_sent_total", "") - sent;
     assert!(copies <= 20.0 * 3.0, "the publisher sent {copies} copies of 20 messages");
 
-    for n in KILLED.iter().rev() {
+    for n in killed.iter().rev() {
         subscribers.remove(*n).node.kill();
     }
     for _ in 0..20 {

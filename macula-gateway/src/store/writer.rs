@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{mem, thread};
 
 use macula::Message;
+#[cfg(feature = "testing")]
 use macula_proto::erase::boxed;
 use parking_lot::{Condvar, Mutex};
 use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};

@@ -7,6 +7,7 @@ mod node;
 mod world;
 
 use findings::{Faults, Findings, InjectedBug};
+use macula_testkit::scaled;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use world::World;
@@ -35,7 +36,7 @@ fn faults() -> impl Strategy<Value = Faults> {
 proptest! {
     // A fixed seed makes the cases reproducible.
     #![proptest_config(ProptestConfig {
-        cases: 300,
+        cases: scaled(75, 300),
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(1),
         ..ProptestConfig::default()
@@ -62,10 +63,9 @@ const STORM: Faults = Faults {
     clock_jumps: true,
 };
 
-const SEEDS: u64 = 150;
-
 fn storm(bug: InjectedBug) -> Findings {
-    let total = (0..SEEDS).map(|seed| run(STORM, bug, seed)).fold(Findings::default(), Findings::add);
+    let total =
+        (0..scaled(50, 150)).map(|seed| run(STORM, bug, seed)).fold(Findings::default(), Findings::add);
     println!("{bug:?}: {total:?}");
     total
 }

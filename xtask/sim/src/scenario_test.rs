@@ -1,3 +1,5 @@
+use macula_testkit::scaled;
+
 use super::*;
 
 /// Runs a scenario for each seed with and without the codec, and asserts that it passes with identical
@@ -112,7 +114,7 @@ fn attackers_cause_no_false_deaths() {
 
 #[test]
 fn membership_cost_is_measured() {
-    holds("swim-cost", 100, &[1]);
+    holds("swim-cost", scaled(50, 100), &[1]);
 }
 
 #[test]
@@ -128,7 +130,7 @@ fn private_nodes_recover_from_an_outage_of_their_relay() {
 #[test]
 fn gateways_agree_on_the_owner_of_a_session() {
     holds("sessions", 4, &[1, 2]);
-    holds("sessions", 8, &[1, 2]);
+    holds("sessions", 8, scaled(&[1], &[1, 2]));
 }
 
 #[test]

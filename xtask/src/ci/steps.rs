@@ -34,6 +34,8 @@ pub(super) struct CargoRun {
     env: Option<(&'static str, &'static str)>,
     /// Whether the run fails unless it prints a summary of tests.
     runs_tests: bool,
+    /// Whether the run fails if the compiler prints a warning.
+    denies_warnings: bool,
 }
 
 /// Runs `steps` in order. Stops at the first failure unless `keep_going` is set.
@@ -120,7 +122,12 @@ impl Step {
 impl CargoRun {
     /// Creates a run with the space-separated `arguments`.
     pub(super) fn new(arguments: &str) -> Self {
-        Self { arguments: arguments.split(' ').map(str::to_owned).collect(), env: None, runs_tests: false }
+        Self {
+            arguments: arguments.split(' ').map(str::to_owned).collect(),
+            env: None,
+            runs_tests: false,
+            denies_warnings: false,
+        }
     }
 
     fn args(mut self, more: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
@@ -136,6 +143,10 @@ impl CargoRun {
         Self { runs_tests: true, ..self }
     }
 
+    pub(super) fn denying_warnings(self) -> Self {
+        Self { denies_warnings: true, ..self }
+    }
+
     pub(super) fn step(self, name: &'static str) -> Step {
         Step { name, action: Action::Cargo(self), missing: Vec::new() }
     }
@@ -145,13 +156,18 @@ impl CargoRun {
         let mut command = cargo(root, &[]);
         command.args(self.arguments).envs(self.env);
         let mut tests = None;
+        let mut has_warned = false;
         let mut outcome = watch(command, |line| {
+            has_warned |= line.contains(" generated ") && line.contains("warning");
             if let Some(some) = Tally::of_line(line) {
                 *tests.get_or_insert_default() += some;
             }
         });
         if outcome.is_ok() && self.runs_tests && tests.is_none() {
             outcome = Err("no summary of tests was printed, so nothing shows that they ran".into());
+        }
+        if outcome.is_ok() && self.denies_warnings && has_warned {
+            outcome = Err("the compiler printed warnings".into());
         }
         (outcome, tests.unwrap_or_default())
     }

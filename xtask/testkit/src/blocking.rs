@@ -6,18 +6,19 @@ use std::time::{Duration, Instant};
 
 use crate::TIMEOUT;
 
-/// Longer than for async waits, since an attempt often starts a process.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Bounds of the interval between attempts, which grows with the wait because an attempt often starts a process.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// Repeats `attempt` until it succeeds. Returns its last error once `timeout` has passed.
 pub fn retry<T, E>(timeout: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
-    let deadline = Instant::now() + timeout;
+    let begun = Instant::now();
     loop {
         let outcome = attempt();
-        if outcome.is_ok() || Instant::now() >= deadline {
+        if outcome.is_ok() || begun.elapsed() >= timeout {
             return outcome;
         }
-        sleep(POLL_INTERVAL);
+        sleep((begun.elapsed() / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
     }
 }
 

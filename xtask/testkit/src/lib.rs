@@ -12,12 +12,14 @@ pub mod blocking;
 mod node;
 mod ports;
 pub mod process;
+mod scale;
 #[cfg(feature = "tokio")]
 mod wait;
 
 #[cfg(feature = "tokio")]
 pub use node::RunningNode;
 pub use ports::{reserve_addr, reserve_port};
+pub use scale::{FULL_SIZE, scaled};
 #[cfg(feature = "tokio")]
 pub use wait::{in_time, wait_for, wait_for_within, wait_until, wait_until_within, yield_until};
 

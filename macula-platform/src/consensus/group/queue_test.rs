@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use macula_testkit::scaled;
 use tokio::time::sleep;
 
 use super::*;
@@ -49,7 +50,7 @@ fn texts(numbers: Range<u64>) -> Vec<Bytes> {
 }
 
 async fn capture_during(fault: Fault) {
-    for moment in 0..8 {
+    for moment in (0..8).step_by(scaled(3, 1)) {
         let (mut mesh, log) = three_voters(70 + moment).await;
         let nonce = Nonce(1);
         let open = async || log.open_capture(nonce, 0, Some("orders.#".into())).await;
@@ -74,7 +75,7 @@ async fn capture_during(fault: Fault) {
 }
 
 async fn consume_during(fault: Fault) {
-    for moment in 0..8 {
+    for moment in (0..8).step_by(scaled(3, 1)) {
         let (mut mesh, log) = three_voters(80 + moment).await;
         let name: ConsumerName = "shipping".parse().unwrap();
         let timeout = Duration::from_secs(2);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Clock, Frame, NodeId, Realm, Timestamp, UnixMillis};
-use macula_testkit::{RunningNode, wait_for_within};
+use macula_testkit::{RunningNode, scaled, wait_for_within};
 use macula_transport::memory::{Faults, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, PeerEvent, TokioClock, Transport};
 use parking_lot::Mutex;
@@ -484,7 +484,7 @@ async fn graceful_stop_hands_over_elections() {
 #[tokio::test(start_paused = true)]
 async fn graceful_leader_stop_barely_delays_writes() {
     // Use many seeds, since a retry goes to the stopping leader only in some runs.
-    for seed in 40..52 {
+    for seed in 40..scaled(44, 52) {
         let mut mesh = Mesh::founded(seed, 3).await;
         mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
         let client = mesh.hosts.iter().position(|host| !votes(host)).unwrap();

@@ -1,5 +1,7 @@
 //! Full disks and dead members.
 
+use macula_testkit::scaled;
+
 use super::*;
 use crate::consensus::MemoryFaults;
 use crate::consensus::group::member::replica::NO_STORAGE;
@@ -115,7 +117,7 @@ fn full_disk_is_recognized_by_os_error() {
 /// A node's clients are served while the group is healthy, even if the local replica has failed.
 #[tokio::test(start_paused = true)]
 async fn node_with_a_failed_disk_acts_as_a_client() {
-    for seed in 35..38 {
+    for seed in 35..scaled(36, 38) {
         let mesh = Mesh::founded(seed, 2).await;
         mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
         let leader = mesh.group_leader().unwrap();
@@ -143,7 +145,7 @@ async fn node_with_a_failed_disk_acts_as_a_client() {
 /// With one-second syncs, heartbeat replies are late and overlap with disk comparisons.
 #[tokio::test(start_paused = true)]
 async fn leader_survives_slow_disks() {
-    for seed in 45..48 {
+    for seed in 45..scaled(46, 48) {
         let mesh = Mesh::founded(seed, 2).await;
         mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
         let term = |mesh: &Mesh| mesh.hosts[0].member().unwrap().term;

@@ -1,5 +1,7 @@
 //! Nodes whose disks were rolled back or swapped.
 
+use macula_testkit::scaled;
+
 use super::*;
 
 impl Mesh {
@@ -263,7 +265,7 @@ async fn former_leader_without_its_disk_is_served_immediately() {
 /// After the restore, the last entry exists only on the old leader, which has not recorded it as committed.
 #[tokio::test(start_paused = true)]
 async fn resumed_copy_does_not_elect_a_shorter_log() {
-    for seed in 70..74 {
+    for seed in 70..scaled(72, 74) {
         let mut mesh = Mesh::three_voters(seed, 0).await;
         mesh.append_all(0, &["before"]).await;
         mesh.until_caught_up().await;

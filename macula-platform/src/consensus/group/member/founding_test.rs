@@ -1,5 +1,7 @@
 //! Tests of founding a group, and of the warnings that founders log while they wait.
 
+use macula_testkit::scaled;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -20,7 +22,7 @@ async fn listed_founders_form_a_group_within_a_second() {
 
 #[tokio::test(start_paused = true)]
 async fn expected_founders_form_exactly_one_group() {
-    for seed in 0..10 {
+    for seed in 0..scaled(3, 10) {
         let mut mesh = Mesh::new(seed);
         let config = CoordinationConfig { founders_expected: 3, ..CoordinationConfig::default() };
         mesh.add(config.clone());

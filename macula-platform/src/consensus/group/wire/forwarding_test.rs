@@ -1,5 +1,6 @@
 //! Tests with a single broken link between two live nodes.
 
+use macula_testkit::scaled;
 use macula_transport::Target;
 use tokio_util::sync::CancellationToken;
 
@@ -29,7 +30,7 @@ impl Mesh {
 
 #[tokio::test(start_paused = true)]
 async fn node_cut_off_from_the_leader_is_served_through_a_voter() {
-    for seed in 60..63 {
+    for seed in 60..scaled(61, 63) {
         let (mesh, leader, voter, client) = Mesh::with_client(seed).await;
         for cut_off in [voter, client] {
             let election = mesh.election(cut_off);

@@ -1,6 +1,7 @@
 //! Tests of voter placement, on a model of a group that applies each step at once.
 
 use macula_proto::NetworkInfo;
+use macula_testkit::scaled;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -209,7 +210,7 @@ fn explicit_choices_are_kept() {
 
 #[test]
 fn random_groups_converge_without_an_avoidable_site_majority() {
-    for seed in 0..300 {
+    for seed in 0..scaled(100, 300) {
         let mut rng = StdRng::seed_from_u64(seed);
         let homes = rng.random_range(1..=4);
         let sites: Vec<u8> = (0..rng.random_range(1..=12)).map(|_| rng.random_range(0..=homes)).collect();
