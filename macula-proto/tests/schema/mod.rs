@@ -1,7 +1,7 @@
 //! Descriptions of all wire messages, generated from the `.proto` files, and a generator of random messages.
 //! The tests cover a new message as soon as it is added to a `.proto` file.
 
-#![allow(dead_code, reason = "each test binary uses a part")]
+#![allow(dead_code, reason = "the tests and the fuzzer each use a part")]
 
 use std::fmt::Debug;
 

@@ -1,13 +1,12 @@
 //! Checks that each wire message round-trips through a frame, and that each accepted input has one canonical
 //! encoding.
 
-mod schema;
-
 use bytes::Bytes;
 use macula_proto::MessageError;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use schema::{MESSAGES, Shape};
+
+use crate::schema::{self, MESSAGES, Shape};
 
 /// Checks that re-encoding an accepted input a second time changes nothing. The first pass drops unknown
 /// fields and normalises field order and varint lengths.

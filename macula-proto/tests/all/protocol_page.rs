@@ -1,8 +1,6 @@
 //! Checks the kinds, messages, limits and tags in docs/PROTOCOL.md against the code, and that each kind has a
 //! test vector.
 
-mod schema;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,6 +12,8 @@ use macula_proto::limits::{
     MESSAGE_BYTES_PER_ELEMENT, MESSAGE_ELEMENTS_FREE, PAYLOAD_BYTES_MAX,
 };
 use macula_proto::{ALPN, FrameDecoder, FrameKind, Version};
+
+use crate::schema;
 
 fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")

@@ -1,7 +1,5 @@
 //! Measures the memory that a peer can make a node allocate, and compares it with the bounds in `limits`.
 
-mod schema;
-
 use allocation_counter::measure;
 use bytes::{Bytes, BytesMut};
 use macula_proto::limits::{
@@ -9,7 +7,8 @@ use macula_proto::limits::{
     MESSAGE_BYTES_PER_ELEMENT, MESSAGE_ELEMENTS_FREE, PAYLOAD_BYTES_MAX,
 };
 use macula_proto::{Frame, FrameDecoder, FrameKind, MessageError, wire};
-use schema::{Field, MESSAGES, Shape};
+
+use crate::schema::{self, Field, MESSAGES, Shape};
 
 const SIZES: [usize; 5] = [0, 600, 4 * 1024, 33 * 1024, HEADER_BYTES_MAX];
 

@@ -1,8 +1,6 @@
 //! Checks that the `.proto` files follow the rules that keep the decoder's memory use bounded.
 
-mod schema;
-
-use schema::{Field, MESSAGES};
+use crate::schema::{self, Field, MESSAGES};
 
 fn broken(rule: impl Fn(&Field) -> bool) -> Vec<String> {
     let fields = MESSAGES.iter().flat_map(|shape| shape.fields.iter().map(move |field| (shape, field)));
