@@ -1,35 +1,24 @@
 //! Serves the admin sockets and gateways of running nodes until shutdown.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
 
 use macula::Node;
 use macula_console::{Admin, AdminError, Control};
 use macula_proto::erase::boxed;
-use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::CliError;
 use crate::logging::LogHandle;
-use crate::signals::{second_stop_signal, stop_requested};
+use crate::signals::second_stop_signal;
 use crate::{log_buffer, output, process, stderr};
 
-/// Whether a node that stops can start again with its data.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Departure {
-    /// The node keeps its vote in the Raft group, so that it can resume after a restart.
-    Temporary,
-    /// The node's data is about to be deleted, so it leaves the mesh first.
-    Permanent,
-}
-
-/// Runs until a signal arrives or `stop` has been sent to every node. `ready` is called once the admin
-/// sockets accept requests.
-pub(crate) async fn run(
+/// Runs until the future from `signal` completes or `stop` has been sent to every node. `ready` is called once the
+/// admin sockets accept requests.
+pub(crate) async fn run<F: Future<Output = Result<(), CliError>>>(
     nodes: Vec<Node>,
     log: LogHandle,
-    departure: Departure,
+    signal: impl FnOnce() -> F,
     ready: impl AsyncFnOnce() -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     process::raise_open_files();
@@ -52,9 +41,9 @@ pub(crate) async fn run(
         stderr::flush();
     }
     // Install the signal handlers first, since a signal may follow the announcement immediately.
-    let signal = stop_requested();
+    let signal = signal();
     ready().await?;
-    shut_down_on_request(nodes, departure, signal).await?;
+    shut_down_on_request(nodes, signal).await?;
     for socket in sockets {
         // A task that panicked has nothing left to clean up.
         let _ = socket.await;
@@ -66,27 +55,14 @@ pub(crate) async fn run(
 /// all nodes are stopping, Ctrl-C or SIGTERM skips the rest of the shutdown.
 async fn shut_down_on_request(
     nodes: Vec<(Node, CancellationToken)>,
-    departure: Departure,
     signal: impl Future<Output = Result<(), CliError>>,
 ) -> Result<(), CliError> {
     let mut stops = Vec::new();
     let mut shutdowns = JoinSet::new();
-    let own: Arc<[_]> = nodes.iter().map(|(node, _)| node.node_id()).collect();
-    let leaving = Arc::new(Mutex::new(()));
     for (node, stop) in nodes {
         stops.push(stop.clone());
-        let own = own.clone();
-        let leaving = leaving.clone();
         shutdowns.spawn(boxed(async move {
             stop.cancelled().await;
-            // Other members would lose their Raft group if a majority of its voters disappeared at once.
-            if departure == Departure::Permanent
-                && node.members().iter().any(|member| !own.contains(&member.id()))
-            {
-                let _one_at_a_time = leaving.lock().await;
-                // This fails only if the node has already shut down.
-                let _ = node.leave().await;
-            }
             node.shutdown().await;
         }));
     }
@@ -154,7 +130,7 @@ mod tests {
         let start = async || Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let nodes =
             vec![(start().await, CancellationToken::new()), (start().await, CancellationToken::new())];
-        let daemon = tokio::spawn(shut_down_on_request(nodes.clone(), Departure::Temporary, pending()));
+        let daemon = tokio::spawn(shut_down_on_request(nodes.clone(), pending()));
         for (node, stop) in nodes.iter().rev() {
             assert!(!daemon.is_finished() && !node.closed().is_cancelled());
             stop.cancel();

@@ -18,6 +18,7 @@ mod logging;
 mod output;
 mod passphrase;
 mod process;
+mod scratch_dir;
 mod signals;
 mod socket_discovery;
 mod stderr;

@@ -1,25 +1,30 @@
 //! `dev`: runs a local test mesh in one process.
 
 use std::env;
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
+use std::future::ready;
+use std::pin::pin;
 
 use macula::Node;
 use macula::config::{LogFormat, RawConfig};
-use tempfile::TempDir;
+use macula_proto::erase::boxed;
 use tokio::net::UnixStream;
+use tokio::task::JoinSet;
 
 use crate::cli::Dev;
 use crate::client::Client;
-use crate::daemon::{self, Departure};
+use crate::daemon;
 use crate::error::CliError;
+use crate::scratch_dir::ScratchDir;
+use crate::signals::stop_requested;
 use crate::{logging, output, socket_discovery};
 
 pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
     let wanted = RawConfig::new().set("log.level", &args.log_level).build();
     let wanted = wanted.map_err(|errors| super::start::misconfigured(&errors))?;
     let log = logging::init(&wanted.log.level, LogFormat::Text, None)?;
-    let data = data_directory()?;
+    // Handle signals from here on, so that they do not leave the directory behind.
+    let mut signal = pin!(stop_requested());
+    let scratch = scratch_dir();
     let progress = super::progress(&format!("starting {}", output::count(args.nodes, "node")));
     let mut nodes: Vec<Node> = Vec::new();
     for name in free_names(args.nodes, is_running).await {
@@ -27,7 +32,11 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
             .name(&name)
             .listen("127.0.0.1:0")
             .set("bootstrap.multicast", !args.alone)
-            .data_dir(data.path().join(&name));
+            // These nodes never come back, so they must not take votes from nodes that do.
+            .set("platform.eligible", "false");
+        if let Some(scratch) = &scratch {
+            builder = builder.data_dir(scratch.path().join(&name));
+        }
         // Seed each node with its predecessor only. Membership discovers the rest.
         if let Some(before) = nodes.last() {
             builder = builder.seed(&before.listen_addrs()[0].to_string());
@@ -36,33 +45,49 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
             CliError::start(format!("node `{name}` could not start: {error}"), None, error.is_in_use())
         })?;
         nodes.push(node);
+        tokio::select! {
+            biased;
+            outcome = &mut signal => {
+                progress.finish_and_clear();
+                let shutdowns = nodes.into_iter().map(|node| boxed(async move { node.shutdown().await }));
+                shutdowns.collect::<JoinSet<_>>().join_all().await;
+                return outcome;
+            }
+            () = ready(()) => {}
+        }
     }
     progress.finish_and_clear();
     let rows: Vec<_> = nodes.iter().map(row).collect();
     let first_name = nodes[0].name();
     let first_node = Client::new(nodes[0].operator().admin_socket().to_owned());
-    daemon::run(nodes, log, Departure::Permanent, async || {
+    let announce = async || {
         output::rows(&rows)?;
         if output::is_human_readable() {
             print_console_link(&first_node, &first_name).await;
         }
-        output::say(&format!("the nodes' data is in {}, and is deleted on exit", data.path().display()));
+        if let Some(scratch) = &scratch {
+            output::say(&format!(
+                "the nodes' data is in {}, and is deleted on exit",
+                scratch.path().display()
+            ));
+        }
         output::say(&format!(
             "`macula_ctl --node {first_name} members` shows the mesh; press Ctrl-C to stop"
         ));
         Ok(())
-    })
-    .await
+    };
+    daemon::run(nodes, log, || signal, announce).await
 }
 
-/// Creates the directory for the nodes' data directories. It is deleted when the value is dropped.
-fn data_directory() -> Result<TempDir, CliError> {
-    let private = Permissions::from_mode(0o700);
-    tempfile::Builder::new().prefix("macula-dev-").permissions(private).tempdir().map_err(|cause| {
-        let message =
-            format!("cannot create a data directory in {}: {}", env::temp_dir().display(), cause.kind());
-        CliError::start(message, Some("set $TMPDIR to a writable directory".into()), false)
-    })
+/// Creates the directory for the nodes' data, or warns that they run without one.
+fn scratch_dir() -> Option<ScratchDir> {
+    let warn = |error: &_| {
+        output::say(&format!(
+            "warning: the nodes have no data directories, so they refuse plugins, users and durable subscriptions: \
+             {error}; set $TMPDIR to a writable directory"
+        ));
+    };
+    ScratchDir::create(&env::temp_dir()).inspect_err(warn).ok()
 }
 
 /// Returns the first `count` names of the sequence `dev1`, `dev2`, … that are not taken.

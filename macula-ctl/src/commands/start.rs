@@ -12,8 +12,9 @@ use serde::Serialize;
 
 use super::messages::text_of_stdin;
 use crate::cli::Start;
-use crate::daemon::{self, Departure};
+use crate::daemon;
 use crate::error::CliError;
+use crate::signals::stop_requested;
 use crate::{logging, output, stderr};
 
 /// JSON document that `start` prints once the node is running.
@@ -53,7 +54,7 @@ pub(crate) async fn start(args: Start) -> Result<(), CliError> {
         socket if has_own_socket => socket.clone(),
         _ => ready.name.clone(),
     };
-    daemon::run(vec![node], log, Departure::Temporary, async || announce(&ready, &reached_by)).await
+    daemon::run(vec![node], log, stop_requested, async || announce(&ready, &reached_by)).await
 }
 
 fn announce(ready: &Ready, reached_by: &str) -> Result<(), CliError> {

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
+use macula_testkit::blocking::wait_until;
 use macula_testkit::process::{Process, send_signal};
 use macula_testkit::{TIMEOUT, reserve_addr};
 
@@ -54,19 +55,31 @@ fn nodes_store_data_until_dev_exits() {
 }
 
 #[test]
-fn a_node_that_joined_keeps_its_locks_after_dev_exits() {
+fn a_permanent_node_keeps_its_locks_when_dev_is_killed() {
     let user = User::with_relaxed_timing();
-    let dev = start_dev(&user);
-    run(&user, "--node dev1 lock run inventory -- true");
-    let nodes = user.json(&["nodes"]);
-    let own = user.start("own", &["--join", nodes[0]["listen"][0].as_str().unwrap()]);
-    user.wait_for(&["--node", "own", "raft", "status"], "the node as a member of the group", |groups| {
-        let has_node = |role| groups[0][role].as_array().is_some_and(|ids| ids.contains(&own.id().into()));
-        has_node("voters") || has_node("learners")
-    });
-
-    interrupt(dev);
+    let own = user.start("own", &[]);
     run(&user, "--node own lock run inventory -- true");
+    let mut dev = start_dev(&user);
+    run(&user, &format!("--node dev1 join {}", own.addr()));
+    user.wait_for_members("own", 4);
+    run(&user, "--node dev2 lock run inventory -- true");
+    assert_eq!(user.json(&["--node", "dev2", "config", "get", "platform.eligible"])["value"], false);
+
+    dev.kill().unwrap();
+    run(&user, "--node own lock run inventory -- true");
+}
+
+#[test]
+fn a_signal_during_the_start_leaves_no_data() {
+    let user = User::new();
+    let has_data = || {
+        let mut entries = fs::read_dir(user.home()).unwrap();
+        entries.any(|entry| entry.unwrap().file_name().to_string_lossy().starts_with("macula-dev-"))
+    };
+    let dev = Process::spawn(&mut user.command(&["dev", "--nodes", "64", "--alone"])).unwrap();
+    wait_until("the directory exists", has_data);
+    interrupt(dev);
+    assert!(!has_data());
 }
 
 #[test]
@@ -82,11 +95,13 @@ fn mqtt_message_reaches_another_node_needs_mosquitto() {
 }
 
 #[test]
-fn unusable_temporary_directory_is_named() {
+fn nodes_run_without_a_usable_temporary_directory() {
     let user = User::new();
     let missing = user.home().join("missing");
-    let output = user.command(&["dev"]).env("TMPDIR", &missing).output().unwrap();
-    let printed = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success());
+    let mut command = user.command(&["dev", "--nodes", "1", "--alone"]);
+    command.env("TMPDIR", &missing).stderr(fs::File::create(user.log("dev")).unwrap());
+    let dev = Process::spawn(&mut command).unwrap();
+    let printed = user.wait_for_log("dev", "Ctrl-C");
     assert!(printed.contains(missing.to_str().unwrap()) && printed.contains("$TMPDIR"), "{printed}");
+    interrupt(dev);
 }

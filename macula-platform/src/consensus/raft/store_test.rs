@@ -45,7 +45,7 @@ impl StoreBuilder<Types, RaftLog<RedbStore>, State<RedbStore>, tempfile::TempDir
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn memory_store_passes_the_openraft_suite() {
     Suite::test_all(InMemory).await.unwrap();
 }

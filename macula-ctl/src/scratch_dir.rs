@@ -1,0 +1,71 @@
+//! The temporary directory that holds the data directories of `dev`.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use tempfile::TempDir;
+
+const PREFIX: &str = "macula-dev-";
+
+/// A file that tells these directories from others with the same prefix. It is created once the directory is locked.
+const MARKER: &str = ".temporary";
+
+/// A private directory that is deleted on drop, or by the next `dev` if this process is killed.
+pub(crate) struct ScratchDir {
+    directory: TempDir,
+    /// Marks the directory as in use.
+    _lock: File,
+}
+
+impl ScratchDir {
+    /// Creates a directory in `parent`, and deletes those that killed processes have left there.
+    pub(crate) fn create(parent: &Path) -> io::Result<Self> {
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()) {
+                // A directory that cannot be deleted only wastes space.
+                let _ = delete_if_abandoned(&entry.path());
+            }
+        }
+        let private = Permissions::from_mode(0o700);
+        let directory = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
+        let lock = File::open(directory.path())?;
+        lock.lock()?;
+        fs::write(directory.path().join(MARKER), "")?;
+        Ok(Self { directory, _lock: lock })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.directory.path()
+    }
+}
+
+fn delete_if_abandoned(path: &Path) -> io::Result<()> {
+    let metadata = path.symlink_metadata()?;
+    let is_own = metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw();
+    if is_own && path.join(MARKER).exists() && File::open(path)?.try_lock().is_ok() {
+        fs::remove_dir_all(path)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_abandoned_directories_are_deleted() {
+        let parent = tempfile::tempdir().unwrap();
+        let in_use = ScratchDir::create(parent.path()).unwrap();
+        let ScratchDir { directory, _lock: lock } = ScratchDir::create(parent.path()).unwrap();
+        let abandoned = directory.keep();
+        lock.unlock().unwrap();
+        let unrelated = parent.path().join("macula-dev-notes");
+        fs::create_dir(&unrelated).unwrap();
+
+        let _next = ScratchDir::create(parent.path()).unwrap();
+        assert!(!abandoned.exists());
+        assert!(in_use.path().exists() && unrelated.exists());
+    }
+}
