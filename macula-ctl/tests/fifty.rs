@@ -1,5 +1,5 @@
-//! Runs up to fifty node processes, kills and restarts a fifth of them, and checks that connections and handshakes stay within
-//! the budget documented in `macula-membership`.
+//! Runs up to fifty node processes, kills and restarts a fifth of them, and checks that connections and handshakes
+//! stay within the budget documented in `macula-membership`.
 
 // Clippy allows `unwrap` in test functions, but not in the functions they call.
 #![allow(clippy::unwrap_used)]

@@ -42,7 +42,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         let mut command = Command::new(&program);
         command.arg("llvm-cov").args(arguments).current_dir(root).envs(llvm.clone()).env("PATH", &path);
         command.env("LLVM_PROFILE_FILE_NAME", PROFILE).env("RUSTFLAGS", RELOCATED_COUNTERS);
-        command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "0");
+        command.env("CARGO_INCREMENTAL", "0");
         watch(command, |_| ())
     };
     let mut tests = Ok(());

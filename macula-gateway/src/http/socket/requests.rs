@@ -305,7 +305,7 @@ impl Requests {
         request: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<Option<AbortHandle>, Failure> {
         let begun = self.begin_now(id, request).await?;
-        Ok(begun.map(|request| self.in_flight.spawn(boxed(request))))
+        Ok(begun.map(|request| self.in_flight.spawn(request)))
     }
 
     /// Polls a request once, so that messages are published in arrival order. Returns the future if it is
