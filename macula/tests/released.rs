@@ -5,11 +5,14 @@
 use macula::config::{Origin, RawConfig};
 
 /// One line per value: key, variable, value. Each release lists the keys that it added.
-const RELEASED: &str =
-    concat!(include_str!("released/config-fb0b506.txt"), include_str!("released/config-09837065.txt"));
+const RELEASED: &str = concat!(
+    include_str!("released/config-fb0b506.txt"),
+    include_str!("released/config-09837065.txt"),
+    include_str!("released/config-5d18abd9.txt"),
+);
 
 /// Keys that are only valid together with others.
-const FILES: [&str; 8] = [
+const FILES: [&str; 10] = [
     "MACULA_QUIC_CERT_FILE",
     "MACULA_QUIC_KEY_FILE",
     "MACULA_QUIC_CA_FILE",
@@ -18,6 +21,8 @@ const FILES: [&str; 8] = [
     "MACULA_ADMIN_HTTPS_KEY_FILE",
     "MACULA_GATEWAY_CERT_FILE",
     "MACULA_GATEWAY_KEY_FILE",
+    "MACULA_GATEWAY_RSA_CERT_FILE",
+    "MACULA_GATEWAY_CLIENT_CA_FILE",
 ];
 
 #[test]

@@ -27,10 +27,15 @@ struct Release {
     commit: &'static str,
     /// Whether the release includes the gateway, links and client libraries.
     has_gateway: bool,
+    /// Whether the release includes plugins and durable delivery, and the crates that were split off the facade.
+    has_plugins: bool,
 }
 
-const RELEASES: [Release; 2] =
-    [Release { commit: "fb0b506", has_gateway: false }, Release { commit: "09837065", has_gateway: true }];
+const RELEASES: [Release; 3] = [
+    Release { commit: "fb0b506", has_gateway: false, has_plugins: false },
+    Release { commit: "09837065", has_gateway: true, has_plugins: false },
+    Release { commit: "5d18abd9", has_gateway: true, has_plugins: true },
+];
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -86,7 +91,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         api::run(root, &releases)?;
     }
     let commits: Vec<_> = releases.iter().map(|release| release.commit).collect();
-    println!("compat: passed against {}", commits.join(" and "));
+    println!("compat: passed against {}", commits.join(", "));
     Ok(())
 }
 

@@ -15,9 +15,10 @@ use clap::{Arg, ArgAction, Command};
 
 use super::Cli;
 
-const RELEASES: [&str; 2] = [
+const RELEASES: [&str; 3] = [
     include_str!("../../tests/released/commands-fb0b506.txt"),
     include_str!("../../tests/released/commands-09837065.txt"),
+    include_str!("../../tests/released/commands-5d18abd9.txt"),
 ];
 
 /// Collects every spelling of the arguments and subcommands that `command` accepts.

@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::ops::RangeInclusive;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use macula_testkit::TIMEOUT;
+use macula_testkit::{TIMEOUT, blocking, reserve_addr};
 use serde_json::{Value, json};
 
 use crate::gateway::Device;
@@ -75,22 +76,44 @@ fn three_released_voters_keep_all_acknowledged_entries() {
     assert_eq!(numbers, (1..=5_000).map(|number: u32| number.to_string()).collect::<Vec<_>>());
 }
 
-/// Starts the two nodes in the data of `09837065`, which `record.sh` filled and then killed. Node `a` opens
-/// all plain listeners.
-fn start_closed_mesh(user: &User) -> [NodeProcess; 2] {
-    let directory = unpacked(user, "09837065");
-    let data = directory.join("a").display().to_string();
-    let args = ["start", "--name", "a", "--listen", "127.0.0.1:0", "-o", "ndjson", "--data-dir", &data];
+/// Starts a node with its recorded data directory and these variables.
+fn launch(user: &User, directory: &Path, name: &str, env: &[(&str, &str)]) -> NodeProcess {
+    let data = directory.join(name).display().to_string();
+    let args = ["start", "--name", name, "--listen", "127.0.0.1:0", "-o", "ndjson", "--data-dir", &data];
+    user.launch(name, &args, env)
+}
+
+/// Starts the nodes `a` and `b` in a release's data, which `record.sh` filled and then killed. Node `a` opens all
+/// plain listeners.
+fn start_closed_mesh(user: &User, directory: &Path) -> [NodeProcess; 2] {
     let env = [
         ("MACULA_GATEWAY_MQTT", "0"),
         ("MACULA_GATEWAY_HTTP", "0"),
         ("MACULA_GATEWAY_SESSION_EXPIRY_MAX", "3650d"),
         ("MACULA_ADMIN_HTTP", "0"),
+        ("MACULA_PLUGINS_ENABLED", "true"),
     ];
-    let a = user.launch("a", &args, &env);
-    let b = start(user, &directory, "b", Some(&a));
+    let a = launch(user, directory, "a", &env);
+    let b = start(user, directory, "b", Some(&a));
     user.wait_for_members("a", 2);
     [a, b]
+}
+
+/// Starts all nodes in the data of `5d18abd9`: `a`, `b`, and `cloud`, to which `a` has a link and a bridge.
+fn start_linked_meshes(user: &User) -> [NodeProcess; 3] {
+    let directory = unpacked(user, "5d18abd9");
+    let http = reserve_addr().to_string();
+    let mqtt = reserve_addr().to_string();
+    let cloud =
+        launch(user, &directory, "cloud", &[("MACULA_GATEWAY_HTTP", &http), ("MACULA_GATEWAY_MQTT", &mqtt)]);
+    let links = format!(
+        "[cloud]\nurl = 'http://{http}'\nsend = ['meter.#']\nreceive = ['commands.#']\nprefix_there = 'linked'\n\
+         [bridge.cloud]\nurl = 'mqtt://{mqtt}'\n\
+         topics = [{{ filter = 'meter/#', qos = 1, prefix_there = 'bridged/' }}]\n"
+    );
+    std::fs::write(directory.join("a/links.toml"), links).unwrap();
+    let [a, b] = start_closed_mesh(user, &directory);
+    [a, b, cloud]
 }
 
 /// Returns the address of one of node `a`'s gateway listeners.
@@ -113,9 +136,28 @@ fn status(response: &str) -> u16 {
 }
 
 #[test]
-fn killed_mesh_keeps_state_retained_values_log_and_tickets() {
+fn mesh_of_09837065_keeps_state_retained_values_log_and_tickets() {
     let user = User::new();
-    let _nodes = start_closed_mesh(&user);
+    let _nodes = start_closed_mesh(&user, &unpacked(&user, "09837065"));
+    assert_mesh_data(&user);
+}
+
+#[test]
+fn mesh_of_5d18abd9_keeps_state_retained_values_log_and_tickets() {
+    let user = User::new();
+    let _nodes = start_linked_meshes(&user);
+    assert_mesh_data(&user);
+    for node in ["a", "b"] {
+        let mut values = user.stream(
+            &["--node", node, "subscribe", "camera.picture", "--retained", "-o", "ndjson"],
+            "subscribed",
+        );
+        assert_eq!(values.json()["payload"], "0123456789".repeat(10_000), "the blob at {node}");
+    }
+}
+
+/// Checks the shared state, retained values, log and tickets that `record.sh` stores.
+fn assert_mesh_data(user: &User) {
     let text = |payload: &str| json!({ "encoding": "text", "payload": payload });
     let retained: BTreeSet<_> = (1..=49).map(|n| (format!("room.{n}"), format!("value {n}"))).collect();
     for node in ["a", "b"] {
@@ -135,7 +177,7 @@ fn killed_mesh_keeps_state_retained_values_log_and_tickets() {
         assert_eq!(values, retained, "at {node}");
     }
     user.wait_for(&["--node", "a", "raft", "status"], "led", |groups| groups[0]["leader"].is_string());
-    assert_eq!(entries(&user, "b", "orders"), ["one", "two", "three"]);
+    assert_eq!(entries(user, "b", "orders"), ["one", "two", "three"]);
     assert_eq!(user.json(&["--node", "a", "mesh", "show"])["closed"], true);
     assert_eq!(user.json(&["--node", "b", "cert", "show"])["roles"], json!(["sensor"]));
     let tickets = user.json(&["--node", "a", "invite", "list"]);
@@ -143,15 +185,28 @@ fn killed_mesh_keeps_state_retained_values_log_and_tickets() {
 }
 
 #[test]
-fn killed_gateway_keeps_users_tokens_and_queued_messages() {
+fn gateway_of_09837065_keeps_users_tokens_and_queued_messages() {
     let user = User::new();
-    let _nodes = start_closed_mesh(&user);
-    let mqtt = listener(&user, "gateway.mqtt");
+    let _nodes = start_closed_mesh(&user, &unpacked(&user, "09837065"));
+    assert_gateway_data(&user, 100);
+}
+
+/// Messages 1 to 60 were queued in memory, the next 40 on disk, and the last ten in the outbox of `b`.
+#[test]
+fn gateway_of_5d18abd9_keeps_users_tokens_and_queued_messages() {
+    let user = User::new();
+    let _nodes = start_linked_meshes(&user);
+    assert_gateway_data(&user, 110);
+}
+
+/// Checks the user and the token that `record.sh` creates, and that each session has `queued` messages.
+fn assert_gateway_data(user: &User, queued: u32) {
+    let mqtt = listener(user, "gateway.mqtt");
     for client_id in ["away", "stalled"] {
         let (mut device, is_session_present) =
             Device::resume(&mqtt, client_id, Some(("anna", "a long secret")));
         assert!(is_session_present, "{client_id}");
-        for n in 1..=100 {
+        for n in 1..=queued {
             let (topic, payload) = device.receive();
             assert_eq!((topic.as_str(), payload), ("queued/reading", n.to_string()), "{client_id}");
         }
@@ -167,6 +222,62 @@ fn killed_gateway_keeps_users_tokens_and_queued_messages() {
     };
     assert_eq!(get(token.trim()), 200);
     assert_eq!(get("another"), 401);
+}
+
+/// Checks that a durable subscription yields these numbers next, without a gap or a duplicate. Returns the messages.
+#[track_caller]
+fn assert_backlog(
+    user: &User,
+    node: &str,
+    name: &str,
+    pattern: &str,
+    numbers: RangeInclusive<u32>,
+) -> Vec<Value> {
+    let count = numbers.clone().count();
+    let is_complete = |list: &Value| {
+        let subscription = list.as_array().unwrap().iter().find(|subscription| subscription["name"] == name);
+        subscription.is_some_and(|subscription| subscription["messages"].as_u64() >= Some(count as u64))
+    };
+    user.wait_for(&["--node", node, "durable", "list"], &format!("{count} messages in {name}"), is_complete);
+    let subscribe = ["--node", node, "subscribe", "--durable", name, pattern, "-o", "ndjson"];
+    let mut subscriber = user.stream(&subscribe, "subscribed");
+    let messages: Vec<Value> = numbers.clone().map(|_| subscriber.json()).collect();
+    // The bridge's messages have no content type, so their payloads are strings.
+    let number = |message: &Value| message["payload"].to_string().trim_matches('"').parse::<u32>().ok();
+    let found: Vec<_> = messages.iter().map(number).collect();
+    assert_eq!(found, numbers.map(Some).collect::<Vec<_>>(), "{name}");
+    messages
+}
+
+/// Every destination had readings 1 to 10. Readings 11 to 20 were also in the queues of the link and the bridge, and 21
+/// to 30 only in the outbox of `b`.
+#[test]
+fn backlogs_of_5d18abd9_reach_every_kind_of_destination_once() {
+    let user = User::new();
+    let _nodes = start_linked_meshes(&user);
+    // A new reading must follow the stored ones, and shows that none of those arrives twice.
+    user.json(&["--node", "b", "publish", "meter.kitchen", "31", "--ack"]);
+
+    assert_backlog(&user, "a", "archive", "meter.#", 6..=31);
+    assert_backlog(&user, "cloud", "linked", "linked.#", 1..=31);
+    assert_backlog(&user, "cloud", "bridged", "bridged.#", 1..=31);
+    assert_backlog(&user, "a", "commands", "commands.#", 1..=10);
+
+    // The plugin counts its inputs in its state.
+    let outputs = assert_backlog(&user, "a", "outputs", "out", 1..=31);
+    assert_eq!(outputs[30]["headers"]["count"], "000031");
+    assert_eq!(outputs[30]["headers"]["label"], "first");
+
+    user.wait_for(&["--node", "a", "raft", "status"], "led", |groups| groups[0]["leader"].is_string());
+    let read = ["--node", "a", "log", "read", "readings"];
+    let log = user.wait_for(&read, "all readings", |entries| entries.as_array().unwrap().len() >= 31);
+    let captured: Vec<&Value> = log.as_array().unwrap().iter().map(|entry| &entry["payload"]).collect();
+    assert_eq!(json!(captured), json!((1..=31).collect::<Vec<u32>>()));
+
+    let is_drained = |backlog: &Value| backlog["messages"] == 0 && backlog["dropped"] == 0;
+    user.wait_for(&["--node", "b", "outbox"], "no backlog", |outbox| {
+        outbox["backlogs"].as_array().unwrap().iter().all(is_drained)
+    });
 }
 
 /// Checks that each line of `routes` names a route. `connect` opens a connection to the API.
@@ -185,16 +296,21 @@ fn assert_routes<S: Read + Write>(routes: &str, connect: impl Fn() -> S) {
 #[test]
 fn every_released_route_and_metric_exists() {
     let user = User::new();
-    let [a, _b] = start_closed_mesh(&user);
-    for routes in
-        [include_str!("../released/routes-fb0b506.txt"), include_str!("../released/routes-09837065.txt")]
-    {
+    let [a, _b, _cloud] = start_linked_meshes(&user);
+    for routes in [
+        include_str!("../released/routes-fb0b506.txt"),
+        include_str!("../released/routes-09837065.txt"),
+        include_str!("../released/routes-5d18abd9.txt"),
+    ] {
         assert_routes(routes, || UnixStream::connect(a.socket()).unwrap());
     }
     let http = listener(&user, "gateway.http");
-    assert_routes(include_str!("../released/gateway-routes-09837065.txt"), || {
-        TcpStream::connect(&http).unwrap()
-    });
+    for routes in [
+        include_str!("../released/gateway-routes-09837065.txt"),
+        include_str!("../released/gateway-routes-5d18abd9.txt"),
+    ] {
+        assert_routes(routes, || TcpStream::connect(&http).unwrap());
+    }
 
     // Labelled metrics only appear after their first event.
     let (mut device, _) =
@@ -204,8 +320,14 @@ fn every_released_route_and_metric_exists() {
     user.json(&["--node", "a", "log", "append", "orders", "four"]);
     let _subscriber = user.stream(&["--node", "b", "subscribe", "news"], "subscribed");
     user.json(&["--node", "a", "publish", "news", "today", "--ack"]);
-    let metrics = user.ctl(&["--node", "a", "metrics"]).stdout();
-    let names = include_str!("../released/metrics-09837065.txt").lines();
-    let missing: Vec<_> = names.filter(|name| !metrics.contains(&format!("# TYPE {name} "))).collect();
-    assert!(missing.is_empty(), "{missing:?}");
+    let names = concat!(
+        include_str!("../released/metrics-09837065.txt"),
+        include_str!("../released/metrics-5d18abd9.txt")
+    );
+    blocking::wait_for("all released metrics exist", || {
+        let metrics = user.ctl(&["--node", "a", "metrics"]).stdout();
+        let missing: Vec<_> =
+            names.lines().filter(|name| !metrics.contains(&format!("# TYPE {name} "))).collect();
+        if missing.is_empty() { Ok(()) } else { Err(missing) }
+    });
 }

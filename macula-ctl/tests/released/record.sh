@@ -1,24 +1,55 @@
 #!/usr/bin/env bash
 # Records what a release writes and serves, for the tests in ../all/released.rs: record.sh PATH_OF_MACULA_CTL COMMIT
 #
-# Runs a closed mesh of two nodes, fills it, and kills both nodes with SIGKILL. Needs curl, jq and mosquitto's clients.
+# Runs a closed mesh of the nodes `a` and `b`, with a link and a bridge to the node `cloud`. Fills their stores and kills
+# them with SIGKILL. Needs curl, jq, wat2wasm and mosquitto's clients.
 set -euo pipefail
 ctl=$(realpath "$1") commit=$2 out=$(realpath "$(dirname "$0")")
 HOME=$(mktemp -d)
-export HOME XDG_RUNTIME_DIR=$HOME/run
+export HOME XDG_RUNTIME_DIR=$HOME/run MACULA_SECURITY_CERTIFICATE_LIFE=3650d
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; rm -rf "$HOME"' EXIT
 cd "$HOME"
 
 a() { "$ctl" --node a "$@"; }
+b() { "$ctl" --node b "$@"; }
+cloud() { "$ctl" --node cloud "$@"; }
 retry() { for _ in $(seq 100); do "$@" >/dev/null 2>&1 && return; sleep 0.2; done; "$@"; }
-port() { a status -o json | jq -r --arg key "$1" '.doors[] | select(.key == $key) | .addr | split(":")[1]'; }
+port() { "$1" status -o json | jq -r --arg key "$2" '.doors[] | select(.key == $key) | .addr | split(":")[1]'; }
+# holds FILTER COMMAND...: succeeds if the jq filter is true of the command's output.
+holds() { "${@:2}" -o json | jq -e "$1"; }
+# readings NODE TOPIC FIRST LAST: publishes these numbers.
+readings() { for n in $(seq "$3" "$4"); do "$1" publish "$2" "$n" --ack >/dev/null; done; }
+# crash PID: kills a node once it has synced its cursors, which it does within a second.
+crash() { sleep 3; kill -9 "$1"; wait "$1" || true; }
 
-MACULA_GATEWAY_MQTT=0 MACULA_GATEWAY_HTTP=0 MACULA_GATEWAY_SESSION_EXPIRY_MAX=3650d \
+start_cloud() {
+    MACULA_GATEWAY_MQTT=0 MACULA_GATEWAY_HTTP=0 "$ctl" start --name cloud --listen 127.0.0.1:0 --data-dir cloud 2>cloud.log &
+    cloud_pid=$!
+    retry cloud status
+}
+start_cloud
+cat >links.toml <<LINKS
+[cloud]
+url = "http://127.0.0.1:$(port cloud gateway.http)"
+send = ["meter.#"]
+receive = ["commands.#"]
+prefix_there = "linked"
+
+[bridge.cloud]
+url = "mqtt://127.0.0.1:$(port cloud gateway.mqtt)"
+topics = [{ filter = "meter/#", qos = 1, prefix_there = "bridged/" }]
+LINKS
+
+# The short queue makes the MQTT sessions continue on disk.
+MACULA_GATEWAY_MQTT=0 MACULA_GATEWAY_HTTP=0 MACULA_GATEWAY_SESSION_EXPIRY_MAX=3650d MACULA_GATEWAY_QUEUE_MESSAGES_MAX=60 \
+    MACULA_GATEWAY_LINKS_FILE=links.toml MACULA_PLUGINS_ENABLED=true \
     "$ctl" start --name a --listen 127.0.0.1:0 --data-dir a 2>a.log &
+a_pid=$!
 retry a status
 a mesh create home
 "$ctl" start --name b --listen 127.0.0.1:0 --data-dir b --join "$(a invite --role sensor)" 2>b.log &
-retry "$ctl" --node b log append orders one
+b_pid=$!
+retry b log append orders one
 a invite --count 3 --expires 3650d >/dev/null
 
 a log append orders two three
@@ -27,17 +58,18 @@ a state set room 21.5 --field temperature
 a state add present ada ben eve
 a state remove present ben
 a state incr visits --by 3
-"$ctl" --node b state incr visits --by 4
+b state incr visits --by 4
 a state set deleted soon
 a state delete deleted
 for n in $(seq 50); do a publish "room.$n" "value $n" --retain; done
 a retained room.50 --clear
+printf '0123456789%.0s' $(seq 10000) | a publish camera.picture - --retain
 
 echo "a long secret" | a user add anna
 a token create ben --role operator >token
 
 # One client disconnects. The other one stops reading, so it has unacknowledged messages when its node is killed.
-mqtt=(-p "$(port gateway.mqtt)" -u anna -P "a long secret")
+mqtt=(-p "$(port a gateway.mqtt)" -u anna -P "a long secret")
 mosquitto_sub "${mqtt[@]}" -c -i away -q 1 -t 'queued/#' -E
 mosquitto_sub "${mqtt[@]}" -c -i stalled -q 1 -t 'queued/#' -E
 mosquitto_sub "${mqtt[@]}" -c -i stalled -q 1 -t 'queued/#' &
@@ -45,12 +77,44 @@ sleep 1
 kill -STOP $!
 seq 100 | mosquitto_pub "${mqtt[@]}" -q 1 -t queued/reading -l
 
+# Readings 1 to 10 reach every destination. The subscription `archive` has consumed five of them.
+wat2wasm "$out/../all/plugins/guest.wat" -o guest.wasm
+a subscribe --durable archive 'meter.#' --count 0
+a subscribe --durable outputs out --count 0
+a subscribe --durable commands 'commands.#' --count 0
+cloud subscribe --durable linked 'linked.#' --count 0
+cloud subscribe --durable bridged 'bridged.#' --count 0
+a log capture readings 'meter.#'
+a plugin add counter guest.wasm --on 'meter.#' --durable --set label=first --wait 30s
+retry holds 'length == 2 and all(.trouble == null)' a links
+readings a meter.kitchen 1 10
+readings cloud commands.valve 1 5
+a subscribe --durable archive 'meter.#' --count 5
+retry holds 'all(.sent == 10 and .waiting == 0) and any(.received == 5)' a links
+
 routes() { jq -r '.paths | to_entries[] | .key as $path | .value | keys[] | "\(ascii_upcase) \($path)"'; }
 curl -sf --unix-socket "$XDG_RUNTIME_DIR/macula/a.sock" http://node/openapi.json | routes >"$out/routes-$commit.txt"
-curl -sf "http://127.0.0.1:$(port gateway.http)/openapi.json" | routes >"$out/gateway-routes-$commit.txt"
+curl -sf "http://127.0.0.1:$(port a gateway.http)/openapi.json" | routes >"$out/gateway-routes-$commit.txt"
 a metrics | awk '$2 == "TYPE" { print $3 }' | sort -u >"$out/metrics-$commit.txt"
+
+# Readings 11 to 20 wait in the queues of the link and the bridge.
+crash "$cloud_pid"
+readings a meter.kitchen 11 20
+retry holds 'length == 20' a log read readings
+
+# Readings 21 to 30, and ten more messages for the MQTT sessions, wait in the outbox of `b`.
+crash "$a_pid"
+readings b meter.kitchen 21 30
+readings b queued.reading 101 110
+b outbox
+crash "$b_pid"
+
+# Commands 6 to 10 wait at the accepting side of the link.
+start_cloud
+readings cloud commands.valve 6 10
+crash "$cloud_pid"
 
 # shellcheck disable=SC2046
 kill -9 $(jobs -p)
 wait || true
-tar --exclude '*.reserve' --owner 0 --group 0 --numeric-owner -czf "$out/data-$commit.tar.gz" a b token
+tar --exclude '*.reserve' --owner 0 --group 0 --numeric-owner -czf "$out/data-$commit.tar.gz" a b cloud token

@@ -27,8 +27,8 @@ const LIBRARIES: [&str; 9] = [
 /// The libraries that came with the gateway.
 const GATEWAY_LIBRARIES: [&str; 2] = ["macula-http", "macula-gateway"];
 
-/// The libraries that were added after the last release.
-const UNRELEASED_LIBRARIES: [&str; 6] = [
+/// The libraries that came with plugins.
+const PLUGIN_RELEASE_LIBRARIES: [&str; 6] = [
     "macula-plugin",
     "macula-stream",
     "macula-trust",
@@ -49,7 +49,7 @@ const GROWING: [&str; 4] =
 const GROWTH: [&str; 2] = ["constructible_struct_adds_field", "enum_variant_added"];
 
 /// Differences between `fb0b506` and `09837065`. Undoing one would break programs of the later release, so that one counts. The
-/// comparison with `09837065` has no such exceptions.
+/// comparisons with later releases have no such exceptions.
 const SUPERSEDED: [&str; 7] = [
     "variant Service::Unknown 6 -> 8 ",
     "variant ConfigError::Fixed 4 -> 5 ",
@@ -66,10 +66,11 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
         println!("cargo-semver-checks is missing: installing it");
         watch(cargo(root, &["install", "--locked", "cargo-semver-checks"]), |_| ())?;
     }
-    let today = describe(root, root, "today", &[&libraries(true)[..], &UNRELEASED_LIBRARIES].concat())?;
+    let all = [&LIBRARIES[..], &GATEWAY_LIBRARIES, &PLUGIN_RELEASE_LIBRARIES].concat();
+    let today = describe(root, root, "today", &all)?;
     let mut breaks = Vec::new();
     for release in releases {
-        let libraries = libraries(release.has_gateway);
+        let libraries = libraries(release);
         let before = describe(root, &release.sources(root)?, release.commit, &libraries)?;
         for library in libraries {
             let file = format!("{}.json", library.replace('-', "_"));
@@ -87,8 +88,15 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
     }
 }
 
-fn libraries(with_gateway: bool) -> Vec<&'static str> {
-    LIBRARIES.into_iter().chain(GATEWAY_LIBRARIES.into_iter().filter(|_| with_gateway)).collect()
+fn libraries(release: &Release) -> Vec<&'static str> {
+    let mut libraries = LIBRARIES.to_vec();
+    if release.has_gateway {
+        libraries.extend(GATEWAY_LIBRARIES);
+    }
+    if release.has_plugins {
+        libraries.extend(PLUGIN_RELEASE_LIBRARIES);
+    }
+    libraries
 }
 
 /// Returns the breaking changes between two descriptions of a library.
