@@ -41,6 +41,12 @@ impl RawConfig {
     /// assert!(findings.errors.iter().any(|error| error.to_string().contains(hint)));
     /// ```
     pub fn check(self) -> Findings {
+        self.check_with(|_, _| ())
+    }
+
+    /// Like [`check`](Self::check), but lets `extension` add its own findings, as `macula_gateway::check_files` does.
+    /// Invalid values have their defaults in the configuration that it receives.
+    pub fn check_with(self, extension: fn(&Config, &mut Findings)) -> Findings {
         let (config, errors) = self.resolve();
         let mut checker = ConfigChecker {
             config: &config,
@@ -57,6 +63,7 @@ impl RawConfig {
         if let Err(error) = BaseDirs::from_environment().admin_socket(&config) {
             checker.fail("admin.socket", &error);
         }
+        extension(&config, &mut checker.findings);
         checker.findings
     }
 }

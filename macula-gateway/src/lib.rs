@@ -13,6 +13,7 @@
 //!
 //! This crate must not depend on Raft, SWIM or the command line.
 
+mod check;
 mod client;
 mod client_admin;
 mod client_log;
@@ -43,6 +44,7 @@ pub mod testing;
 mod throttle;
 mod users;
 
+pub use check::check_files;
 pub use error::GatewayError;
 pub use gateway::{WithGateway, open};
 pub use links::{RetainedMessage, RetainedMessages, check_links_file, download_retained};

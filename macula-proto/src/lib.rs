@@ -38,6 +38,7 @@ mod keys;
 pub mod limits;
 mod liveness;
 mod message;
+mod misspelling;
 mod name;
 mod network;
 mod rate_limit;
@@ -70,6 +71,7 @@ pub use keys::{
 };
 pub use liveness::{Liveness, Unwatched};
 pub use message::{MessageError, decode};
+pub use misspelling::Misspelling;
 pub use name::{Name, NameError};
 pub use network::{IdPrefix, NETWORK_TAG, NetworkInfo, Reachability};
 pub use rate_limit::{RateLimit, RateLimiter};

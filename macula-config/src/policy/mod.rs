@@ -99,6 +99,11 @@ impl Policy {
         self.inner.warnings()
     }
 
+    /// Returns the [`warnings`](Self::warnings) about rules that probably allow or deny nothing.
+    pub fn ineffective_rules(&self) -> &[String] {
+        self.inner.ineffective_rules()
+    }
+
     /// Returns whether any rule has the placeholder `{client}`. If none has, all clients of a user have the same rights.
     pub fn uses_client(&self) -> bool {
         self.inner.uses_client()

@@ -121,3 +121,54 @@ fn foreign_socket_is_reported() {
     ctl_prints(&user, "--node ./proxy.sock status", 1, &["502 Bad Gateway: no upstream"]);
     ctl_prints(&user, "stop ./proxy.sock", 1, &["`./proxy.sock` may not have stopped"]);
 }
+
+#[test]
+fn misspelled_rules_and_filters_are_reported_before_and_after_the_start() {
+    let user = User::new();
+    let write = |name: &str, text: &str| fs::write(user.home().join(name), text).unwrap();
+    let policy =
+        |deny: &str| format!("[everybody]\nsubscribe = ['#']\ndeny_publish = ['{deny}']\npublish = ['#']\n");
+    let broker = macula_testkit::reserve_addr();
+    write("policy.toml", &policy("home/*/camera"));
+    write(
+        "links.toml",
+        &format!("[bridge.cloud]\nurl = 'mqtt://{broker}'\ntopics = [{{ filter = 'sensors.*' }}]\n"),
+    );
+    write("macula.toml", "[security]\npolicy_file = 'policy.toml'\n[gateway]\nlinks_file = 'links.toml'\n");
+    let rule = "write `home/+/camera`";
+    let filter = "write `sensors/+`";
+    ctl_prints(&user, "authz check policy.toml", 0, &["policy.toml:3", rule]);
+    ctl_prints(&user, "config check macula.toml", 0, &[rule, filter]);
+
+    let _node = user.start("node", &["--config", user.home().join("macula.toml").to_str().unwrap()]);
+    user.wait_for_log("node", rule);
+    user.wait_for_log("node", filter);
+    assert!(user.ctl(&["check"]).stdout().contains("home/+/camera"));
+    assert!(user.ctl(&["health", "-o", "json"]).stdout().contains(filter));
+    write("policy.toml", &policy("home/%u/camera"));
+    user.wait_for_log("node", "write `home/{user}/camera`");
+}
+
+#[test]
+fn config_check_reads_the_users_file_and_the_links_file() {
+    let user = User::new();
+    let write = |name: &str, text: &str| fs::write(user.home().join(name), text).unwrap();
+    let check = |code, words: &[&str]| ctl_prints(&user, "config check macula.toml", code, words);
+    write("macula.toml", "[gateway]\nusers_file = 'users'\nlinks_file = 'links.toml'\nmqt = 1883\n");
+    check(2, &["`gateway.users_file`", "links.toml cannot be read", "`gateway.mqt`", "has 3 errors"]);
+
+    write("macula.toml", "[gateway]\nusers_file = 'users'\nlinks_file = 'links.toml'\n");
+    write("users", "# comment\nanna\n");
+    write(
+        "links.toml",
+        "[garden]\nurl = 'http://garden'\nuser = 'house'\npassword_file = 'garden.password'\n",
+    );
+    check(2, &["users:2: missing `:`", "garden.password cannot be read", "has 1 error"]);
+    write("garden.password", "secret\n");
+    check(0, &["users:2: missing `:`", "macula.toml is valid"]);
+
+    // A node also loads the links file in its data directory.
+    write("macula.toml", "[node]\ndata_dir = '~'\n");
+    write("links.toml", "[garden]\nsent = 1\n");
+    check(2, &["links.toml:2: unknown key `sent`"]);
+}

@@ -319,6 +319,14 @@ pub struct MemberPolicy {
     pub fingerprint: Option<String>,
 }
 
+/// Warns about the rules of the local policy that probably allow or deny nothing, given a warning for each.
+pub fn ineffective_rules(warnings: &[String]) -> Option<CheckupFinding> {
+    let (first, others) = warnings.split_first()?;
+    let more = if others.is_empty() { String::new() } else { format!("; and {} more", others.len()) };
+    let advice = "correct the policy file; `macula_ctl authz check FILE` lists all its warnings";
+    Some(Finding::warning(Subject::Policy, format!("{first}{more}"), advice))
+}
+
 /// Warns about members whose policy differs from the most common one.
 pub fn policies(members: &[MemberPolicy]) -> CheckupFinding {
     let mut by_policy: BTreeMap<Option<&str>, Vec<&str>> = BTreeMap::new();

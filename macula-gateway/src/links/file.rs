@@ -3,7 +3,6 @@
 //! Errors appear in logs and health reports, and users sometimes put passwords in the wrong field. Errors
 //! therefore give a line number and only quote text that cannot be a password.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv6Addr;
@@ -13,7 +12,9 @@ use std::sync::Arc;
 use macula::config::tls_files::authorities;
 use macula::config::{Kind, Raw, Rule, Value, decoded, expanded};
 use macula::pubsub::Pattern;
+use macula::pubsub::spelling::canonical;
 use macula::{Name, Realm};
+use macula_proto::Misspelling;
 use rustls::ClientConfig;
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
@@ -118,10 +119,18 @@ pub(super) const REALM: Rule = Rule {
     check: |text| text.parse::<Realm>().map(drop).map_err(|error| error.to_string()),
 };
 
-const PATTERN: Rule = Rule {
-    expects: "a topic or pattern, as in `home.#`",
-    check: |text| text.parse::<Pattern>().map(drop).map_err(|error| error.to_string()),
-};
+const PATTERN: Rule = Rule { expects: "a topic or pattern, as in `home.#`", check: check_pattern };
+
+/// Validates a link's pattern, which must have the escaped spelling. The error suggests that spelling.
+fn check_pattern(text: &str) -> Result<(), String> {
+    let Err(error) = text.parse::<Pattern>() else { return Ok(()) };
+    let misspelling = Misspelling::in_rule(text);
+    let meant = misspelling.as_ref().map_or(Some(text), Misspelling::correction);
+    // Links have no placeholders.
+    let meant =
+        meant.filter(|meant| !meant.contains('{')).and_then(|meant| canonical(meant).parse::<Pattern>().ok());
+    Err(meant.map_or_else(|| error.to_string(), |meant| format!("{error}; did you mean `{meant}`?")))
+}
 
 const PROCEDURE: Rule = Rule {
     expects: "a procedure, as in `text.upper`",
@@ -162,7 +171,7 @@ pub(super) fn parse_authority(rest: &str, default_port: u16) -> Option<(String, 
 
 /// Returns whether `text` may contain `user:password`, a URL, or later lines of the file after a missing
 /// quote.
-fn may_hold_password(text: &str) -> bool {
+pub(super) fn may_hold_password(text: &str) -> bool {
     text.contains([':', '@', '=', '\n'])
 }
 
@@ -178,6 +187,13 @@ pub(super) fn read(path: &Path, here: &Realm) -> Result<LinksFile, String> {
     parse(&text_of(path)?, path, here)
 }
 
+/// Reads a links file, and returns its likely mistakes.
+pub(crate) fn warnings(path: &Path) -> Result<Vec<String>, String> {
+    let file = read(path, &Realm::default())?;
+    let warnings = file.bridges.iter().flat_map(Bridge::warnings);
+    Ok(warnings.map(|warning| format!("{}: {warning}", path.display())).collect())
+}
+
 /// Parses the contents of the links file at `path`.
 pub(super) fn parse(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, String> {
     parse_tables(text, path, here).map_err(|ParseError { at, why }| {
@@ -187,10 +203,7 @@ pub(super) fn parse(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, 
 }
 
 fn parse_tables(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, ParseError> {
-    let table = DeTable::parse(text).map_err(|error| ParseError {
-        at: error.span().map_or(0, |span| span.start),
-        why: error.message().into(),
-    })?;
+    let table = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
     let mut file = LinksFile::default();
     for (name, content) in table.get_ref() {
         check_name(name)?;
@@ -226,6 +239,18 @@ fn parse_tables(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, Pars
     Ok(file)
 }
 
+/// Describes a TOML syntax error without quoting its line, which may hold a password.
+fn syntax_error(text: &str, error: &toml::de::Error) -> ParseError {
+    let at = error.span().map_or(0, |span| span.start);
+    let line =
+        text.lines().nth(text.bytes().take(at).filter(|byte| *byte == b'\n').count()).unwrap_or_default();
+    let mut why = error.message().to_owned();
+    if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        why.push_str("; the line contains whitespace that TOML does not allow: replace it with a space");
+    }
+    ParseError { at, why }
+}
+
 /// Rejects a table name that looks like a URL with a password.
 fn check_name(name: &Spanned<DeString<'_>>) -> Result<(), ParseError> {
     if name.get_ref().contains(':') && name.get_ref().contains('@') {
@@ -243,7 +268,9 @@ fn text_of(path: &Path) -> Result<String, String> {
         return Err(failed(&format!("it has more than {FILE_BYTES_MAX} bytes")));
     }
     let bytes = fs::read(path).map_err(|error| failed(&error))?;
-    decoded(&bytes).map(Cow::into_owned).map_err(|error| failed(&error))
+    let text = decoded(&bytes).map_err(|error| failed(&error))?;
+    // Some editors end lines with a bare carriage return.
+    Ok(if text.contains('\n') { text.into_owned() } else { text.replace('\r', "\n") })
 }
 
 /// Describes a key that is not among the `known` keys of a table, such as "a link".
@@ -451,6 +478,23 @@ mod tests {
         assert_eq!((hello.sends, hello.receives), (vec!["house.home.*".into()], vec!["#".into()]));
         let here: Vec<String> = link.scope.procedures.used.keys().map(Name::to_string).collect();
         assert_eq!((here, hello.calls), (vec!["garden.pump.start".into()], vec!["pump.start".into()]));
+    }
+
+    #[test]
+    fn patterns_in_other_spellings_are_refused_with_a_correction() {
+        for (typed, meant) in
+            [("home/+", "home.*"), ("home/*/light", "home.*.light"), ("Küche.>", "K-_c3-_bcche.#")]
+        {
+            let error = links(&format!("[a]\nurl = 'http://garden'\nsend = ['{typed}']")).err().unwrap();
+            assert!(error.ends_with(&format!("did you mean `{meant}`?")), "{error}");
+        }
+    }
+
+    #[test]
+    fn carriage_returns_end_lines_and_no_break_spaces_are_named() {
+        assert_eq!(links("[a]\rurl = 'http://garden'\r").unwrap().len(), 1);
+        let error = links("[a]\nurl\u{a0}= 'http://garden'\n").err().unwrap();
+        assert!(error.starts_with("links.toml:2: ") && error.ends_with("replace it with a space"), "{error}");
     }
 
     #[test]

@@ -48,6 +48,7 @@ use tokio::task::JoinSet;
 
 pub(crate) use accept::accept;
 pub use bridges::download::{RetainedMessage, RetainedMessages, download_retained};
+pub(crate) use file::warnings;
 pub(crate) use path::HEADER;
 
 use self::accept::Accepted;
@@ -128,11 +129,14 @@ impl Links {
             let message = format!("`{}`: {}", status.name(), status.warning()?);
             Some((message, "check the bridge's `topics`, and its user's permissions on the broker".into()))
         });
+        let misspelled = dialled.bridges.iter().flat_map(|entry| entry.bridge.warnings());
+        let misspelled = misspelled
+            .map(|warning| (warning, "correct the links file; it is reloaded automatically".into()));
         let forbidden = dialled.statuses().filter(|status| status.is_failover_forbidden()).map(|status| {
             let message = format!("`{}` runs without failover, because the policy forbids it", status.name());
             (message, "grant its nodes `register` and `call` for `$gateway/bridge/+`".into())
         });
-        file.into_iter().chain(down).chain(warnings).chain(forbidden).collect()
+        file.into_iter().chain(down).chain(warnings).chain(misspelled).chain(forbidden).collect()
     }
 }
 

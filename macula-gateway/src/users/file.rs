@@ -152,6 +152,11 @@ impl UsersFile {
         self.change(name, None)
     }
 
+    /// Returns the line number and the error of each invalid line.
+    pub(crate) fn faults(&self) -> Result<Vec<(usize, String)>, UsersError> {
+        Ok(self.table()?.unwrap_or_default().faults)
+    }
+
     /// Parses the file. Returns `None` if it does not exist.
     pub(super) fn table(&self) -> Result<Option<Table>, UsersError> {
         Ok(self.text()?.map(|text| Table::read(&text)))

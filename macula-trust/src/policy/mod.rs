@@ -8,6 +8,7 @@ mod cover;
 mod decision;
 mod denial_log;
 mod gate;
+mod ineffective;
 mod intersection;
 mod loader;
 mod parser;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use macula_proto::{Key, Realm};
 
 use self::cover::{Name, PLUS, Rule, uncovered};
-use self::parser::Parser;
+use self::parser::{Parsed, Parser};
 use self::rule_set::{Resolved, RuleSet};
 use self::template::{Effect, Template};
 
@@ -48,6 +49,7 @@ pub struct Policy {
     holders: BTreeMap<Principal, Vec<GrantNumber>>,
     digest: Digest,
     warnings: Vec<String>,
+    ineffective_rules: Vec<String>,
 }
 
 /// A truncated hash of a policy's rules.
@@ -108,7 +110,7 @@ impl Policy {
         loader: &PolicyLoader,
     ) -> Result<Self, PolicyErrors> {
         let path = Arc::new(path.into());
-        let (sections, warnings) = Parser::parse(path.clone(), text, *loader)?;
+        let Parsed { sections, warnings, ineffective_rules } = Parser::parse(path.clone(), text, *loader)?;
         let mut policy = Self {
             path,
             grants: Vec::new(),
@@ -119,6 +121,7 @@ impl Policy {
             holders: BTreeMap::new(),
             digest: digest(&sections),
             warnings,
+            ineffective_rules,
         };
         let mut given = Vec::new();
         for Section { subject, grant, roles } in sections {
@@ -177,6 +180,11 @@ impl Policy {
     /// Returns likely mistakes that did not prevent parsing.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// Returns the [`warnings`](Self::warnings) about rules that probably allow or deny nothing.
+    pub fn ineffective_rules(&self) -> &[String] {
+        &self.ineffective_rules
     }
 
     /// Returns whether any rule has the placeholder `{client}`. If none has, all clients of a user have the same rights.

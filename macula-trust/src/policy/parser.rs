@@ -16,16 +16,17 @@
 //! `[ID]` is short for `[node.ID]`.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use macula_proto::{NodeId, Realm};
+use macula_proto::{Misspelling, NodeId, Realm};
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::template::Template;
+use super::ineffective::unneeded_deny_rules;
+use super::template::{Effect, Template};
 use super::{
     ADMIN_KEY, AdminLevel, Grant, PolicyError, PolicyErrors, PolicyLoader, Principal, PrincipalError, Right,
     Section, Subject,
@@ -41,6 +42,20 @@ const REALMS: &str = "realms";
 const SECTION_HINT: &str = "write `[role.NAME]` for a role, `[node.ID]` for a node, `[user.NAME]` for a user, \
                        `[all_nodes]` or `[all_users]` for all of one kind, and `[everybody]` for all";
 
+/// The contents of a valid policy file.
+pub(super) struct Parsed {
+    pub(super) sections: Vec<Section>,
+    pub(super) warnings: Vec<String>,
+    /// The `warnings` about rules that probably allow or deny nothing.
+    pub(super) ineffective_rules: Vec<String>,
+}
+
+struct Warning {
+    line: usize,
+    text: String,
+    is_about_rule: bool,
+}
+
 pub(super) struct Parser {
     path: Arc<PathBuf>,
     loader: PolicyLoader,
@@ -48,7 +63,9 @@ pub(super) struct Parser {
     line_ends: Vec<usize>,
     /// Errors with their line numbers, for sorting.
     errors: Vec<(usize, PolicyError)>,
-    warnings: Vec<(usize, String)>,
+    warnings: Vec<Warning>,
+    /// The line numbers and patterns of the rules that already have a warning.
+    reported_rules: BTreeSet<(usize, String)>,
     sections: Vec<Section>,
     /// Each role that has a section, with the section's line number and whether any node or user is assigned
     /// the role.
@@ -65,7 +82,7 @@ impl Parser {
         path: Arc<PathBuf>,
         text: &str,
         loader: PolicyLoader,
-    ) -> Result<(Vec<Section>, Vec<String>), PolicyErrors> {
+    ) -> Result<Parsed, PolicyErrors> {
         let (table, mut unreadable) = DeTable::parse_recoverable(text);
         unreadable.truncate(SYNTAX_ERRORS_MAX);
         let mut parser = Self {
@@ -74,6 +91,7 @@ impl Parser {
             line_ends: text.match_indices('\n').map(|(at, _)| at).collect(),
             errors: Vec::new(),
             warnings: Vec::new(),
+            reported_rules: BTreeSet::new(),
             sections: Vec::new(),
             roles: BTreeMap::new(),
             given: Vec::new(),
@@ -88,13 +106,17 @@ impl Parser {
             table.get_ref().iter().for_each(|(name, content)| parser.top_level_entry(name, content));
             parser.compare_roles();
             parser.require_rules();
+            parser.check_deny_rules();
         }
         parser.errors.sort_by_key(|(line, _)| *line);
-        parser.warnings.sort_by_key(|(line, _)| *line);
+        parser.warnings.sort_by_key(|warning| warning.line);
         if !parser.errors.is_empty() {
             return Err(PolicyErrors(parser.errors.into_iter().map(|(_, error)| error).collect()));
         }
-        Ok((parser.sections, parser.warnings.into_iter().map(|(_, warning)| warning).collect()))
+        let about_rules = parser.warnings.iter().filter(|warning| warning.is_about_rule);
+        let ineffective_rules = about_rules.map(|warning| warning.text.clone()).collect();
+        let warnings = parser.warnings.into_iter().map(|warning| warning.text).collect();
+        Ok(Parsed { sections: parser.sections, warnings, ineffective_rules })
     }
 
     /// Parses a top-level entry, which is one section or a table of sections of one kind.
@@ -190,11 +212,11 @@ impl Parser {
             let line = self.line(key.span().start);
             let key = &**key.get_ref();
             if let Some(right) = Right::from_key(key) {
-                grant.rules[right as usize] = self.templates(subject, key, value);
+                grant.rules[right as usize] = self.templates(subject, key, Effect::Allow, value);
                 continue;
             }
             if let Some(right) = Right::ALL.into_iter().find(|right| right.deny_key() == key) {
-                grant.deny_rules[right as usize] = self.templates(subject, key, value);
+                grant.deny_rules[right as usize] = self.templates(subject, key, Effect::Deny, value);
                 continue;
             }
             match key {
@@ -225,18 +247,51 @@ impl Parser {
         self.sections.push(Section { subject: subject.clone(), grant, roles });
     }
 
-    fn templates(&mut self, subject: &Subject, key: &str, value: &Spanned<DeValue<'_>>) -> Vec<Template> {
+    fn templates(
+        &mut self,
+        subject: &Subject,
+        key: &str,
+        effect: Effect,
+        value: &Spanned<DeValue<'_>>,
+    ) -> Vec<Template> {
         let loader = self.loader;
-        let templates = self.all(key, value, |text, line| Template::parse(&loader, text, line));
-        if matches!(subject, Subject::AllNodes | Subject::One(Principal::Node(_))) {
-            for Template { rule, text, .. } in templates.iter().filter(|template| template.has_placeholder) {
-                self.warn(
-                    rule.line,
-                    format!("`{text}` has no effect, as placeholders do not apply to nodes"),
-                );
+        let read = |text: &str, line| match Template::parse(&loader, text, line) {
+            Ok(template) => Ok((template, text.to_owned())),
+            Err(error) => Err(with_correction(&loader, text, error)),
+        };
+        let is_for_nodes_only = matches!(subject, Subject::AllNodes | Subject::One(Principal::Node(_)));
+        let verb = if effect == Effect::Allow { "allows" } else { "denies" };
+        let mut templates = Vec::new();
+        for (template, written) in self.all(key, value, read) {
+            if let Some(misspelling) = Misspelling::in_rule(&written) {
+                let warning = format!("`{key}`: {written:?} probably {verb} nothing, because {misspelling}");
+                self.warn_about_rule(&template, &warning);
+            } else if is_for_nodes_only && template.has_placeholder {
+                let warning =
+                    format!("`{}` has no effect, as placeholders do not apply to nodes", template.text);
+                self.warn_about_rule(&template, &warning);
             }
+            templates.push(template);
         }
         templates
+    }
+
+    /// Warns about deny rules that restrict no allow rule.
+    fn check_deny_rules(&mut self) {
+        let sections = std::mem::take(&mut self.sections);
+        for (right, deny) in unneeded_deny_rules(&sections) {
+            if self.reported_rules.contains(&(deny.rule.line, deny.text.clone())) {
+                continue;
+            }
+            let warning = format!(
+                "`{}`: {:?} denies nothing, because no `{}` rule allows any of its names: check its spelling",
+                right.deny_key(),
+                deny.text,
+                right.key()
+            );
+            self.warn_about_rule(deny, &warning);
+        }
+        self.sections = sections;
     }
 
     fn unknown_key(&mut self, key: &str, line: usize, subject: &Subject, value: &Spanned<DeValue<'_>>) {
@@ -327,11 +382,29 @@ impl Parser {
     }
 
     fn warn(&mut self, line: usize, warning: impl AsRef<str>) {
-        self.warnings.push((line, format!("{}:{line}: {}", self.path.display(), warning.as_ref())));
+        let text = format!("{}:{line}: {}", self.path.display(), warning.as_ref());
+        self.warnings.push(Warning { line, text, is_about_rule: false });
+    }
+
+    fn warn_about_rule(&mut self, template: &Template, warning: &str) {
+        let line = template.rule.line;
+        let text = format!("{}:{line}: {warning}", self.path.display());
+        self.warnings.push(Warning { line, text, is_about_rule: true });
+        self.reported_rules.insert((line, template.text.clone()));
     }
 
     fn line(&self, at: usize) -> usize {
         1 + self.line_ends.partition_point(|end| *end < at)
+    }
+}
+
+/// Adds the valid pattern that the author of `text` probably meant to its `error`.
+fn with_correction(loader: &PolicyLoader, text: &str, error: String) -> String {
+    let misspelling = Misspelling::in_rule(text);
+    let correction = misspelling.as_ref().and_then(Misspelling::correction);
+    match correction.filter(|correction| Template::parse(loader, correction, 0).is_ok()) {
+        Some(correction) => format!("{error}; did you mean `{correction}`?"),
+        None => error,
     }
 }
 

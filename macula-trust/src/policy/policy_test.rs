@@ -153,6 +153,51 @@ fn likely_mistakes_are_warnings() {
 }
 
 #[test]
+fn misspelled_rules_load_with_one_warning_each() {
+    let policy = parse(
+        "[all_users]\nsubscribe = ['home/#', 'own/%u/#']\ndeny_subscribe = [\n' home/*/camera',\n'home.-_2a.camera']\n\
+         [user.idle]\n",
+    );
+    let [allow, deny] = policy.ineffective_rules() else { panic!("{:?}", policy.warnings()) };
+    assert!(allow.starts_with("p.toml:2: `subscribe`: \"own/%u/#\" probably allows nothing"), "{allow}");
+    assert!(
+        deny.starts_with("p.toml:4: `deny_subscribe`: \" home/*/camera\" probably denies nothing"),
+        "{deny}"
+    );
+    assert!(deny.ends_with("write `home/+/camera`"), "{deny}");
+    assert_eq!(policy.warnings().len(), 3);
+    assert!(may(&policy, "user:anna", &[], "subscribe home.anna.camera"), "rules apply as they are written");
+}
+
+#[test]
+fn invalid_patterns_come_with_a_correction() {
+    for (typed, meant) in
+        [("home.+.camera", "home.*.camera"), ("home/# ", "home/#"), ("a/${user}", "a/{user}")]
+    {
+        let error = Policy::parse("p.toml", &format!("[everybody]\npublish = ['{typed}']\n")).unwrap_err();
+        assert!(error.to_string().ends_with(&format!("did you mean `{meant}`?")), "{error}");
+    }
+}
+
+#[test]
+fn deny_rule_that_restricts_no_allow_rule_is_a_warning() {
+    for (deny, is_reported) in [
+        ("Home/+/camera", true),
+        ("/home/anna/camera", true),
+        ("home.anna/camera", true),
+        ("home/anna/camera", false),
+        ("+/{client}/camera", false),
+        ("garden.camera", false),
+    ] {
+        let policy = parse(&format!(
+            "[all_nodes]\nsubscribe = ['#']\n[all_users]\nsubscribe = ['home/{{user}}/#']\ndeny_subscribe = ['{deny}']\n\
+             [role.gardener]\nsubscribe = ['garden.#']\n"
+        ));
+        assert_eq!(policy.ineffective_rules().len(), usize::from(is_reported), "{deny}");
+    }
+}
+
+#[test]
 fn placeholders_become_exactly_one_segment() {
     let policy = parse("[everybody]\npublish = [\"own/{user}/#\", \"tele.{client}\"]\n");
     let may = |user: &str, id: &str, name| {

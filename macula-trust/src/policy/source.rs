@@ -12,6 +12,9 @@ use tokio_util::sync::CancellationToken;
 use super::{NodeGate, Policy, PolicyError, PolicyErrors, PolicyLoader};
 use crate::file_watch::FileWatch;
 
+/// Maximum number of ineffective rules that are logged when a policy takes effect.
+const RULES_LOGGED_MAX: usize = 16;
+
 /// Manages the policy of a [`NodeGate`].
 pub struct PolicySource {
     gate: Arc<NodeGate>,
@@ -111,6 +114,15 @@ impl PolicySource {
                 rules = rules,
                 warnings = warnings
             );
+            for rule in policy.ineffective_rules().iter().take(RULES_LOGGED_MAX) {
+                report!(
+                    self.events,
+                    Warn,
+                    "policy_rule_ineffective",
+                    "a policy rule may have no effect",
+                    rule = rule
+                );
+            }
         }
         if let Some(listener) = self.listener.get() {
             listener(policy.as_deref().map(Policy::digest));

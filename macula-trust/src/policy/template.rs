@@ -62,6 +62,15 @@ impl Template {
         Ok(Self { rule: Rule::new(pattern, line), text, has_placeholder })
     }
 
+    /// Returns a pattern for all names that the rule can match, whatever replaces its placeholders.
+    pub(super) fn widest_pattern(&self) -> String {
+        let segments = self.rule.pattern.split('.');
+        segments
+            .map(|segment| if is_placeholder(segment) { "*" } else { segment })
+            .collect::<Vec<_>>()
+            .join(".")
+    }
+
     pub(super) fn uses_client(&self) -> bool {
         self.rule.pattern.split('.').any(|segment| segment == CLIENT)
     }

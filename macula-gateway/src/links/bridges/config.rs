@@ -153,6 +153,12 @@ impl Bridge {
         (&self.name, &self.realm, &self.fingerprint) == (&other.name, &other.realm, &other.fingerprint)
     }
 
+    /// Returns a warning for each topic mapping that is probably misspelled.
+    pub(in crate::links) fn warnings(&self) -> impl Iterator<Item = String> {
+        let warnings = self.mappings.0.iter().filter_map(Mapping::warning);
+        warnings.map(|warning| format!("[bridge.{}]: {warning}", self.name))
+    }
+
     /// Returns the broker's URL.
     pub(super) fn url(&self) -> String {
         let scheme = if self.tls.is_some() { "mqtts" } else { "mqtt" };

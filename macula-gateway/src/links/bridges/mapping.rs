@@ -2,10 +2,11 @@
 
 use macula::Name;
 use macula::pubsub::Pattern;
+use macula_proto::Misspelling;
 use toml::Spanned;
 use toml::de::DeValue;
 
-use crate::links::file::{ParseError, unknown_key};
+use crate::links::file::{ParseError, may_hold_password, unknown_key};
 use crate::mqtt::topics::{self, TopicError, is_portable};
 use crate::session::Quality;
 
@@ -111,10 +112,41 @@ impl Mapping {
         }
         let here = Side::new(prefix, filter);
         let there = Side::new(prefix_there, filter);
-        let pattern = here.pattern().map_err(|why| failed(&format!("`prefix` and `filter`: {why}")))?;
-        there.pattern().map_err(|why| failed(&format!("`prefix_there` and `filter`: {why}")))?;
+        let invalid = |key: &str, why: &str| {
+            let warning = warning(filter, prefix, prefix_there)
+                .filter(|_| !may_hold_password(&[filter, prefix, prefix_there].concat()));
+            let advice = warning.map(|warning| format!("; {warning}")).unwrap_or_default();
+            failed(&format!("`{key}` and `filter`: {why}{advice}"))
+        };
+        let pattern = here.pattern().map_err(|why| invalid("prefix", why))?;
+        there.pattern().map_err(|why| invalid("prefix_there", why))?;
         Ok(Self { is_out: direction != "in", is_in: direction != "out", qos, pattern, here, there })
     }
+
+    /// Describes a likely mistake in the filter or in a prefix.
+    pub(super) fn warning(&self) -> Option<String> {
+        warning(&self.here.filter[self.here.prefix.len()..], &self.here.prefix, &self.there.prefix)
+    }
+}
+
+fn warning(filter: &str, prefix: &str, prefix_there: &str) -> Option<String> {
+    // The prefixes are then whole topics, which lets authors name unusual ones.
+    if filter.is_empty() {
+        return None;
+    }
+    let in_prefix = |prefix: &str| {
+        let found = Misspelling::in_mqtt_filter(&format!("{prefix}#"))
+            .filter(|_| prefix.ends_with(['/', '.', ' ']))?;
+        Some(found.map_correction(|correction| correction.trim_end_matches('#').to_owned()))
+    };
+    let parts = [
+        ("filter", filter, Misspelling::in_mqtt_filter(filter)),
+        ("prefix", prefix, in_prefix(prefix)),
+        ("prefix_there", prefix_there, in_prefix(prefix_there)),
+    ];
+    parts.into_iter().find_map(|(key, text, misspelling)| {
+        Some(format!("`{key}` = {text:?} probably selects the wrong topics, because {}", misspelling?))
+    })
 }
 
 impl Side {

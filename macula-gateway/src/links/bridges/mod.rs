@@ -60,6 +60,7 @@ pub(super) struct RunningBridge {
 impl RunningBridge {
     /// Starts queueing messages and dialling the broker.
     pub(super) fn start(hub: &Arc<Hub>, bridge: Bridge) -> Self {
+        bridge.warnings().for_each(|warning| tracing::warn!("{warning}"));
         let bridge = Arc::new(bridge);
         let status = Arc::new(Status::new(&format!("bridge.{}", bridge.name), bridge.url()));
         // Both lists hold local patterns, since the bridge renames topics outside its queues.

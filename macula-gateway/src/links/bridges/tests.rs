@@ -36,6 +36,27 @@ fn bridges_coexist_with_a_link_named_bridge() {
 }
 
 #[test]
+fn misspelled_mappings_load_with_a_warning() {
+    let warnings =
+        |topics: &str| parse(&with_topics(topics)).unwrap().bridges[0].warnings().collect::<Vec<_>>();
+    for (topics, start, meant) in [
+        ("{ filter = 'sensors.*' }", "`filter` = \"sensors.*\"", "sensors/+"),
+        ("{ filter = '*/state', prefix = 'home/' }", "`filter` = \"*/state\"", "+/state"),
+        ("{ filter = 'a/#', prefix_there = 'house.' }", "`prefix_there` = \"house.\"", "house/"),
+    ] {
+        let [warning] = &warnings(topics)[..] else { panic!("{topics}") };
+        assert!(warning.starts_with(&format!("[bridge.a]: {start}")), "{warning}");
+        assert!(warning.ends_with(&format!("write `{meant}`")), "{warning}");
+    }
+    let intended = "{ filter = 'spBv1.0/#', prefix_there = 'example.org/' }, { filter = 'a/#', prefix = 'old-' }, \
+                    { filter = '', prefix = 'a.b', prefix_there = 'a/' }";
+    assert_eq!(warnings(intended), [""; 0]);
+
+    let error = parse(&with_topics("{ filter = 'sensors.#' }")).err().unwrap();
+    assert!(error.ends_with("write `sensors/#`"), "{error}");
+}
+
+#[test]
 fn errors_name_the_line_and_never_a_password() {
     let valid = with_topics("{ filter = '#' }");
     for (text, expected) in [

@@ -69,6 +69,8 @@ impl Node {
         findings.extend(self.check_quorum().await);
         findings.extend(network::versions(&reports, LOCAL_BUILD));
         findings.push(check_policies(&core.membership.members(), &core.names));
+        let policy = self.operator().policy().policy;
+        findings.extend(policy.and_then(|policy| network::ineffective_rules(policy.ineffective_rules())));
         findings.insert(0, network::node(&health::evaluate(&self.health_facts()).findings));
         findings.into_iter().map(|finding| self.name_nodes_in(finding)).collect()
     }
