@@ -52,7 +52,7 @@ pub use config::{Config, Entry};
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use schema::field::{
     Anonymous, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting, RoutingStrategy,
-    WhenFull,
+    TopicSpelling, WhenFull,
 };
 pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;

@@ -1,6 +1,7 @@
 //! Handlers that show the authorization policy and explain its decisions.
 
 use macula::authorization::{Permission, Policy, Principal};
+use macula::pubsub::spelling::{Spelling, canonical};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -49,5 +50,14 @@ pub(crate) async fn explain(
     }
     let wanted = Permission::new(&params.right, &params.object).map_err(Failure::invalid)?;
     let realm = request.realm(params.realm.as_deref())?;
-    json(api::Explanation::from(request.node.operator().explain(&who, &realm, &wanted)))
+    let mut explanation = api::Explanation::from(request.node.operator().explain(&who, &realm, &wanted));
+    if request.node.operator().spelling() == Spelling::Canonical {
+        // Placeholders and a leading `+` have no canonical spelling.
+        let is_plain =
+            |rule: &&mut api::PolicyRule| !rule.value.contains('{') && !rule.value.starts_with('+');
+        for rule in explanation.rules.iter_mut().filter(is_plain) {
+            rule.value = canonical(&rule.value).into_owned();
+        }
+    }
+    json(explanation)
 }

@@ -1,7 +1,6 @@
 //! Handlers for durable subscriptions and the outbox.
 
 use macula::pubsub::durable::Backlog;
-use macula::pubsub::spelling::{Spelling, readable};
 use macula::{Node, NodeId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -40,7 +39,7 @@ pub(crate) async fn pull(
     if let Some(admitted) = request.head.extensions.get::<StillAdmitted>() {
         admitted.check()?;
     }
-    let spelling = Spelling::for_pattern(&params.pull.pattern);
+    let spelling = request.node.operator().spelling_for(&params.pull.pattern);
     json(api::DurableBatch {
         gap: batch.gap,
         messages: batch.messages.iter().map(|message| messages::to_api(message, spelling)).collect(),
@@ -105,7 +104,11 @@ fn to_api(node: &Node, backlog: Backlog) -> api::Backlog {
         node: backlog.owner.to_string(),
         node_name: node.operator().name_of(&backlog.owner).map(|name| name.to_string()),
         local: backlog.is_local,
-        patterns: backlog.patterns.iter().map(|pattern| readable(pattern).into_owned()).collect(),
+        patterns: backlog
+            .patterns
+            .iter()
+            .map(|pattern| node.operator().spelling().apply(pattern).into_owned())
+            .collect(),
         filter: backlog.filter,
         messages: backlog.messages,
         bytes: backlog.bytes,

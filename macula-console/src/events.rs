@@ -45,9 +45,10 @@ pub(crate) async fn events(
     let mut number = past.last().map_or(0, |event| event.number);
     past.retain(|event| is_wanted(event));
     past.drain(..past.len().saturating_sub(last.unwrap_or(usize::MAX)));
+    let spelling = request.node.operator().spelling();
     request.stream(LINES_MAX, |lines| async move {
         for event in past {
-            send(&lines, &NodeEvent::from(&*event)).await?;
+            send(&lines, &NodeEvent::with_spelling(&event, spelling)).await?;
         }
         if !follow {
             return Some(());
@@ -57,7 +58,7 @@ pub(crate) async fn events(
                 Ok(event) => {
                     number = event.number;
                     if is_wanted(&event) {
-                        send(&lines, &NodeEvent::from(&*event)).await?;
+                        send(&lines, &NodeEvent::with_spelling(&event, spelling)).await?;
                     }
                 }
                 Err(EventError::Lagged(lost)) => {

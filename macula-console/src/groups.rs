@@ -9,7 +9,7 @@ use macula::coordination::{
     RealmStatus, Refusal, Retention, RivalGroup, VoterId,
 };
 use macula::error::NameError;
-use macula::pubsub::spelling::readable;
+use macula::pubsub::spelling::Spelling;
 use macula::{Error, Node, NodeId, Realm};
 use macula_http::RequiredRight;
 use macula_proto::erase::boxed;
@@ -470,7 +470,7 @@ impl From<macula::coordination::LogInfo> for api::Log {
     }
 }
 
-pub(crate) fn entry(entry: &macula::coordination::LogEntry) -> api::LogEntry {
+pub(crate) fn entry(entry: &macula::coordination::LogEntry, spelling: Spelling) -> api::LogEntry {
     let offset = entry.offset.0;
     let at_ms = entry.stamp.0;
     let Some(message) = entry.message() else {
@@ -479,7 +479,7 @@ pub(crate) fn entry(entry: &macula::coordination::LogEntry) -> api::LogEntry {
     let payload = api::Payload::show(&message.payload, &message.content_type);
     let headers = message.headers.into_iter();
     let message = api::CapturedMessage {
-        topic: readable(message.topic.as_str()).into_owned(),
+        topic: spelling.apply(message.topic.as_str()).into_owned(),
         publisher: message.publisher.to_string(),
         content_type: message.content_type,
         headers: headers.map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect(),
@@ -496,7 +496,8 @@ pub(crate) async fn read(
         let hint = "`macula_ctl log list` lists the logs";
         return Err(Failure::not_found(format!("there is no log `{name}`")).hint(Some(hint)));
     }
-    json(page.entries.iter().map(entry).collect())
+    let spelling = request.node.operator().spelling();
+    json(page.entries.iter().map(|next| entry(next, spelling)).collect())
 }
 
 pub(crate) async fn tail(
@@ -504,10 +505,11 @@ pub(crate) async fn tail(
     Query(LogQuery { name, realm, from }): Query<LogQuery>,
 ) -> Stream<TailLine> {
     let mut tail = log(&request, &name, realm.as_deref())?.tail(LogOffset(from));
+    let spelling = request.node.operator().spelling();
     request.stream(LINES_MAX, |lines| async move {
         loop {
             let line = match tail.next().await {
-                Ok(next) => TailLine::Entry(entry(&next)),
+                Ok(next) => TailLine::Entry(entry(&next, spelling)),
                 Err(Error::Coordination(
                     CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. },
                 )) => {

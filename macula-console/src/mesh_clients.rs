@@ -1,7 +1,7 @@
 //! Handlers that list and disconnect the clients of all gateways in the mesh.
 
 use macula::gateway::{ClientAction, ClientDetails, ClientRequest, ClientRequestError, ClientSubscription};
-use macula::pubsub::spelling;
+use macula::pubsub::spelling::Spelling;
 use macula::{Node, NodeId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -74,10 +74,13 @@ pub(crate) async fn send(
         Failure::new(ErrorCode::Unreachable, why).with_names(node).into_info()
     });
     let mut merged = api::MeshClients { clients: Vec::new(), gateways: Vec::new(), lookup_error };
+    let spelling = node.operator().spelling();
     for (id, response) in report.gateways {
         let error = response.as_ref().err().map(|error| failure(id, error).with_names(node).into_info());
         merged.gateways.push(api::QueriedGateway { node: id.to_string(), error });
-        merged.clients.extend(response.into_iter().flatten().map(|client| client_to_api(id, client)));
+        merged
+            .clients
+            .extend(response.into_iter().flatten().map(|client| client_to_api(id, client, spelling)));
     }
     Ok(merged)
 }
@@ -100,12 +103,16 @@ fn failure(id: NodeId, error: &ClientRequestError) -> Failure {
     Failure::new(code, format!("the clients of node {} are unknown: {error}", id.short())).hint(Some(hint))
 }
 
-fn client_to_api(node: NodeId, client: ClientDetails) -> api::MeshClient {
+fn client_to_api(node: NodeId, client: ClientDetails, spelling: Spelling) -> api::MeshClient {
     api::MeshClient {
         node: node.to_string(),
         connection: client.connection,
         version: client.version,
-        patterns: client.subscriptions.into_iter().map(subscription_to_api).collect(),
+        patterns: client
+            .subscriptions
+            .into_iter()
+            .map(|subscription| subscription_to_api(subscription, spelling))
+            .collect(),
         status: api::GatewayClient {
             user: client.user,
             client: client.client,
@@ -124,9 +131,9 @@ fn client_to_api(node: NodeId, client: ClientDetails) -> api::MeshClient {
     }
 }
 
-fn subscription_to_api(subscription: ClientSubscription) -> api::ClientPattern {
+fn subscription_to_api(subscription: ClientSubscription, spelling: Spelling) -> api::ClientPattern {
     api::ClientPattern {
-        pattern: spelling::readable(&subscription.pattern).into_owned(),
+        pattern: spelling.apply(&subscription.pattern).into_owned(),
         group: subscription.group,
         qos: subscription.qos,
     }

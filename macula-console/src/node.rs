@@ -172,7 +172,16 @@ pub(crate) async fn lookup(request: Request, Query(sought): Query<LookupQuery>) 
 }
 
 pub(crate) async fn subscriptions(request: Request) -> Document<Vec<api::Subscription>> {
-    json(request.node.operator().subscriptions().into_iter().map(api::Subscription::from).collect())
+    json(subscriptions_of(&request.node))
+}
+
+pub(crate) fn subscriptions_of(node: &Node) -> Vec<api::Subscription> {
+    let spelling = node.operator().spelling();
+    let row = |info: macula::pubsub::SubscriptionInfo| api::Subscription {
+        pattern: spelling.apply(info.pattern.as_str()).into_owned(),
+        ..info.into()
+    };
+    node.operator().subscriptions().into_iter().map(row).collect()
 }
 
 impl From<macula::pubsub::SubscriptionInfo> for api::Subscription {
@@ -198,7 +207,7 @@ pub(crate) async fn trees(request: Request) -> Document<Vec<api::Tree>> {
             |links: Vec<&macula::pubsub::LinkInfo>| links.iter().map(|link| link.peer.to_string()).collect();
         api::Tree {
             realm: info.realm.to_string(),
-            pattern: readable(info.pattern.as_str()).into_owned(),
+            pattern: request.node.operator().spelling().apply(info.pattern.as_str()).into_owned(),
             eager: ids(eager),
             lazy: ids(lazy),
             announced: info.is_announced,

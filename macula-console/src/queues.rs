@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use macula::coordination::{ConsumerId, ConsumerInfo, ConsumerOptions, Job, JobReceipt, LogOffset};
-use macula::pubsub::spelling::{canonical, readable};
+use macula::pubsub::spelling::{Spelling, canonical};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -36,7 +36,7 @@ pub(crate) async fn captures(
         log: name,
         node: capture.owner.to_string(),
         node_name: request.node.operator().name_of(&capture.owner).map(|name| name.to_string()),
-        pattern: readable(&capture.pattern).into_owned(),
+        pattern: request.node.operator().spelling().apply(&capture.pattern).into_owned(),
         stored: capture.stored,
         missed: capture.missed,
     });
@@ -88,7 +88,9 @@ pub(crate) async fn pull(request: Request, Body(params): Body<api::ConsumerPull>
     if let Some(admitted) = request.head.extensions.get::<StillAdmitted>() {
         admitted.check()?;
     }
-    json(api::JobBatch { jobs: batch.jobs.iter().map(job_to_api).collect(), missed: batch.missed })
+    let spelling = request.node.operator().spelling();
+    let jobs = batch.jobs.iter().map(|job| job_to_api(job, spelling)).collect();
+    json(api::JobBatch { jobs, missed: batch.missed })
 }
 
 pub(crate) async fn settle(request: Request, Body(params): Body<api::ConsumerSettle>) -> Document<()> {
@@ -131,8 +133,8 @@ fn consumer_to_api(log: &str, info: &ConsumerInfo) -> api::Consumer {
     }
 }
 
-fn job_to_api(job: &Job) -> api::Job {
+fn job_to_api(job: &Job, spelling: Spelling) -> api::Job {
     let JobReceipt { consumer, offset, attempt } = job.receipt;
     let receipt = api::JobReceipt { consumer_id: consumer.to_string(), offset: offset.0, attempt };
-    api::Job { entry: entry(&job.entry), receipt }
+    api::Job { entry: entry(&job.entry, spelling), receipt }
 }

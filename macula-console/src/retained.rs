@@ -45,7 +45,7 @@ pub(crate) async fn list(
 ) -> Result<JsonBody<api::RetainedFound>, Failure> {
     let realm = request.realm(realm.as_deref())?;
     let found = RetainedList::find(&request.node, realm, &spelling::canonical(&pattern)).await?;
-    let format = FoundFormat(Spelling::for_pattern(&pattern));
+    let format = FoundFormat(request.node.operator().spelling_for(&pattern));
     if !defer && !found.deferred.is_empty() {
         return Ok(found.stream(&request.node, format));
     }
@@ -98,7 +98,9 @@ pub(crate) async fn clear_matching(
     topics.extend(found.deferred.iter().map(|value| value.topic().clone()));
     topics.sort_unstable();
     drop(found);
-    let examples = topics.iter().take(EXAMPLES_MAX).map(readable).collect();
+    let spelling = node.operator().spelling();
+    let examples =
+        topics.iter().take(EXAMPLES_MAX).map(|topic| spelling.apply(topic.as_str()).into_owned()).collect();
     let mut summary = api::MatchingCleared { matched: topics.len(), cleared: 0, examples, failed };
     if params.dry_run {
         return json(summary);

@@ -1,7 +1,7 @@
 //! Handler that queries the nodes of a realm for their subscriptions and procedures.
 
 use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
-use macula::pubsub::spelling::readable;
+use macula::pubsub::spelling::{Spelling, canonical, readable};
 use macula::trace::{TracedAnswer, TracedEntry, TracedNode};
 use macula::{Error, Node, Realm};
 
@@ -17,9 +17,18 @@ pub(crate) async fn survey(
     json(nodes(&request.node, request.realm(realm.as_deref())?).await?)
 }
 
+/// Converts a subscription's pattern to its canonical spelling, which a procedure's name already has.
+pub(crate) fn escape(entry: &mut NodeEntry) {
+    entry.name = canonical(&entry.name).into_owned();
+}
+
 /// Runs a survey and returns one entry per queried node.
 pub(crate) async fn nodes(node: &Node, realm: Realm) -> Result<Vec<SurveyedNode>, Error> {
-    Ok(node.operator().survey(realm).await?.iter().map(SurveyedNode::from).collect())
+    let mut nodes: Vec<_> = node.operator().survey(realm).await?.iter().map(SurveyedNode::from).collect();
+    if node.operator().spelling() == Spelling::Canonical {
+        nodes.iter_mut().flat_map(|node| &mut node.entries).for_each(|entry| escape(&mut entry.entry));
+    }
+    Ok(nodes)
 }
 
 impl From<&TracedNode> for SurveyedNode {

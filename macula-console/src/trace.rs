@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use macula::pubsub::spelling::readable;
+use macula::pubsub::spelling::{Spelling, readable};
 use macula::trace::{
     Trace, TraceCause, TraceOptions, TraceOutcome, TraceReason, TraceStep, TracedAnswer, TracedEntry,
     TracedNode,
@@ -67,8 +67,16 @@ pub(crate) async fn publish(
     };
     let mut document =
         with_plugins(&request.node, &realm, Traced::Topic(&params.message.topic), tracing).await?;
-    make_topics_readable(&mut document.trace);
+    match request.node.operator().spelling() {
+        Spelling::Canonical => escape_patterns(&mut document.trace),
+        _ => make_topics_readable(&mut document.trace),
+    }
     json(document)
+}
+
+fn escape_patterns(trace: &mut api::Trace) {
+    let entries = trace.nodes.iter_mut().flat_map(|node| &mut node.entries);
+    entries.for_each(|entry| crate::survey::escape(&mut entry.entry));
 }
 
 fn make_topics_readable(trace: &mut api::Trace) {

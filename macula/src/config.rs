@@ -10,8 +10,8 @@ pub use macula_config::{
     Kind, ListenerKind, ListenerSetting, LogFormat, LogSection, MembershipSection, NodeIdSetting,
     NodeSection, Origin, PlatformSection, PluginsSection, PubsubSection, QuicSection, Raw, RawConfig,
     RelaySection, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections, SecuritySection, StateSection,
-    SupervisionSection, Tag, TagError, TextError, TunnelSection, Value, WhenFull, decoded, expanded,
-    first_line, reference_page,
+    SupervisionSection, Tag, TagError, TextError, TopicSpelling, TunnelSection, Value, WhenFull, decoded,
+    expanded, first_line, reference_page,
 };
 pub use macula_discovery::AdvertisedAddr;
 pub use macula_transport::tls_files;

@@ -159,6 +159,17 @@ keyword_enum! {
 }
 
 keyword_enum! {
+    /// The value of `pubsub.topic_spelling`.
+    #[non_exhaustive]
+    TopicSpelling {
+        /// Without escapes, unless the subscriber's pattern has some.
+        Readable = "readable",
+        /// Always with escapes.
+        Escaped = "escaped",
+    }
+}
+
+keyword_enum! {
     /// The value of `log.format`.
     #[non_exhaustive]
     LogFormat {

@@ -18,7 +18,8 @@ use macula_proto::{NodeId, Realm};
 use macula_trust::Ticket;
 
 use self::field::{
-    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy, WhenFull,
+    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy, TopicSpelling,
+    WhenFull,
 };
 use self::key::{Change, Key};
 use crate::value::ip_range::IpRange;
@@ -293,6 +294,12 @@ schema! {
         /// Maximum payload size of a message that is published on this node, by the application or by a client.
         /// Messages from other nodes are received regardless of it. Calls are always limited to 1 MiB.
         payload_bytes_max: usize = size(1 << 20, 1 << 24), Some("1MiB"), STARTUP;
+
+        /// Spelling of the topics and patterns that this node reports to commands, and through the admin API and the
+        /// gateway's HTTP, WebSocket and GraphQL APIs. `readable` gives `home.Küche`, and `escaped` gives
+        /// `home.K-_c3-_bcche`. Input is accepted in every spelling. A change applies to new requests and
+        /// subscriptions.
+        topic_spelling: TopicSpelling = Kind::Choice(TopicSpelling::WORDS), Some("readable"), Change::Live;
     }
 
     /// The outbox and the queues of durable subscriptions.

@@ -34,8 +34,8 @@ A node reads its configuration from a TOML file, from environment variables and 
 options, or a builder in code). The program overrides the environment, which overrides the file, which overrides the
 defaults. The whole configuration is validated before the node starts, and all errors are reported together.
 
-`macula_ctl config check FILE` validates a file and the environment without starting a node. Keys marked *live* can be
-changed while the node runs.
+`macula_ctl config check FILE` validates a file and the environment without starting a node. It also reads the files that
+they name: certificates, keys, the policy, users and links. Keys marked *live* can be changed while the node runs.
 
 ## Value syntax
 

@@ -92,7 +92,7 @@ pub struct MeshClient {
 /// A subscription of a gateway client.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ClientPattern {
-    /// The topic or pattern, in its readable spelling.
+    /// The topic or pattern, in the spelling that `pubsub.topic_spelling` selects.
     pub pattern: String,
     /// The group of a shared subscription.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use macula::pubsub::spelling::readable;
+use macula::pubsub::spelling::Spelling;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -56,9 +56,15 @@ pub struct NodeEvent {
 
 impl From<&macula::diagnostics::NodeEvent> for NodeEvent {
     fn from(event: &macula::diagnostics::NodeEvent) -> Self {
+        Self::with_spelling(event, Spelling::Readable)
+    }
+}
+
+impl NodeEvent {
+    pub(crate) fn with_spelling(event: &macula::diagnostics::NodeEvent, spelling: Spelling) -> Self {
         let fields = event.fields.iter().map(|(name, value)| {
             let is_topic = matches!(*name, "topic" | "pattern");
-            ((*name).to_owned(), if is_topic { readable(value).into_owned() } else { value.clone() })
+            ((*name).to_owned(), if is_topic { spelling.apply(value).into_owned() } else { value.clone() })
         });
         Self {
             number: event.number,

@@ -23,7 +23,7 @@ use crate::groups::group;
 use crate::members::certificate;
 use crate::mesh_clients;
 use crate::network::{NodePaths, own_network};
-use crate::node::{node_status, visible_registrations};
+use crate::node::{node_status, subscriptions_of, visible_registrations};
 use crate::plugins;
 use crate::request::{micros, millis, now_ms, texts};
 
@@ -117,12 +117,7 @@ pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
             directory(node, start_ms)
         }),
         "subscriptions" => view(|node| async move {
-            rows(
-                node.operator()
-                    .subscriptions()
-                    .into_iter()
-                    .map(|info| (info.id.0, api::Subscription::from(info))),
-            )
+            rows(subscriptions_of(&node).into_iter().map(|subscription| (subscription.id, subscription)))
         }),
         "durable" => view(|node| async move {
             let key = |backlog: &api::Backlog| format!("{} {} {}", backlog.realm, backlog.name, backlog.node);
@@ -201,7 +196,10 @@ fn latest_events(node: &Node, last: usize) -> Vec<(String, api::NodeEvent)> {
         kept.push(event);
     }
     let latest = kept.iter().skip(kept.len().saturating_sub(last));
-    latest.map(|event| (format!("{:012}", event.number), api::NodeEvent::from(&**event))).collect()
+    let spelling = node.operator().spelling();
+    latest
+        .map(|event| (format!("{:012}", event.number), api::NodeEvent::with_spelling(event, spelling)))
+        .collect()
 }
 
 /// Returns the `history` view. Its arguments are the range and the metric names.

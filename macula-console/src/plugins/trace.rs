@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use macula::plugin::PluginState;
 use macula::pubsub::Pattern;
-use macula::pubsub::spelling::{canonical, readable};
+use macula::pubsub::spelling::{Spelling, canonical};
 use macula::{Name, Node, Realm};
 use tokio::time::timeout;
 
@@ -35,11 +35,17 @@ pub(crate) async fn for_trace(
     }
     let plugins = timeout(LIST_TIMEOUT, super::all(node)).await.ok()?.ok()?;
     let local_id = node.node_id().to_string();
-    Some(plugins.iter().flat_map(|plugin| matches(plugin, traced, &local_id)).collect())
+    let spelling = node.operator().spelling();
+    Some(plugins.iter().flat_map(|plugin| matches(plugin, traced, &local_id, spelling)).collect())
 }
 
 /// Returns one entry for each option of `plugin` that matches `traced`.
-fn matches(plugin: &api::Plugin, traced: Traced<'_>, local_id: &str) -> Vec<api::TracedPlugin> {
+fn matches(
+    plugin: &api::Plugin,
+    traced: Traced<'_>,
+    local_id: &str,
+    spelling: Spelling,
+) -> Vec<api::TracedPlugin> {
     let spec = &plugin.info.spec;
     let options = match traced {
         Traced::Topic(topic) => {
@@ -51,7 +57,7 @@ fn matches(plugin: &api::Plugin, traced: Traced<'_>, local_id: &str) -> Vec<api:
         Some(api::TracedPlugin {
             name: plugin.info.name.clone(),
             option: option.into(),
-            pattern: readable(pattern?).into_owned(),
+            pattern: spelling.apply(pattern?).into_owned(),
             status: plugin.summary(),
             problems: problems(plugin, option, local_id),
         })

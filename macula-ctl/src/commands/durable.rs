@@ -6,14 +6,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use hyper::Method;
-use macula::pubsub::spelling::canonical;
+use macula::pubsub::spelling::{Spelling, canonical};
 use macula_console::api::{
     Backlog, BacklogDiscarded, BacklogState, DurableBatch, DurableDeleted, DurablePull, Outbox, Pull,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::messages::{millis, print_message, query};
+use super::messages::{millis, print_message, query, spelling_for};
 use super::{ids, names};
 use crate::cli::{self, DurableCommand, Format, OutboxArgs, OutboxCommand};
 use crate::client::Client;
@@ -32,6 +32,7 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe, name: &str
     let consumer = Consumer { client, args, path: format!("/v1/durable/{}/messages", query(name)) };
     let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
     consumer.pull(None, 0, Duration::ZERO).await?;
+    let spelling = spelling_for(client, &args.pattern).await;
     output::say(&format!("subscribed to {} as `{name}`; press Ctrl-C to stop", args.pattern));
 
     let mut left = args.count;
@@ -49,7 +50,7 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe, name: &str
         };
         printed = batch.messages.last().map(|message| message.sequence);
         left = left.map(|left| left.saturating_sub(batch.messages.len() as u64));
-        print_batch(batch, &args.pattern)?;
+        print_batch(batch, spelling)?;
         tokio::select! {
             biased;
             outcome = &mut stop_or_stdout_closed => {
@@ -92,14 +93,14 @@ impl Consumer<'_> {
     }
 }
 
-fn print_batch(batch: DurableBatch, pattern: &str) -> Result<(), CliError> {
+fn print_batch(batch: DurableBatch, spelling: Spelling) -> Result<(), CliError> {
     if batch.gap > 0 {
         output::say(&format!("gap: {} dropped before delivery", count(batch.gap, "message")));
         if !output::is_human_readable() {
             output::line(&json!({ "gap": batch.gap }))?;
         }
     }
-    batch.messages.into_iter().try_for_each(|message| print_message(message, pattern))
+    batch.messages.into_iter().try_for_each(|message| print_message(message, spelling))
 }
 
 pub(crate) async fn durable(client: &Client, command: DurableCommand) -> Result<(), CliError> {

@@ -10,8 +10,8 @@ use hyper::Method;
 use macula::config::decoded;
 use macula::pubsub::spelling::{Spelling, canonical};
 use macula_console::api::{
-    Acknowledged, Encoding, Mesh, Message, Payload, Publish, PublishAcknowledged, Published, Sent,
-    SilentNode, Status, SubscribeEvent,
+    Acknowledged, ConfigEntry, Encoding, Mesh, Message, Payload, Publish, PublishAcknowledged, Published,
+    Sent, SilentNode, Status, SubscribeEvent,
 };
 
 use super::lines::{is_text_char, other_text};
@@ -155,6 +155,7 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
     if args.retained {
         path += "&retained=true";
     }
+    let spelling = spelling_for(client, pattern).await;
     let mut events = client.lines(&path).await?;
     let mut left = args.count;
     let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
@@ -186,7 +187,7 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
                 ));
             }
             Some(SubscribeEvent::Message(message)) => {
-                print_message(message, pattern)?;
+                print_message(message, spelling)?;
                 left = left.map(|left| left - 1);
             }
         }
@@ -194,9 +195,18 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
     Ok(())
 }
 
-/// Prints a message of a subscription to `pattern`, as the user typed it.
-pub(super) fn print_message(mut message: Message, pattern: &str) -> Result<(), CliError> {
-    message.topic = Spelling::for_pattern(pattern).apply(&message.topic).into_owned();
+/// Returns the spelling in which to print the topics that match `pattern`, as the user typed it.
+///
+/// The node cannot decide that, because it receives the canonical pattern. Older nodes do not have the setting.
+pub(super) async fn spelling_for(client: &Client, pattern: &str) -> Spelling {
+    match client.get::<ConfigEntry>("/v1/config/pubsub.topic_spelling").await {
+        Ok(entry) if entry.value == "escaped" => Spelling::Canonical,
+        _ => Spelling::for_pattern(pattern),
+    }
+}
+
+pub(super) fn print_message(mut message: Message, spelling: Spelling) -> Result<(), CliError> {
+    message.topic = spelling.apply(&message.topic).into_owned();
     output::next(&message, || line(&message))
 }
 

@@ -9,7 +9,7 @@ use macula_console::api::{
 use serde_json::Value;
 
 use super::groups::confirm;
-use super::messages::{in_a_line, query};
+use super::messages::{in_a_line, query, spelling_for};
 use super::names::{self, short};
 use crate::cli::{self, Format};
 use crate::client::{Client, INCOMPLETE_WARNING};
@@ -41,7 +41,7 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
         };
         return output::done(&answer, done);
     }
-    let spelling = Spelling::for_pattern(&args.pattern);
+    let spelling = spelling_for(client, &args.pattern).await;
     let progress = super::progress("looking up retained values");
     let found = look_up(client, &canonical(&args.pattern), &realm, spelling).await?;
     names::refresh(client).await;

@@ -121,6 +121,41 @@ fn topics_are_accepted_in_every_spelling_and_shown_as_written() {
 }
 
 #[test]
+fn setting_makes_every_command_show_escaped_topics() {
+    const TOPIC: &str = "home.K-_c3-_bcche.light";
+    const PATTERN: &str = "home.K-_c3-_bcche.*";
+    let user = User::new();
+    let _node = user.start("node", &[]);
+    user.json(&["config", "set", "pubsub.topic_spelling", "escaped"]);
+    let mut live =
+        ["#", "home/Küche/+"].map(|pattern| user.stream(&["subscribe", pattern, "-o", "json"], "subscribed"));
+    let mut durable =
+        user.stream(&["subscribe", "--durable", "d", "home/Küche/+", "-o", "json"], "subscribed");
+    user.json(&["log", "capture", "archive", "home/Küche/+"]);
+    user.json(&["publish", "home/Küche/light", "on", "--retain"]);
+    for subscriber in live.iter_mut().chain([&mut durable]) {
+        assert_eq!(subscriber.json()["topic"], TOPIC);
+    }
+    user.wait_for(&["log", "read", "archive"], "the message", |entries| entries[0].is_object());
+    for (command, expected) in [
+        ("retained #", TOPIC),
+        ("retained home/Küche/+", TOPIC),
+        ("log read archive", TOPIC),
+        ("log captures", PATTERN),
+        ("subscriptions", PATTERN),
+        ("durable list", PATTERN),
+        ("survey", PATTERN),
+        ("events", PATTERN),
+        ("trace publish home/Küche/light on", PATTERN),
+        ("retained home.# --clear --yes", TOPIC),
+    ] {
+        let outcome = user.ctl(&command.split(' ').chain(["-o", "json"]).collect::<Vec<_>>());
+        let printed = outcome.stdout();
+        assert!(printed.contains(expected) && !printed.contains("Küche"), "{command}: {outcome:?}");
+    }
+}
+
+#[test]
 fn queue_group_shares_messages_and_survives_a_crash() {
     let user = User::new();
     let mut nodes = mesh(&user, &["a", "b", "c"]);

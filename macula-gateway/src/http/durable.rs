@@ -3,7 +3,7 @@
 use macula::Error;
 use macula::pubsub::Message;
 use macula::pubsub::durable::Backlog;
-use macula::pubsub::spelling::{Spelling, readable};
+use macula::pubsub::spelling::Spelling;
 use macula_http::answer::{Document, json, millis};
 use macula_http::durable::{self, Pull};
 use macula_http::input::{Path, Query};
@@ -92,7 +92,7 @@ pub(super) async fn pull(
     let hub = &request.hub;
     let client = request.client()?;
     let pattern = pattern(&options.pattern)?;
-    let spelling = Spelling::for_pattern(&options.pattern);
+    let spelling = hub.node.operator().spelling_for(&options.pattern);
     let admitted = hub.admit_durable(client, &name, pattern.as_str())?;
     let params = Pull {
         pattern: options.pattern,
@@ -126,7 +126,8 @@ pub(super) async fn pull(
 
 pub(super) async fn list(request: Request) -> Document<Vec<DurableStatus>> {
     let backlogs = request.hub.durable_backlogs(request.client()?);
-    json(backlogs.into_iter().map(DurableStatus::from).collect())
+    let spelling = request.hub.node.operator().spelling();
+    json(backlogs.into_iter().map(|backlog| DurableStatus::of(backlog, spelling)).collect())
 }
 
 pub(super) async fn delete(request: Request, Path(name): Path<String>) -> Document<DurableDeleted> {
@@ -146,10 +147,10 @@ impl DurableMessage {
     }
 }
 
-impl From<Backlog> for DurableStatus {
-    fn from(backlog: Backlog) -> Self {
+impl DurableStatus {
+    fn of(backlog: Backlog, spelling: Spelling) -> Self {
         let Backlog { name, patterns, messages, bytes, age, dropped, is_active, .. } = backlog;
-        let patterns = patterns.iter().map(|pattern| readable(pattern).into_owned()).collect();
+        let patterns = patterns.iter().map(|pattern| spelling.apply(pattern).into_owned()).collect();
         Self { name, patterns, messages, bytes, age_ms: age.map(millis), dropped, active: is_active }
     }
 }

@@ -109,7 +109,7 @@ pub(super) async fn subscribe(
     let retained = if options.retained { RetainedWanted::IfNew } else { RetainedWanted::No };
     for text in std::iter::once(first).chain(options.also.iter().map(String::as_str)) {
         let wanted = session::subscription(text, None, retained)?;
-        attached.adopt_spelling(text);
+        attached.adopt_spelling(request.hub.node.operator().spelling_for(text));
         attached.subscribe(wanted).await?;
     }
     attached.expire_after(SESSION_EXPIRY);

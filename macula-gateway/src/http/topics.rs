@@ -186,7 +186,7 @@ pub(super) async fn read(
     let mut found = find_retained(&request.hub, request.client()?, &pattern).await?;
     let is_complete = found.failed == 0;
     if !pattern.is_exact() {
-        let format = ValuesFormat(Spelling::for_pattern(&topic));
+        let format = ValuesFormat(node.operator().spelling_for(&topic));
         let list = if found.deferred.is_empty() {
             let values = found.values.into_iter().map(|value| format.shown(&value.topic, value.payload));
             JsonBody::whole(values.collect())

@@ -54,10 +54,10 @@ impl Attached {
         }
     }
 
-    /// Switches the session to escaped topics if the client wrote `pattern` with escapes. This outlasts the
+    /// Switches the session to escaped topics if one of its subscriptions has that `spelling`. This outlasts the
     /// connection, because a client that resumes does not subscribe again.
-    pub(crate) fn adopt_spelling(&self, pattern: &str) {
-        if Spelling::for_pattern(pattern) == Spelling::Canonical {
+    pub(crate) fn adopt_spelling(&self, spelling: Spelling) {
+        if spelling == Spelling::Canonical {
             self.session.state.lock().spelling = Spelling::Canonical;
         }
     }

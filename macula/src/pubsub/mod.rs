@@ -9,10 +9,12 @@ use std::pin::pin;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use macula_config::TopicSpelling;
 use macula_diagnostics::spans;
 use macula_proto::erase::Opaque;
 pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use macula_proto::spelling;
+use macula_proto::spelling::Spelling;
 use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
 pub use macula_pubsub::tree::LinkInfo;
 pub use macula_pubsub::{
@@ -589,6 +591,22 @@ impl Node {
 }
 
 impl Operator<'_> {
+    /// Returns the spelling in which this node's APIs report topics and patterns (`pubsub.topic_spelling`).
+    pub fn spelling(self) -> Spelling {
+        match self.config().pubsub.topic_spelling {
+            TopicSpelling::Escaped => Spelling::Canonical,
+            _ => Spelling::Readable,
+        }
+    }
+
+    /// Returns the spelling of topics for a subscriber that wrote `pattern`. See [`Spelling::for_pattern`].
+    pub fn spelling_for(self, pattern: &str) -> Spelling {
+        match self.spelling() {
+            Spelling::Readable => Spelling::for_pattern(pattern),
+            configured => configured,
+        }
+    }
+
     /// Returns the nodes that subscribe to a topic and have not answered for a second or more, though they
     /// are still connected. They may miss messages. Covers only topics that this node published to recently.
     ///

@@ -86,7 +86,7 @@ impl Consumers {
             return Err(Failure::new(ErrorCode::Overloaded, why));
         }
         let window = Arc::<Window>::default();
-        let spelling = Spelling::for_pattern(&wanted);
+        let spelling = hub.node.operator().spelling_for(&wanted);
         let forwarder = Forwarder { hub, client, responses, id, pattern, spelling, window: window.clone() };
         let task = tokio::spawn(boxed(forwarder.run(name.clone(), after)));
         self.0.insert(name, ConsumerHandle { task, window });

@@ -228,7 +228,7 @@ impl Requests {
         let Subscribe { pattern: text, group, retained } = command.rest()?;
         let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
         let wanted = Wanted { identifier: Some(id), ..subscription(&text, group, retained)? };
-        self.session.adopt_spelling(&text);
+        self.session.adopt_spelling(self.hub.node.operator().spelling_for(&text));
         let session = self.session.clone();
         let subscribing =
             async move { session.subscribe(wanted).await.map(|()| json!({})).map_err(Failure::from) };

@@ -9,5 +9,6 @@ mod proxies;
 mod requests;
 mod resume;
 mod socket;
+mod spelling;
 mod strict;
 mod tunnel;

@@ -5,7 +5,7 @@ use juniper::graphql_object;
 use macula::authorization::Right;
 use macula::coordination::LogOffset;
 use macula::pubsub::Payload;
-use macula::pubsub::spelling::readable;
+use macula::pubsub::spelling::Spelling;
 use macula_http::Failure;
 
 use super::content::Content;
@@ -34,7 +34,9 @@ pub(super) async fn read(
 ) -> Result<Option<LogPage>, Failure> {
     let page = open(caller, name)?.read(LogOffset(from)).await?;
     let Some(log) = page.log else { return Ok(None) };
-    let entries: Vec<LogEntry> = page.entries.iter().take(first).map(LogEntry::new).collect();
+    let spelling = caller.hub.node.operator().spelling();
+    let entries: Vec<LogEntry> =
+        page.entries.iter().take(first).map(|entry| LogEntry::new(entry, spelling)).collect();
     let next = entries.last().map_or(from.max(log.first.0), |entry| entry.offset + 1);
     Ok(Some(LogPage { entries, next, end: log.next.0 }))
 }
@@ -51,7 +53,7 @@ fn open(caller: &Caller, name: &str) -> Result<macula::Log, Failure> {
 }
 
 impl LogEntry {
-    fn new(entry: &macula::coordination::LogEntry) -> Self {
+    fn new(entry: &macula::coordination::LogEntry, spelling: Spelling) -> Self {
         let offset = entry.offset.0;
         let time_ms = entry.stamp.0;
         let Some(message) = entry.message() else {
@@ -62,7 +64,7 @@ impl LogEntry {
             payload = payload.header(&name, value);
         }
         let content = Content::of_message(&payload.bytes, &message.content_type, &payload.headers);
-        Self { offset, time_ms, topic: Some(readable(message.topic.as_str()).into_owned()), content }
+        Self { offset, time_ms, topic: Some(spelling.apply(message.topic.as_str()).into_owned()), content }
     }
 }
 

@@ -69,7 +69,7 @@ impl RetainedPage {
             entries.retain(|topic, _| topic.as_str() > &*after);
         }
 
-        let spelling = Spelling::for_pattern(wanted);
+        let spelling = node.operator().spelling_for(wanted);
         let mut page = Self { messages: Vec::new(), next: None, is_complete: found.failed == 0 };
         let mut bytes = 0;
         while let Some((topic, mut payload)) = entries.pop_first() {

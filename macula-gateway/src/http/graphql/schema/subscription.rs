@@ -135,7 +135,7 @@ impl LiveMessages {
             session::resume(&caller.hub, &caller.client, None, Promise::Queued, u16::MAX).await?.attached;
         session.expire_after(Duration::ZERO);
         session.subscribe(wanted).await?;
-        Ok(Self { session, spelling: Spelling::for_pattern(pattern) })
+        Ok(Self { session, spelling: caller.hub.node.operator().spelling_for(pattern) })
     }
 }
 
@@ -178,7 +178,7 @@ impl DurableMessages {
         let consumer =
             Consumer::attach(hub, client.clone(), name, pattern.clone(), after, window.clone()).await?;
         hub.graphql_windows.insert(client, name, &window);
-        Ok(Self { consumer, pattern, spelling: Spelling::for_pattern(wanted) })
+        Ok(Self { consumer, pattern, spelling: hub.node.operator().spelling_for(wanted) })
     }
 }
 
