@@ -183,7 +183,7 @@ fn invalid_patterns_come_with_a_correction() {
 fn deny_rule_that_restricts_no_allow_rule_is_a_warning() {
     for (deny, is_reported) in [
         ("Home/+/camera", true),
-        ("/home/anna/camera", true),
+        ("/garden/camera", true),
         ("home.anna/camera", true),
         ("home/anna/camera", false),
         ("+/{client}/camera", false),
