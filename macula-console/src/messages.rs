@@ -179,6 +179,12 @@ pub(crate) struct Subscribe {
 }
 
 impl Subscribe {
+    /// Returns whether the subscription affects nobody else. Queue groups take messages away from other members, and
+    /// `wait` slows publishers.
+    fn is_observer(&self) -> bool {
+        self.group.is_none() && self.lag != Some(api::Lag::Wait)
+    }
+
     fn options(&self) -> Result<SubscribeOptions, Error> {
         let mut options = SubscribeOptions::default();
         if let Some(filter) = &self.filter {
@@ -198,9 +204,7 @@ impl Subscribe {
 }
 
 pub(crate) async fn subscribe(request: Request, Query(params): Query<Subscribe>) -> Stream<SubscribeEvent> {
-    // Queue groups take messages away from other members and `wait` slows publishers, so neither is
-    // read-only.
-    if params.group.is_some() || params.lag == Some(api::Lag::Wait) {
+    if !params.is_observer() {
         request.caller.check_operator()?;
     }
     let node = &request.node;
@@ -210,12 +214,15 @@ pub(crate) async fn subscribe(request: Request, Query(params): Query<Subscribe>)
     // subscribe anyway.
     let _ = timeout(JOIN_TIMEOUT, node.arrived()).await;
     let pattern = canonical(&params.pattern).into_owned();
-    let spelling = Spelling::for_pattern(&params.pattern);
+    let spelling = node.operator().spelling_for(&params.pattern);
     let right = RequiredRight::new(node, &realm, Right::Subscribe, &pattern);
     let subscription = match params.retained {
         true => node.subscribe_with_retained(realm, &pattern, options).await?,
         false => node.subscribe_in(realm, &pattern, options).await?,
     };
+    if params.is_observer() {
+        subscription.make_observer();
+    }
     if params.look {
         node.operator().hide_from_traces(&subscription);
     }
@@ -255,8 +262,8 @@ async fn forward(
     }
 }
 
-/// A message buffered for the client. Dropping it after the socket write acknowledges the message. If the
-/// client disconnects first, the message is declined.
+/// A message buffered for the client. Unless an observer has acknowledged it already, dropping it after the socket
+/// write does so. If the client disconnects first, the message is declined.
 struct PendingMessage {
     text: Vec<u8>,
     message: Message,

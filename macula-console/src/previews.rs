@@ -85,6 +85,7 @@ pub(crate) async fn previews(request: Request, Query(params): Query<Previews>) -
     }
     let right = RequiredRight::new(node, &realm, Right::Subscribe, &pattern);
     let subscription = node.subscribe_with_retained(realm.clone(), &pattern, options).await?;
+    subscription.make_observer();
     node.operator().hide_from_traces(&subscription);
     let name = spelling::readable(&pattern).into_owned();
     let first = PreviewEvent::Subscribed { pattern, name, retained_failed: subscription.retained().failed };
@@ -103,7 +104,6 @@ async fn forward(
 ) -> Option<()> {
     let mut lost = 0;
     loop {
-        // Dropping the message acknowledges it, so a slow browser does not delay its publisher.
         let shown = preview(&subscription.recv().await?, STREAMED_BYTES_MAX);
         let lagged = subscription.lagged();
         if lagged > lost {

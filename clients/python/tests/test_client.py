@@ -24,9 +24,9 @@ async def test_messages_go_both_ways(node):
         assert "off" in await node.run("retained", "home.#")
 
 
-async def test_a_publisher_waits_until_its_message_is_handled(node):
+async def test_a_publisher_waits_until_a_group_member_has_handled_its_message(node):
     async with macula.connect(f"ws://{node.gateway}") as mesh:
-        messages = await mesh.subscribe("jobs")
+        messages = await mesh.subscribe("jobs", group="workers")
         publishing = asyncio.create_task(mesh.publish("jobs", "one", acknowledged=True))
         await anext(messages)
         assert not publishing.done()

@@ -81,6 +81,7 @@ impl TopicsInUse {
 
     async fn subscribe(&self, node: &Node, realm: Realm) -> Result<AbortOnDropHandle<()>, Error> {
         let subscription = node.subscribe_in(realm, &self.pattern, SubscribeOptions::default()).await?;
+        subscription.make_observer();
         node.operator().hide_from_traces(&subscription);
         Ok(AbortOnDropHandle::new(tokio::spawn(boxed(watch(subscription, self.stats.clone())))))
     }

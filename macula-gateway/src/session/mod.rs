@@ -133,7 +133,7 @@ pub(crate) enum Promise {
     Queued,
     /// When it is on disk, or the client has acknowledged it. Such a session outlives the gateway.
     Written,
-    /// When the client has acknowledged it.
+    /// When the client has acknowledged it, if it came through a shared subscription. Otherwise like `Queued`.
     Confirmed,
 }
 

@@ -395,6 +395,22 @@ async fn forbidden_subscriptions_are_ended_and_refused() {
 }
 
 #[tokio::test]
+async fn a_frozen_client_that_is_not_stored_neither_delays_nor_fails_publishers() {
+    for promise in [Promise::Queued, Promise::Confirmed] {
+        let node = Node::builder().listen("127.0.0.1:0").set("gateway.queue_messages_max", "10");
+        let gateway = Gateway::over(node.start().await.unwrap());
+        let (anna, _) = gateway.attach("a", SessionOptions { promise, ..brief() }).await;
+        anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
+        gateway.publish("home.door", "first", Quality::AtMostOnce).await;
+        next(&anna, 1).await;
+        for _ in 0..25 {
+            assert_eq!(gateway.publish("home.door", "open", Quality::AtLeastOnce).await.missed, 0);
+        }
+        assert_eq!(gateway.sessions.dropped(), 15);
+    }
+}
+
+#[tokio::test]
 async fn publishers_do_not_wait_for_an_offline_client() {
     let gateway = Gateway::new().await;
     let options =
@@ -405,7 +421,7 @@ async fn publishers_do_not_wait_for_an_offline_client() {
     let publishing = gateway.publish("home.door", "open", Quality::AtLeastOnce);
     let reached =
         tokio::time::timeout(Duration::from_secs(5), publishing).await.expect("publishing does not block");
-    assert_eq!(reached.missed, 1);
+    assert_eq!(reached.missed, 0);
     let (anna, resumed) = gateway.attach("a", options()).await;
     assert!(resumed.was_there);
     assert_eq!(texts(&next(&anna, 1).await), ["open"]);

@@ -402,6 +402,14 @@ impl State {
     }
 
     pub(super) fn take(&mut self, incoming: Incoming, message: &Message) {
+        // A session that is not stored only observes: publishers neither wait for it nor learn of its losses. A member
+        // of a shared subscription does not, since another member can take what it declines.
+        if message.is_awaited() && self.promise != Promise::Written && incoming.message.mesh_group().is_none()
+        {
+            let mut observed = message.clone();
+            observed.acknowledge();
+            return self.take(incoming, &observed);
+        }
         let incoming = self.adapted(incoming);
         // During a lookup, hold every message with an outbox position. Completing one also completes all
         // earlier messages from its source, so it must not overtake them.

@@ -85,6 +85,8 @@ struct State {
     parked: VecDeque<Waiting>,
     next_ticket: u64,
     closed: bool,
+    /// Whether messages are acknowledged when they are offered, whatever becomes of them.
+    is_observer: bool,
     counts: Counts,
     /// Retained values given to the subscriber. An entry is removed when a newer message arrives from the
     /// same publisher on that topic, or after [`RETAINED_MARK_TTL`].
@@ -149,10 +151,15 @@ impl Mailbox {
 
     /// Like [`offer`](Self::offer), but leaves it to the caller to [`wake`](Self::wake) the subscriber once
     /// per batch. The subscriber is still woken when the queue becomes half full or full.
-    pub(crate) fn offer_quietly(self: &Arc<Self>, message: Message, may_wait: bool) -> Offer {
+    pub(crate) fn offer_quietly(self: &Arc<Self>, mut message: Message, may_wait: bool) -> Offer {
         let mut state = self.state.lock();
         if state.closed {
             return Offer::Gone;
+        }
+        if state.is_observer
+            && let Some(receipt) = message.receipt.take()
+        {
+            receipt.received();
         }
         if state.has_marks() && state.has_newer(&message) {
             // The subscriber already has this message as a retained value.
@@ -214,6 +221,16 @@ impl Mailbox {
         // Clear the flag first, so that a concurrent offer schedules another wake-up.
         self.will_be_woken.store(false, Release);
         self.filled.notify_one();
+    }
+
+    /// Acknowledges the queued messages, and each further one when it is offered.
+    pub(crate) fn make_observer(&self) {
+        let mut state = self.state.lock();
+        state.is_observer = true;
+        let receipts = state.queue.take_receipts();
+        // Dropping receipts notifies publishers, so it must happen outside the lock.
+        drop(state);
+        receipts.iter().for_each(Receipt::received);
     }
 
     /// Raises the queue's limits until the subscriber has received its retained values.

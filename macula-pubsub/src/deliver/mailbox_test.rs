@@ -284,3 +284,22 @@ fn catching_up_subscriber_loses_nothing() {
     (16..20).for_each(|n| drop(mailbox.offer(message(n, 1), false)));
     assert_eq!(received(&mailbox), [18, 19], "the normal limit applies again");
 }
+
+#[test]
+fn an_observer_acknowledges_messages_that_it_never_receives() {
+    let mailbox = mailbox(2, 1000, LagPolicy::DropOldest);
+    let offer = |sequence| {
+        let (tracker, outcome) = Tracker::with_outcome();
+        mailbox.offer(Message { receipt: Some(tracker.receipt()), ..message(sequence, 1) }, false);
+        outcome
+    };
+    let mut earlier = offer(1);
+    assert!(earlier.try_recv().is_err());
+    mailbox.make_observer();
+    assert_eq!(earlier.try_recv(), Ok(Outcome::Taken));
+    for sequence in 2..=5 {
+        assert_eq!(offer(sequence).try_recv(), Ok(Outcome::Taken));
+    }
+    assert_eq!(mailbox.counts().lagged, 3);
+    assert_eq!(received(&mailbox), [4, 5]);
+}

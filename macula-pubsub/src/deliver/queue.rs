@@ -15,6 +15,7 @@ use std::sync::Arc;
 use macula_proto::{Name, NodeId};
 
 use crate::Message;
+use crate::deliver::receipt::Receipt;
 use crate::deliver::run::Run;
 use crate::message::Envelope;
 
@@ -179,6 +180,15 @@ impl Queue {
             self.entries.pop_front();
         }
         taken
+    }
+
+    /// Removes and returns the receipts of the queued messages.
+    pub(crate) fn take_receipts(&mut self) -> Vec<Receipt> {
+        let receipt = |entry: &mut Entry| match entry {
+            Entry::Message(message) => message.receipt.take(),
+            Entry::Run(..) => None,
+        };
+        self.entries.iter_mut().filter_map(receipt).collect()
     }
 
     /// Summarizes the queued messages by topic.

@@ -117,6 +117,15 @@ impl Subscription {
         self.subscriber.mailbox.try_recv()
     }
 
+    /// Makes this subscription an observer, which acknowledges each message as soon as it arrives.
+    ///
+    /// Publishers then neither wait until the application has received a message, nor learn that it was dropped from
+    /// a full queue. Only [`lagged`](Self::lagged) reports such losses. Use this for displays and monitors, which must
+    /// not affect what they watch.
+    pub fn make_observer(&self) {
+        self.subscriber.mailbox.make_observer();
+    }
+
     /// Returns the subscription's id.
     pub fn id(&self) -> SubscriptionId {
         self.subscriber.id
