@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use macula::Name;
 use macula::plugin::{LogLevel, LogLine, PluginCounts, PluginState, PluginStatus};
+use macula::pubsub::spelling::readable;
 use macula_proto::{Events, report};
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::counter::Counter;
@@ -54,6 +55,8 @@ struct Errors {
     by_kind: BTreeMap<&'static str, u64>,
     last: Option<(Instant, String)>,
     reported: Option<Instant>,
+    /// The time at which a denied message was last logged.
+    denied: Option<Instant>,
 }
 
 impl Monitor {
@@ -178,6 +181,20 @@ impl Monitor {
     pub(crate) fn drop_messages(&self, count: u64, cause: &str) {
         self.dropped.inc_by(count);
         self.warn(format_args!("dropped {count} messages, {cause}"));
+    }
+
+    /// Counts a message that the plugin may not read. The policy intends this, so it does not affect the node's health.
+    pub(crate) fn skip_denied(&self, topic: &Name) {
+        self.dropped.inc();
+        let mut errors = self.errors.lock();
+        if errors.denied.is_none_or(|at| at.elapsed() >= ERROR_PERIOD) {
+            errors.denied = Some(Instant::now());
+            let topic = readable(topic.as_str());
+            self.log(
+                LogLevel::Warning,
+                format_args!("skipping messages that the policy denies, such as on `{topic}`"),
+            );
+        }
     }
 
     fn warn(&self, error: impl Display) {

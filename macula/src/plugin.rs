@@ -170,7 +170,7 @@ pub struct PluginCounts {
     pub outputs: u64,
     /// Number of inputs and outputs that failed.
     pub errors: u64,
-    /// Number of messages that were dropped because the plugin did not keep up.
+    /// Number of messages that were dropped because the plugin did not keep up or may not read them.
     pub dropped: u64,
 }
 

@@ -66,11 +66,12 @@ pub(crate) async fn run(shared: Arc<Shared>, started: oneshot::Sender<()>) {
     }));
     loop {
         let is_enabled = reconciler.node.operator().config().plugins.enabled;
+        let has_problems = !shared.problems.lock().is_empty();
         tokio::select! {
             biased;
             () = shared.stop.cancelled() => break,
             () = shared.changed.notified() => {}
-            () = sleep(REVIEW_INTERVAL), if is_enabled => {}
+            () = sleep(REVIEW_INTERVAL), if is_enabled || has_problems => {}
         }
         reconciler.reconcile().await;
     }
@@ -157,13 +158,16 @@ impl Reconciler {
         let is_selected = release.as_ref().is_some_and(|release| matches(&release.spec));
         // A node that has lost a tag may get it back, so only a deployment deletes the plugin's data.
         let is_moved =
-            !is_selected && record.active.as_ref().is_none_or(|active| matches(&active.release.spec));
+            !is_selected && record.active.as_ref().is_some_and(|active| matches(&active.release.spec));
         let is_obsolete =
             |installed| installed != record.deployment.incarnation || release.is_none() || is_moved;
         if record.installed.is_some_and(is_obsolete) && !self.uninstall(record).await {
             return;
         }
         let Some(release) = release.filter(|_| is_selected && is_enabled) else {
+            if record.installed.is_some() {
+                self.report_parked(name, is_enabled);
+            }
             return self.unassign(name).await;
         };
 
@@ -194,6 +198,29 @@ impl Reconciler {
                 Ok(runner) => _ = self.runners.insert(name.to_owned(), runner),
                 Err(error) => monitor.set_latest(number, Some(format!("cannot start a thread: {error}"))),
             },
+        }
+    }
+
+    /// Reports the durable subscription of a plugin that this node no longer runs, if it has one.
+    fn report_parked(&mut self, name: &str, is_enabled: bool) {
+        let subscription = runner::subscription_name(name);
+        if self
+            .node
+            .operator()
+            .backlogs()
+            .iter()
+            .any(|backlog| backlog.is_local && backlog.name == subscription)
+        {
+            let (cause, remedy) = match is_enabled {
+                true => ("this node lacks its tags", "restore the tags"),
+                false => ("`plugins.enabled` is not set", "set `plugins.enabled`"),
+            };
+            self.problems.push((
+                format!(
+                    "plugin `{name}` is not running because {cause}, but messages are still stored for it"
+                ),
+                format!("{remedy}, or delete the messages with `macula_ctl durable delete {subscription}`"),
+            ));
         }
     }
 

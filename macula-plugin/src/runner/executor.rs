@@ -22,10 +22,6 @@ use crate::sandbox::{Fault, Guest, GuestState, Handler, Input, Outcome, Output, 
 /// Maximum number of plugins through which a message may pass.
 const PATH_MAX: usize = 8;
 
-/// Pause after the second trap in a row. It doubles with each further one.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-
 pub(super) struct Executor {
     plugin: Rc<Plugin>,
     /// Shared with the validator, which runs while the worker waits.
@@ -34,8 +30,8 @@ pub(super) struct Executor {
     own_headers: Headers,
     /// The part of an output's id that does not depend on its input.
     id_prefix: Sha256,
-    traps_in_a_row: u32,
-    pause: Option<Duration>,
+    /// The duration of the last handler, if it has trapped.
+    trap: Option<Duration>,
 }
 
 impl Executor {
@@ -47,15 +43,13 @@ impl Executor {
             guest: Rc::new(RefCell::new(guest)),
             own_headers: Payload::default().header(PATH_HEADER, name.clone()).headers,
             id_prefix: Sha256::new_with_prefix(format!("{name} {} {node} ", plugin.incarnation)),
-            traps_in_a_row: 0,
-            pause: None,
+            trap: None,
             plugin,
         }
     }
 
-    pub(super) fn replace(&mut self, guest: Guest) {
+    pub(super) fn replace(&self, guest: Guest) {
         self.guest.replace(guest);
-        self.traps_in_a_row = 0;
     }
 
     /// Continues with another node's state, in a new instance.
@@ -69,9 +63,9 @@ impl Executor {
         access(self.guest.borrow_mut().state())
     }
 
-    /// Returns the end of the pause that the last input has earned, if any.
-    pub(super) fn take_pause(&mut self) -> Option<Instant> {
-        self.pause.take().map(|pause| Instant::now() + pause)
+    /// Returns the time that the last input has taken, if it has trapped or exceeded a limit.
+    pub(super) const fn take_trap(&mut self) -> Option<Duration> {
+        self.trap.take()
     }
 
     pub(super) fn is_own_output(&self, message: &Incoming) -> bool {
@@ -81,9 +75,6 @@ impl Executor {
     }
 
     pub(super) fn message(&mut self, message: Incoming, errors: Option<&Name>, batch: &mut Batch) {
-        if self.is_own_output(&message) {
-            return;
-        }
         let Incoming { input, is_acknowledged, position, .. } = message;
         let path = match self.extend_path(&input) {
             Ok(path) => path,
@@ -107,8 +98,8 @@ impl Executor {
 
     pub(super) fn call(&mut self, input: Input, batch: &mut Batch) -> Result<Payload, Fault> {
         let outcome = self.run(Handler::Call, input);
-        // Calls are never paused, since their number is limited and their callers have deadlines.
-        self.pause = None;
+        // Calls are never throttled, since their number is limited and their callers have deadlines.
+        self.trap = None;
         let Outcome { outputs, reply, .. } = outcome?;
         self.push_all(outputs, batch);
         Ok(reply.unwrap_or_default())
@@ -127,15 +118,9 @@ impl Executor {
     }
 
     fn run(&mut self, handler: Handler, input: Input) -> Result<Outcome, Fault> {
+        let started = Instant::now();
         let result = run(&mut self.guest.borrow_mut(), &self.plugin.monitor, handler, input);
-        match result {
-            Ok(_) | Err(Fault::Returned(_)) => self.traps_in_a_row = 0,
-            Err(_) => {
-                let doublings = self.traps_in_a_row.checked_sub(1);
-                self.pause = doublings.map(|doublings| PAUSE_MAX.min(PAUSE_MIN * (1 << doublings.min(16))));
-                self.traps_in_a_row = self.traps_in_a_row.saturating_add(1);
-            }
-        }
+        self.trap = (!matches!(result, Ok(_) | Err(Fault::Returned(_)))).then(|| started.elapsed());
         result
     }
 

@@ -1,7 +1,7 @@
 //! Runs one plugin on a thread of its own.
 //!
 //! ```text
-//!   source ── messages ─┐                      ┌─► outlet ── publishes the outputs
+//!   source ─► throttle ─┐                      ┌─► outlet ── publishes the outputs
 //!   procedures ─ calls ─┼─► worker ─► executor ┤
 //!   timer ────── ticks ─┘     │         ▲      └─► checkpoint ─► journal: state and progress
 //!                        leadership   validator ◄── gateway
@@ -18,6 +18,7 @@ mod outlet;
 mod procedures;
 mod progress;
 mod source;
+mod throttle;
 mod validator;
 mod worker;
 
@@ -29,6 +30,7 @@ use std::{io, thread};
 use macula::Node;
 use macula::authorization::{Principal, Right};
 use macula::plugin::{OBJECT_PREFIX, PluginSpec};
+use macula::pubsub::Pattern;
 use macula::pubsub::spelling::readable;
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
@@ -187,21 +189,42 @@ impl Runner {
 }
 
 impl Plugin {
-    /// Checks a right of the plugin's user.
-    fn check(&self, right: Right, names: &str) -> Result<(), Failure> {
+    /// Returns whether the plugin's user has a right.
+    fn allows(&self, right: Right, names: &str) -> bool {
         let operator = self.node.operator();
         // Generation 0 means that there has never been a policy.
-        if operator.policy_generation() == 0
+        operator.policy_generation() == 0
             || operator.allows(&self.principal, &self.node.realm(), right, names)
-        {
-            return Ok(());
-        }
-        Err(Failure::Refused(format!(
+    }
+
+    /// Checks a right of the plugin's user.
+    fn check(&self, right: Right, names: &str) -> Result<(), Failure> {
+        if self.allows(right, names) { Ok(()) } else { Err(self.refusal(right, names)) }
+    }
+
+    /// Checks that the plugin's user has `right` to some topics of each pattern. It may lack a pattern that is a single
+    /// topic, provided that another pattern remains.
+    fn check_patterns(&self, right: Right, patterns: &[Pattern]) -> Result<(), Failure> {
+        let operator = self.node.operator();
+        let is_lost = |pattern: &&Pattern| {
+            !self.allows(right, pattern.as_str())
+                && operator
+                    .allowed_parts(&self.principal, &self.node.realm(), right, pattern.as_str())
+                    .is_empty()
+        };
+        let lost: Vec<&Pattern> = patterns.iter().filter(is_lost).collect();
+        let is_needed =
+            |pattern: &&&Pattern| lost.len() == patterns.len() || pattern.as_str().contains(['*', '#']);
+        lost.iter().find(is_needed).map_or(Ok(()), |pattern| Err(self.refusal(right, pattern.as_str())))
+    }
+
+    fn refusal(&self, right: Right, names: &str) -> Failure {
+        Failure::Refused(format!(
             "the policy lacks `{} = [\"{}\"]` in `[user.\"plugin:{}\"]`, or denies it",
             right.key(),
             readable(names),
             self.monitor.name
-        )))
+        ))
     }
 }
 

@@ -24,6 +24,12 @@ pub(super) struct Position {
     pub(super) sequence: u64,
 }
 
+/// A message that has been read but not processed, together with the sequence numbers since the previous one.
+pub(super) struct Claim {
+    first: u64,
+    position: Position,
+}
+
 /// A range of a stream in which every message for the plugin has been processed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Span {
@@ -50,7 +56,7 @@ pub(super) struct Progress {
 struct Spans {
     /// The last sequence number of each span, by its first. Spans do not overlap.
     ranges: BTreeMap<u64, u64>,
-    /// The subscription's previous message. It has had none in between, so the next one extends the same span.
+    /// The subscription's previous message. It has had none in between, so the next one claims that range.
     previous: Option<u64>,
     changed: u64,
 }
@@ -66,16 +72,20 @@ impl Progress {
         (position.sequence <= *last).then_some(*first..=*last)
     }
 
-    /// Records the subscription's next message, and returns whether it is new.
-    pub(super) fn add(&mut self, position: Position) -> bool {
+    /// Records the subscription's next message. Returns `None` if it has been processed already.
+    pub(super) fn claim(&mut self, position: Position) -> Option<Claim> {
         let Position { stream, sequence } = position;
-        let is_new = !self.contains(position);
         let previous = self.streams.entry(stream).or_default().previous.replace(sequence);
-        if is_new {
-            let first = self.insert(stream, previous.unwrap_or(sequence).min(sequence), sequence);
-            self.unsaved.insert(Position { stream, sequence: first });
-        }
-        is_new
+        let first =
+            previous.filter(|previous| *previous < sequence).map_or(sequence, |previous| previous + 1);
+        (!self.contains(position)).then_some(Claim { first, position })
+    }
+
+    /// Records that a message has been processed. Claims can be completed in any order.
+    pub(super) fn complete(&mut self, claim: &Claim) {
+        let Position { stream, sequence } = claim.position;
+        let first = self.insert(stream, claim.first, sequence);
+        self.unsaved.insert(Position { stream, sequence: first });
     }
 
     /// Records that the subscription may have missed messages, which another node could still process.
@@ -115,13 +125,13 @@ impl Progress {
         }
     }
 
-    /// Merges a span with those that it overlaps, and returns the start of the result.
+    /// Merges a span with those that it overlaps or adjoins, and returns the start of the result.
     fn insert(&mut self, stream: Stream, mut first: u64, mut last: u64) -> u64 {
         self.clock += 1;
         let spans = self.streams.entry(stream).or_default();
         spans.changed = self.clock;
-        while let Some((&start, &end)) =
-            spans.ranges.range(..=last).next_back().filter(|(_, end)| **end >= first)
+        while let Some((&start, &end)) = spans.ranges.range(..=last.saturating_add(1)).next_back()
+            && end.saturating_add(1) >= first
         {
             spans.ranges.remove(&start);
             first = first.min(start);
@@ -149,6 +159,13 @@ mod tests {
         Position { stream: Stream { publisher: NodeId::from_bytes([1; 32]), run }, sequence }
     }
 
+    impl Progress {
+        /// Processes the subscription's next message, and returns whether it is new.
+        fn add(&mut self, position: Position) -> bool {
+            self.claim(position).inspect(|claim| self.complete(claim)).is_some()
+        }
+    }
+
     proptest! {
         /// Nodes take turns, and each has an arbitrary contiguous part of the messages.
         #[test]
@@ -170,6 +187,20 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_held_message_stays_unprocessed_and_later_closes_its_hole() {
+        let mut progress = Progress::default();
+        progress.add(position(7, 1));
+        let held = progress.claim(position(7, 4)).unwrap();
+        progress.add(position(7, 9));
+        let mut restarted = Progress::default();
+        restarted.restore(&progress.take_changes());
+        assert_eq!([1, 4, 9].map(|sequence| restarted.contains(position(7, sequence))), [true, false, true]);
+        progress.complete(&held);
+        restarted.restore(&progress.take_changes());
+        assert_eq!(restarted.span_of(position(7, 4)), Some(1..=9));
     }
 
     #[test]

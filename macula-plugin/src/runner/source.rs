@@ -39,6 +39,14 @@ pub(super) struct Incoming {
     pub(super) receipt: Option<Receipt>,
 }
 
+impl Incoming {
+    /// Returns the size of the payload and the headers, in bytes.
+    pub(super) fn size(&self) -> usize {
+        let payload = &self.input.payload;
+        payload.bytes.len() + payload.headers.iter().map(|(_, value)| value.len()).sum::<usize>()
+    }
+}
+
 /// A durable message that is delivered again unless it is acknowledged explicitly.
 pub(super) struct Receipt(Message);
 
@@ -152,6 +160,11 @@ impl Source {
         count > 0
     }
 
+    /// Hands the durable messages that wait here back to the subscription, which delivers them again in order.
+    pub(super) fn rewind(&mut self) {
+        self.pending.clear();
+    }
+
     /// Ends a live subscription, and returns whether it has left a message to pop.
     pub(super) fn take_remaining(&mut self) -> bool {
         let Kind::Live(live) = &mut self.kind else { return false };
@@ -160,12 +173,12 @@ impl Source {
         !self.pending.is_empty()
     }
 
-    /// Counts the live messages that will not be processed.
-    pub(super) fn close(&mut self, plugin: &Plugin) {
+    /// Counts the live messages that will not be processed, including `held` ones that have left the source.
+    pub(super) fn close(&mut self, plugin: &Plugin, held: u64) {
         let Kind::Live(live) = &self.kind else { return };
-        let count = self.pending.len() + live.queue.content.lock().messages.len();
+        let count = held + (self.pending.len() + live.queue.content.lock().messages.len()) as u64;
         if count > 0 {
-            plugin.monitor.drop_messages(count as u64, "because the plugin stopped");
+            plugin.monitor.drop_messages(count, "because the plugin stopped");
         }
     }
 }
@@ -213,7 +226,9 @@ impl Live {
         let feed = plugin
             .node
             .feed(&SubscribeOptions { queue_messages: QUEUE_MESSAGES, ..SubscribeOptions::default() });
-        let handle = if is_local { feed.handle().unannounced() } else { feed.handle().clone() };
+        // A topic that is denied to the node must not stop the plugin either.
+        let handle = feed.handle().partial();
+        let handle = if is_local { handle.unannounced() } else { handle };
         let queue = Arc::<Queue>::default();
         let only_from = is_local.then(|| plugin.node.node_id());
         let intake =
@@ -266,10 +281,10 @@ impl Queue {
             while (content.messages.len() >= QUEUE_MESSAGES.get() || content.bytes > QUEUE_BYTES)
                 && let Some(oldest) = content.messages.pop_front()
             {
-                content.bytes -= size(&oldest);
+                content.bytes -= oldest.size();
                 dropped += 1;
             }
-            content.bytes += size(&message);
+            content.bytes += message.size();
             content.messages.push_back(message);
         }
         drop(content);
@@ -288,18 +303,13 @@ impl Queue {
             && content.bytes >= remaining_bytes
             && let Some(message) = content.messages.pop_front()
         {
-            content.bytes -= size(&message);
+            content.bytes -= message.size();
             pending.push_back(message);
         }
         if content.messages.is_empty() {
             content.messages.shrink_to(4 * READ_MESSAGES);
         }
     }
-}
-
-fn size(message: &Incoming) -> usize {
-    let payload = &message.input.payload;
-    payload.bytes.len() + payload.headers.iter().map(|(_, value)| value.len()).sum::<usize>()
 }
 
 fn to_input(message: &Message) -> Input {

@@ -66,10 +66,12 @@ pub(super) fn bind(plugin: &Rc<Plugin>, guest: &Rc<RefCell<Guest>>, patterns: &[
 
 async fn answer(plugin: Rc<Plugin>, guest: Rc<RefCell<Guest>>, mut queue: mpsc::Receiver<Request>) {
     while let Some(Request { input, verdict }) = queue.recv().await {
-        // If the policy has just changed, the worker is about to stop.
-        let may_read =
-            input.topic.as_ref().is_some_and(|topic| plugin.check(Right::Subscribe, topic.as_str()).is_ok());
-        if may_read && !verdict.is_closed() {
+        if let Some(topic) = &input.topic
+            && !plugin.allows(Right::Subscribe, topic.as_str())
+        {
+            plugin.monitor.skip_denied(topic);
+            let _ = verdict.send(Ok(()));
+        } else if !verdict.is_closed() {
             let result = executor::run(&mut guest.borrow_mut(), &plugin.monitor, Handler::Validate, input);
             let _ = verdict.send(result.map(drop).map_err(|fault| fault.to_string()));
             yield_now().await;

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use macula::Name;
 use macula::authorization::Right;
 use macula::plugin::PluginSpec;
 use tokio::task::yield_now;
@@ -17,7 +18,9 @@ use super::executor::Executor;
 use super::leadership::Leadership;
 use super::outlet::{Batch, Outlet};
 use super::procedures::{PendingCall, Procedures};
-use super::source::{Receipt, Source};
+use super::progress::Claim;
+use super::source::{Incoming, Receipt, Source};
+use super::throttle::Throttle;
 use super::{Failure, Launch, Plugin, can_swap, or_pending, sleep_until_some, validator};
 use crate::bindings::Bindings;
 use crate::sandbox::{Guest, GuestState, Module};
@@ -41,6 +44,7 @@ pub(super) struct Worker {
     started: Instant,
     executor: Executor,
     source: Source,
+    throttle: Throttle<Claimed>,
     procedures: Procedures,
     outlet: Outlet,
     checkpoint: Checkpoint,
@@ -52,7 +56,17 @@ pub(super) struct Worker {
     policy_generation: u64,
     /// The time until which no messages or ticks are processed.
     resume_at: Option<Instant>,
+    /// Whether the last tick has trapped, so that ticks are skipped while the throttle's budget is used up.
+    has_tick_trapped: bool,
     save_at: Option<Instant>,
+}
+
+/// A message that has left the source and has yet to be processed.
+struct Claimed {
+    topic: Name,
+    message: Incoming,
+    /// Set for a durable message.
+    claim: Option<Claim>,
 }
 
 pub(super) enum Event {
@@ -78,6 +92,7 @@ impl Worker {
         let mut worker = Self {
             executor: Executor::new(plugin.clone(), guest, spec),
             source: Source::new(&plugin, spec),
+            throttle: Throttle::new(Instant::now()),
             procedures: Procedures::new(),
             outlet: Outlet::new(plugin.clone(), spec),
             checkpoint,
@@ -86,6 +101,7 @@ impl Worker {
             review: timer(REVIEW_INTERVAL),
             policy_generation,
             resume_at: None,
+            has_tick_trapped: false,
             save_at: None,
             started: Instant::now(),
             bindings: Bindings::default(),
@@ -113,6 +129,7 @@ impl Worker {
         self.bind(bindings).await?;
         self.executor.replace(guest);
         self.launch = launch;
+        self.throttle.refill(Instant::now());
         self.resume_at = None;
         Ok(())
     }
@@ -125,6 +142,7 @@ impl Worker {
         let patterns = if is_active || self.spec().durable { &bindings.on[..] } else { &[] };
         if self.source.subscribe(&self.plugin, patterns).await? {
             self.checkpoint.progress.interrupt();
+            self.return_held();
         }
         self.procedures.commit(registered);
         if bindings.every != self.bindings.every {
@@ -133,6 +151,14 @@ impl Worker {
         validator::bind(&self.plugin, &self.executor.guest, &bindings.validate);
         self.bindings = bindings;
         Ok(())
+    }
+
+    /// Lets a durable subscription deliver the held messages again, and those that follow them.
+    fn return_held(&mut self) {
+        if self.spec().durable && self.throttle.clear() > 0 {
+            self.source.rewind();
+            self.checkpoint.progress.interrupt();
+        }
     }
 
     pub(super) const fn launch(&self) -> &Launch {
@@ -154,12 +180,15 @@ impl Worker {
     /// Waits for the next event. Cancel-safe.
     pub(super) async fn next_event(&mut self) -> Event {
         let is_paused = self.resume_at.is_some();
-        let takes_messages = !is_paused && (self.is_active() || self.spec().durable);
-        let takes_ticks = !is_paused && self.is_active();
+        let takes_messages =
+            !is_paused && !self.throttle.is_overfull() && (self.is_active() || self.spec().durable);
+        let is_running = !is_paused && self.is_active();
+        let held_due_at = self.throttle.due_at(Instant::now());
         tokio::select! {
             ready = self.source.ready(&self.plugin), if takes_messages => Event::Messages(ready),
+            () = sleep_until_some(held_due_at), if is_running => Event::Messages(Ok(())),
             call = self.procedures.next() => Event::Call(call),
-            _ = or_pending(self.timer.as_mut().map(Interval::tick)), if takes_ticks => Event::Tick,
+            _ = or_pending(self.timer.as_mut().map(Interval::tick)), if is_running => Event::Tick,
             () = or_pending(self.leadership.as_mut().map(Leadership::changed)) => Event::Election,
             () = sleep_until_some(self.resume_at) => Event::Resume,
             () = sleep_until_some(self.save_at) => Event::Save,
@@ -197,24 +226,70 @@ impl Worker {
         let deadline = std::time::Instant::now() + BATCH_TIME;
         let mut batch = Batch::default();
         let mut receipts = Vec::new();
-        while let Some(mut message) = self.source.pop() {
-            receipts.extend(message.receipt.take());
-            let progress = &mut self.checkpoint.progress;
-            if message.follows_gap {
-                progress.interrupt();
+        let mut outcome = Ok(());
+        while let Some(mut next) = self.next_message(&mut receipts) {
+            let is_readable = self.may_read(&next.topic);
+            // The plugin may just have lost the whole pattern, and then its backlog must stay.
+            if !is_readable && let Err(failure) = check_rights(&self.plugin, &self.bindings, self.spec()) {
+                outcome = Err(failure);
+                break;
             }
-            if message.position.is_some_and(|position| !progress.add(position)) {
-                continue;
+            receipts.extend(next.message.receipt.take());
+            next.claim.iter().for_each(|claim| self.checkpoint.progress.complete(claim));
+            match is_readable {
+                _ if self.executor.is_own_output(&next.message) => {}
+                true => self.run_message(next, &mut batch),
+                false => self.plugin.monitor.skip_denied(&next.topic),
             }
-            self.executor.message(message, self.bindings.errors.as_ref(), &mut batch);
-            self.resume_at = self.executor.take_pause();
             if batch.is_full() || self.resume_at.is_some() || std::time::Instant::now() > deadline {
                 break;
             }
         }
         self.finish(batch, false).await?;
         receipts.into_iter().for_each(Receipt::acknowledge);
-        Ok(())
+        outcome
+    }
+
+    /// Returns the next message that the throttle lets pass. Adds those that were processed earlier to `receipts`.
+    fn next_message(&mut self, receipts: &mut Vec<Receipt>) -> Option<Claimed> {
+        let now = Instant::now();
+        let mut next = self.throttle.release(now);
+        while next.is_none() && !self.throttle.is_overfull() {
+            let message = self.source.pop()?;
+            let progress = &mut self.checkpoint.progress;
+            if message.follows_gap {
+                progress.interrupt();
+            }
+            let claim = message.position.and_then(|position| progress.claim(position));
+            let is_new = claim.is_some() || message.position.is_none();
+            let Some(topic) = message.input.topic.clone().filter(|_| is_new) else {
+                receipts.extend(message.receipt);
+                continue;
+            };
+            let bytes = message.size();
+            next = self.throttle.admit(&topic.clone(), Claimed { topic, message, claim }, bytes, now);
+            // A durable plugin loses nothing, so it stops reading instead.
+            if !self.spec().durable && self.throttle.is_overfull() {
+                self.plugin
+                    .monitor
+                    .drop_messages(self.throttle.shed(), "because the plugin keeps trapping on their topic");
+            }
+        }
+        next
+    }
+
+    fn may_read(&self, topic: &Name) -> bool {
+        self.plugin.allows(Right::Subscribe, topic.as_str())
+            && (!self.spec().durable || self.plugin.allows(Right::Durable, topic.as_str()))
+    }
+
+    fn run_message(&mut self, claimed: Claimed, batch: &mut Batch) {
+        let Claimed { topic, message, .. } = claimed;
+        self.executor.message(message, self.bindings.errors.as_ref(), batch);
+        match self.executor.take_trap() {
+            Some(took) => self.resume_at = self.throttle.trapped(topic, took, Instant::now()),
+            None => self.throttle.passed(&topic),
+        }
     }
 
     async fn answer(&mut self, call: PendingCall) -> Result<(), Failure> {
@@ -227,9 +302,14 @@ impl Worker {
     }
 
     async fn tick(&mut self) -> Result<(), Failure> {
+        if self.has_tick_trapped && self.throttle.exhausted_until(Instant::now()).is_some() {
+            return Ok(());
+        }
         let mut batch = Batch::default();
         self.executor.tick(&mut batch);
-        self.resume_at = self.executor.take_pause();
+        let trap = self.executor.take_trap();
+        trap.into_iter().for_each(|took| self.throttle.charge(took, Instant::now()));
+        self.has_tick_trapped = trap.is_some();
         self.finish(batch, false).await
     }
 
@@ -264,6 +344,8 @@ impl Worker {
     }
 
     async fn follow_election(&mut self) -> Result<(), Failure> {
+        // Another node may process them, or has done so.
+        self.return_held();
         let Some(leadership) = &mut self.leadership else { return Ok(()) };
         if let Some(token) = leadership.begin_term() {
             let state = self.checkpoint.take_over(token).await?;
@@ -309,7 +391,7 @@ impl Worker {
 
     pub(super) async fn close(mut self) {
         self.plugin.monitor.set_validator(None);
-        self.source.close(&self.plugin);
+        self.source.close(&self.plugin, self.throttle.clear());
         // In the other modes, unsaved changes belong to a step that was interrupted.
         if !self.spec().durable && !self.spec().single {
             self.save_or_postpone().await;
@@ -332,12 +414,12 @@ fn instantiate(plugin: &Plugin, launch: &Launch, state: GuestState) -> Result<(B
     Ok((bindings, guest))
 }
 
+/// Checks the rights without which the plugin cannot run. Each message's topic is checked when it is read.
 fn check_rights(plugin: &Plugin, bindings: &Bindings, spec: &PluginSpec) -> Result<(), Failure> {
-    for pattern in bindings.on.iter().chain(&bindings.validate) {
-        plugin.check(Right::Subscribe, pattern.as_str())?;
-    }
-    for pattern in bindings.on.iter().filter(|_| spec.durable) {
-        plugin.check(Right::Durable, pattern.as_str())?;
+    plugin.check_patterns(Right::Subscribe, &bindings.on)?;
+    plugin.check_patterns(Right::Subscribe, &bindings.validate)?;
+    if spec.durable {
+        plugin.check_patterns(Right::Durable, &bindings.on)?;
     }
     bindings.serve.iter().try_for_each(|procedure| plugin.check(Right::Register, procedure.as_str()))
 }

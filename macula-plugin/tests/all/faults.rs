@@ -73,8 +73,38 @@ async fn a_stuck_plugin_delays_no_publisher_and_its_losses_are_counted() {
             host.node.publish_acknowledged(message, Duration::from_secs(30)).await.unwrap().is_complete()
         );
     }
-    let counts = host.plugins.statuses()["stuck"].counts.unwrap();
-    assert!(counts.inputs < 100 && counts.dropped > 0, "{counts:?}");
+    host.wait_status("stuck", |status| status.counts.unwrap().dropped > 0).await;
+    host.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn messages_that_trap_wait_for_those_of_other_topics_and_survive_a_restart() {
+    const LOOPS: u64 = 100;
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path(), "a");
+    let host = Host::start(node()).await;
+    let mut archive = host.archive("out").await;
+    let mut options = spec("raw.*", "out");
+    options.durable = true;
+    host.run("bad", faulty(), options).await;
+    for _ in 0..LOOPS {
+        host.store("raw.attic", "loop").await;
+    }
+    host.store("raw.attic", "b").await;
+    host.store("raw.boiler", "a").await;
+    // Each output is the previous input that has passed.
+    assert_eq!(next_stored(&mut archive).await, "-");
+    let errors = host.plugins.statuses()["bad"].counts.unwrap().errors;
+    assert!(errors < LOOPS / 2, "{errors}");
+    host.wait_status("bad", |status| status.counts.unwrap().errors > errors).await;
+    drop(archive);
+    host.node.shutdown().await;
+
+    let host = Host::start(node().set("plugins.fuel_max", "10000")).await;
+    let mut archive = host.archive("out").await;
+    assert_eq!(next_stored(&mut archive).await, "a");
+    host.store("raw.boiler", "c").await;
+    assert_eq!(next_stored(&mut archive).await, "b");
     host.node.shutdown().await;
 }
 

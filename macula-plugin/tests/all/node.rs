@@ -160,6 +160,78 @@ async fn a_plugin_has_only_its_own_rights() {
     host.node.shutdown().await;
 }
 
+/// Lets the node do everything, and the plugin `copy` publish on `out` and do what `rules` add.
+fn set_rights(host: &Host, rules: &str) {
+    let text = format!(
+        "[all_nodes]\npublish = ['#']\nsubscribe = ['#']\ndurable = ['#']\n\
+         [user.'plugin:copy']\npublish = ['out']\n{rules}"
+    );
+    host.node.operator().set_policy(Some(Policy::parse("test", &text).unwrap()));
+}
+
+const ALL_BUT_THE_SECRET: &str =
+    "subscribe = ['raw.#']\ndurable = ['raw.#']\ndeny_subscribe = ['raw.secret']";
+
+#[tokio::test]
+async fn a_deny_rule_hides_only_its_topic() {
+    for (patterns, durable) in [("raw.#", false), ("raw.#", true), ("raw.secret raw.public", true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let host = Host::start(builder(dir.path(), "a")()).await;
+        let mut archive = host.archive("out").await;
+        let mut options = spec("", "out");
+        options.on.extend(patterns.split(' ').map(String::from));
+        options.durable = durable;
+        host.run("copy", forwarder(""), options).await;
+        set_rights(&host, ALL_BUT_THE_SECRET);
+        host.store("raw.secret", "code").await;
+        host.store("raw.public", "weather").await;
+        assert_eq!(next_stored(&mut archive).await, "weather");
+        let counts = host.plugins.statuses()["copy"].counts.unwrap();
+        assert_eq!((counts.inputs, counts.dropped), (1, 1));
+        assert_eq!(host.plugins.problems(), []);
+        host.node.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_plugin_that_loses_its_pattern_keeps_its_backlog() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = Host::start(builder(dir.path(), "a")()).await;
+    let mut archive = host.archive("out").await;
+    let mut options = spec("raw.#", "out");
+    options.durable = true;
+    host.run("copy", forwarder(""), options).await;
+    set_rights(&host, "");
+    host.store("raw.secret", "code").await;
+    host.store("raw.public", "weather").await;
+    host.wait_warning(r#"lacks `subscribe = ["raw.#"]`"#).await;
+    set_rights(&host, ALL_BUT_THE_SECRET);
+    assert_eq!(next_stored(&mut archive).await, "weather");
+    host.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_start_without_plugins_keeps_and_reports_the_backlog() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path(), "a");
+    let host = Host::start(node().tag("site", "home")).await;
+    let mut options = spec("raw.t", "out");
+    options.tags.insert("site".into(), "home".into());
+    options.durable = true;
+    host.run("copy", forwarder(""), options).await;
+    drop(host.archive("out").await);
+    host.node.shutdown().await;
+
+    let host = Host::start(node().set("plugins.enabled", "false")).await;
+    host.store("raw.t", "meanwhile").await;
+    host.wait_warning("`plugins.enabled` is not set").await;
+    host.node.shutdown().await;
+
+    let host = Host::start(node().tag("site", "home")).await;
+    assert_eq!(next_stored(&mut host.archive("out").await).await, "meanwhile");
+    host.node.shutdown().await;
+}
+
 #[tokio::test]
 async fn a_validator_judges_only_its_topics_and_is_in_place_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
@@ -185,6 +257,11 @@ async fn a_validator_judges_only_its_topics_and_is_in_place_after_a_restart() {
     let rejection = Rejection::Invalid { plugin: "check".into(), reason: "anna".into() };
     assert_eq!(validate("tele.lamp", "x").unwrap().await, Err(rejection));
     host.wait_metric(r#"macula_plugin_rejected_total{plugin="check"} 1"#).await;
+
+    let policy = "[user.'plugin:check']\nsubscribe = ['tele.#']\ndeny_subscribe = ['tele.lock']";
+    host.node.operator().set_policy(Some(Policy::parse("test", policy).unwrap()));
+    assert_eq!(validate("tele.lock", "x").unwrap().await, Ok(()));
+    assert!(validate("tele.lamp", "x").unwrap().await.is_err());
     host.node.shutdown().await;
 }
 
