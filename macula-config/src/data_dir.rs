@@ -24,6 +24,7 @@
 //!  ├── durable/               the outbox, and the queues of durable subscriptions
 //!  ├── plugins/               the plugins' deployments, modules and state
 //!  ├── gateway.redb           sessions of gateway clients
+//!  ├── gateway.redb.reserve   empty space that is released when the disk is full
 //!  ├── gateway-lapses.json    wills and messages that other gateways may have missed
 //!  └── *.redb.damaged*        unreadable databases that were replaced
 //!

@@ -89,7 +89,7 @@ impl GatewayHooks for GatewayControl {
         let of_users = hub.users.troubles().map(|trouble| (trouble, fix.to_owned()));
         let of_limits =
             hub.quotas.warnings().chain(hub.users.guessing_warning()).chain(socket_warning(&ports));
-        let of_limits = of_limits.chain(hub.sessions.group_warning());
+        let of_limits = of_limits.chain(hub.sessions.group_warning()).chain(hub.sessions.storage_warning());
         ports.troubles().into_iter().chain(of_users).chain(of_links).chain(of_limits).collect()
     }
 

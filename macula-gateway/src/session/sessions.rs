@@ -178,6 +178,21 @@ impl Sessions {
         }
     }
 
+    /// Returns a message and a fix if persistent sessions are not being written to the data directory.
+    pub(crate) fn storage_warning(&self) -> Option<(String, String)> {
+        self.node().operator().data_dir()?;
+        let (cause, fix) = match self.0.store.get()? {
+            Some(store) => {
+                (store.failure()?, "free some space or repair the disk; the gateway resumes by itself")
+            }
+            None => (
+                "`gateway.redb` could not be opened".into(),
+                "see the log for the cause, and restart the node",
+            ),
+        };
+        Some((format!("persistent sessions are not being stored: {cause}"), fix.into()))
+    }
+
     /// Returns whether other nodes store messages for this gateway's persistent sessions.
     pub(super) fn receives_durably(&self) -> bool {
         self.inbox().is_in_use()

@@ -41,8 +41,8 @@ pub(crate) struct SessionWriter {
 }
 
 impl Store {
-    /// Opens the store in `data_dir` and loads its sessions. Logs an error and returns `None` if the file is
-    /// unusable. Blocks on disk I/O.
+    /// Opens the store in `data_dir` and loads its sessions. Logs an error and returns `None` if an existing
+    /// file is unusable. Blocks on disk I/O.
     pub(crate) fn open(data_dir: &Path) -> Option<(Self, Vec<LoadedSession>)> {
         let path = data_dir.join(FILE);
         match writer::open(&path) {
@@ -76,6 +76,11 @@ impl Store {
     pub(crate) async fn is_written(&self) -> bool {
         self.0.written().await;
         self.0.is_writable()
+    }
+
+    /// Returns the reason why the last write has failed, if it has.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.0.failure()
     }
 
     /// Writes the [completed positions](SessionWriter::completed) even if nothing else has changed.
@@ -146,7 +151,7 @@ impl SessionWriter {
         self.shared.change(|pending| pending.spills.entry(self.session).or_default().consumed = offset);
     }
 
-    /// Passes the spill's first entries to [`Session::unspill`] after the next successful write.
+    /// Passes the spill's first entries to [`Session::unspill`], also while the disk is full.
     pub(crate) fn read_spill(&self, session: Weak<Session>) {
         self.shared.change(|pending| pending.spills.entry(self.session).or_default().reader = Some(session));
     }

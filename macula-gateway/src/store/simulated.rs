@@ -26,12 +26,12 @@ pub(super) async fn write_batches(shared: Arc<Shared>, mut writer: Writer) {
             let mut pending = shared.pending.lock();
             is_closing = pending.is_closing;
             let mut next = Pending { number: pending.number + 1, is_closing, ..Pending::default() };
-            if pending.is_empty() {
+            if pending.is_empty() && !writer.is_failing {
                 next.completed = mem::take(&mut pending.completed);
             }
             mem::replace(&mut *pending, next)
         };
-        if batch.is_empty() {
+        if batch.is_empty() && !writer.is_failing {
             shared.done.send_replace(batch.number);
         } else {
             shared.put(&mut writer, batch);

@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use redb::{Error, ReadableTable as _, ReadableTableMetadata as _, TableDefinition, WriteTransaction};
+use redb::{Error, ReadableTable, ReadableTableMetadata as _, TableDefinition, WriteTransaction};
 
 use super::tables::{LoadedSession, read_message, read_queued, write_message, write_queued};
 use crate::session::{Delivery, Incoming, Session, SessionId};
 
 /// Keyed by session and by the [`SpillOffset`] at which the entry starts.
-const SPILL: TableDefinition<'static, Key, &[u8]> = TableDefinition::new("spill");
+pub(super) const SPILL: TableDefinition<'static, Key, &[u8]> = TableDefinition::new("spill");
 
 /// Limits of one read. A larger message is read on its own.
 const PAGE_MESSAGES_MAX: usize = 1_024;
@@ -92,6 +92,7 @@ impl SpillChanges {
     pub(super) fn extend(&mut self, later: Self) {
         self.appended.extend(later.appended);
         self.consumed = self.consumed.max(later.consumed);
+        self.appended.retain(|(offset, _)| *offset >= self.consumed);
         self.reader = later.reader.or(self.reader.take());
     }
 
@@ -107,17 +108,42 @@ impl SpillChanges {
         }
         table.retain_in((session, 0, 0)..self.consumed.key(session), |_, _| false)?;
         let Some(reader) = self.reader.clone() else { return Ok(None) };
+        Ok(Some((reader, self.first_page(&table, SessionId(session))?)))
+    }
+
+    /// Returns the first page as it is after the operations, whether or not they have been applied to `table`.
+    pub(super) fn first_page(
+        &self,
+        table: &impl ReadableTable<Key, &'static [u8]>,
+        SessionId(session): SessionId,
+    ) -> Result<SpillPage, Error> {
         let mut page = SpillPage::new();
-        for entry in table.range((session, 0, 0)..SpillOffset::MAX.key(session))?.take(PAGE_MESSAGES_MAX) {
+        let mut next = self.consumed;
+        for entry in table.range(next.key(session)..SpillOffset::MAX.key(session))? {
             let (key, value) = entry?;
             let span = SpillOffset::span(key.value(), value.value());
-            if page.first().is_some_and(|(first, _)| span.end.bytes - first.start.bytes > PAGE_BYTES_MAX) {
+            next = span.end;
+            if !extend_page(&mut page, span, value.value()) {
+                return Ok(page);
+            }
+        }
+        for (offset, SpillEntry(bytes)) in self.appended.iter().filter(|(offset, _)| *offset >= next) {
+            if !extend_page(&mut page, *offset..offset.after(bytes.len()), bytes) {
                 break;
             }
-            page.push((span, SpillEntry::decode(value.value())));
         }
-        Ok(Some((reader, page)))
+        Ok(page)
     }
+}
+
+/// Adds an entry to a page, and returns `false` if it does not fit.
+fn extend_page(page: &mut SpillPage, span: Range<SpillOffset>, entry: &[u8]) -> bool {
+    let fits = page.len() < PAGE_MESSAGES_MAX
+        && page.first().is_none_or(|(first, _)| span.end.bytes - first.start.bytes <= PAGE_BYTES_MAX);
+    if fits {
+        page.push((span, SpillEntry::decode(entry)));
+    }
+    fits
 }
 
 /// Finds the entries of each of the sorted `sessions` without reading them all, and deletes those of other sessions.

@@ -16,6 +16,7 @@
 //! it. Format 1 stored subscriptions in the session's record; they are migrated on open.
 
 use std::collections::{BTreeMap, HashMap};
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,11 +27,12 @@ use macula::pubsub::Payload;
 use macula::{Name, NodeId};
 use macula_platform::storage;
 use redb::{
-    Database, Error, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,
+    Database, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, Table,
+    TableDefinition, WriteTransaction,
 };
 
 use super::record::{SavedSession, SavedSubscription};
-use super::spill::{self, SpillOffset};
+use super::spill::{self, SPILL, SpillOffset};
 use crate::router::{Origin, Position, Routed};
 use crate::session::{Delivery, Quality, Span, Spans};
 
@@ -96,6 +98,8 @@ pub(super) enum OpenError {
     Database(#[from] Error),
     #[error("it was written by a later version of Macula, in format {0}")]
     Newer(u64),
+    #[error("the disk is full")]
+    Full,
 }
 
 impl OpenError {
@@ -103,23 +107,38 @@ impl OpenError {
     fn is_damage(&self) -> bool {
         matches!(self, Self::Database(cause) if storage::is_damage(cause))
     }
+
+    pub(super) fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Database(cause) if storage::is_disk_full(cause))
+    }
 }
 
 /// Opens or creates the file and loads its sessions. A damaged file is quarantined and replaced with an empty
 /// one.
+///
+/// Opening a file that is in order needs no disk space, so that its messages can be delivered from a full disk.
 pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, RefCounts), OpenError> {
-    let try_open = || -> Result<_, OpenError> {
+    let load = || -> Result<_, OpenError> {
         let database = storage::verifying_builder().create(path).map_err(Error::from)?;
         macula::data_dir::file::adopt(path);
         prepare(&database)?;
         let (mut sessions, counts) = read(&database)?;
         let transaction = database.begin_write().map_err(Error::from)?;
+        let rows = count_rows(&transaction)?;
         delete_orphans(&transaction, &sessions)?;
         spill::load(&transaction, &mut sessions)?;
-        transaction.commit().map_err(Error::from)?;
+        if count_rows(&transaction)? < rows {
+            transaction.commit().map_err(Error::from)?;
+        }
         Ok((database, sessions, counts))
     };
-    guard_access(try_open).or_else(|cause| {
+    let try_open = || {
+        let is_new =
+            path.metadata().map_or_else(|cause| cause.kind() == ErrorKind::NotFound, |file| file.len() == 0);
+        // A partly created file would count as damaged.
+        guard_access(load).inspect_err(|_| _ = is_new.then(|| std::fs::remove_file(path)))
+    };
+    try_open().or_else(|cause| {
         if !cause.is_damage() {
             return Err(cause);
         }
@@ -145,6 +164,7 @@ fn prepare(database: &Database) -> Result<(), OpenError> {
 /// Creates missing tables, migrates older formats, and returns the format that the file had.
 fn format(database: &Database) -> Result<u64, Error> {
     let transaction = database.begin_write()?;
+    let tables = transaction.list_tables()?.count();
     let found = {
         let mut format = transaction.open_table(FORMAT)?;
         let found = format.get(())?.map_or(0, |found| found.value());
@@ -157,10 +177,23 @@ fn format(database: &Database) -> Result<u64, Error> {
         transaction.open_table(SEEN)?;
         transaction.open_table(DONE)?;
         transaction.open_table(COMPLETED)?;
+        transaction.open_table(SPILL)?;
         found
     };
-    transaction.commit()?;
+    if found < FORMAT_NUMBER || transaction.list_tables()?.count() > tables {
+        transaction.commit()?;
+    }
     Ok(found)
+}
+
+/// Returns the number of rows that belong to sessions.
+fn count_rows(transaction: &WriteTransaction) -> Result<u64, Error> {
+    Ok(transaction.open_table(SUBSCRIPTIONS)?.len()?
+        + transaction.open_table(QUEUES)?.len()?
+        + transaction.open_table(SEEN)?.len()?
+        + transaction.open_table(DONE)?.len()?
+        + transaction.open_table(COMPLETED)?.len()?
+        + transaction.open_table(SPILL)?.len()?)
 }
 
 /// Moves subscriptions from the session records of format 1 to their own table.

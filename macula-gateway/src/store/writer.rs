@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{mem, thread};
 
 use macula::Message;
+use macula_platform::storage::{Compactor, SpareSpace};
 #[cfg(feature = "testing")]
 use macula_proto::erase::boxed;
 use parking_lot::{Condvar, Mutex};
@@ -22,6 +23,8 @@ use super::tables::{
 };
 use crate::session::{self, Delivery, Session, SessionId, Wanted};
 
+#[path = "full_disk.rs"]
+mod full_disk;
 #[cfg(feature = "testing")]
 #[path = "simulated.rs"]
 mod simulated;
@@ -33,11 +36,20 @@ const BATCH_DELAY: Duration = Duration::from_millis(2);
 /// Delay before retrying a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Delay between two batches while the writer waits for disk space. Clients that catch up need many of them.
+const DRAIN_DELAY: Duration = Duration::from_millis(50);
+
+/// Disk space that is reserved for deleting messages from a full disk.
+const SPARE_BYTES: u64 = 512 * 1024;
+
 /// Value of [`Shared::done`] once the file is closed.
 const CLOSED: u64 = u64::MAX;
 
 /// A session id and a delivery number.
 type DeliveryKey = (SessionId, u64);
+
+/// Pages of spills, each with the session that has requested it.
+type Pages = Vec<(Weak<Session>, SpillPage)>;
 
 /// State shared between the sessions and the writer thread.
 #[derive(Default)]
@@ -51,6 +63,8 @@ pub(super) struct Shared {
     done: watch::Sender<u64>,
     /// Whether that batch has failed.
     has_failed: AtomicBool,
+    /// The cause of that failure.
+    failure: Mutex<Option<String>>,
 }
 
 /// The changes since the last batch.
@@ -77,6 +91,8 @@ pub(super) struct Pending {
     /// Messages that are acknowledged to their publishers when they are dropped.
     pub(super) promised: Vec<Message>,
     is_closing: bool,
+    /// Whether anything was recorded since the last batch began, apart from what that batch has left.
+    has_news: bool,
 }
 
 /// A delivery that is waiting to be written.
@@ -98,16 +114,36 @@ struct Writer {
     last_message: u64,
     /// Whether the last write failed, which has already been logged.
     is_failing: bool,
+    /// Whether it failed for lack of space.
+    is_full: bool,
+    /// Whether the last batch was not even tried, because the space is still lacking.
+    is_waiting: bool,
+    spare: SpareSpace,
+    compactor: Compactor,
 }
 
-/// Opens the file and starts the writer thread.
+/// The writer thread's next task.
+enum Next {
+    Write(Box<Pending>),
+    Idle,
+    Close,
+}
+
+/// Opens the file and starts the writer thread. If the file cannot be created, the thread keeps trying.
 pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Vec<LoadedSession>), OpenError> {
-    let (database, sessions, counts) = open_tables(path)?;
-    let last_message = counts.keys().copied().max().unwrap_or(0);
-    let path = path.to_owned();
-    let database = Some(database);
-    let shared = Shared::start(Writer { path, database, counts, last_message, is_failing: false })?;
-    Ok((shared, sessions))
+    let mut writer = Writer::new(path);
+    let sessions = match writer.with_spare(|writer| open_tables(&writer.path)) {
+        Ok((database, sessions, counts)) => {
+            writer.last_message = counts.keys().copied().max().unwrap_or(0);
+            writer.counts = counts;
+            writer.database = Some(database);
+            sessions
+        }
+        // Sessions that could not be loaded must not be overwritten.
+        Err(cause) if !matches!(path.try_exists(), Ok(false)) => return Err(cause),
+        Err(_) => Vec::new(),
+    };
+    Ok((Shared::start(writer)?, sessions))
 }
 
 impl Shared {
@@ -121,10 +157,15 @@ impl Shared {
         }
         let served = shared.clone();
         let body = move || {
-            while let Some(batch) = served.next() {
-                served.put(&mut writer, batch);
-                if writer.is_failing && !served.pending.lock().is_closing {
-                    thread::sleep(RETRY_DELAY);
+            loop {
+                match served.next(writer.is_failing) {
+                    Next::Write(batch) => served.put(&mut writer, *batch),
+                    Next::Idle => {}
+                    Next::Close => break,
+                }
+                writer.shrink();
+                if writer.is_failing {
+                    served.wait_for_retry(writer.is_waiting && writer.database.is_some());
                 }
             }
             drop(writer);
@@ -135,7 +176,10 @@ impl Shared {
     }
 
     pub(super) fn change<R>(&self, change: impl FnOnce(&mut Pending) -> R) -> R {
-        let changed = change(&mut self.pending.lock());
+        let mut pending = self.pending.lock();
+        pending.has_news = true;
+        let changed = change(&mut pending);
+        drop(pending);
         self.filled.notify_one();
         #[cfg(feature = "testing")]
         self.wake_task.notify_one();
@@ -157,6 +201,11 @@ impl Shared {
         !self.has_failed.load(Relaxed) && !self.pending.lock().is_closing
     }
 
+    /// Returns the reason why the last write has failed, if it has.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
     /// Flushes pending changes and closes the file.
     pub(super) async fn close(&self) {
         self.begin_to_close();
@@ -167,15 +216,20 @@ impl Shared {
         self.change(|pending| pending.is_closing = true);
     }
 
-    /// Waits for the next batch. Returns `None` once the store is closing and nothing is pending.
-    fn next(&self) -> Option<Pending> {
+    /// Waits for the next batch. After a failure it may be empty, since only a successful write ends the failure.
+    fn next(&self, is_failing: bool) -> Next {
         let mut pending = self.pending.lock();
         loop {
             while pending.is_empty() {
                 if pending.is_closing {
-                    return None;
+                    return Next::Close;
                 }
-                self.filled.wait(&mut pending);
+                if is_failing {
+                    break;
+                }
+                if self.filled.wait_for(&mut pending, Compactor::INTERVAL).timed_out() {
+                    return Next::Idle;
+                }
             }
             if !pending.is_closing {
                 drop(pending);
@@ -184,9 +238,9 @@ impl Shared {
             }
             let number = pending.number;
             let is_closing = pending.is_closing;
-            if !pending.is_empty() {
+            if !pending.is_empty() || is_failing {
                 let next = Pending { number: number + 1, is_closing, ..Pending::default() };
-                return Some(mem::replace(&mut *pending, next));
+                return Next::Write(Box::new(mem::replace(&mut *pending, next)));
             }
             // Clients acknowledged everything during the delay.
             pending.number += 1;
@@ -194,22 +248,35 @@ impl Shared {
         }
     }
 
+    /// Waits before a failed write is retried. If the writer `can_drain` the file, a further change shortens the wait.
+    fn wait_for_retry(&self, can_drain: bool) {
+        thread::sleep(DRAIN_DELAY);
+        let must_wait = |pending: &mut Pending| !(pending.is_closing || (can_drain && pending.has_news));
+        self.filled.wait_while_for(&mut self.pending.lock(), must_wait, RETRY_DELAY - DRAIN_DELAY);
+    }
+
     /// Writes a batch and acknowledges its messages. While writes fail, publishers are declined and delivery
     /// to clients continues from memory.
     fn put(&self, writer: &mut Writer, mut batch: Pending) {
         let number = batch.number;
         let waiters = batch.take_waiters();
-        let written = guard_access(|| writer.write(&batch));
+        let written = writer.write_if_room(&mut batch);
         writer.log_transition(written.as_ref().err());
+        *self.failure.lock() = written.as_ref().err().map(OpenError::to_string);
         self.has_failed.store(written.is_err(), Relaxed);
-        match written {
+        let pages = match written {
             Ok(pages) => {
                 drop(batch);
-                for (session, page) in pages {
-                    session.upgrade().inspect(|session| session.unspill(page));
-                }
+                pages
             }
-            Err(_) => self.requeue(batch),
+            Err(_) => {
+                let pages = if writer.is_full { writer.drain(&mut batch) } else { Pages::new() };
+                self.requeue(batch);
+                pages
+            }
+        };
+        for (session, page) in pages {
+            session.upgrade().inspect(|session| session.unspill(page));
         }
         self.done.send_replace(number);
         for (number, session) in waiters {
@@ -305,8 +372,11 @@ impl Pending {
             self.subscriptions.insert(session, subscriptions);
         }
         for (key, queued) in earlier.queues {
-            // A commit that reports a failure may still have reached the disk.
-            self.queues.entry(key).or_insert(queued.map(|queued| Queued { may_be_stored: true, ..queued }));
+            match (self.queues.get(&key), &queued) {
+                // The client has completed a delivery that never reached the disk.
+                (Some(None), Some(Queued { may_be_stored: false, .. })) => _ = self.queues.remove(&key),
+                _ => _ = self.queues.entry(key).or_insert(queued),
+            }
         }
         for (session, mut changes) in earlier.spills {
             changes.extend(self.spills.remove(&session).unwrap_or_default());
@@ -326,7 +396,6 @@ impl Pending {
         for (key, ranges) in earlier.completed {
             self.completed.entry(key).or_insert(ranges);
         }
-        // Keep retrying, since only a successful write clears the failure.
         self.is_progress_due |= earlier.is_progress_due;
         let ended: Vec<SessionId> =
             self.sessions.iter().filter(|(_, saved)| saved.is_none()).map(|(session, _)| *session).collect();
@@ -335,6 +404,43 @@ impl Pending {
 }
 
 impl Writer {
+    fn new(path: &Path) -> Self {
+        Self {
+            path: path.to_owned(),
+            database: None,
+            counts: RefCounts::new(),
+            last_message: 0,
+            is_failing: false,
+            is_full: false,
+            is_waiting: false,
+            spare: SpareSpace::beside(path, SPARE_BYTES),
+            compactor: Compactor::new(path),
+        }
+    }
+
+    /// Runs `act` on the database, which is opened if necessary. An error closes it, because redb rejects all
+    /// operations after a failure.
+    fn with_database<R>(
+        &mut self,
+        act: impl FnOnce(&mut Self, &mut Database) -> Result<R, Error>,
+    ) -> Result<R, OpenError> {
+        guard_access(|| {
+            let mut database = match self.database.take() {
+                Some(database) => database,
+                None => {
+                    let (database, _, counts) = open_tables(&self.path)?;
+                    self.counts = counts;
+                    // The failed write may have enlarged the file.
+                    self.compactor.changed();
+                    database
+                }
+            };
+            let result = act(self, &mut database)?;
+            self.database = Some(database);
+            Ok(result)
+        })
+    }
+
     /// Logs when writes start to fail and when they recover.
     fn log_transition(&mut self, failure: Option<&OpenError>) {
         let file = self.path.display();
@@ -353,27 +459,22 @@ impl Writer {
     }
 
     /// Commits a batch, and returns the pages that sessions have requested from their spills.
-    fn write(&mut self, batch: &Pending) -> Result<Vec<(Weak<Session>, SpillPage)>, OpenError> {
-        let database = match self.database.take() {
-            Some(database) => database,
-            None => {
-                // After a failure, redb rejects all operations until it is reopened.
-                let (database, _, counts) = open_tables(&self.path)?;
-                self.counts = counts;
-                database
+    fn write(&mut self, batch: &Pending) -> Result<Pages, OpenError> {
+        self.with_database(|writer, database| {
+            let transaction = database.begin_write()?;
+            Self::write_subscriptions(&transaction, batch)?;
+            writer.write_sessions(&transaction, batch)?;
+            writer.write_queues(&transaction, batch)?;
+            let mut pages = Vec::new();
+            for (session, changes) in &batch.spills {
+                pages.extend(changes.apply(&transaction, *session)?);
             }
-        };
-        let transaction = database.begin_write().map_err(Error::from)?;
-        Self::write_subscriptions(&transaction, batch)?;
-        self.write_sessions(&transaction, batch)?;
-        self.write_queues(&transaction, batch)?;
-        let mut pages = Vec::new();
-        for (session, changes) in &batch.spills {
-            pages.extend(changes.apply(&transaction, *session)?);
-        }
-        transaction.commit().map_err(Error::from)?;
-        self.database = Some(database);
-        Ok(pages)
+            transaction.commit()?;
+            if batch.removing_sessions().next().is_some() {
+                writer.compactor.changed();
+            }
+            Ok(pages)
+        })
     }
 
     fn write_sessions(&mut self, transaction: &WriteTransaction, batch: &Pending) -> Result<(), Error> {
@@ -520,13 +621,7 @@ mod tests {
         let path = directory.path().join("gateway.redb");
         drop(open_tables(&path).unwrap());
         let database = Some(Builder::new().set_cache_size(0).create(&path).unwrap());
-        let writer = Writer {
-            path: path.clone(),
-            database,
-            counts: RefCounts::new(),
-            last_message: 0,
-            is_failing: false,
-        };
+        let writer = Writer { database, ..Writer::new(&path) };
         let mut pages = fs::read(&path).unwrap();
         pages[4096..].fill(0xff);
         fs::write(&path, pages).unwrap();
@@ -547,17 +642,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let folder = directory.path().join("missing");
         let path = folder.join("gateway.redb");
-        let database = None;
-        let counts = RefCounts::new();
-        let writer = Writer { path: path.clone(), database, counts, last_message: 0, is_failing: false };
-        let shared = Shared::start(writer).unwrap();
+        let (shared, _) = open(&path).unwrap();
         shared.change(|pending| pending.seen.insert((SessionId(1), 7), true));
         tokio::time::timeout(Duration::from_secs(20), shared.written())
             .await
             .expect("a failed write must not block callers");
 
+        assert!(shared.failure().is_some() && !shared.is_writable());
+
         fs::create_dir(folder).unwrap();
-        macula_testkit::wait_until("the write to be retried", || path.exists()).await;
+        macula_testkit::wait_until("the write to be retried", || shared.failure().is_none()).await;
         shared.change(|pending| pending.seen.insert((SessionId(1), 8), true));
         shared.close().await;
         let database = Database::open(&path).unwrap();

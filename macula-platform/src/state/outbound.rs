@@ -68,7 +68,9 @@ impl<T: Transport> SharedState<T> {
     /// disk and to peers.
     pub async fn run(&self, stop: CancellationToken) {
         let mut tasks = JoinSet::new();
-        let work = async { tokio::join!(self.send(&mut tasks), self.save(), self.maintain_blobs()) };
+        let work = async {
+            tokio::join!(self.send(&mut tasks), self.save(), self.shrink_file(), self.maintain_blobs())
+        };
         tokio::select! {
             biased;
             () = stop.cancelled() => {}

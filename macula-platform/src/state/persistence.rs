@@ -27,6 +27,7 @@ use super::object_table::SaveNumber;
 use super::replica::Replica;
 use super::service::{RealmState, SharedState, StateError};
 use super::store::{Loaded, Saved, StateStoreError};
+use crate::storage::Compactor;
 
 /// Initial delay before retrying a failed write. It doubles after each failure, up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -150,6 +151,17 @@ impl<T: Transport> SharedState<T> {
             while !self.save_all().await {
                 sleep(pause).await;
                 pause = RETRY_DELAY_MAX.min(2 * pause);
+            }
+        }
+    }
+
+    /// Returns the space of deleted objects to the disk from time to time.
+    pub(super) async fn shrink_file(&self) {
+        while self.inner.store.is_durable() {
+            sleep(Compactor::INTERVAL).await;
+            if self.inner.store.may_shrink() {
+                let store = self.inner.store.clone();
+                let _ = spawn_blocking(move || store.shrink()).await;
             }
         }
     }

@@ -36,17 +36,15 @@ use super::stamp::Stamp;
 #[cfg(test)]
 use crate::storage::disk::{Disk, TABLES};
 use crate::storage::{
-    FREE_SPACE_HINT, ReservedSpace, catch_corruption, commit_staged, discard_staged, is_damage,
-    is_out_of_space, quarantine, reserve_file_for, staging_path, verifying_builder,
+    Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, discard_staged, is_damage,
+    is_disk_full, quarantine, staging_path, verifying_builder,
 };
 
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
 const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
 
-/// Disk space reserved so that deletions succeed on a full disk. It is only reserved if at least
-/// `SPARE_FREE_FACTOR` times this amount is free.
+/// Disk space reserved so that deletions succeed on a full disk.
 const SPARE_BYTES: u64 = 1 << 20;
-const SPARE_FREE_FACTOR: u64 = 4;
 
 /// Maximum number of unreadable objects that are logged individually.
 const LOGGED_OBJECTS_MAX: usize = 100;
@@ -120,7 +118,9 @@ struct StateFile {
     is_lost: AtomicBool,
     /// Whether the last write failed for lack of space.
     is_full: AtomicBool,
-    spare: Box<dyn ReservedSpace>,
+    spare: SpareSpace,
+    /// Locked after `database`.
+    compactor: Mutex<Compactor>,
 }
 
 impl StateStore {
@@ -131,16 +131,18 @@ impl StateStore {
 
     /// Creates a store backed by the file at `path`, which is opened or created on the first read.
     pub fn at(path: &Path) -> Self {
-        Self::opened_by(path, Box::new(open), Box::new(reserve_file_for(path, SPARE_BYTES)))
+        Self::opened_by(path, Box::new(open), SpareSpace::beside(path, SPARE_BYTES))
     }
 
-    fn opened_by(path: &Path, open: OpenFn, spare: Box<dyn ReservedSpace>) -> Self {
+    fn opened_by(path: &Path, open: OpenFn, spare: SpareSpace) -> Self {
         let database = Mutex::default();
         let file = Mutex::default();
         let new = Mutex::default();
         let is_lost = AtomicBool::default();
         let is_full = AtomicBool::default();
-        Self(Some(StateFile { path: path.to_owned(), open, database, file, new, is_lost, is_full, spare }))
+        let compactor = Mutex::new(Compactor::new(path));
+        let path = path.to_owned();
+        Self(Some(StateFile { path, open, database, file, new, is_lost, is_full, spare, compactor }))
     }
 
     /// Creates a store on a simulated disk.
@@ -155,7 +157,7 @@ impl StateStore {
             }
             Ok(database)
         };
-        Self::opened_by(Path::new("disk"), Box::new(open), Box::new(disk.clone()))
+        Self::opened_by(Path::new("disk"), Box::new(open), SpareSpace::new(disk.clone()))
     }
 
     /// Returns whether the store persists data across restarts.
@@ -198,10 +200,9 @@ impl StateStore {
         state_file
             .with(|database| write(database, changes))
             .map_err(|cause| state_file.write_failed(&cause))?;
-        if state_file.is_full.swap(false, Relaxed) {
-            state_file.shrink();
-        }
-        state_file.refill_spare();
+        state_file.compactor.lock().changed();
+        state_file.is_full.store(false, Relaxed);
+        state_file.spare.refill();
         Ok(())
     }
 
@@ -212,11 +213,44 @@ impl StateStore {
             return self.save(changes);
         };
         let save = || state_file.with(|database| write(database, changes));
-        let saved = save().or_else(|cause| match is_full(&cause) && state_file.release_spare() {
+        let saved = save().or_else(|cause| match is_disk_full(&cause) && state_file.spare.release() {
             true => save(),
             false => Err(cause),
         });
-        saved.map_err(|cause| state_file.write_failed(&cause))
+        saved.map_err(|cause| state_file.write_failed(&cause))?;
+        state_file.compactor.lock().changed();
+        // The other changes may fail again, which closes the database.
+        self.shrink();
+        Ok(())
+    }
+
+    /// Returns whether [`shrink`](Self::shrink) may have anything to do.
+    pub(crate) fn may_shrink(&self) -> bool {
+        let compactor = self.0.as_ref().and_then(|state_file| state_file.compactor.try_lock());
+        compactor.is_some_and(|compactor| !compactor.is_settled())
+    }
+
+    /// Returns the space of deleted objects to the disk, if that is worthwhile. Blocks on disk I/O.
+    pub(crate) fn shrink(&self) {
+        let Some(state_file) = &self.0 else { return };
+        let mut database = state_file.database.lock();
+        let mut compactor = state_file.compactor.lock();
+        let Some(mut open) = database.take_if(|open| compactor.is_due(open)) else { return };
+        let compacted = guard(|| {
+            compactor.compact(&mut open)?;
+            *database = Some(open);
+            Ok(())
+        });
+        match compacted {
+            Ok(()) => state_file.spare.refill(),
+            Err(cause) => {
+                tracing::debug!(%cause, "failed to compact the shared state file");
+                // Reopen the file for another attempt, which then has some space.
+                if is_disk_full(&cause) && state_file.spare.release() {
+                    *database = guard(|| (state_file.open)(&state_file.path)).ok();
+                }
+            }
+        }
     }
 
     /// Returns whether the last write failed for lack of space.
@@ -334,38 +368,15 @@ impl StateFile {
     fn write_failed(&self, cause: &Error) -> StateStoreError {
         // A full disk rejects the write cleanly. After other failures, the kernel may report data as written
         // that never reached the disk.
-        let what = if is_full(cause) { &self.is_full } else { &self.is_lost };
+        let what = if is_disk_full(cause) { &self.is_full } else { &self.is_lost };
         what.store(true, Relaxed);
         self.failed(cause)
-    }
-
-    /// Compacts the file to return the space of deleted data to the disk.
-    fn shrink(&self) {
-        if let Err(cause) = self.with(|database| Ok(database.compact()?)) {
-            tracing::debug!(%cause, "failed to compact the shared state file");
-        }
-    }
-
-    /// Reserves disk space for deletions again, provided that enough remains free for other files.
-    fn refill_spare(&self) {
-        let wanted = self.spare.wanted();
-        if self.spare.held() < wanted
-            && self.spare.free().is_ok_and(|free| free / SPARE_FREE_FACTOR >= wanted)
-            && let Err(cause) = self.spare.hold(wanted)
-        {
-            tracing::debug!(%cause, "failed to reserve disk space for deleting shared state");
-        }
-    }
-
-    /// Releases the reserved disk space. Returns `false` if none was reserved.
-    fn release_spare(&self) -> bool {
-        self.spare.held() > 0 && self.spare.hold(0).is_ok()
     }
 
     fn failed(&self, cause: &Error) -> StateStoreError {
         let kind = if let Error::Io(cause) = cause { Some(cause.kind()) } else { None };
         let hint = match kind {
-            _ if is_full(cause) => FREE_SPACE_HINT,
+            _ if is_disk_full(cause) => FREE_SPACE_HINT,
             Some(ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {
                 ": give the node's user read and write access to it, and the node will resume automatically"
             }
@@ -391,10 +402,6 @@ fn guard<R>(operation: impl FnOnce() -> Result<R, Error>) -> Result<R, Error> {
 
 fn inode(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|file| file.ino())
-}
-
-fn is_full(cause: &Error) -> bool {
-    matches!(cause, Error::Io(cause) if is_out_of_space(cause))
 }
 
 fn open(path: &Path) -> Result<Database, Error> {

@@ -272,6 +272,26 @@ fn saving_resumes_without_loss_after_a_full_disk() {
     assert_eq!(views(&StateStore::on_disk(&disk)), held(&table));
 }
 
+#[test]
+fn file_shrinks_after_a_deletion() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state.redb");
+    let store = StateStore::at(&path);
+    let mut table = ObjectTable::new();
+    let elements: Vec<Bytes> = (0..2_000).map(|number| format!("{number:03000}").into()).collect();
+    for element in &elements {
+        edit(&mut table, Kind::Set, Edit::Insert(vec![element.clone()]));
+    }
+    save(&store, &mut table).unwrap();
+    edit(&mut table, Kind::Set, Edit::Remove(elements[..1_990].to_vec()));
+    save(&store, &mut table).unwrap();
+    macula_testkit::blocking::wait_until("the file shrinks", || {
+        store.shrink();
+        fs::metadata(&path).unwrap().len() < 1 << 20
+    });
+    assert_eq!(views(&store), held(&table));
+}
+
 /// Saves more data than the page cache holds, then corrupts the file's pages while it is still open.
 fn corrupted_after_opening(path: &Path) -> (StateStore, ObjectTable) {
     const PAGE_BYTES: usize = 4_096;

@@ -44,6 +44,11 @@ pub fn is_damage(error: &Error) -> bool {
     }
 }
 
+/// Returns whether a database operation has failed for lack of space.
+pub fn is_disk_full(error: &Error) -> bool {
+    matches!(error, Error::Io(cause) if is_out_of_space(cause))
+}
+
 /// Returns whether an error was caused by a full disk or an exhausted quota.
 pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)

@@ -16,6 +16,52 @@ const RESERVE_SUFFIX: &str = ".reserve";
 /// space to record the freed pages.
 const DATABASE_SIZE_DIVISOR: u64 = 512;
 
+/// Free space that a [`SpareSpace`] requires before it is reserved, as a multiple of its size.
+const SPARE_FREE_FACTOR: u64 = 4;
+
+/// Disk space that a store releases all at once, so that a deletion succeeds on a full disk.
+#[derive(Debug)]
+pub struct SpareSpace(Box<dyn ReservedSpace>);
+
+impl SpareSpace {
+    /// Creates a reserve of at least `min_bytes` for the database at `path`. It holds no space until it is filled.
+    pub fn beside(path: &Path, min_bytes: u64) -> Self {
+        Self::new(reserve_file_for(path, min_bytes))
+    }
+
+    pub(crate) fn new(space: impl ReservedSpace) -> Self {
+        Self(Box::new(space))
+    }
+
+    /// Reserves the space, provided that enough remains free for other files.
+    pub fn refill(&self) {
+        let wanted = self.0.wanted();
+        if self.0.held() < wanted {
+            self.refill_leaving(wanted * (SPARE_FREE_FACTOR - 1));
+        }
+    }
+
+    /// Reserves the space if `free_bytes` remain free beside it. Returns whether the disk has room for both.
+    pub fn refill_leaving(&self, free_bytes: u64) -> bool {
+        let wanted = self.0.wanted();
+        let missing = wanted.saturating_sub(self.0.held());
+        if self.0.free().is_ok_and(|free| free < missing + free_bytes) {
+            return false;
+        }
+        if missing > 0
+            && let Err(cause) = self.0.hold(wanted)
+        {
+            tracing::debug!(%cause, "failed to reserve disk space for deletions");
+        }
+        true
+    }
+
+    /// Releases the space. Returns `false` if none was reserved.
+    pub fn release(&self) -> bool {
+        self.0.held() > 0 && self.0.hold(0).is_ok()
+    }
+}
+
 /// Disk space that can be reserved and released.
 pub(crate) trait ReservedSpace: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the target size of the reserve, in bytes.
@@ -35,6 +81,12 @@ pub(crate) fn reserve_file_for(tables: &Path, min_bytes: u64) -> impl ReservedSp
 
 pub(crate) fn disk_stats(file: &Path) -> io::Result<StatVfs> {
     Ok(statvfs(file::parent_directory(file))?)
+}
+
+/// Returns the space on the disk of `file` that is available to unprivileged users.
+pub(super) fn free_bytes(file: &Path) -> io::Result<u64> {
+    let disk = disk_stats(file)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// A reserve held by a preallocated file that is never written.
@@ -77,7 +129,6 @@ impl ReservedSpace for ReserveFile {
     }
 
     fn free(&self) -> io::Result<u64> {
-        let disk = disk_stats(&self.file)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+        free_bytes(&self.file)
     }
 }

@@ -126,6 +126,23 @@ async fn store_recovers_after_exhausting_its_reserve() {
     put(&store, kept).await.unwrap();
 }
 
+#[tokio::test]
+async fn file_shrinks_after_a_trim_on_a_disk_with_space() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("groups.redb");
+    let store = RedbStore::open(&path, OPTIONS, StoreMetrics::default()).unwrap();
+    for offset in 0..400 {
+        put(&store, offset).await.unwrap();
+    }
+    write_durably(&store, GROUPS[0], vec![Write::LogTrim { log: LOG, below: 390 }]).await.unwrap();
+    macula_testkit::wait_until("the file shrinks", || {
+        std::os::unix::fs::MetadataExt::blocks(&path.metadata().unwrap()) * 512 < 1 << 20
+    })
+    .await;
+    store.readable().await;
+    assert_eq!(count(&store), 10);
+}
+
 /// A disk without free space.
 #[derive(Debug)]
 struct Full;

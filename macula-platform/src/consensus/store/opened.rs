@@ -72,12 +72,13 @@ impl OpenStore {
         options: StoreOptions,
         metrics: &StoreMetrics,
     ) -> Result<Self, StoreError> {
-        let tables = Arc::new(Tables::new(database));
         let (location, reserve) = match &journal {
             JournalLocation::Beside(location) => (Some(location.clone()), Some(location.reserve.clone())),
             JournalLocation::At(_, reserve) => (None, reserve.clone()),
             JournalLocation::Nowhere => (None, None),
         };
+        let path = location.as_ref().map(|location| location.path.clone()).unwrap_or_default();
+        let tables = Arc::new(Tables::new(database, &path));
         let (journal, end) = recover(&tables, journal, options)?;
         if let Some(reserve) = &reserve {
             reserve.fill();

@@ -71,7 +71,8 @@ pub(super) fn make(
     // Remove leftovers of an earlier attempt.
     discard_staged(path);
     let made = || {
-        let tables = Tables::new(builder(options).create(&new).map_err(|cause| open_error(&new, &cause))?);
+        let database = builder(options).create(&new).map_err(|cause| open_error(&new, &cause))?;
+        let tables = Tables::new(database, &new);
         tables.take(parts.into_iter().map(|(group, part)| (group, vec![Write::Set(Slot::Part, part)])));
         tables.flush(&tables.freeze(), None)?;
         let database = tables.database()?;

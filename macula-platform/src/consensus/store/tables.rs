@@ -10,14 +10,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use redb::{
-    Builder, CompactionError, Database, Durability, ReadTransaction, ReadableDatabase as _,
-    ReadableTable as _, TableDefinition, TableError, TableHandle as _, Value, WriteTransaction,
+    Builder, Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTable as _,
+    TableDefinition, TableError, TableHandle as _, Value, WriteTransaction,
 };
 
 use super::frame::{open, seal};
@@ -27,7 +28,7 @@ use super::record::Changes;
 use super::runs::{LogKey, RUNS};
 use super::writer::now;
 use super::{Entries, GroupId, Slot, StoreError, StoreOptions, fitting, staleness};
-use crate::storage::builder_with_cache;
+use crate::storage::{Compactor, builder_with_cache};
 
 const SLOTS: TableDefinition<'static, (u128, u8), &'static [u8]> = TableDefinition::new("slots");
 
@@ -53,12 +54,14 @@ pub(super) struct Tables {
     /// Locked exclusively during compaction.
     database: RwLock<Database>,
     fragmentation: Mutex<Fragmentation>,
+    /// Locked after `database`.
+    compactor: Mutex<Compactor>,
     unflushed: Mutex<Unflushed>,
     /// The error that stopped all writes. A failed sync is never retried.
     pub failed: OnceLock<StoreError>,
 }
 
-/// Tracks whether compaction could reclaim the space of deleted rows.
+/// Tracks whether compaction could reclaim any space, which on a full disk is reason enough.
 #[derive(Debug)]
 struct Fragmentation {
     /// Whether rows may have been deleted since the last compaction.
@@ -105,11 +108,13 @@ where
 
 /// Write path.
 impl Tables {
-    pub(super) fn new(database: Database) -> Self {
+    /// Wraps the database at `path`, which is empty if it is not a file.
+    pub(super) fn new(database: Database, path: &Path) -> Self {
+        let compactor = Mutex::new(Compactor::new(path));
         let fragmentation = Fragmentation { exist: true, next_compaction: now() };
         let database = RwLock::new(database);
         let fragmentation = Mutex::new(fragmentation);
-        Self { database, fragmentation, unflushed: Mutex::default(), failed: OnceLock::new() }
+        Self { database, fragmentation, compactor, unflushed: Mutex::default(), failed: OnceLock::new() }
     }
 
     /// Returns the database.
@@ -118,8 +123,7 @@ impl Tables {
     /// [`StoreError::Failed`] if compaction blocks it for longer than [`COMPACTION_TIMEOUT`].
     pub(super) fn database(&self) -> Result<RwLockReadGuard<'_, Database>, StoreError> {
         let database = self.database.try_read_for(COMPACTION_TIMEOUT);
-        database
-            .ok_or_else(|| failure("the disk is full and the file is being compacted: try again in a moment"))
+        database.ok_or_else(|| failure("the file is being compacted: try again in a moment"))
     }
 
     pub(super) fn is_compacting(&self) -> bool {
@@ -179,9 +183,14 @@ impl Tables {
         }
     }
 
-    pub(super) fn is_worth_compacting(&self) -> bool {
-        let fragmentation = self.fragmentation.lock();
-        fragmentation.exist && now() >= fragmentation.next_compaction && self.failed.get().is_none()
+    pub(super) fn is_worth_compacting(&self, is_disk_full: bool) -> bool {
+        let is_urgent = {
+            let fragmentation = self.fragmentation.lock();
+            is_disk_full && fragmentation.exist && now() >= fragmentation.next_compaction
+        };
+        let is_due =
+            || self.database.try_read().is_some_and(|database| self.compactor.lock().is_due(&database));
+        self.failed.get().is_none() && (is_urgent || is_due())
     }
 
     /// Compacts the file to return the space of deleted rows to the disk.
@@ -190,12 +199,13 @@ impl Tables {
     /// transaction was open.
     pub(super) fn compact(&self, start: JournalPosition) -> bool {
         let begun = now();
-        let compacted = match self.database.write().compact() {
-            Err(CompactionError::TransactionInProgress) => return false,
-            compacted => compacted.map_err(failure),
-        };
+        let mut database = self.database.write();
+        let compacted = self.compactor.lock().compact(&mut database).map_err(failure);
+        drop(database);
+        if matches!(compacted, Ok(false)) {
+            return false;
+        }
         let took = begun.elapsed();
-        tracing::debug!(?took, "compacted the store's file because the disk is full");
         *self.fragmentation.lock() =
             Fragmentation { exist: false, next_compaction: now() + took * COMPACTION_INTERVAL_FACTOR };
         // redb's quick repair after a crash only works if another commit follows the compaction.
@@ -224,7 +234,11 @@ impl Tables {
                 None => drop(table.remove(()).map_err(failure)?),
             }
         }
-        transaction.commit().map_err(failure)
+        transaction.commit().map_err(failure)?;
+        if changes.removes() {
+            self.compactor.lock().changed();
+        }
+        Ok(())
     }
 }
 

@@ -9,7 +9,8 @@ const GROUP: GroupId = GroupId(7);
 
 /// Starts a checkpoint of 20 entries of 100 bytes each, and then applies `later`.
 fn freezing(later: Vec<Write>) -> (Tables, Memtable) {
-    let tables = Tables::new(Builder::new().create_with_backend(InMemoryBackend::new()).unwrap());
+    let tables =
+        Tables::new(Builder::new().create_with_backend(InMemoryBackend::new()).unwrap(), Path::new(""));
     tables.put(&Memtable::default(), None).unwrap();
     let entries = (0..20).map(|index| Write::Append(index, vec![0; 100].into())).collect();
     tables.take(std::iter::once((GROUP, entries)));

@@ -204,9 +204,8 @@ impl Writer {
     }
 }
 
-/// Returns whether the disk is full and compaction could free space.
 fn should_compact(tables: &Tables, reserve: Option<&Reserve>) -> bool {
-    reserve.is_some_and(Reserve::is_depleted) && tables.is_worth_compacting()
+    tables.is_worth_compacting(reserve.is_some_and(Reserve::is_depleted))
 }
 
 /// Writes a checkpoint. An error is recorded in [`Tables::failed`].
