@@ -40,6 +40,24 @@ pub enum Action<'a> {
     /// Have a durable subscription to a pattern, which makes its publishers store messages. It is checked in
     /// addition to [`Subscribe`](Self::Subscribe).
     SubscribeDurably(&'a str),
+    /// Subscribe durably to a pattern, except for the topics that deny rules exclude. Only passed to
+    /// [`Gate::check_further`].
+    SubscribeWithExceptions(&'a str),
+    /// Have publishers store the messages of a pattern for a gateway's sessions, although
+    /// [`SubscribeDurably`](Self::SubscribeDurably) is denied. Only passed to [`Gate::allows_part`].
+    SubscribeForSessions(&'a str),
+    /// Receive the messages of a pattern on behalf of a gateway user or a plugin. Only passed to
+    /// [`Gate::check_further`] and [`Gate::allows_part`].
+    SubscribeAs {
+        /// The user's name.
+        user: &'a str,
+        /// The pattern.
+        pattern: &'a str,
+    },
+    /// Publish to at least one topic of a pattern. Only passed to [`Gate::check_further`].
+    PublishWithin(&'a str),
+    /// Delete, discard or move the durable subscriptions of other nodes. Only passed to [`Gate::check_further`].
+    Operate,
 }
 
 impl fmt::Display for Action<'_> {
@@ -47,9 +65,18 @@ impl fmt::Display for Action<'_> {
         match self {
             Self::Publish(topic) => write!(f, "publish to `{}`", readable(topic.as_str())),
             Self::Subscribe(pattern) => write!(f, "subscribe to `{}`", readable(pattern)),
-            Self::SubscribeDurably(pattern) => {
+            Self::SubscribeDurably(pattern)
+            | Self::SubscribeWithExceptions(pattern)
+            | Self::SubscribeForSessions(pattern) => {
                 write!(f, "have a durable subscription to `{}`", readable(pattern))
             }
+            Self::SubscribeAs { user, pattern } => {
+                write!(f, "subscribe to `{}` for the user `{}`", readable(pattern), user.escape_debug())
+            }
+            Self::PublishWithin(pattern) => write!(f, "publish to any topic of `{}`", readable(pattern)),
+            Self::Operate => f.write_str(
+                "change the durable subscriptions of other nodes, which needs `admin = \"operator\"`",
+            ),
             Self::Call(procedure) => write!(f, "call `{procedure}`"),
             Self::Register(procedure) => write!(f, "register `{procedure}`"),
             Self::Announce(key) => write!(f, "announce at key {}", key.short()),
@@ -143,7 +170,7 @@ pub trait Gate: Send + Sync + 'static {
     /// Returns whether a subscription that [`check`](Self::check) denies may still receive `topic`, which its pattern
     /// matches. Without a `topic`, returns whether it may receive any topic.
     ///
-    /// The action is [`Action::Subscribe`] or [`Action::SubscribeDurably`]. The default implementation returns `false`.
+    /// The action is [`Action::Subscribe`] or one of its durable forms. The default implementation returns `false`.
     fn allows_part(&self, _access: Access<'_>, _topic: Option<&Name>) -> bool {
         false
     }

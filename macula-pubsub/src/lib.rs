@@ -156,7 +156,7 @@ pub use metrics::{
     AckLabels, AckOutcome, DropLabels, DropReason, FilterLabels, FilterPlace, PubSubMetrics, RefuseLabels,
     RefuseReason,
 };
-pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions};
+pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions, WhenFull};
 pub use pubsub::{HeadersObserver, PubSub};
 pub use retain::entries::{RetainedEntries, RetainedEntry};
 pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, retained_at};

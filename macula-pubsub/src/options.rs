@@ -80,6 +80,9 @@ impl SubscribeOptions {
             expiry: None,
             more_patterns: Vec::new(),
             is_announced: true,
+            when_full: None,
+            backlog_bytes_max: None,
+            user: None,
             subscribe: self,
         })
     }
@@ -97,12 +100,53 @@ pub struct DurableOptions {
     pub more_patterns: Vec<Pattern>,
     /// Whether other nodes learn of the subscription, which is the default. See [`local`](Self::local).
     pub is_announced: bool,
+    /// The [policy for a full backlog](Self::when_full()), or `None` for the default.
+    pub when_full: Option<WhenFull>,
+    /// The [size limit](Self::backlog_bytes_max()) of the backlog, or `None` for each node's own limit.
+    pub backlog_bytes_max: Option<u64>,
+    /// The user [on whose behalf](Self::for_user) the node subscribes, if any.
+    pub user: Option<String>,
     /// The filter applies as usual, and a queue group is an error. The limits of the queue are ignored, because
     /// the backlog is on disk.
     pub subscribe: SubscribeOptions,
 }
 
+/// Overflow policy for a full backlog.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WhenFull {
+    /// Acknowledged publishes fail, and other new messages are dropped. A subscribing node stops accepting
+    /// messages, which remain in their publishers' outboxes.
+    #[default]
+    Refuse,
+    /// The oldest messages are dropped, in steps of about a sixteenth of the limit.
+    DropOldest,
+}
+
 impl DurableOptions {
+    /// Sets the policy for a full backlog. The default is to refuse. A node that is configured to drop the oldest
+    /// messages of all backlogs does so regardless.
+    #[must_use]
+    pub const fn when_full(mut self, policy: WhenFull) -> Self {
+        self.when_full = Some(policy);
+        self
+    }
+
+    /// Limits the subscription's backlog on each node to `bytes`, and to at least 64 KiB. A node's own limit applies if
+    /// it is lower.
+    #[must_use]
+    pub const fn backlog_bytes_max(mut self, bytes: u64) -> Self {
+        self.backlog_bytes_max = Some(bytes);
+        self
+    }
+
+    /// Restricts the subscription to the topics to which the policy lets `user` subscribe. Each message is checked
+    /// when this node stores it, and again when it is read.
+    #[must_use]
+    pub fn for_user(mut self, user: &str) -> Self {
+        self.user = Some(user.into());
+        self
+    }
+
     /// Sets how long the subscription may be unused. Its node deletes it after this time without a consumer, and
     /// a publisher drops its backlog once the subscribing node has been absent for this long.
     #[must_use]

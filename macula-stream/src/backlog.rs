@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use macula_proto::{NodeId, Realm};
-use macula_pubsub::Group;
+use macula_proto::{NodeId, Realm, UnixMillis};
+use macula_pubsub::{Group, WhenFull};
 
+use crate::DropReason;
+use crate::names::remedy;
 use crate::service::Shared;
-use crate::store::{Ledger, Reader, ReaderId};
+use crate::store::{Destination, Ledger, Reader, ReaderId, StoredLoss};
 
 /// Status of the messages queued on this node for one durable subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +36,18 @@ pub struct Backlog {
     /// The sequence number that precedes a local subscription's first message, and from which `matched` counts. Lower
     /// numbers belong to deleted subscriptions.
     pub sequence_base: u64,
+    /// The highest sequence number that a consumer of a local subscription can have seen.
+    pub delivered: u64,
     /// Size of the queued messages, including their topics and headers.
     pub bytes: u64,
+    /// The size at which the backlog is full.
+    pub bytes_max: u64,
+    /// The policy for a full backlog.
+    pub when_full: WhenFull,
+    /// The reason why the backlog is not being delivered, if it is parked.
+    pub parked: Option<Parked>,
+    /// The node to which the subscription has moved, and to which this backlog is forwarded.
+    pub moved_to: Option<NodeId>,
     /// Age of the oldest queued message, if there is one.
     pub age: Option<Duration>,
     /// Number of messages that this node has dropped for the subscription.
@@ -50,16 +62,71 @@ pub struct Backlog {
     pub expiry: Duration,
 }
 
+/// The reason why a backlog gets no new messages and is not delivered. It is kept until it expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Parked {
+    /// The policy forbids the subscription.
+    Forbidden,
+    /// The subscribing node has not deleted the subscription, but no longer has it. Its disk was probably replaced.
+    Unknown,
+    /// An operator has stopped the capture. The log's next capture gets the backlog.
+    Stopped,
+}
+
+/// Messages that were lost for one destination and one reason, since an operator last cleared the losses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Loss {
+    /// The name of the subscription or the client. Empty for the sum of those that no longer fit into the list.
+    pub name: String,
+    /// The node of the subscription or the client.
+    pub owner: NodeId,
+    /// The cause.
+    pub reason: DropReason,
+    /// Number of lost messages.
+    pub messages: u64,
+    /// Time of the latest loss.
+    pub last_at: UnixMillis,
+}
+
+/// The space that all backlogs of a node use together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogUsage {
+    /// Size of the files that hold undelivered messages.
+    pub bytes: u64,
+    /// The size at which the log is full.
+    pub bytes_max: u64,
+    /// Whether the free space on the disk determines `bytes_max`, and not the configured limit.
+    pub is_limited_by_disk: bool,
+}
+
 impl Backlog {
     /// Returns whether a consumer of this local subscription can have reached `sequence`, where 0 is the start. Other
     /// positions come from a deleted subscription, or from before the node's disk was restored.
     pub fn has_position(&self, sequence: u64) -> bool {
-        sequence == 0 || (self.sequence_base..=self.matched).contains(&sequence)
+        sequence == 0 || (self.sequence_base..=self.delivered).contains(&sequence)
     }
 
     /// Returns whether the subscription has expired, in which case this node no longer stores messages for it.
     pub fn is_expired(&self) -> bool {
         self.idle >= self.expiry
+    }
+
+    /// Returns the advice for an operator if this backlog does not drain, including the command that removes it.
+    pub fn remedy(&self) -> String {
+        let Self { name, owner, .. } = self;
+        let id = owner.short();
+        let discard = format!("drop the backlog with `macula_ctl durable delete {name} --owner {id}`");
+        match self.parked {
+            Some(Parked::Forbidden) => {
+                format!("grant `subscribe` and `durable` for its topics, or {discard}")
+            }
+            Some(Parked::Unknown) => format!("create the subscription on that node again, or {discard}"),
+            Some(Parked::Stopped) => format!("capture into the log again, or {discard}"),
+            None => remedy(name, owner),
+        }
     }
 }
 
@@ -88,20 +155,51 @@ impl Shared {
             messages: reader.queued_messages(),
             matched: progress.ordinal,
             sequence_base: destination.base_ordinal,
+            delivered: progress.delivered_ordinal.max(progress.cursor.ordinal),
             bytes: reader.queued_bytes(),
+            bytes_max: ledger.limits().bytes_max_for(definition),
+            when_full: ledger.limits().policy_for(definition),
+            parked: self.parked(destination),
+            moved_to: destination.successor.as_ref().and_then(|_| Some(destination.target()?.0)),
             age: Some(age).filter(|_| reader.queued_messages() > 0),
             dropped: progress.dropped,
-            is_full: ledger.refusal(reader).is_some(),
+            is_full: !destination.is_closed && ledger.refusal(reader).is_some(),
             is_active: self.is_active(id, reader),
             idle: Duration::from_secs(progress.idle_secs),
             expiry: Duration::from_secs(destination.expiry_secs),
         }
     }
 
+    fn parked(&self, destination: &Destination) -> Option<Parked> {
+        if destination.is_closed && destination.successor.is_none() {
+            return Some(if destination.is_stopped { Parked::Stopped } else { Parked::Unknown });
+        }
+        self.check_subscription(destination).err().map(|_| Parked::Forbidden)
+    }
+
     pub(crate) fn is_active(&self, id: ReaderId, reader: &Reader) -> bool {
-        match reader.destination.remote_owner() {
-            Some(owner) => self.liveness.is_present(&owner),
-            None => self.store.signal(id).is_some(),
+        match reader.destination.target() {
+            Some((node, _)) => node == self.me || self.liveness.is_present(&node),
+            None => reader.destination.is_local() && self.store.signal(id).is_some(),
+        }
+    }
+
+    pub(crate) fn losses(&self) -> Vec<Loss> {
+        self.store.ledger().losses.iter().map(|stored| self.loss(stored)).collect()
+    }
+
+    pub(crate) fn take_losses(&self) -> Vec<Loss> {
+        let stored = self.store.ledger().losses.take();
+        stored.iter().map(|stored| self.loss(stored)).collect()
+    }
+
+    fn loss(&self, stored: &StoredLoss) -> Loss {
+        Loss {
+            name: stored.name.clone(),
+            owner: NodeId::try_from(stored.owner.as_ref()).unwrap_or(self.me),
+            reason: DropReason::from_word(&stored.reason).unwrap_or(DropReason::Missed),
+            messages: stored.messages,
+            last_at: stored.last_at.map_or_else(|| self.clock.unix(), UnixMillis),
         }
     }
 }

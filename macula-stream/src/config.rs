@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use macula_proto::Realm;
+use macula_proto::{Realm, wire};
+use macula_pubsub::WhenFull;
+
+use crate::LINK_PREFIX;
 
 const MIB: u64 = 1024 * 1024;
 
@@ -40,24 +43,19 @@ pub enum Storage {
 pub struct Limits {
     /// Maximum size of the log, in bytes. Each subscription may exceed it by 64 KiB, so that a full log does
     /// not block subscribers that keep up. Defaults to 1 GiB.
+    ///
+    /// The log also leaves a quarter of the space that it could use on its disk free, or 64 MiB if that is less.
     pub bytes_max: u64,
     /// Maximum backlog of one subscription on this node, in bytes. Defaults to 512 MiB.
     pub backlog_bytes_max: u64,
-    /// Action to take when either limit is reached.
+    /// Action to take when either limit is reached. [`WhenFull::DropOldest`] applies to all backlogs, and
+    /// [`WhenFull::Refuse`] to the subscriptions that have not chosen their own.
     pub when_full: WhenFull,
+    /// The action for gateways, queue groups, links and bridges instead of [`WhenFull::Refuse`]. Defaults to
+    /// [`WhenFull::DropOldest`].
+    pub when_full_for_gateways: WhenFull,
     /// Default idle expiry for this node's subscriptions. Defaults to 30 days.
     pub expiry: Duration,
-}
-
-/// Overflow policy for a full backlog.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum WhenFull {
-    /// Acknowledged publishes fail, and other new messages are dropped. A subscribing node stops accepting
-    /// messages, which remain in their publishers' outboxes.
-    #[default]
-    Refuse,
-    /// The oldest messages are dropped, in steps of about a sixteenth of the limit.
-    DropOldest,
 }
 
 impl Default for DurableConfig {
@@ -75,7 +73,8 @@ impl Default for Limits {
         Self {
             bytes_max: 1024 * MIB,
             backlog_bytes_max: 512 * MIB,
-            when_full: WhenFull::default(),
+            when_full: WhenFull::Refuse,
+            when_full_for_gateways: WhenFull::DropOldest,
             expiry: Duration::from_secs(30 * 24 * 60 * 60),
         }
     }
@@ -87,6 +86,23 @@ impl Limits {
         (self.bytes_max.min(self.backlog_bytes_max) / 16).clamp(4 * 1024, 8 * MIB)
     }
 
+    /// Returns the policy for a subscription's backlog.
+    pub(crate) fn policy_for(&self, definition: &wire::DurableDefinition) -> WhenFull {
+        match definition.drops_oldest {
+            _ if self.when_full == WhenFull::DropOldest => WhenFull::DropOldest,
+            Some(true) => WhenFull::DropOldest,
+            None if definition.is_gateway || definition.name.starts_with(LINK_PREFIX) => {
+                self.when_full_for_gateways
+            }
+            Some(false) | None => WhenFull::Refuse,
+        }
+    }
+
+    /// Returns the size limit for a subscription's backlog.
+    pub(crate) fn bytes_max_for(&self, definition: &wire::DurableDefinition) -> u64 {
+        own_bytes_max(definition).unwrap_or(u64::MAX).min(self.backlog_bytes_max)
+    }
+
     /// Clamps the limits to the maximum size of an in-memory log.
     pub(crate) fn in_memory(self) -> Self {
         Self {
@@ -95,4 +111,9 @@ impl Limits {
             ..self
         }
     }
+}
+
+/// Returns the size limit that a subscription has chosen for itself, if any.
+pub(crate) fn own_bytes_max(definition: &wire::DurableDefinition) -> Option<u64> {
+    (definition.backlog_bytes_max > 0).then(|| definition.backlog_bytes_max.max(64 * 1024))
 }

@@ -3,6 +3,7 @@
 use macula_proto::{Forbidden, NodeId, Realm};
 
 use crate::SUBSCRIPTIONS_MAX;
+use crate::names::remedy;
 
 /// An error from a durable subscription, or from storing a message for one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,6 +19,9 @@ pub enum DurableError {
     /// A queue group was specified, which durable subscriptions do not support.
     #[error("a durable subscription cannot be in a queue group")]
     Group,
+    /// A gateway's subscription was to be moved.
+    #[error("a gateway's subscription cannot be moved: its sessions take their messages along")]
+    NotMovable,
     /// The node has no data directory in which to persist the subscription.
     #[error("a durable subscription needs a data directory, and this node has none")]
     NoDataDirectory,
@@ -37,11 +41,12 @@ pub enum DurableError {
     Closed,
 
     // Overload.
-    /// A matching subscription's backlog is full. The message was not published.
+    /// A matching subscription's backlog is full, or this backlog has filled the log. The message was not published.
     #[error(
-        "the backlog of durable subscription `{name}` on node {} is full: start its consumer, delete it, or \
-         raise `durable.backlog_bytes_max`",
-        owner.short()
+        "the backlog of durable subscription `{name}` on node {} is full: {}, or raise `durable.backlog_bytes_max` \
+         and `durable.bytes_max` if the disk has room",
+        owner.short(),
+        remedy(name, owner)
     )]
     BacklogFull {
         /// The subscription's name.
@@ -49,7 +54,7 @@ pub enum DurableError {
         /// The subscribing node.
         owner: NodeId,
     },
-    /// The log has reached its total size limit. The message was not published.
+    /// The log has reached its total size limit, although no backlog holds a message. The message was not published.
     #[error("the outbox is full: delete unused durable subscriptions, or raise `durable.bytes_max`")]
     OutboxFull,
     /// This node has too many durable subscriptions, or their patterns and filters are too long in total.

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::metrics::DropReason;
 use crate::service::Shared;
-use crate::store::{Destination, Ledger, Reader, ReaderId};
+use crate::store::{Destination, Ledger, Reader, ReaderId, Refusal};
 use crate::{Delivery, DurableError, DurableSubscription, OutboxPosition, Outgoing};
 
 /// Number and total payload size of one group's messages that are delivered concurrently.
@@ -141,9 +141,11 @@ impl Shared {
 
     fn check_room(&self, ledger: &Ledger, id: ReaderId) -> Result<(), DurableError> {
         let Some(reader) = ledger.reader(id) else { return Ok(()) };
-        let Some(refusal) = ledger.refusal(reader) else { return Ok(()) };
+        let Some(refusal) = ledger.refusal(reader).filter(|it| *it != Refusal::Displaced) else {
+            return Ok(());
+        };
         self.metrics.refused.inc();
-        Err(self.describe(refusal, reader))
+        Err(self.describe(ledger, refusal, reader))
     }
 
     /// Adds a message to the backlogs of `groups`. Returns the index of its entry, or `None` if there are no groups.
@@ -165,6 +167,9 @@ impl Shared {
                 known.unwrap_or_else(|| self.add_group_backlog(&mut ledger, message.realm, group, expiry));
             self.check_room(&ledger, id)?;
             readers.insert(id);
+        }
+        if let Some(cause) = ledger.disk_refusal(encoded.len()) {
+            return Err(DurableError::Storage(cause));
         }
         let entry = ledger.publish(&Vec::from_iter(readers), encoded, None, self.clock.unix());
         drop(ledger);
@@ -376,7 +381,7 @@ impl Redelivery {
         if !condition(reader) {
             return false;
         }
-        ledger.remove_reader(self.reader, DropReason::Deleted);
+        ledger.remove_reader(self.reader, DropReason::Expired);
         self.shared.store.wake_writer();
         true
     }

@@ -17,6 +17,12 @@
 //! A consumer resumes at its oldest unacknowledged message. If its node crashes before an acknowledgement is
 //! on disk, the message is delivered again with the same [`sequence`](macula_pubsub::Message::sequence).
 //!
+//! Four rules hold for every kind of destination:
+//! 1. Each backlog has its own limit and [policy](WhenFull), so a consumer stops publishers only if it asks for that.
+//! 2. A message is deleted only by delivery, a limit, expiry or an explicit order. Other backlogs are [`Parked`].
+//! 3. Each [`Loss`] is counted, and stays on record until an operator clears it.
+//! 4. A backlog [follows](Durable::take_over) its subscription to another node.
+//!
 //! # Usage
 //! 1. Call [`Durable::open`].
 //! 2. Pass the transport's events to [`Durable::on_peer`], and streams of
@@ -27,6 +33,7 @@
 //!
 //! This crate must not depend on SWIM, the directory or Raft.
 
+mod access;
 mod backlog;
 mod config;
 mod error;
@@ -39,6 +46,7 @@ mod interest;
 mod maintenance;
 mod message;
 mod metrics;
+mod names;
 mod position;
 mod publish;
 mod service;
@@ -46,16 +54,18 @@ mod service;
 mod store;
 mod subscription;
 
-pub use backlog::Backlog;
-pub use config::{DurableConfig, Limits, Storage, WhenFull};
+pub use backlog::{Backlog, LogUsage, Loss, Parked};
+pub use config::{DurableConfig, Limits, Storage};
 pub use error::DurableError;
 pub use groups::GroupMessage;
 pub use interest::SUBSCRIPTIONS_MAX;
+pub use macula_pubsub::WhenFull;
 pub use message::{Exemption, Outgoing};
-pub use metrics::DurableMetrics;
+pub use metrics::{DropReason, DurableMetrics};
+pub use names::{CAPTURE_PREFIX, GATEWAY_SUBSCRIPTION, LINK_PREFIX};
 pub use position::{DurableCopy, OutboxPosition};
 pub use publish::{Placement, Recorded};
-pub use service::{Durable, Environment, GATEWAY_SUBSCRIPTION};
+pub use service::{Durable, Environment};
 #[cfg(feature = "testing")]
 pub use store::MemoryDisk;
 pub use subscription::{Delivery, DurableSubscription, Gap};

@@ -9,10 +9,10 @@ use macula_proto::report;
 use macula_transport::Transport;
 use tokio::time::sleep;
 
+use crate::DropReason;
 use crate::interest::Gossip;
-use crate::metrics::DropReason;
 use crate::service::Shared;
-use crate::store::{Reader, ReaderId};
+use crate::store::{Ledger, Reader, ReaderId};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Interval, in ticks, at which the log is synced even if no queue requires it.
@@ -38,7 +38,7 @@ impl Shared {
         for tick in 1_u64.. {
             // A node without peers cannot distinguish their absence from its own loss of connectivity.
             let has_peers = gossip.has_peers();
-            self.expire(has_peers);
+            gossip.spread_later(self.remove_readers(&self.expire(has_peers)));
             if has_peers {
                 self.age_announcements(TICK.as_secs());
             }
@@ -57,8 +57,10 @@ impl Shared {
         }
     }
 
-    fn expire(&self, has_peers: bool) {
+    /// Advances the idle times, and drops the backlogs that have expired. Returns the readers that are to be removed.
+    fn expire(&self, has_peers: bool) -> Vec<ReaderId> {
         let mut ledger = self.store.ledger();
+        self.expire_discarded(&mut ledger);
         let idle_secs = |id, reader: &Reader| match self.is_active(id, reader) {
             true => 0,
             false if has_peers || reader.destination.is_local() => {
@@ -68,11 +70,15 @@ impl Shared {
         };
         let updates: Vec<(ReaderId, u64, bool)> =
             ledger.readers().map(|(id, reader)| (id, idle_secs(id, reader), reader.is_expired())).collect();
-        let mut expired_here = Vec::new();
+        let mut ended = Vec::new();
         for (id, idle_secs, was_expired) in updates {
             ledger.set_idle(id, idle_secs);
-            let Some(reader) = ledger.reader(id).filter(|reader| reader.is_expired()) else { continue };
+            let Some(reader) = ledger.reader(id) else { continue };
             let destination = &reader.destination;
+            if !reader.is_expired() {
+                ended.extend((destination.is_closed && reader.is_finished()).then_some(id));
+                continue;
+            }
             if !was_expired {
                 report!(
                     self.events,
@@ -84,13 +90,34 @@ impl Shared {
                     messages = reader.queued_messages(),
                 );
             }
-            match destination.is_local() {
-                true => expired_here.push(id),
-                false => ledger.drop_all(id, DropReason::Expired),
+            if destination.is_local() || destination.is_closed {
+                ended.push(id);
+            } else {
+                let reason = destination.expiry_reason();
+                ledger.drop_all(id, reason);
             }
         }
-        drop(ledger);
-        self.remove_expired(&expired_here);
+        ended
+    }
+
+    /// Lets the subscriptions expire at once that an operator has discarded, as long as their nodes are absent.
+    pub(crate) fn expire_discarded(&self, ledger: &mut Ledger) {
+        let is_due = |(id, reader): &(ReaderId, &Reader)| {
+            let destination = &reader.destination;
+            destination.is_discarded
+                && destination.successor.is_none()
+                && !reader.is_expired()
+                && !self.is_active(*id, reader)
+        };
+        let due: Vec<(ReaderId, u64)> = ledger
+            .readers()
+            .filter(is_due)
+            .map(|(id, reader)| (id, reader.destination.expiry_secs))
+            .collect();
+        for (id, expiry_secs) in due {
+            ledger.set_idle(id, expiry_secs);
+            ledger.drop_all(id, DropReason::Deleted);
+        }
     }
 
     fn warn_of_drops(&self, warned: &mut BTreeMap<ReaderId, Warned>, tick: u64) {
@@ -111,7 +138,8 @@ impl Shared {
                     name = reader.destination.definition.name,
                     owner = reader.destination.remote_owner().unwrap_or(self.me),
                     messages = reader.progress.dropped - warned.dropped,
-                    cause = ledger.failure().unwrap_or("the backlog is at its limit"),
+                    cause =
+                        ledger.failure().unwrap_or("the backlog is at its limit, or the policy denies them"),
                 );
                 *warned = Warned { dropped: reader.progress.dropped, next_tick: tick + WARNING_TICKS };
             }

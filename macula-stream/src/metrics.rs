@@ -41,12 +41,14 @@ metrics! {
     backlog_bytes: Family<QueueLabel, Gauge> = "Queued bytes, in the outbox or in local subscriptions";
     backlog_age_seconds: Family<QueueLabel, Gauge> = "Age of the oldest queued message";
     pub backlogs_full: Gauge = "Subscriptions for which this node cannot store new messages";
+    pub backlogs_parked: Gauge = "Backlogs with messages that cannot be delivered until an operator acts";
     pub log_bytes: Gauge = "Size of the log of durable messages";
 }
 
 /// Reason for dropping a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DropReason {
+#[non_exhaustive]
+pub enum DropReason {
     /// A backlog or the log was full.
     Full,
     /// The disk failed.
@@ -55,8 +57,43 @@ pub(crate) enum DropReason {
     Expired,
     /// The subscription or its backlog was deleted.
     Deleted,
-    /// The policy does not allow the publisher to publish on the topic.
+    /// The policy denies the topic to the publisher or to the subscriber.
     Forbidden,
+    /// The publishing node dropped or lost it.
+    Missed,
+}
+
+impl DropReason {
+    const ALL: [Self; 6] =
+        [Self::Full, Self::Disk, Self::Expired, Self::Deleted, Self::Forbidden, Self::Missed];
+
+    /// Returns the word for this reason in metrics, in the API and on disk.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Disk => "disk",
+            Self::Expired => "expired",
+            Self::Deleted => "deleted",
+            Self::Forbidden => "forbidden",
+            Self::Missed => "missed",
+        }
+    }
+
+    /// Returns a clause that completes "messages were lost because".
+    pub const fn explanation(self) -> &'static str {
+        match self {
+            Self::Full => "the backlog was full",
+            Self::Disk => "the disk failed",
+            Self::Expired => "the subscription expired",
+            Self::Deleted => "the backlog was deleted",
+            Self::Forbidden => "the policy denies their topics",
+            Self::Missed => "their publisher dropped or lost them",
+        }
+    }
+
+    pub(crate) fn from_word(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.as_str() == word)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -71,14 +108,7 @@ struct QueueLabel {
 
 impl DurableMetrics {
     pub(crate) fn count_dropped(&self, reason: DropReason, messages: u64) {
-        let reason = match reason {
-            DropReason::Full => "full",
-            DropReason::Disk => "disk",
-            DropReason::Expired => "expired",
-            DropReason::Deleted => "deleted",
-            DropReason::Forbidden => "forbidden",
-        };
-        self.dropped.get_or_create(&ReasonLabel { reason }).inc_by(messages);
+        self.dropped.get_or_create(&ReasonLabel { reason: reason.as_str() }).inc_by(messages);
     }
 
     pub(crate) fn observe(&self, backlogs: &[Backlog], log_bytes: u64) {
@@ -93,6 +123,8 @@ impl DurableMetrics {
             self.backlog_age_seconds.get_or_create(&label).set(age.as_secs() as i64);
         }
         self.backlogs_full.set(backlogs.iter().filter(|backlog| backlog.is_full).count() as i64);
+        let is_parked = |backlog: &&Backlog| backlog.parked.is_some() && backlog.messages > 0;
+        self.backlogs_parked.set(backlogs.iter().filter(is_parked).count() as i64);
         self.log_bytes.set(log_bytes as i64);
     }
 }

@@ -72,24 +72,18 @@ impl Shared {
         if self.store.is_closed() {
             return Err(DurableError::Closed);
         }
-        let refusal = |reader: &Reader| ledger.refusal(reader).filter(|_| !reader.is_expired());
+        let bytes = encoded.len();
+        let refusal = |reader: &Reader| ledger.refusal_of(reader, bytes).filter(|_| !reader.is_expired());
         let matching = || readers.iter().filter_map(|id| ledger.reader(*id));
-        let is_dispensable = |reader: &Reader| {
-            if matches!(message.exemption, Some(Exemption::BestEffort(name)) if is_local_named(reader, name))
-            {
-                return true;
-            }
-            // One gateway that stays away must not stop all publishers while others can take the message.
-            self.is_gateway_present(reader) == Some(false)
-                && (self.is_volatile || matching().any(|other| self.is_gateway_present(other) == Some(true)))
-        };
+        let is_best_effort = |reader: &Reader| matches!(message.exemption, Some(Exemption::BestEffort(name)) if is_local_named(reader, name));
         let mut refusals = matching().filter_map(|reader| Some((refusal(reader)?, reader)));
         let dropped = refusals.clone().count();
         if message.is_acknowledged
-            && let Some((refusal, reader)) = refusals.find(|(_, reader)| !is_dispensable(reader))
+            && let Some((refusal, reader)) =
+                refusals.find(|(refusal, reader)| *refusal != Refusal::Displaced && !is_best_effort(reader))
         {
             self.metrics.refused.inc();
-            return Err(self.describe(refusal, reader));
+            return Err(self.describe(&ledger, refusal, reader));
         }
         // Remote nodes do their own deduplication by message id.
         let matched = readers.len();
@@ -114,7 +108,8 @@ impl Shared {
                     owners.push(owner);
                     if destination.definition.is_gateway {
                         // Zero makes the gateway wait for the durable copy.
-                        ordinals.push((owner, if barriers.is_empty() { tag.offset.ordinal } else { 0 }));
+                        let is_next = barriers.is_empty() && destination.prelude.is_none();
+                        ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
                     }
                     self.wake_forwarder(tag.reader);
                 }
@@ -165,13 +160,20 @@ impl Shared {
         }
     }
 
-    pub(crate) fn describe(&self, refusal: Refusal, reader: &Reader) -> DurableError {
+    pub(crate) fn describe(&self, ledger: &Ledger, refusal: Refusal, reader: &Reader) -> DurableError {
+        let full = |reader: &Reader| DurableError::BacklogFull {
+            name: reader.destination.definition.name.clone(),
+            owner: reader.destination.remote_owner().unwrap_or(self.me),
+        };
         match refusal {
-            Refusal::Backlog => DurableError::BacklogFull {
-                name: reader.destination.definition.name.clone(),
-                owner: reader.destination.remote_owner().unwrap_or(self.me),
-            },
-            Refusal::Log => DurableError::OutboxFull,
+            Refusal::Backlog => full(reader),
+            Refusal::Log | Refusal::Displaced => {
+                let readers =
+                    ledger.readers().map(|(_, reader)| reader).filter(|reader| !reader.is_drained());
+                let largest =
+                    readers.max_by_key(|reader| (!ledger.drops_oldest(reader), reader.queued_bytes()));
+                largest.map_or(DurableError::OutboxFull, full)
+            }
             Refusal::Disk(cause) => DurableError::Storage(cause),
         }
     }

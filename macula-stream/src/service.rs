@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use std::{fmt, io};
 
+use macula_proto::wire::DurableAction;
 use macula_proto::{
     Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier, wire,
 };
-use macula_pubsub::{DurableOptions, Group, Pattern, SubscribeOptions};
+use macula_pubsub::{DurableOptions, Group, Pattern, SubscribeOptions, WhenFull};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -20,14 +21,11 @@ use tokio_util::sync::CancellationToken;
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Table};
-use crate::store::{Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
+use crate::store::{Destination, Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
 use crate::{
-    Backlog, DurableConfig, DurableError, DurableMetrics, DurableSubscription, GroupMessage, Limits,
-    Outgoing, Recorded, Storage,
+    Backlog, DropReason, DurableConfig, DurableError, DurableMetrics, DurableSubscription,
+    GATEWAY_SUBSCRIPTION, GroupMessage, Limits, LogUsage, Loss, Outgoing, Recorded, Storage,
 };
-
-/// Name of the subscription that holds the messages for a gateway's persistent sessions.
-pub const GATEWAY_SUBSCRIPTION: &str = "gateway-sessions";
 
 /// The durable delivery service of one node. Cheap to clone; clones share their state.
 #[derive(Clone)]
@@ -74,6 +72,9 @@ pub(crate) struct Shared {
     pub(crate) is_gateway_restored: AtomicBool,
     pub(crate) group_backlogs: GroupBacklogs,
     pub(crate) mark_timeouts: MarkTimeouts,
+    /// Size of the largest message in the last batch that did not fit, by local reader and publisher. The publisher is
+    /// invited again once it does.
+    pub(crate) refused_batches: Mutex<BTreeMap<(ReaderId, NodeId), usize>>,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
@@ -119,6 +120,7 @@ impl<T: Transport> Durable<T> {
             is_gateway_restored: AtomicBool::new(false),
             group_backlogs,
             mark_timeouts: MarkTimeouts::default(),
+            refused_batches: Mutex::default(),
             needs_forwarder: Notify::new(),
             peer_connected: Notify::new(),
             metrics,
@@ -151,16 +153,32 @@ impl<T: Transport> Durable<T> {
             name: options.name.to_string(),
             patterns: [&pattern].into_iter().chain(&options.more_patterns).map(Pattern::to_string).collect(),
             filter: options.subscribe.filter.as_ref().map(ToString::to_string).unwrap_or_default(),
+            drops_oldest: options.when_full.map(|policy| policy == WhenFull::DropOldest),
+            backlog_bytes_max: options.backlog_bytes_max.map_or(0, |bytes| bytes.max(1)),
             ..wire::DurableDefinition::default()
         };
-        let (reader, announcement) = self.shared.define(realm, definition, Some(&options))?;
+        let wanted = Destination {
+            is_unannounced: !options.is_announced,
+            user: options.user.clone().unwrap_or_default(),
+            ..self.destination(definition, options.expiry)
+        };
+        let (reader, announcement) = self.shared.define(realm, wanted)?;
         let is_announced = options.is_announced;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, options);
         self.publish_definition(reader, announcement).await?;
+        let is_first_consumer = self.shared.store.ledger().begin_delivery(reader);
         if !is_announced {
             subscription.commit().await?;
+        } else if is_first_consumer {
+            // A full disk must not keep the consumer away, because only delivery frees space.
+            let _ = subscription.commit().await;
         }
         Ok(subscription)
+    }
+
+    fn destination(&self, definition: wire::DurableDefinition, expiry: Option<Duration>) -> Destination {
+        let expiry = expiry.unwrap_or_else(|| *self.shared.default_expiry.lock());
+        Destination { definition, expiry_secs: expiry.as_secs().max(1), ..Destination::default() }
     }
 
     /// Sets the patterns of the [gateway's subscription](GATEWAY_SUBSCRIPTION), and creates it if necessary. Its
@@ -181,7 +199,7 @@ impl<T: Transport> Durable<T> {
             patterns: patterns.iter().map(Pattern::to_string).collect(),
             ..self.shared.gateway_definition(realm)
         };
-        let (reader, announcement) = self.shared.define(realm, definition, None)?;
+        let (reader, announcement) = self.shared.define(realm, self.destination(definition, None))?;
         self.publish_definition(reader, announcement).await
     }
 
@@ -201,7 +219,7 @@ impl<T: Transport> Durable<T> {
         });
         let definition =
             wire::DurableDefinition { groups: groups.collect(), ..self.shared.gateway_definition(realm) };
-        let (reader, announcement) = self.shared.define(realm, definition, None)?;
+        let (reader, announcement) = self.shared.define(realm, self.destination(definition, None))?;
         self.publish_definition(reader, announcement).await
     }
 
@@ -249,7 +267,49 @@ impl<T: Transport> Durable<T> {
     /// # Errors
     /// [`DurableError::NotFound`] if there is none, or [`DurableError::Storage`].
     pub async fn delete(&self, realm: &Realm, name: &Name) -> Result<(), DurableError> {
-        self.sync_and_spread(self.shared.delete(realm, name)?).await
+        self.delete_on(realm, self.shared.me, name).await
+    }
+
+    /// Deletes a durable subscription of any node, with its backlogs. Nodes that are offline or join later follow.
+    ///
+    /// # Errors
+    /// As for [`delete`](Self::delete), or [`DurableError::Forbidden`] unless this node is the owner or an
+    /// [operator](Self::is_operator).
+    pub async fn delete_on(&self, realm: &Realm, owner: NodeId, name: &Name) -> Result<(), DurableError> {
+        self.sync_and_spread(self.shared.end(DurableAction::Delete, realm, owner, name)?).await
+    }
+
+    /// Ends a [capture](crate::CAPTURE_PREFIX) of any node. All nodes keep their backlogs for the log's next capture.
+    ///
+    /// # Errors
+    /// As for [`delete`](Self::delete), or [`DurableError::Forbidden`] if this node may not use the log.
+    pub async fn stop(&self, realm: &Realm, owner: NodeId, name: &Name) -> Result<(), DurableError> {
+        self.sync_and_spread(self.shared.end(DurableAction::Stop, realm, owner, name)?).await
+    }
+
+    /// Moves a durable subscription from `owner` to this node. All nodes forward their backlogs here, and so does `owner`
+    /// if it is running or returns.
+    ///
+    /// A message that `owner` has stored without telling its publisher, or delivered without an acknowledgement, is
+    /// delivered again.
+    ///
+    /// # Errors
+    /// As for [`subscribe`](Self::subscribe) and [`delete_on`](Self::delete_on).
+    pub async fn take_over(&self, realm: &Realm, owner: NodeId, name: &Name) -> Result<(), DurableError> {
+        self.sync_and_spread(self.shared.take_over(realm, owner, name)?).await
+    }
+
+    /// Announces that this node's gateway has taken over sessions from `gateway`. A publisher that did not know this
+    /// gateway then sends it a copy of its backlog for the other one.
+    pub async fn adopt_sessions(&self, gateway: NodeId) {
+        if let Some(announcement) = self.shared.adopt(&gateway) {
+            self.gossip.spread(vec![announcement], None).await;
+        }
+    }
+
+    /// Returns whether the policy makes other nodes follow this node's orders about their subscriptions and backlogs.
+    pub fn is_operator(&self, realm: &Realm) -> bool {
+        self.shared.check_operator(self.shared.me, realm).is_ok()
     }
 
     /// Persists and announces a change. Both start on the first poll, and complete even if this is cancelled.
@@ -259,15 +319,25 @@ impl<T: Transport> Durable<T> {
         synced
     }
 
-    /// Drops this node's backlog for a subscription of `owner`, and treats the subscription as expired until
-    /// `owner` is back online. Returns the number of dropped messages.
+    /// Drops this node's backlog for a subscription of `owner`, and returns the number of dropped messages.
+    ///
+    /// If `owner` is absent, the subscription counts as expired until it is back online. That applies to all nodes if this
+    /// one is an [operator](Self::is_operator), including those that are offline or join later.
     ///
     /// # Errors
     /// [`DurableError::NotFound`] if this node knows no such subscription, or [`DurableError::Storage`].
     pub async fn discard(&self, realm: &Realm, owner: NodeId, name: &Name) -> Result<u64, DurableError> {
-        let messages = self.shared.discard(realm, owner, name)?;
-        self.shared.store.sync().await?;
-        Ok(messages)
+        let (messages, announcement) = self.shared.discard(owner, Some((realm, name)))?;
+        self.sync_and_spread(announcement).await.map(|()| messages)
+    }
+
+    /// Like [`discard`](Self::discard), for all subscriptions of `owner` that have not moved to another node.
+    ///
+    /// # Errors
+    /// [`DurableError::Storage`] if the disk fails.
+    pub async fn retire(&self, owner: NodeId) -> Result<u64, DurableError> {
+        let (messages, announcement) = self.shared.discard(owner, None)?;
+        self.sync_and_spread(announcement).await.map(|()| messages)
     }
 
     /// Returns whether a durable subscription might match a message on `topic` in the given acknowledgement mode.
@@ -353,6 +423,26 @@ impl<T: Transport> Durable<T> {
         self.shared.backlogs()
     }
 
+    /// Returns the space that all backlogs use together.
+    pub fn usage(&self) -> LogUsage {
+        self.shared.store.ledger().usage()
+    }
+
+    /// Returns the losses since they were last [cleared](Self::clear_losses). They survive restarts.
+    pub fn losses(&self) -> Vec<Loss> {
+        self.shared.losses()
+    }
+
+    /// Records a loss in a queue that another component of this node holds.
+    pub fn record_loss(&self, name: &str, reason: DropReason, messages: u64) {
+        self.shared.store.ledger().losses.add(name, &bytes::Bytes::new(), reason, messages);
+    }
+
+    /// Returns the losses and forgets them, because an operator has seen them.
+    pub fn clear_losses(&self) -> Vec<Loss> {
+        self.shared.take_losses()
+    }
+
     /// Returns the error of the last write, if it failed.
     pub fn storage_error(&self) -> Option<String> {
         self.shared.store.ledger().failure().map(String::from)
@@ -412,21 +502,40 @@ impl<T: Transport> Durable<T> {
         }
     }
 
-    /// Waits up to `within` for the outbox to drain to all online nodes. Nodes with an in-memory outbox should
-    /// call this before shutting down.
+    /// Waits up to `within` for the outbox to drain to all online nodes. Call this before shutting down.
     pub async fn flush(&self, within: Duration) {
-        let is_drained = |ledger: &Ledger| {
-            let mut waiting = ledger.readers().filter(|(_, reader)| !reader.is_drained());
-            let is_present = |owner| self.shared.liveness.is_present(&owner);
-            (!waiting.any(|(_, reader)| reader.destination.remote_owner().is_some_and(is_present)))
-                .then_some(())
-        };
+        let is_drained = |ledger: &Ledger| (self.forwardable(ledger) == 0).then_some(());
         let _ = timeout(within, self.shared.store.wait_for(is_drained)).await;
+    }
+
+    /// Like [`flush`](Self::flush), but gives up once the outbox has not shrunk for `stalled`.
+    pub async fn drain(&self, within: Duration, stalled: Duration) {
+        let draining = async {
+            let mut left = u64::MAX;
+            loop {
+                let now = self.forwardable(&self.shared.store.ledger());
+                if now == 0 || now >= std::mem::replace(&mut left, now) {
+                    return;
+                }
+                self.flush(stalled).await;
+            }
+        };
+        let _ = timeout(within, draining).await;
+    }
+
+    /// Returns the size of the backlogs for online nodes.
+    fn forwardable(&self, ledger: &Ledger) -> u64 {
+        let remote =
+            ledger.readers().filter(|(_, reader)| !reader.destination.is_local() && !reader.is_drained());
+        remote
+            .filter(|(id, reader)| self.shared.is_active(*id, reader))
+            .map(|(_, it)| it.queued_bytes())
+            .sum()
     }
 
     /// Syncs the log and closes all consumers. No further writes are made to the directory.
     pub async fn close(&self) {
-        self.shared.store.close().await;
+        self.shared.store.close(self.shared.clock.unix()).await;
         self.shared.report_unforwarded();
     }
 

@@ -9,11 +9,11 @@ use macula_pubsub::{DurableOptions, Message, Pattern, StoredMessage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::interest::check_subscriber;
+use crate::access::ReadRights;
 use crate::message::Content;
 use crate::service::Shared;
 use crate::store::{Entry, Offset, Position, ReaderId, Store};
-use crate::{DurableError, position};
+use crate::{DropReason, DurableError, position};
 
 /// Target size of each read from the queue, in bytes.
 const READ_BYTES: usize = 256 * 1024;
@@ -27,8 +27,7 @@ pub struct DurableSubscription {
     realm: Realm,
     pattern: Pattern,
     more_patterns: Vec<Pattern>,
-    /// Whether this is the gateway's subscription, whose patterns change while it is attached.
-    is_gateway: bool,
+    rights: ReadRights,
     position: Position,
     /// Entries that have been read but not delivered.
     ready: VecDeque<Arc<Entry>>,
@@ -51,7 +50,7 @@ pub enum Delivery {
 }
 
 /// Messages that matched a subscription but will never be delivered, because a backlog was full, the
-/// subscription had expired on their publisher, or a disk lost them.
+/// subscription had expired on their publisher, a disk lost them, or the policy has denied their topic since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
@@ -97,8 +96,6 @@ impl DurableSubscription {
         // Reset the idle time now, because a short-lived consumer may detach before the next maintenance tick.
         store.ledger().set_idle(reader, 0);
         let progress = store.ledger().reader(reader).map(|reader| reader.progress).unwrap_or_default();
-        let is_gateway =
-            store.ledger().reader(reader).is_some_and(|reader| reader.destination.definition.is_gateway);
         let window = Window {
             outstanding: BTreeMap::new(),
             declined: BTreeMap::new(),
@@ -109,7 +106,7 @@ impl DurableSubscription {
             shared,
             name: options.name,
             more_patterns: options.more_patterns,
-            is_gateway,
+            rights: ReadRights::default(),
             realm: realm.clone(),
             pattern,
             position: Position::front(reader),
@@ -128,11 +125,13 @@ impl DurableSubscription {
     ///
     /// # Errors
     /// Fails if the subscription was [deleted](DurableError::NotFound), was [taken over](DurableError::TakenOver)
-    /// or is now [forbidden](DurableError::Forbidden), if the disk cannot be read, or if the node has shut down.
+    /// or is now [forbidden](DurableError::Forbidden) for all its topics, if the disk cannot be read, or if the node has
+    /// shut down.
     pub async fn recv(&mut self) -> Result<Delivery, DurableError> {
         loop {
             self.check_attached()?;
             if let Some(delivery) = self.next_ready() {
+                self.shared.store.ledger().set_delivered(self.acknowledgements.reader, self.ordinal);
                 return Ok(delivery);
             }
             let entries = self.shared.store.read(&mut self.position, READ_BYTES).await?;
@@ -173,27 +172,24 @@ impl DurableSubscription {
         &self.pattern
     }
 
-    fn check_attached(&self) -> Result<(), DurableError> {
+    fn check_attached(&mut self) -> Result<(), DurableError> {
         let Acknowledgements { store, reader, signal, .. } = &*self.acknowledgements;
         if store.is_closed() {
             return Err(DurableError::Closed);
         }
-        if store.ledger().reader(*reader).is_none() {
+        if store.ledger().reader(*reader).is_none_or(|reader| reader.destination.is_closed) {
             return Err(DurableError::NotFound(self.name.to_string()));
         }
         if store.signal(*reader).is_none_or(|attached| !Arc::ptr_eq(&attached, signal)) {
             return Err(DurableError::TakenOver(self.name.to_string()));
         }
-        for pattern in [&self.pattern].into_iter().chain(&self.more_patterns).filter(|_| !self.is_gateway) {
-            check_subscriber(&*self.shared.gate, self.shared.me, &self.realm, pattern.as_str())?;
-        }
-        Ok(())
+        Ok(self.rights.refresh(&self.shared, *reader)?)
     }
 
     fn next_ready(&mut self) -> Option<Delivery> {
         let declined = self.acknowledgements.window.lock().declined.pop_first();
         if let Some(message) = declined.and_then(|(_, entry)| self.message(entry)) {
-            return Some(Delivery::Message(message));
+            return Some(self.check_rights(message));
         }
         while let Some(entry) = self.ready.pop_front() {
             let offset = entry.offset(self.acknowledgements.reader)?;
@@ -207,18 +203,28 @@ impl DurableSubscription {
             self.ordinal = offset.ordinal;
             self.acknowledgements.hand_out(&entry, offset);
             match self.message(entry) {
-                Some(message) => return Some(Delivery::Message(message)),
+                Some(message) => return Some(self.check_rights(message)),
                 None => self.acknowledgements.acknowledge(offset.index),
             }
         }
         None
     }
 
+    /// Replaces a message with a gap if the policy has denied its topic since it was stored.
+    fn check_rights(&self, mut message: Message) -> Delivery {
+        if self.rights.allows(&self.shared, &message.topic) {
+            return Delivery::Message(message);
+        }
+        message.acknowledge();
+        self.shared.store.ledger().count_dropped(self.acknowledgements.reader, 1, DropReason::Forbidden);
+        Delivery::Gap(Gap { messages: 1 })
+    }
+
     /// Returns the entry's message, if it has one.
     fn message(&self, entry: Arc<Entry>) -> Option<Message> {
         let content = Content::decode(&entry.message)?;
         let (publisher, epoch) = match &entry.origin {
-            Some(origin) => (NodeId::try_from(origin.node.as_ref()).ok()?, origin.run),
+            Some(origin) => (NodeId::try_from(origin.publisher().as_ref()).ok()?, origin.run),
             None => (self.shared.me, entry.run),
         };
         let outbox_position = match &entry.origin {

@@ -109,6 +109,12 @@ impl Policy {
         self.inner.uses_client()
     }
 
+    /// Returns whether any rule allows or denies the right `durable`. If none does, gateways need only the right
+    /// `subscribe` to have messages stored for their persistent sessions.
+    pub fn uses_durable(&self) -> bool {
+        self.inner.uses_durable()
+    }
+
     /// Returns the nodes and users that have a section.
     pub fn principals(&self) -> impl Iterator<Item = &Principal> {
         self.inner.principals()

@@ -155,6 +155,8 @@ keyword_enum! {
         Refuse = "refuse",
         /// The oldest messages are dropped.
         DropOldest = "drop-oldest",
+        /// Each backlog has the policy of its kind.
+        Auto = "auto",
     }
 }
 

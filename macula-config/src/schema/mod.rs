@@ -312,9 +312,11 @@ schema! {
         /// all of `durable.bytes_max`. A message counts with its topic, its headers and 64 more bytes.
         backlog_bytes_max: u64 = size(1 << 16, 1 << 40), Some("512MiB"), Change::Live;
 
-        /// Behaviour at either limit. With `refuse`, acknowledged publishing fails and other new messages are
-        /// dropped. With `drop-oldest`, the oldest messages make room. Subscribers are told about every gap.
-        when_full: WhenFull = Kind::Choice(WhenFull::WORDS), Some("refuse"), Change::Live;
+        /// Policy for a full backlog. With `refuse`, acknowledged publishing fails and other new messages are
+        /// dropped. With `drop-oldest`, the oldest messages make room. With `auto`, durable subscriptions and
+        /// captures refuse, and MQTT sessions, links and bridges drop their oldest messages. A subscription may
+        /// choose its own policy, unless this is `drop-oldest`.
+        when_full: WhenFull = Kind::Choice(WhenFull::WORDS), Some("auto"), Change::Live;
 
         /// Time after which an unused subscription of this node expires, unless it sets its own. Publishers
         /// store messages for an absent node for this long.

@@ -2760,6 +2760,30 @@ pub struct DurableList {
     /// at most 1,000
     #[prost(message, repeated, tag = "2")]
     pub entries: ::prost::alloc::vec::Vec<DurableListEntry>,
+    /// at most 1,000, oldest first
+    #[prost(message, repeated, tag = "3")]
+    pub orders: ::prost::alloc::vec::Vec<DurableOrder>,
+    /// a subscription that is missing from `entries` is deleted only if an order says so
+    #[prost(bool, tag = "4")]
+    pub is_explicit: bool,
+}
+/// An instruction about a subscription of the list's node or of another one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableOrder {
+    #[prost(enumeration = "DurableAction", tag = "1")]
+    pub action: i32,
+    /// the first 8 bytes of the subscribing node's id, in big-endian order
+    #[prost(fixed64, tag = "2")]
+    pub owner: u64,
+    /// DurableListEntry.id; zero with DISCARD: all subscriptions of that node
+    #[prost(fixed64, tag = "3")]
+    pub subscription: u64,
+    /// DISCARD: the order is void once that node's list has a higher version
+    #[prost(uint64, tag = "4")]
+    pub owner_version: u64,
+    /// MOVE: the id of an entry in this list
+    #[prost(fixed64, tag = "5")]
+    pub successor: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableListEntry {
@@ -2791,6 +2815,12 @@ pub struct DurableDefinition {
     /// queue groups in which the gateway has a persistent member
     #[prost(message, repeated, tag = "5")]
     pub groups: ::prost::alloc::vec::Vec<DurableGroup>,
+    /// the policy for a full backlog; absent: the default for its kind
+    #[prost(bool, optional, tag = "6")]
+    pub drops_oldest: ::core::option::Option<bool>,
+    /// zero: each node's own limit
+    #[prost(uint64, tag = "7")]
+    pub backlog_bytes_max: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableGroup {
@@ -2826,6 +2856,12 @@ pub struct DurableOpen {
     /// the publisher's outbox does not survive a restart
     #[prost(bool, tag = "2")]
     pub is_volatile: bool,
+    /// the subscription for which the entries were stored; zero: this one
+    #[prost(fixed64, tag = "3")]
+    pub predecessor: u64,
+    /// with a predecessor: the last ordinal that it has acknowledged
+    #[prost(uint64, tag = "4")]
+    pub ordinal: u64,
 }
 /// DURABLE_BATCH. A batch is a sequence of length-delimited DurableEntry messages, of at most 2 MiB.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2858,6 +2894,9 @@ pub struct DurableEntry {
     /// a DurableMessage, or empty if the entry only reports dropped messages
     #[prost(bytes = "bytes", tag = "4")]
     pub message: ::prost::bytes::Bytes,
+    /// the id of the node from which a former subscriber has the message; empty: the sender
+    #[prost(bytes = "bytes", tag = "5")]
+    pub publisher: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DurableMessage {
@@ -2875,4 +2914,47 @@ pub struct DurableMessage {
     /// its publisher waited for an acknowledgement
     #[prost(bool, tag = "6")]
     pub is_acknowledged: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DurableAction {
+    Unspecified = 0,
+    /// delete the subscription and its backlogs
+    Delete = 1,
+    /// drop its backlogs, and store nothing for it while its node is absent
+    Discard = 2,
+    /// store nothing more for it, and keep its backlogs for a successor
+    Stop = 3,
+    /// store nothing more for it, and forward its backlogs to the successor
+    Move = 4,
+    /// the list's gateway has sessions from that node; `subscription` is zero
+    Adopt = 5,
+}
+impl DurableAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DURABLE_ACTION_UNSPECIFIED",
+            Self::Delete => "DURABLE_ACTION_DELETE",
+            Self::Discard => "DURABLE_ACTION_DISCARD",
+            Self::Stop => "DURABLE_ACTION_STOP",
+            Self::Move => "DURABLE_ACTION_MOVE",
+            Self::Adopt => "DURABLE_ACTION_ADOPT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DURABLE_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "DURABLE_ACTION_DELETE" => Some(Self::Delete),
+            "DURABLE_ACTION_DISCARD" => Some(Self::Discard),
+            "DURABLE_ACTION_STOP" => Some(Self::Stop),
+            "DURABLE_ACTION_MOVE" => Some(Self::Move),
+            "DURABLE_ACTION_ADOPT" => Some(Self::Adopt),
+            _ => None,
+        }
+    }
 }

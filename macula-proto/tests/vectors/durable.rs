@@ -15,7 +15,7 @@ fn frames_of_durable_subscriptions() {
         definition: definition.encode_to_vec().into(),
         ..Default::default()
     };
-    let list = wire::DurableList { version: 2, entries: vec![entry] };
+    let list = wire::DurableList { version: 2, entries: vec![entry], ..Default::default() };
     let signed = seal(&SecretKey::from_seed([1; 32]), Domain::DURABLE, list.encode_to_vec().into());
     let announcement = wire::DurableAnnouncement { signed: signed.encode_to_vec().into(), absent_secs: 60 };
     let message = wire::DurableMessage {
@@ -24,8 +24,13 @@ fn frames_of_durable_subscriptions() {
         is_acknowledged: true,
         ..Default::default()
     };
-    let entry =
-        wire::DurableEntry { run: 9, sequence: 5, ordinal: 3, message: message.encode_to_vec().into() };
+    let entry = wire::DurableEntry {
+        run: 9,
+        sequence: 5,
+        ordinal: 3,
+        message: message.encode_to_vec().into(),
+        ..Default::default()
+    };
     check_file(
         "durable.txt",
         &[
@@ -47,7 +52,7 @@ fn frames_of_durable_subscriptions() {
                 "durable-open",
                 "Opens the stream for that subscription.",
                 FrameKind::DURABLE_OPEN,
-                wire::DurableOpen { subscription: 7, is_volatile: false },
+                wire::DurableOpen { subscription: 7, ..Default::default() },
                 b"",
             ),
             frame(

@@ -1,7 +1,5 @@
 //! The wire encoding of a batch: length-delimited entries, optionally deflated, in one or more frames.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use macula_proto::{Frame, FrameKind, decode, wire};
@@ -9,7 +7,6 @@ use macula_transport::StreamRx;
 use prost::Message as _;
 
 use super::SessionError;
-use crate::store::{Entry, ReaderId};
 
 /// Target batch size. Kept small so that a slow, unreliable link can still make progress.
 pub(super) const BATCH_BYTES: usize = 64 * 1024;
@@ -26,15 +23,9 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn encode(entries: &[Arc<Entry>], reader: ReaderId) -> Self {
-        let mut bytes = Vec::with_capacity(entries.iter().map(|entry| entry.cost()).sum());
+    pub(super) fn encode(entries: &[wire::DurableEntry]) -> Self {
+        let mut bytes = Vec::with_capacity(entries.iter().map(|entry| entry.message.len() + 32).sum());
         for entry in entries {
-            let entry = wire::DurableEntry {
-                run: entry.run,
-                sequence: entry.index,
-                ordinal: entry.offset(reader).unwrap_or_default().ordinal,
-                message: entry.message.clone(),
-            };
             entry.encode_length_delimited(&mut bytes).expect("a vector grows as needed");
         }
         Self::uncompressed(bytes.into())
@@ -125,8 +116,8 @@ mod tests {
     #[test]
     fn a_batch_that_inflates_beyond_the_limit_is_rejected() {
         let inflated = |bytes| {
-            let entry = Entry { message: vec![0; bytes].into(), ..Entry::default() };
-            let batch = Batch::encode(&[Arc::new(entry)], 1).deflate();
+            let entry = wire::DurableEntry { message: vec![0; bytes].into(), ..Default::default() };
+            let batch = Batch::encode(&[entry]).deflate();
             assert!(batch.is_deflated);
             batch.decode().map(|entries| entries[0].message.len())
         };

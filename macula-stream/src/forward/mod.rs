@@ -14,6 +14,7 @@
 mod barrier;
 mod batch;
 mod receive;
+mod route;
 mod send;
 
 use macula_proto::ProtoError;

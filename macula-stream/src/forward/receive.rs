@@ -9,21 +9,34 @@ use tokio::sync::watch;
 
 use super::SessionError;
 use super::batch::Batch;
+use crate::DropReason;
+use crate::access::ReadRights;
 use crate::message::Content;
-use crate::metrics::DropReason;
 use crate::service::Shared;
 use crate::store::{Ledger, Origin, ReaderId, hash_id};
 
-struct Receiver<'a> {
+pub(super) struct Receiver<'a> {
     shared: &'a Shared,
     reader: ReaderId,
     realm: Realm,
     from: NodeId,
     /// `from`, in the encoding stored in each entry.
     from_bytes: Bytes,
-    is_volatile: bool,
+    open: wire::DurableOpen,
+    /// Whether the peer had the subscription before this node, and may therefore pass on other nodes' messages.
+    is_predecessor: bool,
     /// The subscription's current and recent patterns, as text and as an index.
     patterns: Mutex<(Vec<String>, Trie<(), ()>)>,
+    rights: Mutex<ReadRights>,
+}
+
+/// The outcome of checking a received entry.
+enum Checked {
+    Accepted(Content),
+    /// It only reports a gap, is invalid, or has a topic that the subscriber may not read.
+    Skipped,
+    /// It matches none of the patterns, or its publisher may not publish it.
+    Rejected,
 }
 
 /// Serves a stream whose first frame is `open`.
@@ -37,16 +50,12 @@ pub(crate) async fn receive(
     let receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
     let has_room = async {
         shared.reach_marks(receiver.reader, from, open.payload()).await;
-        let has_room = shared.store.wait_for(|ledger| match receiver.has_room(ledger) {
-            Ok(false) => None,
-            outcome => Some(outcome),
-        });
-        has_room.await
+        receiver.wait_for_room().await
     };
     let draining = tx.draining();
     tokio::select! {
         biased;
-        has_room = has_room => has_room?.map(drop)?,
+        has_room = has_room => has_room?,
         () = draining.cancelled() => return Ok(tx.finish()?),
         // The publisher sends nothing before the first DURABLE_STORED, so it must have closed the stream.
         _ = rx.recv() => return Ok(()),
@@ -77,33 +86,64 @@ fn stored(batches: u64) -> Result<Frame, SessionError> {
 }
 
 impl<'a> Receiver<'a> {
-    fn open(shared: &'a Shared, from: NodeId, open: wire::DurableOpen) -> Option<Self> {
+    pub(super) fn open(shared: &'a Shared, from: NodeId, open: wire::DurableOpen) -> Option<Self> {
         let ledger = shared.store.ledger();
         let (reader, found) = ledger.readers().find(|(_, reader)| {
             reader.destination.is_local() && reader.destination.subscription == open.subscription
         })?;
         let realm = Realm::from_wire(&found.destination.realm).ok()?;
-        if !found.accepts_source(from.as_bytes()) {
+        let from_bytes = Bytes::copy_from_slice(from.as_bytes());
+        let source = Origin { node: from_bytes.clone(), predecessor: open.predecessor, ..Origin::default() };
+        if !found.accepts_source(&source) {
             let name = &found.destination.definition.name;
             tracing::warn!(%name, peer = %from.short(), "a durable subscription has too many publishers");
             return None;
         }
+        let may_capture = shared.may_capture(from, &found.destination);
         drop(ledger);
         shared.gate.admit_further(Access { peer: from, realm: &realm, action: Action::Enter }).ok()?;
-        let from_bytes = Bytes::copy_from_slice(from.as_bytes());
-        Some(Self {
+        let is_predecessor = open.predecessor != 0
+            && (from == shared.me || may_capture || shared.has_succeeded(&from, open.subscription));
+        let receiver = Self {
             shared,
             reader,
             realm,
             from,
             from_bytes,
-            is_volatile: open.is_volatile,
+            open,
+            is_predecessor,
             patterns: Mutex::default(),
-        })
+            rights: Mutex::default(),
+        };
+        receiver.is_allowed().then_some(receiver)
     }
 
-    fn has_room(&self, ledger: &Ledger) -> Result<bool, SessionError> {
-        Ok(ledger.refusal(ledger.reader(self.reader).ok_or(SessionError::Refused)?).is_none())
+    /// Returns `false` if the policy forbids the subscription altogether, or forbids the peer to publish any of its topics.
+    /// The peer then keeps its backlog.
+    fn is_allowed(&self) -> bool {
+        self.update_patterns();
+        let may_publish = |pattern: &String| {
+            let access =
+                Access { peer: self.from, realm: &self.realm, action: Action::PublishWithin(pattern) };
+            self.shared.gate.check_further(access).is_ok()
+        };
+        let patterns = &self.patterns.lock().0;
+        self.rights.lock().refresh(self.shared, self.reader).is_ok()
+            && (self.is_predecessor || patterns.is_empty() || patterns.iter().any(may_publish))
+    }
+
+    pub(super) async fn wait_for_room(&self) -> Result<(), SessionError> {
+        let bytes = self.shared.refused_batches.lock().remove(&(self.reader, self.from)).unwrap_or(0);
+        let has_room = self.shared.store.wait_for(|ledger| match self.has_room(ledger, bytes) {
+            Ok(false) => None,
+            outcome => Some(outcome),
+        });
+        has_room.await?.map(drop)
+    }
+
+    fn has_room(&self, ledger: &Ledger, bytes: usize) -> Result<bool, SessionError> {
+        let reader = ledger.reader(self.reader).filter(|reader| reader.destination.is_local());
+        Ok(ledger.refusal_of(reader.ok_or(SessionError::Refused)?, bytes).is_none())
     }
 
     /// Stores batches until the stream ends or the queue is full, and reports the running count of stored batches.
@@ -126,42 +166,53 @@ impl<'a> Receiver<'a> {
     }
 
     /// Stores the new entries of a batch. Returns `false`, and stores nothing, if the queue is full.
-    fn store_entries(&self, entries: Vec<wire::DurableEntry>) -> Result<bool, SessionError> {
+    pub(super) fn store_entries(&self, entries: Vec<wire::DurableEntry>) -> Result<bool, SessionError> {
         let Shared { store, metrics, clock, events, .. } = self.shared;
-        self.update_patterns();
-        let checked: Vec<_> = entries.into_iter().map(|entry| (self.check(&entry.message), entry)).collect();
+        if !self.is_allowed() {
+            return Err(SessionError::Refused);
+        }
+        let bytes = entries.iter().map(|entry| entry.message.len()).max().unwrap_or(0);
+        let checked: Vec<_> = entries.into_iter().map(|entry| (self.check(&entry), entry)).collect();
         let now = clock.unix();
         let mut missed = 0;
         let mut ledger = store.ledger();
-        if !self.has_room(&ledger)? {
+        if !self.has_room(&ledger, bytes)? {
+            self.shared.refused_batches.lock().insert((self.reader, self.from), bytes);
             return Ok(false);
         }
-        for (content, wire::DurableEntry { run, sequence, ordinal, message }) in checked {
+        for (checked, entry) in checked {
+            let wire::DurableEntry { run, sequence, ordinal, message, publisher } = entry;
             let origin = Origin {
                 node: self.from_bytes.clone(),
                 run,
                 sequence,
                 ordinal,
-                is_volatile: self.is_volatile,
+                is_volatile: self.open.is_volatile,
+                predecessor: self.open.predecessor,
+                relayed_for: if self.is_predecessor { publisher } else { Bytes::new() },
             };
             let counts = !message.is_empty();
-            if ledger.reader(self.reader).is_some_and(|reader| reader.has_received(&origin)) {
+            let Some(reader) = ledger.reader(self.reader) else { break };
+            if reader.has_received(&origin) {
                 metrics.duplicates.inc_by(u64::from(counts));
                 continue;
             }
-            let id_hash = content.as_ref().and_then(|content| hash_id(&content.topic, &content.payload));
-            let message = match content {
-                Some(_) if !ledger.is_duplicate(self.reader, id_hash) => {
-                    metrics.received.inc();
-                    message
+            let expected =
+                reader.ordinal_before(&origin).max(self.open.ordinal).saturating_add(u64::from(counts));
+            let gap = ordinal.saturating_sub(expected);
+            let mut id_hash = None;
+            let mut is_stored = false;
+            match checked {
+                Checked::Accepted(content) => {
+                    id_hash = hash_id(&content.topic, &content.payload);
+                    is_stored = !ledger.is_duplicate(self.reader, id_hash);
+                    if is_stored { &metrics.received } else { &metrics.duplicates }.inc();
                 }
-                Some(_) => {
-                    metrics.duplicates.inc();
-                    Bytes::new()
-                }
-                None => Bytes::new(),
-            };
-            missed += ledger.receive(self.reader, origin, counts, message, id_hash, now);
+                Checked::Rejected => ledger.count_dropped(self.reader, 1, DropReason::Forbidden),
+                Checked::Skipped => {}
+            }
+            let message = if is_stored { message } else { Bytes::new() };
+            missed += ledger.receive(self.reader, origin, gap, message, id_hash, now);
         }
         if let Some(reader) = ledger.reader(self.reader).filter(|_| missed > 0) {
             metrics.missed.inc_by(missed);
@@ -194,24 +245,26 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Decodes a message. Returns `None` if it is empty or invalid, if it matches none of the patterns, or if the
-    /// peer is not allowed to publish it.
-    fn check(&self, message: &Bytes) -> Option<Content> {
+    fn check(&self, entry: &wire::DurableEntry) -> Checked {
         let Shared { gate, metrics, .. } = self.shared;
-        if message.is_empty() {
-            return None;
+        if entry.message.is_empty() {
+            return Checked::Skipped;
         }
-        let Some(content) = Content::decode(message) else {
-            metrics.malformed.inc();
-            return None;
+        let publisher = match self.is_predecessor && !entry.publisher.is_empty() {
+            true => NodeId::try_from(entry.publisher.as_ref()).ok(),
+            false => Some(self.from),
         };
-        let access = Access { peer: self.from, realm: &self.realm, action: Action::Publish(&content.topic) };
+        let Some((content, peer)) = Content::decode(&entry.message).zip(publisher) else {
+            metrics.malformed.inc();
+            return Checked::Skipped;
+        };
+        let access = Access { peer, realm: &self.realm, action: Action::Publish(&content.topic) };
         let mut is_matched = false;
         self.patterns.lock().1.matching(&content.topic, |(), ()| is_matched = true);
         if !is_matched || gate.admit(access).is_err() {
-            metrics.count_dropped(DropReason::Forbidden, 1);
-            return None;
+            return Checked::Rejected;
         }
-        Some(content)
+        let is_readable = self.rights.lock().allows(self.shared, &content.topic);
+        if is_readable { Checked::Accepted(content) } else { Checked::Skipped }
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use macula_proto::{Frame, FrameKind, NodeId, wire};
+use macula_proto::{Frame, FrameKind, wire};
 use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -13,9 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::SessionError;
+use super::barrier::DueBarriers;
 use super::batch::{BATCH_BYTES, Batch};
+use super::receive::Receiver;
+use super::route::{Route, has_work};
+use crate::access::ReadRights;
 use crate::service::Shared;
-use crate::store::{Destination, Entry, Offset, Position, RUNS_MAX, ReaderId};
+use crate::store::{Entry, Offset, Position, RUNS_MAX, ReaderId};
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
@@ -45,6 +50,8 @@ struct Forwarder<T> {
     reader: ReaderId,
     /// Notified when there are new entries or the window has room again.
     signal: Arc<Notify>,
+    /// Index of the last entry of the [prelude](Route::prelude) that the subscriber has acknowledged.
+    copied: AtomicU64,
 }
 
 /// The unacknowledged batches of one stream.
@@ -69,7 +76,7 @@ pub(crate) async fn run<T: Transport>(transport: &T, shared: &Arc<Shared>) {
     let mut running = BTreeMap::new();
     loop {
         for (id, reader) in shared.store.ledger().readers() {
-            if !reader.destination.is_local() && !reader.is_drained() {
+            if has_work(reader) {
                 running.entry(id).or_insert_with(|| {
                     let forwarder = Forwarder::new(transport.clone(), shared.clone(), id);
                     forwarders.spawn(boxed(forwarder.run()))
@@ -91,21 +98,26 @@ impl<T: Transport> Forwarder<T> {
     fn new(transport: T, shared: Arc<Shared>, reader: ReaderId) -> Self {
         let signal = Arc::default();
         shared.store.attach(reader, &signal);
-        Self { transport, shared, reader, signal }
+        Self { transport, shared, reader, signal, copied: AtomicU64::new(0) }
     }
 
     /// Forwards entries until the backlog is empty and the idle timeout expires.
     async fn run(self) -> ReaderId {
-        while let Some(destination) = self.destination(true)
-            && let Some(owner) = destination.remote_owner()
-        {
+        let mut rights = ReadRights::default();
+        while let Some((route, must_wait)) = self.route() {
+            let owner = route.node;
             let peer_connected = self.shared.peer_connected.notified();
-            let is_reachable = self.shared.liveness.is_present(&owner) || self.transport.is_connected(&owner);
-            if !is_reachable || !self.shared.is_allowed(&destination, owner) {
+            let is_local = owner == self.shared.me;
+            let is_reachable =
+                is_local || self.shared.liveness.is_present(&owner) || self.transport.is_connected(&owner);
+            if must_wait || !is_reachable || rights.refresh(&self.shared, self.reader).is_err() {
                 let _ = timeout(RETRY_DELAY, peer_connected).await;
                 continue;
             }
-            let ended = self.session(owner, destination.subscription).await;
+            let ended = match is_local {
+                true => self.pass_to_local(&route, &rights).await,
+                false => self.session(&route, &mut rights).await,
+            };
             // Persist the cursor before sending further runs. The store reports its own failures.
             let _ = self.shared.store.sync().await;
             let Err(error) = ended else { continue };
@@ -122,28 +134,54 @@ impl<T: Transport> Forwarder<T> {
         self.reader
     }
 
-    /// Returns the subscription if it still exists. If `needs_backlog` is set, its backlog must also be non-empty.
-    fn destination(&self, needs_backlog: bool) -> Option<Destination> {
+    /// Returns the plan for the next stream and whether it has to wait, or `None` if there is nothing to send.
+    fn route(&self) -> Option<(Route, bool)> {
         let ledger = self.shared.store.ledger();
-        let reader = ledger.reader(self.reader).filter(|reader| !needs_backlog || !reader.is_drained())?;
-        Some(reader.destination.clone())
+        ledger.reader(self.reader).filter(|reader| has_work(reader))?;
+        let route = Route::of(&self.shared, &ledger, self.reader)?;
+        let must_wait = route.must_wait(&self.shared, &ledger);
+        Some((route, must_wait))
+    }
+
+    /// Returns whether the reader's entries still go to the subscription of `route`.
+    fn is_current(&self, route: &Route) -> bool {
+        let ledger = self.shared.store.ledger();
+        let target = ledger.reader(self.reader).and_then(|reader| reader.destination.target());
+        target == Some((route.node, route.open.subscription))
+    }
+
+    /// Moves one batch to a successor on this node.
+    async fn pass_to_local(&self, route: &Route, rights: &ReadRights) -> Result<(), SessionError> {
+        let store = &self.shared.store;
+        let receiver =
+            Receiver::open(&self.shared, self.shared.me, route.open).ok_or(SessionError::Refused)?;
+        receiver.wait_for_room().await?;
+        let entries = store.read(&mut Position::front(self.reader), INITIAL_WINDOW_BYTES).await?;
+        let last = entries.last().ok_or(SessionError::Refused)?;
+        if receiver.store_entries(route.prepare(&self.shared, rights, &entries))? {
+            store.sync().await?;
+            store.acknowledge(self.reader, last.offset(self.reader).unwrap_or_default(), last.stored_at);
+        }
+        Ok(())
     }
 
     /// Forwards entries over a single stream until either side closes it.
-    async fn session(&self, owner: NodeId, subscription: u64) -> Result<(), SessionError> {
-        let open = wire::DurableOpen { subscription, is_volatile: self.shared.is_volatile };
-        let due = self.shared.due_barriers(self.reader).await?;
-        let open = Frame::new(FrameKind::DURABLE_OPEN, &open, due.marks.clone())?;
-        let (mut tx, mut rx) = self.transport.stream(owner, open).await?;
+    async fn session(&self, route: &Route, rights: &mut ReadRights) -> Result<(), SessionError> {
+        let due = match route.prelude {
+            Some(_) => DueBarriers::default(),
+            None => self.shared.due_barriers(self.reader).await?,
+        };
+        let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, due.marks.clone())?;
+        let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
 
         let window = Mutex::default();
-        let acknowledging = self.receive_acknowledgements(&mut rx, &window);
+        let acknowledging = self.receive_acknowledgements(route, &mut rx, &window);
         tokio::pin!(acknowledging);
         tokio::select! {
             ended = &mut acknowledging => ended,
-            sent = self.send_batches(owner, &mut tx, &window) => match sent {
+            sent = self.send_batches(route, rights, &mut tx, &window) => match sent {
                 // Even if the peer has stopped reading, process its remaining acknowledgements.
                 Ok(()) | Err(SessionError::Stream(_)) => acknowledging.await,
                 Err(error) => Err(error),
@@ -153,29 +191,27 @@ impl<T: Transport> Forwarder<T> {
 
     async fn send_batches(
         &self,
-        owner: NodeId,
+        route: &Route,
+        rights: &mut ReadRights,
         tx: &mut T::Tx,
         window: &Mutex<Window>,
     ) -> Result<(), SessionError> {
         let draining = tx.draining();
-        let mut position = Position::front(self.reader);
-        let mut generation = None;
+        let prelude_end = route.prelude.as_ref().map(|(prelude, _)| prelude.through);
+        let after = prelude_end.map_or(0, |_| self.copied.load(Relaxed));
+        let mut position = Position::after(route.source, after);
         let mut runs = 0;
         let mut last_run = None;
         while !draining.is_cancelled() {
             let has_room = window.lock().has_room();
-            let entries = match has_room {
+            let mut entries = match has_room {
                 true => self.shared.store.read(&mut position, BATCH_BYTES).await?,
                 false => Vec::new(),
             };
-            let gate = &self.shared.gate;
-            if (generation.replace(gate.generation()) != generation || !gate.is_counting())
-                && self
-                    .destination(false)
-                    .is_none_or(|destination| !self.shared.is_allowed(&destination, owner))
-            {
+            if rights.refresh(&self.shared, self.reader).is_err() || !self.is_current(route) {
                 break;
             }
+            entries.retain(|entry| prelude_end.is_none_or(|end| entry.index <= end));
             if !entries.is_empty() {
                 let messages_max = self.shared.messages_before_barrier(self.reader);
                 let within_limit = entries.iter().take_while(|entry| {
@@ -184,11 +220,16 @@ impl<T: Transport> Forwarder<T> {
                         && entry.offset(self.reader).unwrap_or_default().messages <= messages_max
                 });
                 let count = within_limit.count();
-                self.send_batch(&entries[..count], tx, window).await?;
+                self.send_batch(route, rights, &entries[..count], tx, window).await?;
                 if count < entries.len() {
                     break;
                 }
                 continue;
+            }
+            let is_acknowledged = window.lock().batches.is_empty();
+            if prelude_end.is_some() && has_room && is_acknowledged {
+                self.shared.store.ledger().change_destination(self.reader, |it| it.prelude = None);
+                break;
             }
             let woken = draining.run_until_cancelled(timeout(IDLE_TIMEOUT, self.signal.notified())).await;
             if has_room && matches!(woken, Some(Err(_))) {
@@ -200,18 +241,24 @@ impl<T: Transport> Forwarder<T> {
 
     async fn send_batch(
         &self,
+        route: &Route,
+        rights: &ReadRights,
         entries: &[Arc<Entry>],
         tx: &mut T::Tx,
         window: &Mutex<Window>,
     ) -> Result<(), SessionError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
-        let mut batch = Batch::encode(entries, self.reader);
+        let prepared = route.prepare(&self.shared, rights, entries);
+        if prepared.is_empty() {
+            return Ok(());
+        }
+        let mut batch = Batch::encode(&prepared);
         // Also treat the batch as backlog if the clock has jumped backwards since it was stored.
         if self.shared.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS {
             batch = self.shared.store.blocking(|_| Ok(batch.deflate())).await?;
         }
         window.lock().push(InFlight {
-            last: last.offset(self.reader).unwrap_or_default(),
+            last: last.offset(route.source).unwrap_or_default(),
             bytes: batch.len(),
             first_stored_at: first.stored_at,
             last_stored_at: last.stored_at,
@@ -225,6 +272,7 @@ impl<T: Transport> Forwarder<T> {
 
     async fn receive_acknowledgements(
         &self,
+        route: &Route,
         rx: &mut T::Rx,
         window: &Mutex<Window>,
     ) -> Result<(), SessionError> {
@@ -232,8 +280,12 @@ impl<T: Transport> Forwarder<T> {
             let stored: wire::DurableStored = frame.header()?;
             let (last, next_stored_at) =
                 window.lock().acknowledge(stored.batches).ok_or(SessionError::Protocol)?;
-            let messages = self.shared.store.acknowledge(self.reader, last, next_stored_at);
-            self.shared.metrics.forwarded.inc_by(messages);
+            if route.prelude.is_some() {
+                self.copied.store(last.index, Relaxed);
+            } else {
+                let messages = self.shared.store.acknowledge(self.reader, last, next_stored_at);
+                self.shared.metrics.forwarded.inc_by(messages);
+            }
             self.signal.notify_one();
         }
         Ok(())

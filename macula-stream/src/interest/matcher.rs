@@ -11,8 +11,8 @@ use macula_proto::{Gate, Name, NodeId, Permit, Realm};
 use macula_pubsub::{Filter, Group, Pattern, Trie};
 use parking_lot::RwLock;
 
-use super::{check_gateway, check_subscriber};
 use crate::Outgoing;
+use crate::access::{Scope, Subscriber};
 use crate::groups::backlog_name;
 use crate::store::{Ledger, ReaderId};
 
@@ -45,6 +45,7 @@ struct Target {
     filter: Option<Filter>,
     /// Whether only acknowledged messages match.
     is_gateway: bool,
+    user: String,
     permit: Permit,
 }
 
@@ -53,7 +54,7 @@ impl Matcher {
     pub(crate) fn rebuild(&self, ledger: &Ledger, realms: &BTreeSet<Realm>) {
         let mut tries: BTreeMap<Realm, Trie<TargetKey, Target>> = BTreeMap::new();
         let mut has_groups = false;
-        for (id, reader) in ledger.readers() {
+        for (id, reader) in ledger.readers().filter(|(_, reader)| !reader.destination.is_closed) {
             let destination = &reader.destination;
             let realm = Realm::from_wire(&destination.realm).ok().filter(|realm| realms.contains(realm));
             let Some(realm) = realm else { continue };
@@ -73,13 +74,15 @@ impl Matcher {
                     pattern: pattern.clone(),
                     filter: filter.clone(),
                     is_gateway,
+                    user: destination.user.clone(),
                     permit: Permit::default(),
                 };
                 has_groups |= group.is_some();
                 tries.entry(realm.clone()).or_default().insert(&pattern, (id, group), target);
             }
         }
-        let generation = if tries.is_empty() { 0 } else { self.rebuilds.fetch_add(1, Relaxed) + 1 };
+        let rebuilds = self.rebuilds.fetch_add(1, Relaxed) + 1;
+        let generation = if tries.is_empty() { 0 } else { rebuilds };
         *self.tries.write() = tries;
         self.has_groups.store(has_groups, Release);
         self.generation.store(generation, Release);
@@ -88,6 +91,11 @@ impl Matcher {
     #[inline]
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Acquire)
+    }
+
+    /// Returns a counter that grows whenever a reader's destination changes.
+    pub(crate) fn rebuilds(&self) -> u64 {
+        self.rebuilds.load(Relaxed)
     }
 
     /// Returns `false` if no pattern matches `topic`.
@@ -178,9 +186,10 @@ impl Matcher {
 
 impl Target {
     fn is_allowed(&self, realm: &Realm, topic: &Name, me: NodeId, gate: &dyn Gate) -> bool {
-        let owner = self.owner.unwrap_or(me);
+        let node = self.owner.unwrap_or(me);
+        let subscriber = Subscriber { gate, node, realm, is_gateway: self.is_gateway, user: &self.user };
         let pattern = self.pattern.as_str();
-        self.permit.check(gate, || check_subscriber(gate, owner, realm, pattern)).is_ok()
-            || (self.is_gateway && check_gateway(gate, owner, realm, pattern, Some(topic)).is_ok())
+        self.permit.check(gate, || subscriber.may_store(pattern, Scope::All)).is_ok()
+            || subscriber.may_store(pattern, Scope::Topic(topic)).is_ok()
     }
 }

@@ -3,36 +3,31 @@
 //! For local subscriptions, the readers are authoritative and the announcement is derived from them. For remote
 //! subscriptions, the readers are derived from the announcement.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
-use macula_pubsub::DurableOptions;
+use macula_proto::wire::{DurableAction, DurableOrder};
+use macula_proto::{Key, Name, NodeId, Realm, wire};
 use prost::Message as _;
 
+use super::orders::{order, own_orders};
 use super::table::{Announcement, Table};
-use super::{check_gateway, check_subscriber};
-use crate::DurableError;
-use crate::metrics::DropReason;
-use crate::service::{GATEWAY_SUBSCRIPTION, Shared};
-use crate::store::{Destination, Ledger, ReaderId};
+use crate::access::Scope;
+use crate::service::Shared;
+use crate::store::{Destination, Ledger, ReaderId, node_key};
+use crate::{DropReason, DurableError, GATEWAY_SUBSCRIPTION};
 
 /// Number of a subscription's earlier patterns for which messages are still accepted.
 const FORMER_PATTERNS_MAX: usize = 256;
-/// Reader count at which unauthorized subscriptions are no longer assigned a reader. Below this limit they are,
-/// because the authorizing certificate may arrive just after the announcement.
-const FORBIDDEN_READERS_MAX: usize = 10_000;
 /// Maximum random increment of a list's version.
 const VERSION_STEP_MAX: u64 = 1 << 16;
 
 impl Shared {
-    /// Creates or updates a local subscription. Returns its reader, and the announcement unless the
-    /// subscription is unchanged and already [confirmed](Self::confirm).
+    /// Creates or updates a local subscription, of which the caller sets the definition and the options. Returns its
+    /// reader, and the announcement unless the subscription is unchanged and already [confirmed](Self::confirm).
     pub(crate) fn define(
         &self,
         realm: &Realm,
-        definition: wire::DurableDefinition,
-        options: Option<&DurableOptions>,
+        wanted: Destination,
     ) -> Result<(ReaderId, Option<Announcement>), DurableError> {
         if !self.realms.contains(realm) {
             return Err(DurableError::NotInRealm(realm.clone()));
@@ -40,26 +35,19 @@ impl Shared {
         if self.is_volatile {
             return Err(DurableError::NoDataDirectory);
         }
-        self.check_patterns(self.me, realm, &definition)?;
-        let expiry =
-            options.and_then(|options| options.expiry).unwrap_or_else(|| *self.default_expiry.lock());
-
         self.update(|table, ledger| {
-            let known = find(ledger, realm, None, &definition.name);
+            let name = &wanted.definition.name;
+            let known = find(ledger, realm, name);
             let existing = known.and_then(|id| ledger.reader(id)).map(|reader| &reader.destination);
+            self.check_patterns(realm, &wanted, existing)?;
             let destination = Destination {
-                owner: Bytes::new(),
-                subscription: existing.map_or_else(rand::random, |existing| existing.subscription),
+                subscription: existing.map_or_else(|| rand::random::<u64>().max(1), |it| it.subscription),
                 realm: realm.to_wire(),
-                expiry_secs: expiry.as_secs().max(1),
                 former_patterns: existing
-                    .map(|existing| former_patterns(existing, &definition.patterns))
+                    .map(|existing| former_patterns(existing, &wanted.definition.patterns))
                     .unwrap_or_default(),
-                base_ordinal: existing
-                    .map_or_else(|| ledger.base_ordinal(&definition.name), |existing| existing.base_ordinal),
-                definition,
-                group: String::new(),
-                is_unannounced: options.is_some_and(|options| !options.is_announced),
+                base_ordinal: existing.map_or_else(|| ledger.base_ordinal(name), |it| it.base_ordinal),
+                ..wanted
             };
             if let Some(id) = known.filter(|_| existing == Some(&destination)) {
                 return Ok((id, table.get(&self.me).filter(|_| table.unconfirmed.contains(&id)).cloned()));
@@ -68,7 +56,7 @@ impl Shared {
                 return Err(DurableError::Storage(failure.into()));
             }
             let others = local(ledger).filter(|other| other.subscription != destination.subscription);
-            let announcement = self.sign(table, others.chain([&destination]))?;
+            let announcement = self.sign(table, others.chain([&destination]), &[])?;
             let id = match known {
                 Some(id) => {
                     ledger.set_destination(id, destination);
@@ -78,14 +66,32 @@ impl Shared {
             };
             announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
             table.unconfirmed.insert(id);
+            if known.is_none() {
+                self.reconcile(table, ledger, &[]);
+            }
             Ok((id, announcement))
+        })
+    }
+
+    /// Checks the patterns that a subscription is to have. It keeps its existing ones while any topic is allowed.
+    fn check_patterns(
+        &self,
+        realm: &Realm,
+        wanted: &Destination,
+        existing: Option<&Destination>,
+    ) -> Result<(), macula_proto::Forbidden> {
+        let subscriber = self.subscriber(wanted, realm);
+        let kept: BTreeSet<&String> = existing.iter().flat_map(|it| &it.definition.patterns).collect();
+        wanted.definition.patterns.iter().try_for_each(|pattern| match kept.contains(pattern) {
+            true => subscriber.may_store(pattern, Scope::Any),
+            false => subscriber.may_add(pattern),
         })
     }
 
     /// Returns the current definition of the gateway's subscription, which is empty if it does not exist yet.
     pub(crate) fn gateway_definition(&self, realm: &Realm) -> wire::DurableDefinition {
         let ledger = self.store.ledger();
-        let reader = find(&ledger, realm, None, GATEWAY_SUBSCRIPTION).and_then(|id| ledger.reader(id));
+        let reader = find(&ledger, realm, GATEWAY_SUBSCRIPTION).and_then(|id| ledger.reader(id));
         let current = reader.map(|reader| reader.destination.definition.clone()).unwrap_or_default();
         wire::DurableDefinition {
             name: GATEWAY_SUBSCRIPTION.into(),
@@ -97,7 +103,7 @@ impl Shared {
 
     /// Returns the reader of a local subscription.
     pub(crate) fn find_local(&self, realm: &Realm, name: &Name) -> Option<ReaderId> {
-        find(&self.store.ledger(), realm, None, name.as_str())
+        find(&self.store.ledger(), realm, name.as_str())
     }
 
     /// Records that a local subscription has been synced and announced.
@@ -105,39 +111,170 @@ impl Shared {
         self.table.lock().unconfirmed.remove(&reader);
     }
 
-    /// Deletes a local subscription, and returns the new announcement.
-    pub(crate) fn delete(&self, realm: &Realm, name: &Name) -> Result<Option<Announcement>, DurableError> {
+    /// Deletes or stops the subscriptions of `owner` that have this name, and returns the new announcement. There can be
+    /// several, if this node still has a backlog for an earlier one.
+    pub(crate) fn end(
+        &self,
+        action: DurableAction,
+        realm: &Realm,
+        owner: NodeId,
+        name: &Name,
+    ) -> Result<Option<Announcement>, DurableError> {
         self.update(|table, ledger| {
-            let id = find(ledger, realm, None, name.as_str())
-                .ok_or_else(|| DurableError::NotFound(name.to_string()))?;
-            self.remove(ledger, id, DropReason::Deleted);
-            Ok(self.announce(table, ledger))
+            let mut orders = Vec::new();
+            for (_, destination) in self.named(ledger, realm, owner, name)? {
+                if owner != self.me {
+                    self.check_issuer(self.me, action, destination)?;
+                }
+                orders.push(order(action, &owner, destination.subscription));
+            }
+            self.issue(table, ledger, &orders)
         })
     }
 
-    /// Deletes expired local subscriptions. The next [review](Self::review_announcements) announces this.
-    pub(crate) fn remove_expired(&self, readers: &[ReaderId]) {
-        if !readers.is_empty() {
-            self.update(|table, ledger| {
-                readers.iter().for_each(|id| self.remove(ledger, *id, DropReason::Expired));
-                table.is_outdated = true;
-            });
+    /// Moves a subscription of `owner` to the local subscription with the same name, which is created if necessary.
+    pub(crate) fn take_over(
+        &self,
+        realm: &Realm,
+        owner: NodeId,
+        name: &Name,
+    ) -> Result<Option<Announcement>, DurableError> {
+        self.check_operator(self.me, realm)?;
+        let found: Vec<Destination> = {
+            let ledger = self.store.ledger();
+            self.named(&ledger, realm, owner, name)?.into_iter().map(|(_, it)| it.clone()).collect()
+        };
+        let Some(newest) = found.last().filter(|_| owner != self.me) else { return Ok(None) };
+        if newest.definition.is_gateway {
+            return Err(DurableError::NotMovable);
         }
+        let wanted = Destination {
+            definition: newest.definition.clone(),
+            expiry_secs: newest.expiry_secs,
+            ..Destination::default()
+        };
+        let id = match self.find_local(realm, name) {
+            Some(id) => id,
+            None => self.define(realm, wanted)?.0,
+        };
+        self.update(|table, ledger| {
+            let local = ledger.reader(id).ok_or_else(|| DurableError::NotFound(name.to_string()))?;
+            let successor = local.destination.subscription;
+            let moved = |it: &Destination| DurableOrder {
+                successor,
+                ..order(DurableAction::Move, &owner, it.subscription)
+            };
+            self.issue(table, ledger, &found.iter().map(moved).collect::<Vec<_>>())
+        })
     }
 
-    /// Drops the backlog of a remote subscription and marks it as expired. Returns the number of messages.
-    pub(crate) fn discard(&self, realm: &Realm, owner: NodeId, name: &Name) -> Result<u64, DurableError> {
-        let mut ledger = self.store.ledger();
-        let found =
-            find(&ledger, realm, Some(owner), name.as_str()).and_then(|id| Some((id, ledger.reader(id)?)));
-        let (id, reader) = found.ok_or_else(|| DurableError::NotFound(name.to_string()))?;
-        let messages = reader.queued_messages();
-        let expiry_secs = reader.destination.expiry_secs;
-        ledger.drop_all(id, DropReason::Deleted);
-        if !self.liveness.is_present(&owner) {
-            ledger.set_idle(id, expiry_secs);
+    /// Announces that sessions have moved from `gateway` to this node.
+    pub(crate) fn adopt(&self, gateway: &NodeId) -> Option<Announcement> {
+        let order = order(DurableAction::Adopt, gateway, 0);
+        self.update(|table, ledger| {
+            let is_known = table.get(&self.me).is_some_and(|own| own.list.orders.contains(&order));
+            if is_known || table.get(gateway).is_none() {
+                return None;
+            }
+            self.issue(table, ledger, &[order]).ok()?
+        })
+    }
+
+    /// Removes readers that have expired or are finished, and returns the new announcement if any was local.
+    pub(crate) fn remove_readers(&self, readers: &[ReaderId]) -> Option<Announcement> {
+        if readers.is_empty() {
+            return None;
         }
-        Ok(messages)
+        self.update(|table, ledger| {
+            let mut orders = Vec::new();
+            for id in readers {
+                let Some(destination) = ledger.reader(*id).map(|reader| &reader.destination) else {
+                    continue;
+                };
+                // An explicit order lets the publishers drop their backlogs, which have expired with the subscription.
+                if destination.is_local() && destination.group.is_empty() {
+                    orders.push(order(DurableAction::Delete, &self.me, destination.subscription));
+                }
+                let reason = destination.expiry_reason();
+                self.remove(ledger, *id, reason);
+            }
+            self.issue(table, ledger, &orders).ok()?
+        })
+    }
+
+    /// Drops this node's backlogs for one subscription of `owner`, or for all of them. If `owner` is absent, orders all
+    /// nodes to do the same. Returns the number of messages that this node has dropped, and the new announcement.
+    pub(crate) fn discard(
+        &self,
+        owner: NodeId,
+        subscription: Option<(&Realm, &Name)>,
+    ) -> Result<(u64, Option<Announcement>), DurableError> {
+        self.update(|table, ledger| {
+            let mut found = match subscription {
+                Some((realm, name)) => self.named(ledger, realm, owner, name)?,
+                None => self.of_owner(ledger, owner).filter(|(_, it)| it.successor.is_none()).collect(),
+            };
+            found.retain(|(_, destination)| !destination.is_local());
+            if let Some((_, name)) = subscription.filter(|_| found.is_empty()) {
+                return Err(DurableError::NotFound(name.to_string()));
+            }
+            let owner_version = table.get(&owner).map_or(0, |announcement| announcement.list.version);
+            let discard = |id| DurableOrder { owner_version, ..order(DurableAction::Discard, &owner, id) };
+            let is_absent = owner != self.me && !self.liveness.is_present(&owner);
+            let mut orders = Vec::from_iter((is_absent && subscription.is_none()).then(|| discard(0)));
+            for (_, destination) in &found {
+                if destination.is_closed {
+                    orders.push(order(DurableAction::Delete, &owner, destination.subscription));
+                } else if is_absent && subscription.is_some() {
+                    orders.push(discard(destination.subscription));
+                }
+            }
+            let ids: Vec<ReaderId> = found.into_iter().map(|(id, _)| id).collect();
+            let messages = ids.into_iter().map(|id| ledger.drop_all(id, DropReason::Deleted)).sum();
+            Ok((messages, self.issue(table, ledger, &orders)?))
+        })
+    }
+
+    /// Returns the readers for the subscriptions of `owner`, which may be this node, oldest first.
+    fn of_owner<'a>(
+        &self,
+        ledger: &'a Ledger,
+        owner: NodeId,
+    ) -> impl Iterator<Item = (ReaderId, &'a Destination)> + use<'a> {
+        let me = self.me;
+        let all = ledger.readers().map(|(id, reader)| (id, &reader.destination));
+        all.filter(move |(_, destination)| destination.remote_owner().unwrap_or(me) == owner)
+    }
+
+    /// Like [`of_owner`](Self::of_owner), for one name. Fails if there is no such reader.
+    fn named<'a>(
+        &self,
+        ledger: &'a Ledger,
+        realm: &Realm,
+        owner: NodeId,
+        name: &Name,
+    ) -> Result<Vec<(ReaderId, &'a Destination)>, DurableError> {
+        let realm = realm.to_wire();
+        let mut found: Vec<_> = self.of_owner(ledger, owner).collect();
+        found.retain(|(_, it)| it.realm == realm && it.definition.name == name.as_str());
+        if found.is_empty() { Err(DurableError::NotFound(name.to_string())) } else { Ok(found) }
+    }
+
+    /// Adds orders to this node's announcement and applies them. Returns the announcement if it has changed.
+    fn issue(
+        &self,
+        table: &mut Table,
+        ledger: &mut Ledger,
+        orders: &[DurableOrder],
+    ) -> Result<Option<Announcement>, DurableError> {
+        let is_ended = |destination: &Destination| {
+            let is_own = |it: &DurableOrder| it.owner == node_key(self.me.as_bytes());
+            orders.iter().any(|it| is_own(it) && it.subscription == destination.subscription)
+        };
+        let announcement = self.sign(table, local(ledger).filter(|it| !is_ended(it)), orders)?;
+        announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
+        self.reconcile(table, ledger, &[]);
+        Ok(announcement)
     }
 
     /// Verifies and stores announcements received from a peer. Returns the valid announcements that were new.
@@ -173,9 +310,10 @@ impl Shared {
                 table.insert(announcement.clone(), ledger);
                 // The local state predates this node's last announcement, so a newer one must be issued.
                 table.is_outdated |= announcement.owner == self.me;
-                self.follow(ledger, announcement.owner, Some(announcement));
                 announcement.owner != self.me
             });
+            let owners: Vec<NodeId> = verified.iter().map(|announcement| announcement.owner).collect();
+            self.reconcile(table, ledger, &owners);
         });
         verified
     }
@@ -195,7 +333,7 @@ impl Shared {
         let is_present = |owner: &NodeId| *owner == self.me || self.liveness.is_present(owner);
         let forgotten = self.table.lock().age(secs, is_present, &mut self.store.ledger());
         if !forgotten.is_empty() {
-            self.update(|_, ledger| forgotten.iter().for_each(|owner| self.follow(ledger, *owner, None)));
+            self.update(|table, ledger| self.reconcile(table, ledger, &[]));
         }
     }
 
@@ -206,8 +344,9 @@ impl Shared {
             return None;
         }
         self.update(|table, ledger| {
-            for announcement in table.iter().filter(|_| has_new_keys) {
-                self.follow(ledger, announcement.owner, Some(announcement));
+            if has_new_keys {
+                let owners: Vec<NodeId> = table.iter().map(|announcement| announcement.owner).collect();
+                self.reconcile(table, ledger, &owners);
             }
             self.announce(table, ledger)
         })
@@ -219,6 +358,7 @@ impl Shared {
         let logged = ledger.logged();
         let result = change(&mut table, &mut ledger);
         if ledger.logged() != logged {
+            self.expire_discarded(&mut ledger);
             self.matcher.rebuild(&ledger, &self.realms);
             ledger.request_sync();
             self.store.wake_writer();
@@ -226,90 +366,26 @@ impl Shared {
         result
     }
 
-    fn remove(&self, ledger: &mut Ledger, id: ReaderId, reason: DropReason) {
+    pub(super) fn remove(&self, ledger: &mut Ledger, id: ReaderId, reason: DropReason) {
         ledger.remove_reader(id, reason);
         self.store.wake_reader(id);
-    }
-
-    /// Reconciles the readers for a remote node with its announcement.
-    fn follow(&self, ledger: &mut Ledger, owner: NodeId, announcement: Option<&Announcement>) {
-        if owner == self.me {
-            return;
-        }
-        let readers = ledger.readers().filter(|(_, reader)| reader.destination.owner == owner.as_bytes()[..]);
-        let mut unlisted: BTreeMap<u64, ReaderId> =
-            readers.map(|(id, reader)| (reader.destination.subscription, id)).collect();
-        let mut entries = BTreeMap::new();
-        entries.extend(announcement.iter().flat_map(|of| &of.list.entries).map(|entry| (entry.id, entry)));
-        for entry in entries.into_values() {
-            let known = unlisted.remove(&entry.id);
-            // A subscription that cannot be unsealed at the moment keeps its earlier definition.
-            let Some(destination) = self.unseal(owner, entry) else { continue };
-            match known {
-                Some(id) => ledger.set_destination(id, destination),
-                // At the reader limit, skip a forbidden subscription. It is reconsidered when the policy changes.
-                None if ledger.readers().len() >= FORBIDDEN_READERS_MAX
-                    && !self.is_allowed(&destination, owner) => {}
-                None => {
-                    let id = ledger.add_reader(destination);
-                    ledger.set_idle(id, announcement.map_or(0, |announcement| announcement.absent_secs));
-                }
-            }
-        }
-        unlisted.into_values().for_each(|id| self.remove(ledger, id, DropReason::Deleted));
-    }
-
-    /// Returns whether the policy allows a remote subscription.
-    pub(crate) fn is_allowed(&self, destination: &Destination, owner: NodeId) -> bool {
-        Realm::from_wire(&destination.realm)
-            .is_ok_and(|realm| self.check_patterns(owner, &realm, &destination.definition).is_ok())
-    }
-
-    fn check_patterns(
-        &self,
-        owner: NodeId,
-        realm: &Realm,
-        definition: &wire::DurableDefinition,
-    ) -> Result<(), macula_proto::Forbidden> {
-        for pattern in &definition.patterns {
-            if definition.is_gateway {
-                check_gateway(&*self.gate, owner, realm, pattern, None)?;
-            } else {
-                check_subscriber(&*self.gate, owner, realm, pattern)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the subscription that an entry describes, if it is in one of this node's realms.
-    fn unseal(&self, owner: NodeId, entry: &wire::DurableListEntry) -> Option<Destination> {
-        let realm = Realm::from_wire(&entry.realm).ok().filter(|realm| self.realms.contains(realm))?;
-        let definition = self.gate.unseal(&realm, &Key::from(owner), &entry.definition)?;
-        let definition: wire::DurableDefinition = decode(definition).ok()?;
-        definition.name.parse::<Name>().ok()?;
-        Some(Destination {
-            owner: Bytes::copy_from_slice(owner.as_bytes()),
-            subscription: entry.id,
-            realm: realm.to_wire(),
-            definition,
-            expiry_secs: entry.expiry_secs,
-            ..Destination::default()
-        })
     }
 
     /// Regenerates this node's announcement, and returns it if it changed.
     fn announce(&self, table: &mut Table, ledger: &mut Ledger) -> Option<Announcement> {
         table.is_outdated = false;
-        let announcement = self.sign(table, local(ledger)).ok()??;
+        let announcement = self.sign(table, local(ledger), &[]).ok()??;
+        table.is_disputed = false;
         table.insert(announcement.clone(), ledger);
         Some(announcement)
     }
 
-    /// Signs a list of this node's subscriptions. Returns `None` if it equals the current announcement.
+    /// Signs a list of this node's subscriptions and orders. Returns `None` if it equals the current announcement.
     fn sign<'a>(
         &self,
         table: &Table,
         subscriptions: impl Iterator<Item = &'a Destination>,
+        new_orders: &[DurableOrder],
     ) -> Result<Option<Announcement>, DurableError> {
         let describe = |destination: &Destination| {
             // Nodes in other realms store and forward the list, and must not learn the patterns.
@@ -326,7 +402,11 @@ impl Shared {
             subscriptions.filter(|destination| !destination.is_unannounced).map(describe).collect();
         entries.sort_unstable_by_key(|entry| entry.id);
         let current = table.get(&self.me).map(|current| &current.list);
-        if current.map_or(entries.is_empty(), |current| current.entries == entries) {
+        let orders = own_orders(table, &self.me, new_orders);
+        let is_unchanged = current.map_or(entries.is_empty() && orders.is_empty(), |current| {
+            current.entries == entries && current.orders == orders && current.is_explicit
+        });
+        if is_unchanged && !table.is_disputed {
             return Ok(None);
         }
         // A timestamp-based version lets a node that lost its disk supersede its old list without seeing it.
@@ -334,7 +414,10 @@ impl Shared {
         let step = rand::random_range(1..=VERSION_STEP_MAX);
         let version =
             current.map_or(0, |current| current.version.saturating_add(step)).max(self.clock.unix().0).max(1);
-        let signed = Announcement::sign(&*self.signer, wire::DurableList { version, entries });
+        let signed = Announcement::sign(
+            &*self.signer,
+            wire::DurableList { version, entries, orders, is_explicit: true },
+        );
         signed.map(Some).ok_or(DurableError::TooManySubscriptions)
     }
 }
@@ -352,14 +435,12 @@ fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
     destinations.filter(|destination| destination.is_local() && destination.group.is_empty())
 }
 
-/// Finds a subscription by name. `owner` is `None` for a local subscription.
-fn find(ledger: &Ledger, realm: &Realm, owner: Option<NodeId>, name: &str) -> Option<ReaderId> {
+/// Finds a local subscription by name.
+fn find(ledger: &Ledger, realm: &Realm, name: &str) -> Option<ReaderId> {
     let realm = realm.to_wire();
     let found = ledger.readers().find(|(_, reader)| {
         let destination = &reader.destination;
-        destination.definition.name == name
-            && destination.realm == realm
-            && destination.remote_owner() == owner
+        destination.is_local() && destination.definition.name == name && destination.realm == realm
     });
     found.map(|(id, _)| id)
 }

@@ -18,6 +18,8 @@ const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long an offline node's announcement is retained after its subscriptions expire. This prevents stale
 /// copies from being gossiped again, and lets a returning node learn how many messages it missed.
 const GRACE_SECS: u64 = 30 * 24 * 60 * 60;
+/// Maximum number of orders in a list from a peer.
+const ORDERS_MAX: usize = 1_000;
 
 #[derive(Default)]
 pub(crate) struct Table {
@@ -25,6 +27,9 @@ pub(crate) struct Table {
     bytes: usize,
     /// Whether this node's own announcement may be out of date.
     pub(super) is_outdated: bool,
+    /// Whether this node must sign a new announcement even if nothing has changed, which voids an order to discard its
+    /// backlogs.
+    pub(super) is_disputed: bool,
     /// Local subscriptions whose latest change may not have been synced or announced.
     pub(super) unconfirmed: BTreeSet<ReaderId>,
 }
@@ -66,8 +71,9 @@ impl Announcement {
     }
 
     fn within_limits(self) -> Option<Self> {
-        let fits =
-            self.signed.len() <= ANNOUNCEMENT_BYTES_MAX && self.list.entries.len() <= SUBSCRIPTIONS_MAX;
+        let fits = self.signed.len() <= ANNOUNCEMENT_BYTES_MAX
+            && self.list.entries.len() <= SUBSCRIPTIONS_MAX
+            && self.list.orders.len() <= ORDERS_MAX;
         fits.then_some(self)
     }
 
@@ -76,7 +82,7 @@ impl Announcement {
             .encode_to_vec()
     }
 
-    fn key(&self) -> u64 {
+    pub(super) fn key(&self) -> u64 {
         node_key(self.owner.as_bytes())
     }
 
@@ -94,7 +100,7 @@ impl Table {
             .map(|announcement| (announcement.owner, announcement))
             .collect();
         let bytes = announcements.values().map(|announcement| announcement.signed.len()).sum();
-        Self { announcements, bytes, is_outdated: true, unconfirmed: BTreeSet::new() }
+        Self { announcements, bytes, is_outdated: true, is_disputed: false, unconfirmed: BTreeSet::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {

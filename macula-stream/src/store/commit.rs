@@ -7,6 +7,7 @@ use macula_proto::UnixMillis;
 
 use super::buffer::{Mark, Write};
 use super::ledger::Ledger;
+use super::losses::LOSSES_KEY;
 use super::record::{Change, ProgressChange, Reader, ReaderId};
 
 /// Number of unsynced bytes at which a sync is forced. Unsynced data is retained in memory in case the sync fails.
@@ -15,6 +16,10 @@ const UNSYNCED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const RECENT_MILLIS: u64 = 2_000;
 /// Amount of reclaimable space allowed before compaction starts, in segments.
 const WASTE_SEGMENTS_MAX: u64 = 2;
+/// Size above which the active segment is replaced once all its entries are delivered and no more arrive.
+const IDLE_SEGMENT_BYTES: u64 = 256 * 1024;
+/// Time without new entries after which that happens, in milliseconds.
+const IDLE_SEGMENT_MILLIS: u64 = 10_000;
 
 /// A batch of I/O operations for the writer, performed in field order.
 pub(super) struct Commit {
@@ -41,7 +46,8 @@ impl Ledger {
     pub(super) fn has_work(&self) -> bool {
         let has_obsolete = self.state.segments.values().rev().skip(1).any(|segment| segment.ends.is_empty());
         let has_changes = !self.buffer.writes.is_empty() || !self.changed.is_empty();
-        has_changes || has_obsolete || self.wants_sync || self.wants_compaction || self.failure.is_some()
+        let is_wanted = self.wants_sync || self.wants_compaction || self.space.wants_check;
+        has_changes || has_obsolete || is_wanted || self.failure.is_some()
     }
 
     /// Returns whether anything was logged since the log was opened.
@@ -94,6 +100,9 @@ impl Ledger {
     /// Runs periodic maintenance, and requests a sync if a power failure would lose queued messages or consumer
     /// acknowledgements. Messages that have already been forwarded only trigger a sync if `is_sync_due` is set.
     pub(super) fn tick(&mut self, now: UnixMillis, is_sync_due: bool) {
+        self.review_space(self.buffer.last_evicted() < self.buffer.logged.index);
+        self.save_losses(now);
+        self.release_idle_segment(now);
         // After the clock has stepped back, old entries have timestamps in the future.
         self.buffer.evict(|stored_at| now.0.abs_diff(stored_at) > RECENT_MILLIS);
         self.wants_compaction = self.failure.is_none() && self.plan_compaction().is_some();
@@ -102,6 +111,39 @@ impl Ledger {
         if self.failure.is_none() && (is_sync_due || self.state.readers.values().any(is_at_risk)) {
             self.request_sync();
         }
+    }
+
+    /// Logs the losses if they have changed.
+    pub(super) fn save_losses(&mut self, now: UnixMillis) {
+        if self.failure.is_none()
+            && let Some(losses) = self.losses.take_change(now)
+        {
+            self.set_metadata(LOSSES_KEY, losses);
+            self.wants_sync = true;
+        }
+    }
+
+    /// Starts a new segment if the active one holds only delivered entries, so that it can be deleted.
+    fn release_idle_segment(&mut self, now: UnixMillis) {
+        let Some(last) = self.state.segments.values().next_back() else { return };
+        let is_idle = last.last_stored_at > 0 && now.0.abs_diff(last.last_stored_at) >= IDLE_SEGMENT_MILLIS;
+        let is_large = last.bytes >= IDLE_SEGMENT_BYTES.max(self.segment_bytes_min.unwrap_or(0));
+        if self.failure.is_none() && is_idle && is_large && last.ends.is_empty() {
+            self.start_segment();
+        }
+    }
+
+    /// Returns the index of each reader's cursor.
+    pub(super) fn cursors(&self) -> BTreeMap<ReaderId, u64> {
+        self.readers().map(|(id, reader)| (id, reader.progress.cursor.index)).collect()
+    }
+
+    /// Records that a segment's file has shrunk by `bytes`.
+    pub(super) fn shrunk(&mut self, segment: u64, bytes: u64) {
+        if let Some(segment) = self.state.segments.get_mut(&segment) {
+            segment.bytes = segment.bytes.saturating_sub(bytes);
+        }
+        self.disk_bytes = self.state.segments.values().map(|segment| segment.bytes).sum();
     }
 
     /// Marks every reader's idle time to be persisted by the next commit. Idle times are normally persisted hourly.
@@ -134,11 +176,11 @@ impl Ledger {
     /// Selects a mostly obsolete segment to compact. Without compaction, an offline subscriber to a low-traffic
     /// topic would prevent all other messages in its segments from being deleted.
     fn plan_compaction(&self) -> Option<Compaction> {
-        let segment_bytes = self.limits.segment_bytes();
-        let mut queued = self.state.queued_bytes_by_segment();
+        let segment_bytes = self.segment_bytes();
+        let mut queued = self.state.queued_bytes_by_segment(|_| true);
         queued.pop_last();
         let bytes = |number: u64| self.state.segments[&number].bytes;
-        queued.retain(|number, queued| 4 * *queued < bytes(*number));
+        queued.retain(|number, queued| self.state.segments[number].is_sparse(*queued));
         let waste: u64 = queued.iter().map(|(number, queued)| bytes(*number) - queued).sum();
         let segment = *queued.keys().next().filter(|_| waste > WASTE_SEGMENTS_MAX * segment_bytes)?;
         let previous = self.state.segments.range(..segment).next_back();
@@ -146,7 +188,7 @@ impl Ledger {
         Some(Compaction {
             segment,
             target: small.map_or(segment, |(number, _)| *number),
-            cursors: self.readers().map(|(id, reader)| (id, reader.progress.cursor.index)).collect(),
+            cursors: self.cursors(),
         })
     }
 }

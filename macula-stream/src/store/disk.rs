@@ -30,6 +30,9 @@ pub(crate) trait Disk: Send + 'static {
 
     /// Syncs the directory, so that file creations, renames and removals survive a power failure.
     fn sync_names(&self) -> io::Result<()>;
+
+    /// Returns the free space, or `None` if it is unlimited or unknown.
+    fn free_bytes(&self) -> Option<u64>;
 }
 
 /// A file system directory, created lazily when the first file is written.
@@ -110,6 +113,12 @@ impl Disk for Directory {
 
     fn sync_names(&self) -> io::Result<()> {
         sync_directory(&self.0)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let stats = self.0.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+        // Some file systems report no size at all.
+        (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 }
 

@@ -9,6 +9,7 @@ use super::commit::Compaction;
 use super::disk::Disk;
 use super::frame::{Scanner, SegmentFile};
 use super::record::{Change, Entry, ReaderId, Tag};
+use super::rescue::{RESERVE_BYTES, RESERVE_FILE, create_reserve, without_delivered};
 
 /// Name under which a compacted segment is written before it replaces the original.
 pub(super) const STAGING_FILE: &str = "compacted.tmp";
@@ -27,6 +28,9 @@ pub(super) struct Files {
     /// File positions at which earlier reads began, by segment and entry index. A consumer that attaches for each
     /// batch has no bookmark, and would otherwise scan the segment from its start every time.
     positions: BTreeMap<(u64, u64), u64>,
+    has_reserve: bool,
+    /// The cursors at the last attempt to [rescue](Self::rescue) the log.
+    rescued_at: BTreeMap<ReaderId, u64>,
 }
 
 /// The unsynced end of a segment. It is kept because the kernel may discard dirty pages if a sync fails.
@@ -36,6 +40,10 @@ struct Tail {
     unsynced: Vec<u8>,
     /// Length of the prefix of `unsynced` that has been written.
     written: usize,
+    /// Length of the longest prefix that has been written. Readers expect its entries in the file.
+    readable: usize,
+    /// Whether the file has been replaced since the directory was last synced.
+    has_new_name: bool,
 }
 
 /// Cached file position of a reader, which avoids rescanning the segment on the next read.
@@ -67,6 +75,8 @@ impl Files {
     ) -> Self {
         let tails = segments.values().next_back().map(|last| Tail::new(*last, last_bytes));
         let tails = tails.into_iter().collect();
+        let has_reserve =
+            disk.list().is_ok_and(|files| files.contains(&(RESERVE_FILE.into(), RESERVE_BYTES)));
         Self {
             disk,
             segments,
@@ -75,6 +85,8 @@ impl Files {
             obsolete: BTreeSet::new(),
             compactions: 0,
             positions: BTreeMap::new(),
+            has_reserve,
+            rescued_at: BTreeMap::new(),
         }
     }
 
@@ -105,6 +117,50 @@ impl Files {
             }
             self.tails.pop_front();
         }
+    }
+
+    /// Returns the free space on the disk, after creating the reserve if it is due.
+    pub(super) fn check_disk(&mut self) -> Option<u64> {
+        let free = self.disk.free_bytes()?;
+        let is_due = self.tails.back().is_some_and(|tail| tail.synced_bytes > RESERVE_BYTES);
+        if self.has_reserve || !is_due || free < 2 * RESERVE_BYTES {
+            return Some(free);
+        }
+        self.has_reserve = create_reserve(&*self.disk).is_ok();
+        self.disk.free_bytes()
+    }
+
+    /// [Frees](super::rescue) the delivered entries of the newest segment after a write has failed for lack of space.
+    /// Returns the segment and the number of freed bytes, or `None` if there is nothing to gain.
+    pub(super) fn rescue(&mut self, cursors: BTreeMap<ReaderId, u64>) -> io::Result<Option<(u64, u64)>> {
+        let Some((&file, tail)) = self.segments.get(&self.checkpointed).zip(self.tails.front()) else {
+            return Ok(None);
+        };
+        if std::mem::replace(&mut self.rescued_at, cursors) == self.rescued_at {
+            return Ok(None);
+        }
+        // The failed write has taken the last free space.
+        let is_active = tail.file == file;
+        let intact = if is_active { tail.synced_bytes + tail.readable as u64 } else { 0 };
+        let _ = self.disk.truncate(&tail.file.name(), intact);
+        let size = self.disk.list()?.into_iter().find(|(name, _)| *name == file.name());
+        let Some(bytes) = size.map(|(_, bytes)| bytes).filter(|bytes| !is_active || *bytes == intact) else {
+            return Ok(None);
+        };
+        let Some(content) = without_delivered(&*self.disk, file, bytes, &self.rescued_at)? else {
+            return Ok(None);
+        };
+        if std::mem::take(&mut self.has_reserve) {
+            self.disk.remove(RESERVE_FILE)?;
+        }
+        self.replace(file, &content).inspect_err(|_| _ = self.disk.remove(STAGING_FILE))?;
+        self.compactions += 1;
+        self.positions.clear();
+        if let Some(tail) = self.tails.front_mut().filter(|_| is_active) {
+            let unsynced = tail.unsynced.split_off(tail.readable);
+            *tail = Tail { unsynced, has_new_name: true, ..Tail::new(file, content.len() as u64) };
+        }
+        Ok(Some((file.number, bytes - content.len() as u64)))
     }
 
     /// Marks the whole log as synced, so that recovery can distinguish corruption near the end from a torn write.
@@ -160,18 +216,19 @@ impl Files {
         self.compactions += 1;
         self.positions.clear();
         self.replace(target, &content).inspect_err(|_| _ = self.disk.remove(STAGING_FILE))?;
+        self.disk.sync_names()?;
         if plan.segment != plan.target {
             self.delete(vec![plan.segment]);
         }
         Ok(Some(content.len() as u64))
     }
 
+    /// Replaces a file. The change is durable once the directory is synced.
     fn replace(&self, file: SegmentFile, content: &[u8]) -> io::Result<()> {
         self.disk.create(STAGING_FILE)?;
         self.disk.write(STAGING_FILE, 0, content)?;
         self.disk.sync(STAGING_FILE)?;
-        self.disk.rename(STAGING_FILE, &file.name())?;
-        self.disk.sync_names()
+        self.disk.rename(STAGING_FILE, &file.name())
     }
 
     /// Reads a reader's next entries from one segment. A missing file is treated as empty.
@@ -215,7 +272,7 @@ impl Files {
 
 impl Tail {
     const fn new(file: SegmentFile, synced_bytes: u64) -> Self {
-        Self { file, synced_bytes, unsynced: Vec::new(), written: 0 }
+        Self { file, synced_bytes, unsynced: Vec::new(), written: 0, readable: 0, has_new_name: false }
     }
 
     fn push(&mut self, record: &[u8]) {
@@ -231,7 +288,7 @@ impl Tail {
     }
 
     fn flush(&mut self, disk: &dyn Disk, is_synced: bool) -> io::Result<()> {
-        if self.unsynced.is_empty() {
+        if self.unsynced.is_empty() && !self.has_new_name {
             return Ok(());
         }
         let name = self.file.name();
@@ -241,9 +298,10 @@ impl Tail {
         }
         disk.write(&name, self.synced_bytes + self.written as u64, &self.unsynced[self.written..])?;
         self.written = self.unsynced.len();
+        self.readable = self.written;
         if is_synced {
             disk.sync(&name)?;
-            if is_new {
+            if is_new || self.has_new_name {
                 disk.sync_names()?;
             }
             *self = Self::new(self.file, self.synced_bytes + self.unsynced.len() as u64);

@@ -10,20 +10,17 @@ use macula_proto::UnixMillis;
 use super::buffer::{Buffer, Mark, Write};
 use super::frame::FRAME_HEADER_BYTES;
 use super::ids::{IdHash, RecentIds};
+use super::losses::{LOSSES_KEY, Losses};
 use super::record::{
     Barrier, Change, Destination, DestinationChange, ENTRY_OVERHEAD_BYTES, Entry, FORMAT_VERSION,
     MetadataChange, Offset, Origin, ProgressChange, Reader, ReaderId, Segment, SkippedChange, State, Tag,
 };
-use crate::config::{Limits, WhenFull};
+use super::space::{Refusal, Space};
+use crate::config::Limits;
 use crate::metrics::{DropReason, DurableMetrics};
 
-/// Backlog size that each reader is allowed even when the log is full, so that offline subscribers cannot
-/// starve online ones.
-const RESERVED_BYTES: u64 = 64 * 1024;
 /// Number of unwritten bytes at which backpressure is applied to publishers and peers.
 const UNWRITTEN_BYTES_HIGH: u64 = 4 * 1024 * 1024;
-/// Number of unwritten bytes at which messages are refused.
-const UNWRITTEN_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Upper bound on a single gap reported by a peer, which keeps ordinals from overflowing.
 const GAP_MESSAGES_MAX: u64 = u32::MAX as u64;
 /// Maximum number of barriers per reader. Further ones are ignored.
@@ -45,8 +42,12 @@ pub(crate) struct Ledger {
     pub(crate) run: u64,
     /// Total size of all segments.
     pub(super) disk_bytes: u64,
-    /// Size at which to roll over to a new segment, or zero to roll over before the next record.
-    segment_end: u64,
+    pub(super) space: Space,
+    pub(crate) losses: Losses,
+    /// Minimum size at which to roll over to a new segment, or `None` to roll over before the next record.
+    pub(super) segment_bytes_min: Option<u64>,
+    /// Local readers whose [final](super::record::Progress::is_delivered_final) ordinal must be logged before the next entry.
+    unlogged_finals: Vec<ReaderId>,
     /// Readers whose progress has not been logged.
     pub(super) changed: BTreeSet<ReaderId>,
     pub(super) wants_sync: bool,
@@ -55,17 +56,6 @@ pub(crate) struct Ledger {
     pub(super) failure: Option<String>,
     recent_ids: RecentIds,
     metrics: DurableMetrics,
-}
-
-/// The reason why a reader cannot queue a message.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
-    /// The reader's backlog is at its limit.
-    Backlog,
-    /// The log is at its limit.
-    Log,
-    /// The disk has failed or cannot keep up.
-    Disk(String),
 }
 
 impl Ledger {
@@ -80,10 +70,21 @@ impl Ledger {
     ) -> Self {
         let mut recent_ids = RecentIds::default();
         recent_ids.remember(mem::take(&mut state.recent_ids));
+        // A consumer may have seen anything that is on this disk, but none of the entries that follow.
+        let mut unlogged_finals = Vec::new();
+        for (id, Reader { destination, progress, .. }) in &mut state.readers {
+            if destination.awaits_sync() && !mem::replace(&mut progress.is_delivered_final, true) {
+                progress.delivered_ordinal = progress.ordinal;
+                unlogged_finals.push(*id);
+            }
+        }
         Self {
             buffer: Buffer::new(state.last_index),
             disk_bytes: state.segments.values().map(|segment| segment.bytes).sum(),
-            segment_end: if can_append { limits.segment_bytes() } else { 0 },
+            space: Space::default(),
+            losses: Losses::load(state.metadata.get(&LOSSES_KEY).map_or(&[], Vec::as_slice)),
+            segment_bytes_min: can_append.then_some(0),
+            unlogged_finals,
             state,
             limits,
             run,
@@ -123,6 +124,17 @@ impl Ledger {
         }
     }
 
+    pub(crate) fn change_destination(&mut self, id: ReaderId, change: impl FnOnce(&mut Destination)) {
+        if let Some(mut destination) = self.reader(id).map(|reader| reader.destination.clone()) {
+            change(&mut destination);
+            self.set_destination(id, destination);
+        }
+    }
+
+    pub(crate) const fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
     /// Removes a reader and drops its queue.
     pub(crate) fn remove_reader(&mut self, id: ReaderId, reason: DropReason) {
         self.drop_all(id, reason);
@@ -130,36 +142,12 @@ impl Ledger {
     }
 
     pub(crate) fn metadata(&self) -> impl Iterator<Item = &[u8]> {
-        self.state.metadata.values().map(Vec::as_slice)
+        self.state.metadata.iter().filter(|(key, _)| **key != LOSSES_KEY).map(|(_, value)| value.as_slice())
     }
 
     /// Stores a value, or deletes it if `value` is empty.
     pub(crate) fn set_metadata(&mut self, key: u64, value: Vec<u8>) {
         self.log(&Change::Metadata(MetadataChange { key, value }));
-    }
-
-    /// Returns the reason why `reader` cannot queue another message right now, if there is one.
-    pub(crate) fn refusal(&self, reader: &Reader) -> Option<Refusal> {
-        if let Some(failure) = &self.failure {
-            return Some(Refusal::Disk(failure.clone()));
-        }
-        if self.buffer.unwritten_bytes() >= UNWRITTEN_BYTES_MAX {
-            return Some(Refusal::Disk("the disk cannot keep up".into()));
-        }
-        if self.limits.when_full == WhenFull::DropOldest {
-            return None;
-        }
-        if reader.queued_bytes() >= self.limits.backlog_bytes_max {
-            return Some(Refusal::Backlog);
-        }
-        (reader.queued_bytes() >= RESERVED_BYTES && self.is_full()).then_some(Refusal::Log)
-    }
-
-    fn is_full(&self) -> bool {
-        // Exclude unreferenced segments, which are about to be deleted.
-        let needed = || self.state.segments.values().filter(|segment| !segment.ends.is_empty());
-        self.disk_bytes >= self.limits.bytes_max
-            && needed().map(|segment| segment.bytes).sum::<u64>() >= self.limits.bytes_max
     }
 
     /// Returns whether a message with this id was recently queued for a local reader. The original may not be on
@@ -181,40 +169,40 @@ impl Ledger {
         let mut tags = Vec::with_capacity(readers.len());
         for &id in readers {
             let Some(reader) = self.reader(id) else { continue };
-            let reason = match self.refusal(reader) {
-                _ if reader.is_expired() => DropReason::Expired,
-                Some(Refusal::Backlog | Refusal::Log) => DropReason::Full,
+            let is_expired = reader.is_expired();
+            let reason = match self.refusal_of(reader, message.len()) {
+                _ if is_expired => DropReason::Expired,
+                Some(Refusal::Backlog | Refusal::Log | Refusal::Displaced) => DropReason::Full,
                 Some(Refusal::Disk(_)) => DropReason::Disk,
                 None => {
                     tags.push(self.next_tag(id, 0, &message));
                     continue;
                 }
             };
-            if let Some(reader) = self.state.readers.get_mut(&id) {
-                reader.progress.ordinal += 1;
-                self.count_dropped(id, 1, reason);
-            }
+            self.state.readers.entry(id).and_modify(|reader| reader.progress.ordinal += 1);
+            // An expired subscription was promised nothing, and would keep the list of losses from ever being empty.
+            if is_expired { self.count(id, 1, reason) } else { self.count_dropped(id, 1, reason) }
         }
         (!tags.is_empty()).then(|| self.append(tags, None, message, id_hash, now))
     }
 
     /// Queues an entry from another node for a local reader, which must not have
-    /// [received](Reader::has_received) it. Returns the size of the gap that precedes it.
+    /// [received](Reader::has_received) it. Returns the size of the gap that precedes it, which is
+    /// `gap` unless that is absurd.
     ///
-    /// `counts` is `true` if the entry carried a message on the publisher, and therefore consumed an ordinal.
     /// `message` is empty for gap-only entries and for messages that should be skipped.
     pub(crate) fn receive(
         &mut self,
         id: ReaderId,
         origin: Origin,
-        counts: bool,
+        gap: u64,
         message: Bytes,
         id_hash: Option<IdHash>,
         now: UnixMillis,
     ) -> u64 {
-        let Some(reader) = self.reader(id) else { return 0 };
-        let expected = reader.ordinal_before(&origin).saturating_add(u64::from(counts));
-        let gap = origin.ordinal.saturating_sub(expected).min(GAP_MESSAGES_MAX);
+        let Some(Reader { destination, .. }) = self.state.readers.get(&id) else { return 0 };
+        let gap = gap.min(GAP_MESSAGES_MAX);
+        self.losses.add(&destination.definition.name, &destination.owner, DropReason::Missed, gap);
         if message.is_empty() {
             // This must not take up room in the queue, or a peer could fill it without the right to publish.
             self.log(&Change::Skipped(SkippedChange { reader: id, origin, gap }));
@@ -262,6 +250,10 @@ impl Ledger {
         id_hash: Option<IdHash>,
         now: UnixMillis,
     ) -> Arc<Entry> {
+        if !self.unlogged_finals.is_empty() {
+            self.changed.extend(mem::take(&mut self.unlogged_finals));
+            self.log_progress();
+        }
         let index = self.state.last_index + 1;
         let change =
             Change::Entry(Entry { index, run: self.run, stored_at: now.0, tags, origin, message, id_hash });
@@ -274,54 +266,52 @@ impl Ledger {
         for tag in &entry.tags {
             self.wants_sync |=
                 entry.origin.is_some() || self.state.readers[&tag.reader].destination.awaits_sync();
-            if self.limits.when_full == WhenFull::DropOldest {
-                self.drop_oldest(tag.reader);
-            }
+            self.shrink_backlog(tag.reader);
+        }
+        if let Some(closed_bytes) = self.space.closed_bytes.take() {
+            self.shrink_log(closed_bytes);
         }
         entry
     }
 
-    /// Drops the oldest messages one segment at a time: from reader `id` while its backlog is over the limit,
-    /// and from all readers while the log is over the limit.
-    fn drop_oldest(&mut self, id: ReaderId) {
-        let last = self.state.segments.keys().next_back().copied();
-        while self.state.readers[&id].queued_bytes() > self.limits.backlog_bytes_max
-            && let Some((number, _)) =
-                self.state.next_segment(id, 0).filter(|(first, _)| Some(*first) != last)
+    /// Empties a reader's queue, and returns the number of messages that it had.
+    pub(crate) fn drop_all(&mut self, id: ReaderId, reason: DropReason) -> u64 {
+        let Some(tail) = self.reader(id).map(|reader| reader.tail) else { return 0 };
+        let dropped = self.advance(id, Offset { ordinal: 0, ..tail }, 0);
+        self.count_dropped(id, dropped, reason);
+        dropped
+    }
+
+    /// Counts dropped messages, and records them as a loss unless an operator has deleted them.
+    pub(crate) fn count_dropped(&mut self, id: ReaderId, messages: u64, reason: DropReason) {
+        self.count(id, messages, reason);
+        if let Some(Reader { destination, .. }) =
+            self.state.readers.get(&id).filter(|_| reason != DropReason::Deleted)
         {
-            self.drop_segment(id, number);
-        }
-        while self.is_full()
-            && let Some((&number, segment)) = self.state.segments.iter().find(|(_, of)| !of.ends.is_empty())
-            && Some(number) != last
-        {
-            let readers: Vec<ReaderId> = segment.ends.keys().copied().collect();
-            readers.into_iter().for_each(|reader| self.drop_segment(reader, number));
+            self.losses.add(&destination.definition.name, &destination.owner, reason, messages);
         }
     }
 
-    fn drop_segment(&mut self, id: ReaderId, number: u64) {
-        let Some(segment) = self.state.segments.get_mut(&number) else { return };
-        let stored_at = segment.last_stored_at;
-        if let Some(end) = segment.ends.remove(&id) {
-            let dropped = self.advance(id, Offset { ordinal: 0, ..end }, stored_at);
-            self.count_dropped(id, dropped, DropReason::Full);
-        }
-    }
-
-    /// Empties a reader's queue.
-    pub(crate) fn drop_all(&mut self, id: ReaderId, reason: DropReason) {
-        if let Some(tail) = self.reader(id).map(|reader| reader.tail) {
-            let dropped = self.advance(id, Offset { ordinal: 0, ..tail }, 0);
-            self.count_dropped(id, dropped, reason);
-        }
-    }
-
-    fn count_dropped(&mut self, id: ReaderId, messages: u64, reason: DropReason) {
+    fn count(&mut self, id: ReaderId, messages: u64, reason: DropReason) {
         if let Some(reader) = self.state.readers.get_mut(&id).filter(|_| messages > 0) {
             reader.progress.dropped += messages;
             self.changed.insert(id);
             self.metrics.count_dropped(reason, messages);
+        }
+    }
+
+    /// Records that a consumer has attached. Returns `true` if that must be synced before it gets a message.
+    pub(crate) fn begin_delivery(&mut self, id: ReaderId) -> bool {
+        let reader = self.state.readers.get_mut(&id);
+        let was_final = reader.is_some_and(|reader| mem::take(&mut reader.progress.is_delivered_final));
+        self.changed.extend(was_final.then_some(id));
+        was_final
+    }
+
+    /// Records that the consumer has seen the messages and gaps up to `ordinal`. This causes no write.
+    pub(crate) fn set_delivered(&mut self, id: ReaderId, ordinal: u64) {
+        if let Some(Reader { progress, .. }) = self.state.readers.get_mut(&id) {
+            progress.delivered_ordinal = progress.delivered_ordinal.max(ordinal);
         }
     }
 
@@ -438,26 +428,29 @@ impl Ledger {
 
     /// Applies a change and queues its record for writing.
     pub(super) fn log(&mut self, change: &Change) {
-        if self.state.segments.values().next_back().is_none_or(|last| last.bytes >= self.segment_end) {
+        let end = self.segment_bytes_min.map_or(0, |bytes| bytes.max(self.segment_bytes()));
+        if self.state.segments.values().next_back().is_none_or(|last| last.bytes >= end) {
             self.start_segment();
         }
         self.state.apply(change);
         self.push_record(change.to_record());
     }
 
-    fn start_segment(&mut self) {
+    pub(super) fn start_segment(&mut self) {
+        self.space.closed_bytes = self.state.segments.values().next_back().map(|last| last.bytes);
+        self.space.wants_check = true;
         let number = self.state.segments.keys().next_back().map_or(1, |last| last + 1);
         self.state.version = FORMAT_VERSION;
         self.state.segments.insert(number, Segment::default());
-        let ids_max = (self.limits.segment_bytes() / SEGMENT_BYTES_PER_ID).max(CHECKPOINT_IDS_MIN);
+        let ids_max = (self.segment_bytes() / SEGMENT_BYTES_PER_ID).max(CHECKPOINT_IDS_MIN);
         let recent_ids = self.recent_ids.newest(ids_max as usize);
         let checkpoint = Change::Checkpoint(State { recent_ids, ..self.state.clone() }).to_record();
         // Losing the checkpoint would lose all subscriptions, so write it twice, in different disk blocks.
-        let padding_bytes = BLOCK_BYTES.min(self.limits.segment_bytes() / 64);
+        let padding_bytes = BLOCK_BYTES.min(self.segment_bytes() / 64);
         let padding = Change::Padding(vec![0; padding_bytes as usize]).to_record();
         let bytes = (FRAME_HEADER_BYTES + checkpoint.len()) as u64;
         // Limit the checkpoint overhead when there are many subscriptions or publishers.
-        self.segment_end = self.limits.segment_bytes().max(8 * bytes);
+        self.segment_bytes_min = Some(8 * bytes);
         self.wants_sync = true;
         self.push(Write::Segment { number, checkpoint: checkpoint.clone() }, bytes);
         self.push_record(padding);

@@ -106,8 +106,7 @@ impl Disk for MemoryDisk {
     }
 
     fn write(&self, name: &str, position: u64, bytes: &[u8]) -> io::Result<()> {
-        let capacity = self.0.lock().capacity;
-        let free = capacity.map_or(usize::MAX, |capacity| capacity.saturating_sub(self.used_bytes()));
+        let free = self.free_bytes().map_or(usize::MAX, |free| free as usize);
         let file = self.file(name)?;
         let mut file = file.lock();
         let start = position as usize;
@@ -151,6 +150,11 @@ impl Disk for MemoryDisk {
             synced.clone_from(&content.files);
         }
         Ok(())
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let capacity = self.0.lock().capacity;
+        capacity.map(|capacity| capacity.saturating_sub(self.used_bytes()) as u64)
     }
 }
 

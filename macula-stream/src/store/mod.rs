@@ -20,10 +20,13 @@ mod files;
 mod frame;
 mod ids;
 mod ledger;
+mod losses;
 mod memory;
 mod read;
 mod record;
 mod recover;
+mod rescue;
+mod space;
 mod state;
 
 use std::collections::BTreeMap;
@@ -41,10 +44,14 @@ use tokio::sync::Notify;
 pub(crate) use self::disk::{Directory, Disk};
 use self::files::Files;
 pub(crate) use self::ids::hash_id;
-pub(crate) use self::ledger::{IDLE_SAVE_SECS, Ledger, Refusal};
+pub(crate) use self::ledger::{IDLE_SAVE_SECS, Ledger};
+pub(crate) use self::losses::StoredLoss;
 pub use self::memory::MemoryDisk;
 pub(crate) use self::read::Position;
-pub(crate) use self::record::{Barrier, Destination, Entry, Offset, Origin, Reader, ReaderId, node_key};
+pub(crate) use self::record::{
+    Barrier, Destination, Entry, Offset, Origin, Prelude, Reader, ReaderId, Successor, node_key,
+};
+pub(crate) use self::space::Refusal;
 pub(crate) use self::state::RUNS_MAX;
 use crate::config::Limits;
 use crate::{DurableError, DurableMetrics};
@@ -71,8 +78,10 @@ pub(crate) struct Store {
 impl Store {
     /// Recovers the log. Blocks on the disk, and must be called within a runtime.
     pub(crate) fn open(disk: Box<dyn Disk>, limits: Limits, metrics: DurableMetrics) -> io::Result<Self> {
+        let free_bytes = disk.free_bytes();
         let recovered = recover::recover(disk)?;
-        let ledger = Ledger::new(recovered.state, recovered.can_append, limits, rand::random(), metrics);
+        let mut ledger = Ledger::new(recovered.state, recovered.can_append, limits, rand::random(), metrics);
+        ledger.set_free_bytes(free_bytes);
         Ok(Self {
             files: Mutex::new(recovered.files),
             ledger: Mutex::new(ledger),
@@ -209,9 +218,10 @@ impl Store {
     }
 
     /// Syncs all changes and closes the store. Subsequent operations fail.
-    pub(crate) async fn close(self: &Arc<Self>) {
-        let closed = self.blocking(|store| {
+    pub(crate) async fn close(self: &Arc<Self>, now: UnixMillis) {
+        let closed = self.blocking(move |store| {
             let mut ledger = store.ledger();
+            ledger.save_losses(now);
             ledger.save_idle_times();
             ledger.request_sync();
             let has_changed = ledger.has_changed();
@@ -234,11 +244,20 @@ impl Store {
     /// Performs the pending writes, deletions and compaction. Blocks on disk I/O.
     fn commit(&self) -> io::Result<()> {
         let mut files = self.files.lock();
+        if std::mem::take(&mut self.ledger().space.wants_check) {
+            let free_bytes = files.check_disk();
+            self.ledger().set_free_bytes(free_bytes);
+            self.progress.notify_waiters();
+        }
         let Some(commit) = self.ledger().next_commit() else { return Ok(()) };
         let appended = files.append(commit.writes, commit.is_synced);
         // Delete even if the write failed, since this may free the space needed for the retry.
+        self.ledger().space.wants_check |= !commit.obsolete.is_empty();
         files.delete(commit.obsolete);
         self.finish_commit(&appended, commit.mark, commit.is_synced);
+        if appended.as_ref().is_err_and(is_out_of_space) {
+            self.make_room(&mut files);
+        }
         appended?;
         if let Some(compaction) = commit.compaction {
             match files.compact(&compaction) {
@@ -248,6 +267,19 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// Frees space on a full disk for the next attempt.
+    fn make_room(&self, files: &mut Files) {
+        let mut ledger = self.ledger();
+        ledger.shrink_for_full_disk();
+        let cursors = ledger.cursors();
+        drop(ledger);
+        match files.rescue(cursors) {
+            Ok(Some((segment, bytes))) => self.ledger().shrunk(segment, bytes),
+            Ok(None) => {}
+            Err(error) => tracing::debug!(%error, "could not free delivered messages on a full disk"),
+        }
     }
 
     fn finish_commit(&self, appended: &io::Result<()>, mark: buffer::Mark, is_synced: bool) {
@@ -292,6 +324,10 @@ impl Store {
             Err(_) => Err(DurableError::Closed),
         }
     }
+}
+
+fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 #[cfg(test)]

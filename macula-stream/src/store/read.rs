@@ -28,7 +28,12 @@ enum Step {
 impl Position {
     /// Returns the position at the front of a reader's queue.
     pub(crate) fn front(reader: ReaderId) -> Self {
-        Self { reader, after: 0, bookmark: Bookmark::default() }
+        Self::after(reader, 0)
+    }
+
+    /// Returns the position after the entry at `index`, or the front if that entry has left the queue.
+    pub(crate) fn after(reader: ReaderId, index: u64) -> Self {
+        Self { reader, after: index, bookmark: Bookmark::default() }
     }
 }
 

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use macula_proto::{NodeId, wire};
 use prost::{Message, Oneof};
 
+use crate::DropReason;
+
 /// On-disk format version, stored in every checkpoint.
 pub(super) const FORMAT_VERSION: u32 = 1;
 /// Per-entry overhead in bytes, added to the message size when enforcing limits.
@@ -99,12 +101,25 @@ pub(crate) struct Reader {
     /// The last entry in the queue.
     #[prost(message, required, tag = "3")]
     pub(crate) tail: Offset,
-    /// Deduplication state for each publisher, keyed by [`node_key`]. Only used for local subscriptions.
+    /// Deduplication state for each publisher, keyed by [`Origin::source_key`]. Only used for local subscriptions.
     #[prost(btree_map = "fixed64, message", tag = "4")]
     pub(super) sources: BTreeMap<u64, Source>,
     /// The barriers that the subscriber has yet to confirm, oldest first.
     #[prost(message, repeated, tag = "5")]
     pub(crate) barriers: Vec<Barrier>,
+    /// The points up to which entries can be dropped, oldest first. Only used for a subscription with its own size limit,
+    /// which may be smaller than a segment.
+    #[prost(message, repeated, tag = "6")]
+    pub(super) steps: Vec<Step>,
+}
+
+/// An entry up to which a reader's oldest entries can be dropped without reading them.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Step {
+    #[prost(message, required, tag = "1")]
+    pub(super) offset: Offset,
+    #[prost(uint64, tag = "2")]
+    pub(super) stored_at: u64,
 }
 
 /// The end of another publisher's backlog, which a reader's later entries must follow.
@@ -150,6 +165,44 @@ pub(crate) struct Destination {
     /// Whether this local subscription is withheld from other nodes.
     #[prost(bool, tag = "9")]
     pub(crate) is_unannounced: bool,
+    /// The user on whose behalf a local subscription exists, or empty.
+    #[prost(string, tag = "10")]
+    pub(crate) user: String,
+    /// Whether the subscription has ended, moved or disappeared, so that the reader gets no new entries. Such a reader is
+    /// never local: if the subscription was, `owner` is this node's id.
+    #[prost(bool, tag = "11")]
+    pub(crate) is_closed: bool,
+    /// Whether an operator has stopped the subscription.
+    #[prost(bool, tag = "12")]
+    pub(crate) is_stopped: bool,
+    /// Whether an operator has ordered that nothing is stored while the owner is absent.
+    #[prost(bool, tag = "13")]
+    pub(crate) is_discarded: bool,
+    /// The subscription that inherits the entries of a closed reader.
+    #[prost(message, optional, tag = "14")]
+    pub(crate) successor: Option<Successor>,
+    /// Entries of another reader that are sent before this reader's own.
+    #[prost(message, optional, tag = "15")]
+    pub(crate) prelude: Option<Prelude>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Successor {
+    /// Id of the subscribing node, which may be this node.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) owner: Bytes,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) subscription: u64,
+}
+
+/// The front of another reader's queue, which is copied and stays in that queue.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Prelude {
+    #[prost(uint64, tag = "1")]
+    pub(crate) reader: ReaderId,
+    /// Index of the last entry.
+    #[prost(uint64, tag = "2")]
+    pub(crate) through: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -173,6 +226,13 @@ pub(crate) struct Progress {
     /// The [pinned](crate::Durable::pin_sequence) ordinal of a local subscription.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) pinned_ordinal: Option<u64>,
+    /// The highest ordinal that a local subscription's consumer can have seen. A consumer that claims a higher one has it
+    /// from before the disk was restored.
+    #[prost(uint64, tag = "7")]
+    pub(crate) delivered_ordinal: u64,
+    /// Whether no consumer has attached since `delivered_ordinal` was set at startup. Otherwise the stored value may lag.
+    #[prost(bool, tag = "8")]
+    pub(super) is_delivered_final: bool,
 }
 
 /// A position in a reader's queue.
@@ -242,6 +302,12 @@ pub(crate) struct Origin {
     /// Whether the publisher has an in-memory outbox, in which case it cannot resend entries after a restart.
     #[prost(bool, tag = "5")]
     pub(crate) is_volatile: bool,
+    /// The subscription for which the entry was stored, if it is inherited. Each has its own sequence of entries.
+    #[prost(fixed64, tag = "6")]
+    pub(crate) predecessor: u64,
+    /// The node that published the message, if that is not `node`.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub(crate) relayed_for: Bytes,
 }
 
 /// Deduplication state for the entries that a subscription has received from one publisher.
@@ -320,6 +386,13 @@ impl Change {
     }
 }
 
+impl Segment {
+    /// Returns whether `queued` bytes are so small a part of the segment that compaction pays off.
+    pub(super) const fn is_sparse(&self, queued: u64) -> bool {
+        4 * queued < self.bytes
+    }
+}
+
 impl Entry {
     /// Returns the entry's position in the queue of `reader`, if it is in that queue.
     pub(crate) fn offset(&self, reader: ReaderId) -> Option<Offset> {
@@ -334,6 +407,18 @@ impl Entry {
     /// Returns the size of the entry for the purpose of read limits, in bytes.
     pub(crate) fn cost(&self) -> usize {
         self.message.len() + ENTRY_OVERHEAD_BYTES
+    }
+}
+
+impl Origin {
+    /// Returns the id of the node that published the message.
+    pub(crate) const fn publisher(&self) -> &Bytes {
+        if self.relayed_for.is_empty() { &self.node } else { &self.relayed_for }
+    }
+
+    /// Returns the key of the entry's [`Source`].
+    pub(super) fn source_key(&self) -> u64 {
+        node_key(&self.node) ^ self.predecessor
     }
 }
 
@@ -360,6 +445,23 @@ impl Destination {
     /// Returns the subscribing node, or `None` for a local subscription.
     pub(crate) fn remote_owner(&self) -> Option<NodeId> {
         NodeId::try_from(self.owner.as_ref()).ok()
+    }
+
+    /// Returns the node and the subscription to which a forwarder sends the entries, if there is one.
+    pub(crate) fn target(&self) -> Option<(NodeId, u64)> {
+        match &self.successor {
+            Some(Successor { owner, subscription }) => {
+                Some((NodeId::try_from(owner.as_ref()).ok()?, *subscription))
+            }
+            None if self.is_closed => None,
+            None => Some((self.remote_owner()?, self.subscription)),
+        }
+    }
+
+    /// Returns the reason under which an expired backlog is counted. It is no loss if an operator has given it up.
+    pub(crate) const fn expiry_reason(&self) -> DropReason {
+        let is_given_up = self.successor.is_none() && (self.is_stopped || self.is_discarded);
+        if is_given_up { DropReason::Deleted } else { DropReason::Expired }
     }
 }
 

@@ -56,13 +56,7 @@ pub(super) fn recover(disk: Box<dyn Disk>) -> io::Result<Recovered> {
     let mut state = State::default();
     for (number, changes) in replay.into_iter().rev() {
         state.segments.entry(number).or_default();
-        for change in &changes {
-            state.apply(change);
-            if let Change::Entry(entry) = change {
-                let keys = state.id_keys(entry);
-                state.recent_ids.extend(keys);
-            }
-        }
+        changes.iter().for_each(|change| state.replay(change));
     }
     if state.version > FORMAT_VERSION {
         let problem = format!("format version {} requires a newer release of Macula", state.version);

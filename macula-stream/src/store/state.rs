@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, Source, State, node_key};
+use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, Source, State, Step};
+use crate::config::own_bytes_max;
 
 /// Number of runs that are remembered per publisher. A restored backup causes duplicates only if the
 /// publisher has since delivered messages in more runs than this.
@@ -13,6 +14,8 @@ const SOURCES_MAX: usize = 65_536;
 const VOLATILE_SOURCES_MAX: usize = 4_096;
 /// Number of deleted subscriptions whose highest ordinal is remembered by name.
 const DELETED_MAX: usize = 256;
+/// Number of [steps](Reader::steps) into which a backlog at its limit is divided.
+const STEPS: u64 = 16;
 
 impl State {
     pub(super) fn apply(&mut self, change: &Change) {
@@ -21,6 +24,11 @@ impl State {
             Change::Entry(entry) => self.add_entry(entry),
             Change::Destination(change) => {
                 self.last_reader = self.last_reader.max(change.reader);
+                if let Some(closed) =
+                    self.readers.get(&change.reader).filter(|_| change.destination.is_closed)
+                {
+                    self.remember_deleted(closed.clone());
+                }
                 let reader = self.readers.entry(change.reader).or_insert_with(|| {
                     let mut reader = Reader::default();
                     reader.progress.ordinal = change.destination.base_ordinal;
@@ -65,6 +73,15 @@ impl State {
         }
     }
 
+    /// Applies a record from the disk, including its effect on the window of message ids.
+    pub(super) fn replay(&mut self, change: &Change) {
+        self.apply(change);
+        if let Change::Entry(entry) = change {
+            let keys = self.id_keys(entry);
+            self.recent_ids.extend(keys);
+        }
+    }
+
     fn remember_deleted(&mut self, reader: Reader) {
         let Reader { destination, progress, .. } = reader;
         if !destination.is_local() || !destination.group.is_empty() || progress.ordinal == 0 {
@@ -89,6 +106,13 @@ impl State {
                 // Advance the cursor so that the reader does not have to scan other readers' entries.
                 reader.progress.cursor.index = entry.index.saturating_sub(1);
                 reader.progress.oldest_stored_at = entry.stored_at;
+            }
+            if let Some(step_bytes) = own_bytes_max(&reader.destination.definition).map(|bytes| bytes / STEPS)
+                && reader.tail.bytes / step_bytes != tag.offset.bytes / step_bytes
+            {
+                let cursor = reader.progress.cursor.index;
+                reader.steps.retain(|step| step.offset.index > cursor);
+                reader.steps.push(Step { offset: tag.offset, stored_at: entry.stored_at });
             }
             reader.tail = tag.offset;
             reader.progress.ordinal = reader.progress.ordinal.max(tag.offset.ordinal);
@@ -127,14 +151,16 @@ impl State {
         }
     }
 
-    /// Returns the number of queued bytes in each segment. An entry counts once for each of its readers.
-    pub(super) fn queued_bytes_by_segment(&self) -> BTreeMap<u64, u64> {
+    /// Returns the number of queued bytes in each segment. An entry counts once for each reader that `includes`
+    /// selects.
+    pub(super) fn queued_bytes_by_segment(&self, includes: impl Fn(&Reader) -> bool) -> BTreeMap<u64, u64> {
+        let included = self.readers.iter().filter(|(_, reader)| includes(reader));
         let mut counted: BTreeMap<ReaderId, u64> =
-            self.readers.iter().map(|(id, reader)| (*id, reader.progress.cursor.bytes)).collect();
+            included.map(|(id, reader)| (*id, reader.progress.cursor.bytes)).collect();
         let mut queued = BTreeMap::new();
         for (number, segment) in &self.segments {
-            let bytes = segment.ends.iter().map(|(reader, end)| {
-                end.bytes.saturating_sub(counted.insert(*reader, end.bytes).unwrap_or(end.bytes))
+            let bytes = segment.ends.iter().filter_map(|(reader, end)| {
+                Some(end.bytes.saturating_sub(std::mem::replace(counted.get_mut(reader)?, end.bytes)))
             });
             queued.insert(*number, bytes.sum());
         }
@@ -146,6 +172,11 @@ impl Reader {
     /// Returns whether the queue is empty.
     pub(crate) const fn is_drained(&self) -> bool {
         self.progress.cursor.index >= self.tail.index
+    }
+
+    /// Returns whether the subscriber has had all messages and gaps.
+    pub(crate) const fn is_finished(&self) -> bool {
+        self.is_drained() && self.progress.cursor.ordinal >= self.progress.ordinal
     }
 
     pub(crate) const fn is_expired(&self) -> bool {
@@ -160,14 +191,14 @@ impl Reader {
         self.tail.bytes.saturating_sub(self.progress.cursor.bytes)
     }
 
-    /// Returns whether the subscription can track the publisher with this id.
-    pub(crate) fn accepts_source(&self, node: &[u8]) -> bool {
-        self.sources.len() < SOURCES_MAX || self.sources.contains_key(&node_key(node))
+    /// Returns whether the subscription can track the source of `origin`.
+    pub(crate) fn accepts_source(&self, origin: &Origin) -> bool {
+        self.sources.len() < SOURCES_MAX || self.sources.contains_key(&origin.source_key())
     }
 
     /// Returns whether the entry at `origin` has already been received.
     pub(crate) fn has_received(&self, origin: &Origin) -> bool {
-        self.sources.get(&node_key(&origin.node)).is_some_and(|source| {
+        self.sources.get(&origin.source_key()).is_some_and(|source| {
             source.runs.iter().rev().any(|run| run.id == origin.run && run.sequence >= origin.sequence)
         })
     }
@@ -178,11 +209,11 @@ impl Reader {
         let is_continued = |source: &&Source| {
             !origin.is_volatile || source.runs.last().is_some_and(|run| run.id == origin.run)
         };
-        self.sources.get(&node_key(&origin.node)).filter(is_continued).map_or(0, |source| source.ordinal)
+        self.sources.get(&origin.source_key()).filter(is_continued).map_or(0, |source| source.ordinal)
     }
 
     fn record_origin(&mut self, origin: &Origin, index: u64) {
-        let key = node_key(&origin.node);
+        let key = origin.source_key();
         if self.sources.len() >= VOLATILE_SOURCES_MAX && !self.sources.contains_key(&key) {
             let volatile = self.sources.iter().filter(|(_, source)| source.is_volatile);
             if let Some((&oldest, _)) = volatile.min_by_key(|(_, source)| source.index) {

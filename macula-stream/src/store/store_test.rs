@@ -225,7 +225,7 @@ async fn corruption_costs_only_the_damaged_message() {
         let reader = add_reader(&store);
         (0..100).for_each(|number| assert!(publish(&store, &[reader], number)));
         store.ledger().set_idle(reader, IDLE_SAVE_SECS);
-        store.close().await;
+        store.close(NOW).await;
         assert!(disk.corrupt(text(damaged).as_bytes()));
 
         let store = open(&disk, small());
@@ -249,7 +249,7 @@ async fn a_bad_block_at_the_start_of_the_log_loses_no_subscription() {
     }
     assert!(publish(&store, &[reader], 2_500));
     sync(&store).unwrap();
-    Arc::new(store).close().await;
+    Arc::new(store).close(NOW).await;
     let [(name, _)] = &disk.list().unwrap()[..] else { panic!("the first segment was deleted") };
     disk.write(name, 0, &[0xFF; 4_096]).unwrap();
     assert_eq!(numbers(&open(&disk, Limits::default()), reader), [2_500]);
@@ -299,7 +299,7 @@ async fn a_directory_is_created_on_first_use_and_reopens() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("durable");
     let open = || Store::open(Box::new(Directory(path.clone())), small(), DurableMetrics::default()).unwrap();
-    Arc::new(open()).close().await;
+    Arc::new(open()).close(NOW).await;
     assert!(!path.exists());
 
     let store = open();

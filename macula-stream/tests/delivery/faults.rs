@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula_pubsub::Payload;
-use macula_stream::{Delivery, DurableSubscription, Placement};
+use macula_stream::{Backlog, Delivery, DurableSubscription, Placement};
 use macula_testkit::wait_until;
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -98,7 +98,8 @@ async fn a_restored_subscriber_is_told_what_its_backup_lacks() {
     mesh.connect(1, 2).await;
     publish(&publisher, "meter", "three").await.unwrap();
     assert_eq!([next(&mut archive).await, next(&mut archive).await], ["gap of 2", "three"]);
-    wait_until("the backup's list prevails", || backlog(&publisher, "later").is_none()).await;
+    let is_open = |later: Backlog| later.parked.is_none();
+    wait_until("the backup's list prevails", || !backlog(&publisher, "later").is_some_and(is_open)).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -21,7 +21,7 @@ use prometheus_client::registry::Registry;
 
 use super::cover::PLUS;
 use super::denial_log::DenialLog;
-use super::{Decision, Policy, Principal, Request, Right};
+use super::{AdminLevel, Decision, Policy, Principal, Request, Right};
 use crate::realm_keys::RealmSealer;
 use crate::{NodeStatus, StatusSource};
 
@@ -86,6 +86,17 @@ enum Query<'a> {
     Govern,
     /// Replicating shared state.
     Keep,
+    /// Subscribing durably to a pattern that the allow rules cover, whatever the deny rules say.
+    DurableWithExceptions(&'a str),
+    /// Subscribing to a pattern with a user's rights.
+    SubscribeAs {
+        user: &'a str,
+        pattern: &'a str,
+    },
+    /// Publishing to any topic of a pattern.
+    PublishWithin(&'a str),
+    /// Acting as an operator.
+    Operate,
     /// An unknown action, which every policy denies.
     Other,
 }
@@ -270,6 +281,17 @@ impl NodeGate {
             }
             Query::Govern => policy.may_replicate(&principal, roles, realm, Right::Log, &GROUP_RIGHTS),
             Query::Keep => policy.may_replicate(&principal, roles, realm, Right::State, &STATE_RIGHTS),
+            Query::DurableWithExceptions(pattern) => [Right::Subscribe, Right::Durable]
+                .into_iter()
+                .all(|right| policy.rule_set(&principal, roles, realm, right).missing(pattern).is_none()),
+            Query::SubscribeAs { user, pattern } => {
+                policy.allows(&Principal::User(user.into()), &[], realm, Right::Subscribe, pattern)
+            }
+            Query::PublishWithin(pattern) => {
+                let parts = policy.rule_set(&principal, roles, realm, Right::Publish).parts(pattern);
+                parts.is_none_or(|parts| !parts.is_empty())
+            }
+            Query::Operate => !policy.admin(&principal, roles, AdminLevel::Operator).is_empty(),
             Query::Other => false,
         };
         if is_allowed { Ok(()) } else { Err(DeniedBy::Policy) }
@@ -342,12 +364,23 @@ impl Gate for NodeGate {
     }
 
     fn allows_part(&self, access: Access<'_>, topic: Option<&Name>) -> bool {
-        let Query::Name(right, pattern) = Query::of(access.action, None) else { return false };
-        let principal = Principal::Node(access.peer);
+        if let Action::SubscribeForSessions(pattern) = access.action {
+            // Sessions must not lose messages under a policy that was written before the right existed.
+            return self.policy().is_some_and(|policy| !policy.uses_durable())
+                && self
+                    .application
+                    .check(Access { action: Action::SubscribeDurably(pattern), ..access })
+                    .is_ok();
+        }
+        let (principal, right, pattern) = match Query::of(access.action, None) {
+            Query::Name(right, pattern) => (Principal::Node(access.peer), right, pattern),
+            Query::SubscribeAs { user, pattern } => (Principal::User(user.into()), Right::Subscribe, pattern),
+            _ => return false,
+        };
         match topic {
             Some(topic) => {
                 self.allows(&principal, access.realm, right, topic.as_str())
-                    && self.application.check(access).is_ok()
+                    && self.application_allows(&principal, access.realm, right, pattern)
             }
             None => !self.allowed_parts(&principal, access.realm, right, pattern).is_empty(),
         }
@@ -426,6 +459,10 @@ impl<'a> Query<'a> {
             Action::Coordinate => Self::Coordinate,
             Action::Govern => Self::Govern,
             Action::Keep => Self::Keep,
+            Action::SubscribeWithExceptions(pattern) => Self::DurableWithExceptions(pattern),
+            Action::SubscribeAs { user, pattern } => Self::SubscribeAs { user, pattern },
+            Action::PublishWithin(pattern) => Self::PublishWithin(pattern),
+            Action::Operate => Self::Operate,
             _ => Self::Other,
         }
     }

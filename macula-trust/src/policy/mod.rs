@@ -192,6 +192,15 @@ impl Policy {
         self.grants.iter().flat_map(Grant::templates).any(Template::uses_client)
     }
 
+    /// Returns whether any rule allows or denies the right `durable`. If none does, gateways need only the right
+    /// `subscribe` to have messages stored for their persistent sessions.
+    pub fn uses_durable(&self) -> bool {
+        let effects = [Effect::Allow, Effect::Deny];
+        let has_rule =
+            |grant: &Grant| effects.iter().any(|it| !grant.rules_for(Right::Durable, *it).is_empty());
+        self.grants.iter().any(has_rule)
+    }
+
     /// Returns the nodes and users that have a section.
     pub fn principals(&self) -> impl Iterator<Item = &Principal> {
         self.holders.keys()

@@ -44,10 +44,11 @@ pub(crate) fn limits(config: &Config) -> Limits {
     limits.bytes_max = config.durable.bytes_max;
     limits.backlog_bytes_max = config.durable.backlog_bytes_max;
     limits.expiry = config.durable.expiry;
-    limits.when_full = match config.durable.when_full {
-        WhenFull::DropOldest => macula_stream::WhenFull::DropOldest,
-        _ => macula_stream::WhenFull::Refuse,
-    };
+    match config.durable.when_full {
+        WhenFull::DropOldest => limits.when_full = macula_stream::WhenFull::DropOldest,
+        WhenFull::Refuse => limits.when_full_for_gateways = macula_stream::WhenFull::Refuse,
+        _ => {}
+    }
     limits
 }
 

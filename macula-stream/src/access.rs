@@ -1,0 +1,163 @@
+//! The policy checks for a subscription, and for each of its messages when it is stored and when it is read.
+
+use macula_proto::{Access, Action, Forbidden, Gate, Name, NodeId, Realm};
+use macula_pubsub::Pattern;
+
+use crate::service::Shared;
+use crate::store::{Destination, ReaderId};
+
+/// The party whose rights a subscription needs.
+#[derive(Clone, Copy)]
+pub(crate) struct Subscriber<'a> {
+    pub(crate) gate: &'a dyn Gate,
+    pub(crate) node: NodeId,
+    pub(crate) realm: &'a Realm,
+    pub(crate) is_gateway: bool,
+    /// The user on whose behalf a local subscription exists, or empty.
+    pub(crate) user: &'a str,
+}
+
+/// The topics of a pattern for which a right is needed.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    All,
+    Any,
+    Topic(&'a Name),
+}
+
+/// The topics that a reader's subscriber may read, cached until the policy or a subscription changes.
+#[derive(Default)]
+pub(crate) struct ReadRights {
+    generations: Option<(u64, u64)>,
+    /// The reason why the subscription is parked, if it is.
+    forbidden: Option<Forbidden>,
+    /// `None` if every topic is allowed.
+    restriction: Option<Restriction>,
+}
+
+struct Restriction {
+    destination: Destination,
+    realm: Realm,
+    /// The current and former patterns that are allowed as a whole.
+    allowed: Vec<Pattern>,
+}
+
+impl Subscriber<'_> {
+    /// Checks that messages may be stored for the subscriber.
+    pub(crate) fn may_store(&self, pattern: &str, scope: Scope<'_>) -> Result<(), Forbidden> {
+        self.may_read(pattern, scope)?;
+        if self.is_gateway && self.gate.allows_part(self.access(Action::SubscribeForSessions(pattern)), None)
+        {
+            return Ok(());
+        }
+        self.check(Action::SubscribeDurably(pattern), scope)
+    }
+
+    /// Checks that the subscriber may receive messages.
+    pub(crate) fn may_read(&self, pattern: &str, scope: Scope<'_>) -> Result<(), Forbidden> {
+        self.check(Action::Subscribe(pattern), scope)?;
+        match self.user {
+            "" => Ok(()),
+            user => self.check(Action::SubscribeAs { user, pattern }, scope),
+        }
+    }
+
+    /// Checks that a subscription may get a new pattern. Allow rules must cover it, but deny rules may overlap it.
+    pub(crate) fn may_add(&self, pattern: &str) -> Result<(), Forbidden> {
+        let is_covered = self.is_gateway
+            || self.gate.check_further(self.access(Action::SubscribeWithExceptions(pattern))).is_ok();
+        self.may_store(pattern, if is_covered { Scope::Any } else { Scope::All })
+    }
+
+    fn check(&self, action: Action<'_>, scope: Scope<'_>) -> Result<(), Forbidden> {
+        let access = self.access(action);
+        let is_part_allowed = match scope {
+            Scope::All | Scope::Any => false,
+            Scope::Topic(topic) => self.gate.allows_part(access, Some(topic)),
+        };
+        let whole = match action {
+            _ if is_part_allowed => Ok(()),
+            Action::SubscribeAs { .. } => self.gate.check_further(access),
+            _ => self.gate.check(access),
+        };
+        match whole {
+            Err(_) if matches!(scope, Scope::Any) && self.gate.allows_part(access, None) => Ok(()),
+            whole => whole,
+        }
+    }
+
+    const fn access<'a>(&'a self, action: Action<'a>) -> Access<'a> {
+        Access { peer: self.node, realm: self.realm, action }
+    }
+}
+
+impl Shared {
+    /// Returns the party that receives a destination's messages.
+    pub(crate) fn subscriber<'a>(&'a self, destination: &'a Destination, realm: &'a Realm) -> Subscriber<'a> {
+        Subscriber {
+            gate: &*self.gate,
+            node: destination.target().map_or(self.me, |(node, _)| node),
+            realm,
+            is_gateway: destination.definition.is_gateway,
+            user: &destination.user,
+        }
+    }
+
+    /// Fails if the policy allows no topic of a subscription.
+    pub(crate) fn check_subscription(&self, destination: &Destination) -> Result<(), Forbidden> {
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        let subscriber = self.subscriber(destination, &realm);
+        let mut patterns = destination.definition.patterns.iter();
+        match patterns.next() {
+            None if destination.is_local() => Ok(()),
+            // A gateway withdraws the patterns that its policy forbids, but their messages are still queued.
+            None => subscriber.may_read("#", Scope::Any),
+            Some(first) => subscriber.may_store(first, Scope::Any).or_else(|forbidden| {
+                let is_allowed = |pattern: &String| subscriber.may_store(pattern, Scope::Any).is_ok();
+                if patterns.any(is_allowed) { Ok(()) } else { Err(forbidden) }
+            }),
+        }
+    }
+}
+
+impl ReadRights {
+    /// Evaluates the policy again if that is necessary. Fails if it forbids the whole subscription.
+    pub(crate) fn refresh(&mut self, shared: &Shared, reader: ReaderId) -> Result<(), Forbidden> {
+        let generations = Some((shared.gate.generation(), shared.matcher.rebuilds()));
+        if std::mem::replace(&mut self.generations, generations) != generations || !shared.gate.is_counting()
+        {
+            let destination = shared.store.ledger().reader(reader).map(|reader| reader.destination.clone());
+            // A gateway's sessions and the members of a group are checked when they get a message.
+            let destination = destination.filter(|it| !(it.is_local() && it.definition.is_gateway));
+            self.forbidden = destination.as_ref().and_then(|it| shared.check_subscription(it).err());
+            self.restriction = destination.and_then(|destination| Restriction::of(shared, destination));
+        }
+        self.forbidden.clone().map_or(Ok(()), Err)
+    }
+
+    pub(crate) const fn is_restricted(&self) -> bool {
+        self.restriction.is_some()
+    }
+
+    /// Returns whether a stored message on `topic` may be read.
+    pub(crate) fn allows(&self, shared: &Shared, topic: &Name) -> bool {
+        self.restriction.as_ref().is_none_or(|Restriction { destination, realm, allowed }| {
+            shared.subscriber(destination, realm).may_read(topic.as_str(), Scope::All).is_ok()
+                || allowed.iter().any(|pattern| pattern.matches(topic))
+        })
+    }
+}
+
+impl Restriction {
+    fn of(shared: &Shared, destination: Destination) -> Option<Self> {
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        let subscriber = shared.subscriber(&destination, &realm);
+        let is_allowed = |pattern: &str| subscriber.may_read(pattern, Scope::All).is_ok();
+        if is_allowed("#") {
+            return None;
+        }
+        let patterns = destination.definition.patterns.iter().chain(&destination.former_patterns);
+        let allowed = patterns.filter(|it| is_allowed(it)).filter_map(|it| it.parse().ok()).collect();
+        Some(Self { destination, realm, allowed })
+    }
+}

@@ -1,0 +1,160 @@
+//! Orders, with which a node deletes, discards, stops or moves a subscription on all nodes.
+//!
+//! An order is part of its issuer's signed list, so it reaches nodes that are offline or join later. Each node checks
+//! the issuer's rights under its own policy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use macula_proto::wire::{DurableAction, DurableOrder};
+use macula_proto::{Access, Action, Forbidden, NodeId, Object, Realm};
+
+use super::table::Table;
+use crate::CAPTURE_PREFIX;
+use crate::service::Shared;
+use crate::store::{Destination, node_key};
+
+/// Maximum number of orders in this node's list. A publisher that misses an evicted order parks its backlog.
+const OWN_ORDERS_MAX: usize = 256;
+
+/// The orders in all lists, with their issuers, by the [key](node_key) of the subscribing node and the subscription.
+pub(super) struct Orders<'a> {
+    shared: &'a Shared,
+    table: &'a Table,
+    by_subject: BTreeMap<(u64, u64), Vec<(NodeId, DurableOrder)>>,
+}
+
+/// The combined effect of the valid orders about one subscription.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Verdict {
+    pub(super) is_deleted: bool,
+    pub(super) is_discarded: bool,
+    pub(super) is_stopped: bool,
+    /// The node and the id of the subscription to which it has moved.
+    pub(super) moved_to: Option<(NodeId, u64)>,
+}
+
+/// Creates an order about a subscription of `owner`.
+pub(super) fn order(action: DurableAction, owner: &NodeId, subscription: u64) -> DurableOrder {
+    DurableOrder {
+        action: action.into(),
+        owner: node_key(owner.as_bytes()),
+        subscription,
+        ..Default::default()
+    }
+}
+
+/// Returns this node's current orders, followed by `new`, without those that are void or no longer fit.
+pub(super) fn own_orders(table: &Table, me: &NodeId, new: &[DurableOrder]) -> Vec<DurableOrder> {
+    let versions = table.versions();
+    let is_void = |order: &DurableOrder| {
+        order.action() == DurableAction::Discard
+            && versions.get(&order.owner).is_none_or(|version| *version > order.owner_version)
+    };
+    let mut orders = table.get(me).map(|own| own.list.orders.clone()).unwrap_or_default();
+    for order in new {
+        if !orders.contains(order) {
+            orders.push(*order);
+        }
+    }
+    orders.retain(|order| !is_void(order));
+    // The orders that an operator has given about other nodes are the last to go.
+    let me = node_key(me.as_bytes());
+    let is_routine = |order: &DurableOrder| order.owner == me || order.action() == DurableAction::Adopt;
+    while orders.len() > OWN_ORDERS_MAX {
+        let earlier = &orders[..orders.len().saturating_sub(new.len())];
+        orders.remove(earlier.iter().position(is_routine).unwrap_or(0));
+    }
+    orders
+}
+
+/// Returns the [keys](node_key) of the nodes whose sessions have moved to `gateway`, directly or through others.
+pub(super) fn adopted_by(table: &Table, gateway: &NodeId) -> BTreeSet<u64> {
+    let lists: BTreeMap<u64, &[DurableOrder]> =
+        table.iter().map(|it| (it.key(), &it.list.orders[..])).collect();
+    let mut adopted = BTreeSet::new();
+    let mut pending = vec![node_key(gateway.as_bytes())];
+    while let Some(node) = pending.pop() {
+        let orders = lists.get(&node).copied().unwrap_or_default().iter();
+        let sources = orders.filter(|order| order.action() == DurableAction::Adopt).map(|order| order.owner);
+        pending.extend(sources.filter(|source| adopted.insert(*source)));
+    }
+    adopted
+}
+
+impl<'a> Orders<'a> {
+    pub(super) fn of(shared: &'a Shared, table: &'a Table) -> Self {
+        let mut by_subject: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for announcement in table.iter() {
+            for order in &announcement.list.orders {
+                by_subject
+                    .entry((order.owner, order.subscription))
+                    .or_default()
+                    .push((announcement.owner, *order));
+            }
+        }
+        Self { shared, table, by_subject }
+    }
+
+    /// Evaluates the orders about a subscription that has the realm and the name of `destination`.
+    pub(super) fn verdict(&self, owner: NodeId, subscription: u64, destination: &Destination) -> Verdict {
+        let key = node_key(owner.as_bytes());
+        let version = self.table.get(&owner).map_or(0, |announcement| announcement.list.version);
+        let orders = [subscription, 0].into_iter().filter_map(|subject| self.by_subject.get(&(key, subject)));
+        let mut verdict = Verdict::default();
+        for (issuer, order) in orders.flatten() {
+            let is_trusted = *issuer == owner || *issuer == self.shared.me;
+            if !is_trusted && self.shared.check_issuer(*issuer, order.action(), destination).is_err() {
+                continue;
+            }
+            match order.action() {
+                DurableAction::Discard => verdict.is_discarded |= version <= order.owner_version,
+                _ if order.subscription == 0 => {}
+                DurableAction::Delete => verdict.is_deleted = true,
+                DurableAction::Stop => verdict.is_stopped = true,
+                DurableAction::Move => verdict.moved_to = Some((*issuer, order.successor)),
+                DurableAction::Adopt | DurableAction::Unspecified => {}
+            }
+        }
+        verdict
+    }
+}
+
+impl Verdict {
+    /// Returns whether the subscription gets no more messages, even if its node returns.
+    pub(super) const fn has_ended(&self) -> bool {
+        self.is_deleted || self.is_stopped || self.moved_to.is_some()
+    }
+}
+
+impl Shared {
+    /// Checks that `issuer` may give an order about another node's subscription.
+    pub(super) fn check_issuer(
+        &self,
+        issuer: NodeId,
+        action: DurableAction,
+        destination: &Destination,
+    ) -> Result<(), Forbidden> {
+        if action == DurableAction::Stop && self.may_capture(issuer, destination) {
+            return Ok(());
+        }
+        self.check_operator(issuer, &Realm::from_wire(&destination.realm).unwrap_or_default())
+    }
+
+    pub(crate) fn check_operator(&self, node: NodeId, realm: &Realm) -> Result<(), Forbidden> {
+        self.gate.check_further(Access { peer: node, realm, action: Action::Operate })
+    }
+
+    /// Returns whether `destination` is a capture into a log that `node` may use.
+    pub(crate) fn may_capture(&self, node: NodeId, destination: &Destination) -> bool {
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        let log = destination.definition.name.strip_prefix(CAPTURE_PREFIX);
+        log.is_some_and(|log| self.gate.check_object(node, &realm, Object::Log(log)).is_ok())
+    }
+
+    /// Returns whether this node has moved a subscription of `node` to its own subscription `successor`.
+    pub(crate) fn has_succeeded(&self, node: &NodeId, successor: u64) -> bool {
+        let table = self.table.lock();
+        let mut orders = table.get(&self.me).into_iter().flat_map(|own| &own.list.orders);
+        orders.any(|order| order.owner == node_key(node.as_bytes()) && order.successor == successor)
+    }
+}

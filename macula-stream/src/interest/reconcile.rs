@@ -1,0 +1,207 @@
+//! Derives the readers from the announcements and their orders.
+//!
+//! A reader is removed with its messages only by an order or by expiry. If its subscription merely disappears or moves,
+//! the reader is *closed*: it gets no new messages, and forwards the old ones to a successor once there is one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
+
+use super::orders::{Orders, Verdict, adopted_by};
+use super::table::{Announcement, Table};
+use crate::DropReason;
+use crate::service::Shared;
+use crate::store::{Destination, Ledger, Prelude, ReaderId, Successor, node_key};
+
+/// Reader count at which unauthorized subscriptions are no longer assigned a reader. Below this limit they are,
+/// because the authorizing certificate may arrive just after the announcement.
+const FORBIDDEN_READERS_MAX: usize = 10_000;
+/// Maximum number of consecutive moves that a backlog follows.
+const MOVES_MAX: usize = 16;
+
+impl Shared {
+    /// Updates the readers for the subscriptions of `owners`, and applies all orders.
+    pub(super) fn reconcile(&self, table: &mut Table, ledger: &mut Ledger, owners: &[NodeId]) {
+        let orders = Orders::of(self, table);
+        let mut gateways = Vec::new();
+        for announcement in owners.iter().filter(|owner| **owner != self.me).filter_map(|it| table.get(it)) {
+            gateways.extend(self.follow(ledger, announcement, &orders));
+        }
+        for gateway in gateways {
+            self.choose_prelude(table, ledger, gateway);
+        }
+        let own = self.apply_to_local(ledger, &orders);
+        self.apply_to_remote(table, ledger, &orders);
+        self.assign_successors(table, ledger, &orders);
+        table.is_outdated |= own.has_ended() || own.is_discarded;
+        table.is_disputed |= own.is_discarded;
+        self.needs_forwarder.notify_one();
+    }
+
+    /// Adds or updates a reader for each subscription in an announcement. Returns the new readers of gateways.
+    fn follow(&self, ledger: &mut Ledger, announcement: &Announcement, orders: &Orders<'_>) -> Vec<ReaderId> {
+        let owner = announcement.owner;
+        let readers = ledger.readers().filter(|(_, reader)| reader.destination.owner == owner.as_bytes()[..]);
+        let known: BTreeMap<u64, ReaderId> =
+            readers.map(|(id, reader)| (reader.destination.subscription, id)).collect();
+        let entries: BTreeMap<u64, _> =
+            announcement.list.entries.iter().map(|entry| (entry.id, entry)).collect();
+        let mut gateways = Vec::new();
+        for entry in entries.into_values() {
+            // A subscription that cannot be unsealed at the moment keeps its earlier definition.
+            let Some(destination) = self.unseal(owner, entry) else { continue };
+            if let Some(id) = known.get(&entry.id) {
+                ledger.change_destination(*id, |known| {
+                    known.realm = destination.realm;
+                    known.definition = destination.definition;
+                    known.expiry_secs = destination.expiry_secs;
+                });
+                continue;
+            }
+            // At the reader limit, skip a forbidden subscription. It is reconsidered when the policy changes.
+            let is_skipped = ledger.readers().len() >= FORBIDDEN_READERS_MAX
+                && self.check_subscription(&destination).is_err();
+            if !is_skipped && !orders.verdict(owner, entry.id, &destination).has_ended() {
+                let is_gateway = destination.definition.is_gateway;
+                let id = ledger.add_reader(destination);
+                ledger.set_idle(id, announcement.absent_secs);
+                gateways.extend(is_gateway.then_some(id));
+            }
+        }
+        gateways
+    }
+
+    /// Returns the subscription that an entry describes, if it is in one of this node's realms.
+    fn unseal(&self, owner: NodeId, entry: &wire::DurableListEntry) -> Option<Destination> {
+        let realm = Realm::from_wire(&entry.realm).ok().filter(|realm| self.realms.contains(realm))?;
+        let definition = self.gate.unseal(&realm, &Key::from(owner), &entry.definition)?;
+        let definition: wire::DurableDefinition = decode(definition).ok()?;
+        definition.name.parse::<Name>().ok()?;
+        Some(Destination {
+            owner: Bytes::copy_from_slice(owner.as_bytes()),
+            subscription: entry.id,
+            realm: realm.to_wire(),
+            definition,
+            expiry_secs: entry.expiry_secs,
+            ..Destination::default()
+        })
+    }
+
+    /// Starts a new gateway's stream with a copy of the largest backlog among the gateways whose sessions it has
+    /// adopted. They moved while this node was cut off, so nothing was stored for their new gateway.
+    fn choose_prelude(&self, table: &Table, ledger: &mut Ledger, id: ReaderId) {
+        let Some(new) = ledger.reader(id).map(|reader| &reader.destination) else { return };
+        let adopted = new.remote_owner().map(|gateway| adopted_by(table, &gateway)).unwrap_or_default();
+        let sources = ledger.readers().filter(|(_, reader)| {
+            let Destination { owner, realm, definition, .. } = &reader.destination;
+            definition.is_gateway
+                && *realm == new.realm
+                && adopted.contains(&node_key(owner))
+                && !reader.is_drained()
+        });
+        if let Some((reader, source)) = sources.max_by_key(|(_, reader)| reader.queued_messages()) {
+            let prelude = Prelude { reader, through: source.tail.index };
+            ledger.change_destination(id, |destination| destination.prelude = Some(prelude));
+        }
+    }
+
+    /// Applies the orders about this node's subscriptions, and returns the kinds of order that it has found.
+    fn apply_to_local(&self, ledger: &mut Ledger, orders: &Orders<'_>) -> Verdict {
+        let local = ledger.readers().filter(|(_, reader)| reader.destination.is_local());
+        let verdicts: Vec<(ReaderId, Verdict)> = local
+            .map(|(id, reader)| {
+                (id, orders.verdict(self.me, reader.destination.subscription, &reader.destination))
+            })
+            .collect();
+        let mut found = Verdict::default();
+        for (id, verdict) in verdicts {
+            found.is_discarded |= verdict.is_discarded;
+            found.is_stopped |= verdict.has_ended();
+            if verdict.has_ended() {
+                // The reader joins the outbox, where the order takes effect as on any publisher.
+                ledger.change_destination(id, |destination| {
+                    destination.owner = Bytes::copy_from_slice(self.me.as_bytes());
+                    destination.is_closed = true;
+                    destination.user.clear();
+                });
+                self.store.wake_reader(id);
+            }
+        }
+        found
+    }
+
+    fn apply_to_remote(&self, table: &Table, ledger: &mut Ledger, orders: &Orders<'_>) {
+        let listed: BTreeSet<(NodeId, u64)> =
+            table.iter().flat_map(|it| it.list.entries.iter().map(|entry| (it.owner, entry.id))).collect();
+        let ids: Vec<ReaderId> = ledger.readers().map(|(id, _)| id).collect();
+        for id in ids {
+            let Some(destination) = ledger.reader(id).map(|reader| &reader.destination) else { continue };
+            let Some(owner) = destination.remote_owner() else { continue };
+            let verdict = orders.verdict(owner, destination.subscription, destination);
+            let is_listed = owner != self.me && listed.contains(&(owner, destination.subscription));
+            // Older releases delete a subscription by leaving it out.
+            let is_implicitly_deleted = !is_listed
+                && !verdict.has_ended()
+                && table.get(&owner).is_some_and(|announcement| !announcement.list.is_explicit);
+            if verdict.is_deleted || is_implicitly_deleted {
+                self.remove(ledger, id, DropReason::Deleted);
+                continue;
+            }
+            let is_closed = !is_listed || verdict.has_ended();
+            let flags = (is_closed, verdict.is_stopped, verdict.is_discarded);
+            if (destination.is_closed, destination.is_stopped, destination.is_discarded) != flags {
+                ledger.change_destination(id, |destination| {
+                    destination.is_closed = is_closed;
+                    destination.is_stopped = verdict.is_stopped;
+                    destination.is_discarded = verdict.is_discarded;
+                    destination.successor.take_if(|_| !is_closed);
+                });
+                self.store.wake_reader(id);
+            }
+            if ledger.reader(id).is_some_and(|reader| is_closed && reader.is_finished()) {
+                self.remove(ledger, id, DropReason::Deleted);
+            }
+        }
+    }
+
+    fn assign_successors(&self, table: &Table, ledger: &mut Ledger, orders: &Orders<'_>) {
+        let closed = ledger.readers().filter(|(_, reader)| reader.destination.is_closed);
+        let successors: Vec<(ReaderId, Option<Successor>)> = closed
+            .map(|(id, reader)| (id, self.successor(table, ledger, orders, &reader.destination)))
+            .collect();
+        for (id, successor) in successors {
+            ledger.change_destination(id, |destination| destination.successor = successor);
+        }
+    }
+
+    /// Returns the open subscription that inherits a closed reader's backlog. That is the one to which it was moved, or
+    /// else one with the same name on the same node. For a capture, it may be on any node.
+    fn successor(
+        &self,
+        table: &Table,
+        ledger: &Ledger,
+        orders: &Orders<'_>,
+        closed: &Destination,
+    ) -> Option<Successor> {
+        let mut last = (closed.remote_owner()?, closed.subscription);
+        for _ in 0..MOVES_MAX {
+            let Some(next) = orders.verdict(last.0, last.1, closed).moved_to else { break };
+            last = next;
+        }
+        let candidates = ledger.readers().filter_map(|(_, reader)| {
+            let open = &reader.destination;
+            let node = open.remote_owner().unwrap_or(self.me);
+            let is_candidate = !open.is_closed
+                && !open.definition.is_gateway
+                && open.definition.name == closed.definition.name
+                && open.realm == closed.realm
+                && (node == last.0 || self.may_capture(node, open))
+                // An older release would mistake inherited entries for duplicates.
+                && table.get(&node).is_some_and(|announcement| announcement.list.is_explicit);
+            is_candidate.then_some((node, open.subscription))
+        });
+        let (node, subscription) = candidates.max_by_key(|it| (*it == last, Some(*it) == closed.target()))?;
+        Some(Successor { owner: Bytes::copy_from_slice(node.as_bytes()), subscription })
+    }
+}

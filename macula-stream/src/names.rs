@@ -1,0 +1,29 @@
+//! The subscription names that other components own, and the commands that resolve their backlogs.
+
+use macula_proto::NodeId;
+
+/// Name of the subscription that holds the messages for a gateway's persistent sessions.
+pub const GATEWAY_SUBSCRIPTION: &str = "gateway-sessions";
+
+/// Prefix of a capture's subscription, which is followed by the name of its log. A log has one capture in the whole
+/// mesh, so a new one inherits the backlogs of those that have stopped.
+pub const CAPTURE_PREFIX: &str = "_capture.";
+
+/// Prefix of the subscriptions of links and bridges, which drop their oldest messages by default.
+pub const LINK_PREFIX: &str = "macula-link.";
+
+/// Returns the advice for an operator whose backlog `name` of node `owner` does not drain.
+pub(crate) fn remedy(name: &str, owner: &NodeId) -> String {
+    let owner = owner.short();
+    if let Some(log) = name.strip_prefix(CAPTURE_PREFIX) {
+        format!("restore its node and its log's quorum, or end it with `macula_ctl log stop-capture {log}`")
+    } else if name == GATEWAY_SUBSCRIPTION {
+        format!("start that gateway, or retire it with `macula_ctl outbox discard {owner}`")
+    } else if name.starts_with(LINK_PREFIX) {
+        format!(
+            "restore the link, or delete its queue with `macula_ctl durable delete {name} --owner {owner}`"
+        )
+    } else {
+        format!("start its consumer, or delete it with `macula_ctl durable delete {name} --owner {owner}`")
+    }
+}
