@@ -154,6 +154,23 @@ async fn full_disk_purges_the_log_behind_the_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deleting_a_log_purges_the_copies_of_its_entries() {
+    let mesh = Mesh::founded(40, 3).await;
+    let mut appender = Appender::open(&mesh).await;
+    for _ in 0..60 {
+        appender.append_large(&mesh).await;
+    }
+    let stored = |member: &Member| member.disk.entries(GROUP, 0, u64::MAX, usize::MAX).unwrap().len();
+    tokio::time::sleep(TIMEOUT).await;
+    assert!(mesh.members.iter().all(|member| stored(member) >= 60));
+    Appender::insist(&mesh, &client_command(appender.by, Request::DropLog { log: log_name() })).await;
+    wait_until_within(TIMEOUT, "all logs are purged", || {
+        mesh.members.iter().all(|member| stored(member) == 0)
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_survives_a_temporarily_unreadable_disk() {
     let mut mesh = Mesh::founded(38, 3).await;
     let mut appender = Appender::open(&mesh).await;

@@ -252,6 +252,7 @@ impl<S: LogStore> Group<S> {
         let view = state.view.clone();
         let log_entries = state.log_entries.clone();
         let image_due = state.image_due.clone();
+        let turnover = state.turnover.clone();
         let local = Arc::new(LocalMember {
             group: id,
             me,
@@ -281,7 +282,7 @@ impl<S: LogStore> Group<S> {
         let ending = CancellationToken::new();
         let entries = log_entries.clone();
         let until = ending.clone();
-        tokio::spawn(boxed(super::restore::write_images(raft.clone(), entries, image_due, until)));
+        tokio::spawn(boxed(super::restore::write_images(raft.clone(), entries, image_due, turnover, until)));
         Ok(Self { id, me, raft, view, log, log_entries, election_state, panicked, ending })
     }
 

@@ -15,11 +15,12 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::entry::RaftEntry as _;
 use openraft::errors::Fatal;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::log::RaftLog;
-use super::state::{LogEntries, State, image, leftovers};
+use super::state::{LogEntries, State, Turnover, image, leftovers};
 use super::ticker::Raft;
 use super::types::{Position, Types};
 use crate::consensus::objects::Effects;
@@ -31,6 +32,12 @@ const PAGE_BYTES: usize = 256 * 1024;
 
 /// Interval between checks for a full disk.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Size of the appended entries from which a removal is worth a snapshot.
+const TURNOVER_BYTES_MIN: usize = 1 << 20;
+
+/// Number of checks without an append after which that snapshot is taken. By then, followers have caught up.
+const QUIET_CHECKS: u32 = 3;
 
 /// Timeout for writing a snapshot to a full disk.
 const IMAGE_MAX: Duration = Duration::from_secs(60);
@@ -97,23 +104,33 @@ impl<S: LogStore> State<S> {
     }
 }
 
-/// Takes a snapshot whenever the log has grown long, until the member stops. When the disk fills up, also
-/// purges the log immediately to free space.
+/// Takes a snapshot whenever the log has grown long, until the member stops. To free space, also purges
+/// the log when the disk fills up, and in the first pause after application logs were trimmed or deleted.
 pub(super) async fn write_images<S: LogStore>(
     raft: Raft<S>,
     log_entries: LogEntries<S>,
     due: Arc<Notify>,
+    turnover: Arc<Mutex<Turnover>>,
     ending: CancellationToken,
 ) {
     let mut was_full = false;
+    let mut appended_before = 0;
+    let mut quiet_checks = 0_u32;
     loop {
         let waiting = tokio::time::timeout(DISK_CHECK_INTERVAL, due.notified());
         let Some(waited) = ending.run_until_cancelled(waiting).await else { return };
         let is_full = log_entries.store.is_disk_full();
         let gets_full = is_full && !was_full;
         was_full = is_full;
+        let Turnover { appended_bytes, has_removed } = *turnover.lock();
+        quiet_checks = if appended_bytes == appended_before { quiet_checks.saturating_add(1) } else { 0 };
+        appended_before = appended_bytes;
+        let has_garbage = has_removed && appended_bytes >= TURNOVER_BYTES_MIN && quiet_checks >= QUIET_CHECKS;
         let written = match waited {
-            _ if gets_full => snapshot_and_purge(&raft).await,
+            _ if gets_full || has_garbage => {
+                *turnover.lock() = Turnover::default();
+                snapshot_and_purge(&raft).await
+            }
             Ok(()) => raft.trigger().snapshot().await,
             Err(_) => Ok(()),
         };

@@ -233,6 +233,14 @@ impl View {
     }
 }
 
+/// The changes to application logs since the Raft log was last purged to free space. The Raft log has a copy of each
+/// appended entry, which outlasts the entry's removal.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Turnover {
+    pub(super) appended_bytes: usize,
+    pub(super) has_removed: bool,
+}
+
 /// The state machine of one group.
 pub(crate) struct State<S> {
     pub(super) group: GroupId,
@@ -247,6 +255,7 @@ pub(crate) struct State<S> {
     behind_image: usize,
     /// Notified when a snapshot is due.
     pub(super) image_due: Arc<Notify>,
+    pub(super) turnover: Arc<Mutex<Turnover>>,
     image_at: ImageAt,
 }
 
@@ -276,6 +285,7 @@ impl<S: LogStore> State<S> {
             unpaced: 0,
             behind_image: 0,
             image_due: Arc::default(),
+            turnover: Arc::default(),
             image_at: ImageAt::default(),
         }
     }
@@ -288,7 +298,10 @@ impl<S: LogStore> State<S> {
             EntryPayload::Normal(proposal) => {
                 self.behind_image += proposal.0.len();
                 self.unpaced += proposal.0.len();
-                Some(self.apply_command(at, proposal, effects))
+                let earlier_writes = effects.writes.len();
+                let answer = self.apply_command(at, proposal, effects);
+                self.count_turnover(&effects.writes[earlier_writes..]);
+                Some(answer)
             }
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(at), membership);
@@ -297,6 +310,18 @@ impl<S: LogStore> State<S> {
         };
         self.applied = Some(at);
         answer
+    }
+
+    fn count_turnover(&self, writes: &[LogWrite]) {
+        let mut turnover = self.turnover.lock();
+        for write in writes {
+            match write {
+                LogWrite::Put { entry, .. } => {
+                    turnover.appended_bytes = turnover.appended_bytes.wrapping_add(entry.len());
+                }
+                LogWrite::Trim { .. } | LogWrite::Drop { .. } => turnover.has_removed = true,
+            }
+        }
     }
 
     /// Queues the writes and publishes the changes, then answers the proposers.
