@@ -222,3 +222,24 @@ async fn a_list_streams_or_names_the_large_values_that_do_not_fit() {
     assert_eq!(all["failed"], 0);
     node.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_stream_that_is_not_read_delays_no_publisher_and_reports_its_losses() {
+    let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+    let router = served(&node);
+    for path in ["/v1/subscribe?pattern=door", "/v1/previews?pattern=door"] {
+        let mut body = ask(&router, path).await.into_body().into_data_stream();
+        for _ in 0..2_000 {
+            let message = macula::Publish::new("door", "open").unwrap();
+            assert!(node.publish_acknowledged(message, macula_testkit::TIMEOUT).await.unwrap().is_complete());
+        }
+        let mut accounted = 0;
+        while accounted < 2_000 {
+            let line = in_time("an event", body.next()).await.unwrap().unwrap();
+            let event: Value = serde_json::from_slice(&line).unwrap();
+            accounted += event["lost"].as_u64().unwrap_or((event["event"] == "message").into());
+        }
+        assert_eq!(accounted, 2_000);
+    }
+    node.shutdown().await;
+}
