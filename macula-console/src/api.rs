@@ -48,7 +48,8 @@ pub use clients::{
 pub use deprecated::*;
 pub use discovery::{Check, CheckResult, Seed};
 pub use durable::{
-    Backlog, BacklogDiscarded, BacklogState, DurableBatch, DurableDeleted, DurablePull, Outbox,
+    Backlog, BacklogDiscarded, BacklogState, DurableBatch, DurableDeleted, DurableMove, DurableMoved,
+    DurablePull, Loss, Outbox, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
 pub use groups::{
@@ -439,6 +440,9 @@ pub struct Stopping {
 pub struct HandoverFailure {
     /// Number of shared objects and retained values that no other node confirmed.
     pub objects: usize,
+    /// Number of acknowledged messages that no other node has.
+    #[serde(default)]
+    pub messages: u64,
     /// The cause and the consequence, as a sentence.
     pub message: String,
 }

@@ -1,6 +1,6 @@
 //! Handlers for durable subscriptions and the outbox.
 
-use macula::pubsub::durable::Backlog;
+use macula::pubsub::durable::{Backlog, DurableOptions, Loss, Undelivered, WhenFull};
 use macula::{Node, NodeId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -34,7 +34,15 @@ pub(crate) async fn pull(
 ) -> Document<api::DurableBatch> {
     request.cancel_if_client_leaves();
     let realm = request.realm(params.realm.as_deref())?;
-    let batch = macula_http::durable::pull(&request.node, realm, &name, &params.pull).await?;
+    let adjust = |mut options: DurableOptions| {
+        options.backlog_bytes_max = params.backlog_bytes_max;
+        options.when_full = params.when_full.map(|policy| match policy {
+            api::WhenFull::Refuse => WhenFull::Refuse,
+            api::WhenFull::DropOldest => WhenFull::DropOldest,
+        });
+        options
+    };
+    let batch = macula_http::durable::pull_with(&request.node, realm, &name, &params.pull, adjust).await?;
     // The credentials may have been revoked during the wait.
     if let Some(admitted) = request.head.extensions.get::<StillAdmitted>() {
         admitted.check()?;
@@ -48,6 +56,8 @@ pub(crate) async fn pull(
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct DeleteDurable {
+    /// Id of the subscribing node. Defaults to this node.
+    node: Option<String>,
     /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
 }
@@ -55,11 +65,64 @@ pub(crate) struct DeleteDurable {
 pub(crate) async fn delete(
     request: Request,
     Path(name): Path<String>,
-    Query(DeleteDurable { realm }): Query<DeleteDurable>,
+    Query(DeleteDurable { node, realm }): Query<DeleteDurable>,
 ) -> Document<api::DurableDeleted> {
     let realm = request.realm(realm.as_deref())?;
-    request.node.operator().delete_durable(realm, &name).await?;
+    let owner = node.map_or_else(|| Ok(request.node.node_id()), |id| id.parse()).map_err(Failure::invalid)?;
+    request.node.operator().delete_durable_on(realm, owner, &name).await?;
     json(api::DurableDeleted { name })
+}
+
+pub(crate) async fn move_here(
+    request: Request,
+    Path(name): Path<String>,
+    Body(api::DurableMove { from, realm }): Body<api::DurableMove>,
+) -> Document<api::DurableMoved> {
+    let realm = request.realm(realm.as_deref())?;
+    let owner = from.parse::<NodeId>().map_err(Failure::invalid)?;
+    request.node.operator().move_durable(realm, owner, &name).await?;
+    json(api::DurableMoved { name })
+}
+
+pub(crate) async fn losses(request: Request) -> Document<Vec<api::Loss>> {
+    json(losses_to_api(&request.node, request.node.operator().losses()))
+}
+
+pub(crate) async fn clear_losses(request: Request) -> Document<Vec<api::Loss>> {
+    json(losses_to_api(&request.node, request.node.operator().clear_losses()))
+}
+
+fn losses_to_api(node: &Node, losses: Vec<Loss>) -> Vec<api::Loss> {
+    let convert = |loss: Loss| api::Loss {
+        name: loss.name,
+        node: loss.owner.to_string(),
+        node_name: node.operator().name_of(&loss.owner).map(|name| name.to_string()),
+        reason: loss.reason.as_str().into(),
+        messages: loss.messages,
+        last_unix_ms: loss.last_at.0,
+    };
+    losses.into_iter().map(convert).collect()
+}
+
+/// Returns the number of acknowledged messages that only a departed node has, and a sentence about them.
+pub(crate) fn describe_undelivered(node: &Node) -> Option<(u64, String)> {
+    const LISTED_MAX: usize = 3;
+    let all = node.operator().undelivered();
+    let total = all.iter().map(|undelivered| undelivered.messages).reduce(u64::saturating_add)?;
+    let describe = |Undelivered { name, owner, messages, .. }: &Undelivered| match *owner == node.node_id() {
+        true => format!("{messages} for `{name}`"),
+        false => format!("{messages} for `{name}` on node {}", owner.short()),
+    };
+    let mut listed: Vec<String> = all.iter().take(LISTED_MAX).map(describe).collect();
+    listed
+        .extend((all.len() > LISTED_MAX).then(|| format!("and the rest in {} more", all.len() - LISTED_MAX)));
+    let noun = if total == 1 { "message" } else { "messages" };
+    let outcome = match node.operator().is_outbox_persistent() {
+        true => "Delivery resumes when this node returns with its data directory",
+        false => "This node has no data directory, so stopping it loses them",
+    };
+    let text = format!("could not hand over {total} undelivered {noun}: {}. {outcome}", listed.join(", "));
+    Some((total, node.operator().with_names(&text)))
 }
 
 pub(crate) async fn outbox(request: Request) -> Document<api::Outbox> {
@@ -75,8 +138,8 @@ pub(crate) async fn outbox(request: Request) -> Document<api::Outbox> {
 pub(crate) struct DiscardBacklog {
     /// Id of the subscribing node.
     node: String,
-    /// The subscription's name.
-    name: String,
+    /// The subscription's name. Defaults to all subscriptions of that node, in all realms.
+    name: Option<String>,
     /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
 }
@@ -87,8 +150,14 @@ pub(crate) async fn discard(
 ) -> Document<api::BacklogDiscarded> {
     let owner = params.node.parse::<NodeId>().map_err(Failure::invalid)?;
     let realm = request.realm(params.realm.as_deref())?;
-    let messages = request.node.operator().discard_backlog(realm, owner, &params.name).await?;
-    json(api::BacklogDiscarded { messages })
+    let operator = request.node.operator();
+    let is_absent = request.node.members().iter().all(|member| member.id() != owner);
+    let everywhere = is_absent && operator.may_manage_backlogs(&realm);
+    let messages = match &params.name {
+        Some(name) => operator.discard_backlog(realm, owner, name).await?,
+        None => operator.discard_backlogs(owner).await?,
+    };
+    json(api::BacklogDiscarded { messages, everywhere })
 }
 
 /// Returns the node's backlogs, for both its own subscriptions and those of other nodes.
@@ -112,6 +181,13 @@ fn to_api(node: &Node, backlog: Backlog) -> api::Backlog {
         filter: backlog.filter,
         messages: backlog.messages,
         bytes: backlog.bytes,
+        bytes_max: backlog.bytes_max,
+        when_full: match backlog.when_full {
+            WhenFull::Refuse => api::WhenFull::Refuse,
+            WhenFull::DropOldest => api::WhenFull::DropOldest,
+        },
+        parked: backlog.parked.map(|parked| parked.explanation().into()),
+        moved_to: backlog.moved_to.map(|id| id.to_string()),
         age_s: backlog.age.map(|age| age.as_secs()),
         dropped: backlog.dropped,
         state,

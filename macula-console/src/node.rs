@@ -406,9 +406,15 @@ pub(crate) async fn leave(request: Request) -> Document<Option<api::HandoverFail
 }
 
 fn handover_failure(node: &Node) -> Option<api::HandoverFailure> {
-    let error = node.operator().handover_failure()?;
-    let message = format!("{error}. The mesh may lack them until this node returns with its data directory");
-    Some(api::HandoverFailure { objects: error.objects, message })
+    let state = node.operator().handover_failure();
+    let undelivered = crate::durable::describe_undelivered(node);
+    let objects = state.as_ref().map_or(0, |error| error.objects);
+    let messages = undelivered.as_ref().map_or(0, |(messages, _)| *messages);
+    let state = state.map(|error| {
+        format!("{error}. The mesh may lack them until this node returns with its data directory")
+    });
+    let sentences: Vec<String> = state.into_iter().chain(undelivered.map(|(_, text)| text)).collect();
+    (!sentences.is_empty()).then(|| api::HandoverFailure { objects, messages, message: sentences.join("; ") })
 }
 
 /// Requests a shutdown. Responds immediately, and ends the stream when the node has stopped.

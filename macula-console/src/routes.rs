@@ -221,12 +221,25 @@ fn durable_routes() -> Vec<Route> {
             durable::delete,
             "Deletes a durable subscription and its backlogs.",
         ),
+        post(
+            "/v1/durable/{name}/move",
+            OPERATOR,
+            durable::move_here,
+            "Moves another node's durable subscription to this node, with its backlogs.",
+        ),
+        get(
+            "/v1/losses",
+            VIEWER,
+            durable::losses,
+            "Lists the messages that were lost since the list was cleared.",
+        ),
+        delete("/v1/losses", OPERATOR, durable::clear_losses, "Clears the list of losses, and returns it."),
         get("/v1/outbox", VIEWER, durable::outbox, "Lists the backlogs for other nodes."),
         delete(
             "/v1/outbox",
             OPERATOR,
             durable::discard,
-            "Drops the backlog for a subscription of another node.",
+            "Drops the backlogs for another node, on all nodes if it is absent.",
         ),
     ]
 }

@@ -35,7 +35,7 @@ use clap::{ArgGroup, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub(crate) use clients::{Clients, ClientsCommand, GatewayScope, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
-pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand};
+pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand, WhenFull};
 pub(crate) use groups::{
     ElectionCommand, LockCommand, LockRun, LogCommand, LogConsume, MemberArgs, Named, RaftCommand,
 };
@@ -238,7 +238,7 @@ pub(crate) enum Command {
     Publish(Publish),
     /// Show the retained values of matching topics, or clear them
     Retained(Retained),
-    /// List or delete durable subscriptions
+    /// List, move or delete durable subscriptions, and list lost messages
     #[command(subcommand)]
     Durable(DurableCommand),
     /// Show the messages stored for other nodes, or discard them
@@ -392,6 +392,14 @@ pub(crate) struct Subscribe {
     #[arg(long, value_parser = lifetime, value_name = "TIME", requires = "durable")]
     #[arg(conflicts_with_all = ["group", "retained", "lag", "queue"])]
     pub(crate) expiry: Option<Duration>,
+    /// Policy for the durable subscription's full backlog [default: the node's `durable.when_full`]
+    #[arg(long, value_name = "POLICY", requires = "durable")]
+    #[arg(conflicts_with_all = ["group", "retained", "lag", "queue"])]
+    pub(crate) when_full: Option<WhenFull>,
+    /// Size limit of the durable subscription's backlog on each node, e.g. 20MiB [default: `durable.backlog_bytes_max`]
+    #[arg(long, value_parser = values::size, value_name = "SIZE", requires = "durable")]
+    #[arg(conflicts_with_all = ["group", "retained", "lag", "queue"])]
+    pub(crate) backlog_max: Option<u64>,
     #[command(flatten)]
     pub(crate) scope: RealmArg,
     /// Exit after receiving N messages

@@ -1,5 +1,7 @@
 //! Formatting of counts, lists and node names in messages.
 
+use std::time::Duration;
+
 use macula_proto::NodeId;
 
 /// Maximum number of items that a list shows by name.
@@ -13,6 +15,30 @@ const ID_TEXT_BYTES: usize = 52;
 pub fn count(number: impl TryInto<u64>, singular: &str, plural: &str) -> String {
     let number = number.try_into().unwrap_or(u64::MAX);
     format!("{number} {}", if number == 1 { singular } else { plural })
+}
+
+/// Formats a duration in its largest unit, as in `3 hours`.
+pub(crate) fn rough_duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        secs @ ..120 => count(secs, "second", "seconds"),
+        secs @ ..7_200 => count(secs / 60, "minute", "minutes"),
+        secs @ ..172_800 => count(secs / 3_600, "hour", "hours"),
+        secs => count(secs / 86_400, "day", "days"),
+    }
+}
+
+/// Describes a queue that has grown to `used` of its `limit` within `age`, as in `is at 80 % of its limit, and will
+/// reach it in about 3 hours`. Returns `None` below three quarters of the limit.
+pub fn fill_forecast(used: u64, limit: u64, age: Duration) -> Option<String> {
+    if used == 0 || used < limit - limit / 4 {
+        return None;
+    }
+    let percent = used.saturating_mul(100) / limit.max(1);
+    if percent >= 99 {
+        return Some("has reached its limit".into());
+    }
+    let left = age.mul_f64((limit - used) as f64 / used as f64).max(Duration::from_secs(1));
+    Some(format!("is at {percent} % of its limit, and will reach it in about {}", rough_duration(left)))
 }
 
 /// Joins the first few items with commas and counts the rest, as in `a, b, c and 2 more`.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use macula::NodeId;
 use macula::gateway::{
@@ -81,7 +82,7 @@ impl GatewayHooks for GatewayControl {
 
     fn troubles(&self) -> Vec<(String, String)> {
         let Some((hub, ports)) = self.hub.upgrade().zip(self.ports.upgrade()) else { return Vec::new() };
-        let of_links = hub.links.troubles().into_iter().chain(hub.users.failure());
+        let of_links = hub.links.troubles(&hub.node).into_iter().chain(hub.users.failure());
         if ports.open().is_empty() {
             return ports.troubles().into_iter().chain(of_links).collect();
         }
@@ -89,7 +90,10 @@ impl GatewayHooks for GatewayControl {
         let of_users = hub.users.troubles().map(|trouble| (trouble, fix.to_owned()));
         let of_limits =
             hub.quotas.warnings().chain(hub.users.guessing_warning()).chain(socket_warning(&ports));
-        let of_limits = of_limits.chain(hub.sessions.group_warning()).chain(hub.sessions.storage_warning());
+        let of_limits = of_limits
+            .chain(hub.sessions.inbox_warnings())
+            .chain(hub.sessions.backlog_warnings())
+            .chain(hub.sessions.storage_warning());
         ports.troubles().into_iter().chain(of_users).chain(of_links).chain(of_limits).collect()
     }
 
@@ -144,6 +148,13 @@ impl GatewayHooks for GatewayControl {
         let was_there = was_there.map_err(user_error)?;
         hub.refresh();
         Ok(was_there)
+    }
+
+    fn hand_over(&self, within: Duration) -> BoxFuture<'_, Vec<(String, u64)>> {
+        Box::pin(async move {
+            let Some(hub) = self.hub.upgrade() else { return Vec::new() };
+            hub.sessions.depart(within).await
+        })
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

@@ -43,6 +43,9 @@ impl Hub {
         let mut reserved = reservations.0.lock();
         let backlogs = self.local_backlogs();
         let backlog = backlogs.iter().find(|backlog| backlog.name == name.as_str()).cloned();
+        if backlog.as_ref().is_none_or(|backlog| backlog.patterns != [pattern]) {
+            check_new_pattern(client, pattern)?;
+        }
         if backlog.is_none() {
             let existing = backlogs.iter().map(|backlog| backlog.name.as_str());
             let mut names: BTreeSet<&str> = existing.chain(reserved.iter().map(Name::as_str)).collect();
@@ -54,7 +57,7 @@ impl Hub {
         Ok(Admitted { name, backlog, reservations })
     }
 
-    /// Waits until the policy no longer allows the client to subscribe durably to `pattern`.
+    /// Waits until the policy no longer allows the client any topic of `pattern`.
     pub(crate) async fn until_forbidden(&self, client: &Client, pattern: &str) -> Forbidden {
         self.until_denied(|| check_rights(client, pattern)).await
     }
@@ -104,7 +107,8 @@ impl Hub {
         let are_all_listed = access.has_users_file() && !accepts_certificates;
         let was_admitted = |owner: &str| match previous {
             Some(_) => formerly_admitted.contains(owner),
-            None => are_all_listed || owner == prefix(ANONYMOUS),
+            // A missing `gateway.anonymous` is no order to delete.
+            None => are_all_listed && owner != prefix(ANONYMOUS),
         };
         for Backlog { name, messages, .. } in self.local_backlogs() {
             if !prefix_of(&name).is_some_and(|owner| was_admitted(owner) && !admitted.contains(owner)) {
@@ -139,10 +143,26 @@ impl Drop for Admitted<'_> {
     }
 }
 
-/// Checks that the client may subscribe durably to `pattern`.
+/// Checks that the client may subscribe durably to some topics of `pattern`. Each message is [checked](may_read) too.
 pub(crate) fn check_rights(client: &Client, pattern: &str) -> Result<(), Forbidden> {
-    client.may(Right::Subscribe, pattern)?;
-    client.may(Right::Durable, pattern)
+    check_parts(client, pattern, |parts| !parts.is_empty())
+}
+
+/// Checks that allow rules cover all of `pattern`. Deny rules may overlap it.
+fn check_new_pattern(client: &Client, pattern: &str) -> Result<(), Forbidden> {
+    check_parts(client, pattern, |parts| parts.iter().any(|part| part == pattern))
+}
+
+fn check_parts(client: &Client, pattern: &str, suffice: impl Fn(&[String]) -> bool) -> Result<(), Forbidden> {
+    for right in [Right::Subscribe, Right::Durable] {
+        let rights = client.rights();
+        if rights.allows(right, pattern) || !suffice(&rights.allowed_parts(right, pattern)) {
+            client.may(right, pattern)?;
+        } else {
+            client.check_access(right, pattern)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the client may receive a stored message, which may have matched an earlier pattern.

@@ -284,7 +284,7 @@ impl Account {
     }
 
     /// Returns the holder's share of the parent's limit, after subtracting the usage of other holders.
-    fn limit(&self) -> u64 {
+    pub(crate) fn limit(&self) -> u64 {
         let Some(parent) = &self.parent else { return self.pool.max.load(Relaxed) };
         let others = parent.used().saturating_sub(self.used());
         let room = parent.limit().saturating_sub(others);

@@ -76,7 +76,21 @@ pub struct Batch {
 /// # Errors
 /// The request is invalid or forbidden, the disk fails, or the subscription is deleted or taken over.
 pub async fn pull(node: &Node, realm: Realm, name: &str, params: &Pull) -> Result<Batch, Failure> {
-    let options = params.options(name)?;
+    pull_with(node, realm, name, params, |options| options).await
+}
+
+/// Like [`pull`], and lets `adjust` set the options of the subscription that a [`Pull`] lacks.
+///
+/// # Errors
+/// As for [`pull`].
+pub async fn pull_with(
+    node: &Node,
+    realm: Realm,
+    name: &str,
+    params: &Pull,
+    adjust: impl FnOnce(DurableOptions) -> DurableOptions,
+) -> Result<Batch, Failure> {
+    let options = adjust(params.options(name)?);
     let after = params.after.unwrap_or(0);
     let backlog = backlog(node, &realm, name);
     check_position(name, backlog.as_ref(), after)?;
@@ -158,7 +172,10 @@ impl Consumer {
                 return Err(Failure::new(ErrorCode::Timeout, "the node's disk is not responding"));
             };
             match delivery? {
-                Delivery::Gap(gap) => self.batch.gap += gap.messages,
+                Delivery::Gap(gap) => {
+                    self.batch.gap += gap.messages;
+                    self.queued = self.queued.min(self.subscription.queued());
+                }
                 Delivery::Message(message) if message.sequence > after => {
                     self.batch.messages.push(message);
                     break;

@@ -512,7 +512,7 @@ fn durable(error: &DurableError) -> CodeAndHint {
     match error {
         E::NotInRealm(_) => (ErrorCode::Invalid, Some("`macula_ctl status` lists the node's realms")),
         E::Forbidden(_) => (ErrorCode::Forbidden, None),
-        E::Group => (ErrorCode::Invalid, None),
+        E::Group | E::NotMovable => (ErrorCode::Invalid, None),
         E::NoDataDirectory => (ErrorCode::Invalid, Some("start the node with `--data-dir DIR`")),
         E::NotFound(_) => (ErrorCode::NotFound, Some(LIST_HINT)),
         E::TakenOver(_) => (ErrorCode::Conflict, Some("give each consumer a subscription with its own name")),

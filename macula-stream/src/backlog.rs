@@ -74,6 +74,17 @@ pub enum Parked {
     Stopped,
 }
 
+impl Parked {
+    /// Returns a clause that completes "the backlog is parked because".
+    pub const fn explanation(self) -> &'static str {
+        match self {
+            Self::Forbidden => "the policy forbids the subscription",
+            Self::Unknown => "its node no longer has the subscription, but has not deleted it",
+            Self::Stopped => "the capture was stopped",
+        }
+    }
+}
+
 /// Messages that were lost for one destination and one reason, since an operator last cleared the losses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use crate::access::ReadRights;
 use crate::message::Content;
 use crate::service::Shared;
-use crate::store::{Entry, Offset, Position, ReaderId, Store};
+use crate::store::{Entry, Offset, Position, Reader, ReaderId, Store};
 use crate::{DropReason, DurableError, position};
 
 /// Target size of each read from the queue, in bytes.
@@ -155,6 +155,11 @@ impl DurableSubscription {
     /// [`commit`](Self::commit) persists this.
     pub fn unpin_sequence(&self) {
         self.shared.store.ledger().unpin_ordinal(self.acknowledgements.reader);
+    }
+
+    /// Returns the number of messages in the subscription's backlog on this node, including unacknowledged ones.
+    pub fn queued(&self) -> u64 {
+        self.shared.store.ledger().reader(self.acknowledgements.reader).map_or(0, Reader::queued_messages)
     }
 
     /// Returns the subscription's name.

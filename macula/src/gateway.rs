@@ -91,6 +91,12 @@ pub trait GatewayHooks: Send + Sync + 'static {
     /// Returns a [`UserError`], and leaves the users unchanged.
     fn set_user(&self, name: &str, password: Option<&str>) -> Result<bool, UserError>;
 
+    /// Waits up to `within` until another gateway has the queued messages of each persistent session. Returns a name and
+    /// the number of missing messages for each session of which that is not true.
+    fn hand_over(&self, _within: Duration) -> BoxFuture<'_, Vec<(String, u64)>> {
+        Box::pin(async { Vec::new() })
+    }
+
     /// Shuts down gracefully by notifying the clients and forwarding their pending messages. The node waits
     /// up to three seconds for this.
     fn close(&self) -> BoxFuture<'_, ()>;

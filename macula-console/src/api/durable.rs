@@ -27,6 +27,18 @@ pub struct Backlog {
     pub messages: u64,
     /// Size of the queued messages in bytes, including their topics and headers.
     pub bytes: u64,
+    /// The size in bytes at which the backlog is full.
+    #[serde(default)]
+    pub bytes_max: u64,
+    /// The policy for a full backlog.
+    #[serde(default)]
+    pub when_full: WhenFull,
+    /// The reason why the backlog gets no new messages and is not delivered, if it is parked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parked: Option<String>,
+    /// Id of the node to which the subscription has moved, and to which this backlog is forwarded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
     /// Age of the oldest queued message in seconds, if there is one.
     pub age_s: Option<u64>,
     /// Number of messages that this node has dropped for the subscription.
@@ -37,6 +49,34 @@ pub struct Backlog {
     pub idle_s: u64,
     /// The value of `idle_s` at which the subscription expires.
     pub expiry_s: u64,
+}
+
+/// The policy for a full backlog.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum WhenFull {
+    /// Acknowledged publishing fails, and other new messages are dropped.
+    #[default]
+    Refuse,
+    /// The oldest messages are dropped.
+    DropOldest,
+}
+
+/// Messages that were lost for one destination and one reason. An element of `GET /v1/losses` and `DELETE /v1/losses`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Loss {
+    /// The name of the subscription or the client. Empty for the sum of those that no longer fit into the list.
+    pub name: String,
+    /// Id of the node of the subscription or the client.
+    pub node: String,
+    /// Name of that node, if it is known.
+    pub node_name: Option<String>,
+    /// `full`, `disk`, `expired`, `forbidden`, or `missed` if the publishing node has dropped or lost them.
+    pub reason: String,
+    /// Number of lost messages.
+    pub messages: u64,
+    /// Time of the latest loss, in milliseconds since the Unix epoch.
+    pub last_unix_ms: u64,
 }
 
 /// The state of a [`Backlog`].
@@ -69,8 +109,29 @@ pub struct Outbox {
 /// Response to `DELETE /v1/outbox`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BacklogDiscarded {
-    /// Number of dropped messages.
+    /// Number of messages that this node has dropped.
     pub messages: u64,
+    /// Whether the other nodes drop their backlogs too. They do if the subscribing node is absent, and the policy makes
+    /// this node an operator.
+    #[serde(default)]
+    pub everywhere: bool,
+}
+
+/// Body of `POST /v1/durable/{name}/move`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DurableMove {
+    /// Id of the node that has the subscription now.
+    pub from: String,
+    /// Realm name. Defaults to the node's first realm.
+    #[serde(default)]
+    pub realm: Option<String>,
+}
+
+/// Response to `POST /v1/durable/{name}/move`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DurableMoved {
+    /// The subscription's name.
+    pub name: String,
 }
 
 /// Response to `DELETE /v1/durable/{name}`.
@@ -86,6 +147,12 @@ pub struct DurablePull {
     /// Realm name. Defaults to the node's first realm.
     #[serde(default)]
     pub realm: Option<String>,
+    /// The policy for a full backlog. Defaults to `durable.when_full`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when_full: Option<WhenFull>,
+    /// Size limit in bytes for the backlog on each node, if it is to be lower than `durable.backlog_bytes_max`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backlog_bytes_max: Option<u64>,
     /// The subscription's options, and the messages to acknowledge and to return.
     #[serde(flatten)]
     pub pull: Pull,

@@ -1,6 +1,6 @@
 //! Arguments of `durable` and `outbox`.
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::RealmArg;
 
@@ -12,13 +12,42 @@ pub(crate) enum DurableCommand {
         #[arg(long)]
         all: bool,
     },
-    /// Delete a durable subscription of this node, and its backlog on all nodes
+    /// Delete a durable subscription, and its backlog on all nodes
     Delete {
         /// Subscription name
         name: String,
+        /// Subscribing node, given by id, unique id prefix or name [default: this node]
+        #[arg(long, value_name = "NODE")]
+        owner: Option<String>,
         #[command(flatten)]
         scope: RealmArg,
     },
+    /// Move another node's durable subscription to this node, with its backlog on all nodes
+    ///
+    /// The other node may be gone for good. If it is running or returns, it passes on its unacknowledged messages too.
+    Move {
+        /// Subscription name
+        name: String,
+        /// Node that has the subscription now, given by id, unique id prefix or name
+        #[arg(long, value_name = "NODE")]
+        from: String,
+        #[command(flatten)]
+        scope: RealmArg,
+    },
+    /// List the messages that this node has dropped or missed, for which `health` warns
+    Losses {
+        /// Also clear the list, which ends the warning
+        #[arg(long)]
+        clear: bool,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum WhenFull {
+    /// Acknowledged publishing fails
+    Refuse,
+    /// The oldest messages are dropped
+    DropOldest,
 }
 
 #[derive(Debug, Args)]
@@ -29,15 +58,16 @@ pub(crate) struct OutboxArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OutboxCommand {
-    /// Drop the backlog for a subscription of another node. Its subscriber will see a gap
+    /// Drop the backlogs for another node. Its subscribers will see a gap
     ///
-    /// If that node is absent, nothing more is stored for the subscription until it returns.
+    /// If that node is absent, all nodes drop their backlogs and store nothing more until it returns. That includes
+    /// nodes that are offline or join later.
     Discard {
         /// Subscribing node, given by id, unique id prefix or name
         #[arg(value_name = "NODE")]
         owner: String,
-        /// Subscription name
-        name: String,
+        /// Subscription name [default: all subscriptions of that node]
+        name: Option<String>,
         #[command(flatten)]
         scope: RealmArg,
     },

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
 use macula::pubsub::spelling::{Spelling, canonical};
 use macula_console::api::{
-    Backlog, BacklogDiscarded, BacklogState, DurableBatch, DurableDeleted, DurablePull, Outbox, Pull,
+    Backlog, BacklogDiscarded, BacklogState, DurableBatch, DurableDeleted, DurableMove, DurableMoved,
+    DurablePull, Loss, Outbox, Pull, WhenFull,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -84,7 +85,12 @@ impl Consumer<'_> {
             max: usize::try_from(max).ok(),
             wait_ms: Some(millis(wait)),
         };
-        let body = DurablePull { realm: self.args.scope.realm.clone(), pull };
+        let when_full = self.args.when_full.map(|policy| match policy {
+            cli::WhenFull::Refuse => WhenFull::Refuse,
+            cli::WhenFull::DropOldest => WhenFull::DropOldest,
+        });
+        let realm = self.args.scope.realm.clone();
+        let body = DurablePull { realm, when_full, backlog_bytes_max: self.args.backlog_max, pull };
         match self.client.send(Method::POST, &self.path, &body).await {
             // Exit like a plain `subscribe` whose node stops.
             Err(CliError::Local { kind: Kind::NodeLost, .. }) => Err(CliError::stopped()),
@@ -109,23 +115,46 @@ pub(crate) async fn durable(client: &Client, command: DurableCommand) -> Result<
             let backlogs: Vec<Backlog> = client.get(&format!("/v1/durable?all={all}")).await?;
             output::rows(&backlogs)
         }
-        DurableCommand::Delete { name, scope } => {
-            let realm = scope.realm.map(|realm| format!("?realm={}", query(&realm))).unwrap_or_default();
-            let path = format!("/v1/durable/{}{realm}", query(&name));
+        DurableCommand::Delete { name, owner, scope } => {
+            let mut parameters = Vec::from_iter(scope.realm.map(|realm| format!("realm={}", query(&realm))));
+            if let Some(owner) = owner {
+                parameters.push(format!("node={}", resolve_owner(client, &owner).await?));
+            }
+            let separator = if parameters.is_empty() { "" } else { "?" };
+            let path = format!("/v1/durable/{}{separator}{}", query(&name), parameters.join("&"));
             let deleted: DurableDeleted = client.send(Method::DELETE, &path, &Value::Null).await?;
             output::done(&deleted, &format!("durable subscription {name} deleted"))
+        }
+        DurableCommand::Move { name, from, scope } => {
+            let body = DurableMove { from: resolve_owner(client, &from).await?, realm: scope.realm };
+            let path = format!("/v1/durable/{}/move", query(&name));
+            let moved: DurableMoved = client.send(Method::POST, &path, &body).await?;
+            output::done(&moved, &format!("durable subscription {name} moved to this node"))
+        }
+        DurableCommand::Losses { clear } => {
+            let losses: Vec<Loss> = match clear {
+                true => client.send(Method::DELETE, "/v1/losses", &Value::Null).await?,
+                false => client.get("/v1/losses").await?,
+            };
+            output::rows(&losses)
         }
     }
 }
 
 pub(crate) async fn outbox(client: &Client, args: OutboxArgs) -> Result<(), CliError> {
-    let outbox: Outbox = client.get("/v1/outbox").await?;
     let Some(OutboxCommand::Discard { owner, name, scope }) = args.command else {
-        return print_outbox(&outbox);
+        return print_outbox(&client.get("/v1/outbox").await?);
     };
-    let owner = resolve_owner(client, &outbox, &owner).await?;
-    let path = format!("/v1/outbox?node={owner}&name={}{}", query(&name), scope.query());
+    let owner = resolve_owner(client, &owner).await?;
+    let name = name.map(|name| format!("&name={}", query(&name))).unwrap_or_default();
+    let path = format!("/v1/outbox?node={owner}{name}{}", scope.query());
     let discarded: BacklogDiscarded = client.send(Method::DELETE, &path, &Value::Null).await?;
+    output::say(match discarded.everywhere {
+        true => "note: all other nodes drop their backlogs too, and none stores more until that node returns",
+        false => {
+            "note: other nodes keep their backlogs, because that node is online or this one is not an operator"
+        }
+    });
     output::done(&discarded, &format!("{} discarded", count(discarded.messages, "message")))
 }
 
@@ -146,7 +175,8 @@ fn print_outbox(outbox: &Outbox) -> Result<(), CliError> {
 }
 
 /// Resolves `text` to a node id. The outbox is searched first, because it outlives a node's membership.
-async fn resolve_owner(client: &Client, outbox: &Outbox, text: &str) -> Result<String, CliError> {
+async fn resolve_owner(client: &Client, text: &str) -> Result<String, CliError> {
+    let outbox: Outbox = client.get("/v1/outbox").await?;
     let is_meant = |backlog: &&Backlog| {
         backlog.node_name.as_deref() == Some(text) || (!text.is_empty() && backlog.node.starts_with(text))
     };
@@ -182,17 +212,34 @@ impl Row for Backlog {
     }
 }
 
+impl Row for Loss {
+    fn cells(&self) -> Vec<Cell> {
+        let last = UNIX_EPOCH + Duration::from_millis(self.last_unix_ms);
+        let ago = SystemTime::now().duration_since(last).unwrap_or_default();
+        vec![
+            ("node", node_cell(&self.node, self.node_name.as_deref())),
+            ("destination", if self.name.is_empty() { "(others)".into() } else { self.name.clone() }),
+            ("messages", self.messages.to_string()),
+            ("reason", self.reason.clone()),
+            ("last", format!("{} ago", span(ago.as_secs()))),
+        ]
+    }
+}
+
+fn node_cell(id: &str, name: Option<&str>) -> String {
+    let id = names::id_prefix(id);
+    name.map(|name| format!("{id} {name}")).unwrap_or(id)
+}
+
 fn identity_cells(backlog: &Backlog) -> Vec<Cell> {
-    let id = names::id_prefix(&backlog.node);
-    let node = match &backlog.node_name {
-        Some(name) => format!("{id} {name}"),
-        None => id,
-    };
+    let node = node_cell(&backlog.node, backlog.node_name.as_deref());
     vec![("node", node), ("subscription", backlog.name.clone()), ("realm", backlog.realm.clone())]
 }
 
 fn queue_cells(backlog: &Backlog) -> [Cell; 5] {
     let state = match backlog.state {
+        _ if backlog.parked.is_some() => "parked",
+        _ if backlog.moved_to.is_some() => "moving",
         BacklogState::Active => "active",
         BacklogState::Idle => "idle",
         BacklogState::Absent => "absent",

@@ -15,7 +15,9 @@ pub mod placement;
 mod state;
 
 pub use checks::{disk, lost_contact};
-pub use durable::{BacklogFacts, durable_delivery};
+pub use durable::{
+    BacklogFacts, BacklogOutlook, DurableFacts, LossFacts, durable_delivery, durable_findings,
+};
 pub use facts::{
     CertificateFacts, DuplicateIdentity, HealthFacts, LayerTasks, ListenerCertificate,
     ListenerCertificateStatus, MeshFacts, TaskCondition,

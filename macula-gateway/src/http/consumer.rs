@@ -77,6 +77,7 @@ impl Consumer {
         window.acknowledge(after);
         let options =
             SubscribeOptions::default().durable(admitted.name.as_str()).map_err(Failure::invalid)?;
+        let options = options.for_user(client.user());
         let subscription = hub.node.subscribe_durable(hub.node.realm(), pattern.as_str(), options).await?;
         let backlog = admitted.backlog.as_ref().map_or(0, |backlog| backlog.messages);
         Ok(Self { client, pattern, window, subscription, backlog, is_resumed: admitted.backlog.is_some() })
@@ -103,11 +104,16 @@ impl Consumer {
                 None if lost > 0 => return Ok(Consumed { lost, message: None }),
                 None => next.await,
             };
-            let mut message = match delivery? {
-                Delivery::Message(message) => Unacknowledged(message),
-                Delivery::Gap(gap) => {
+            let mut message = match delivery {
+                Ok(Delivery::Message(message)) => Unacknowledged(message),
+                Ok(Delivery::Gap(gap)) => {
                     lost += gap.messages;
                     continue;
+                }
+                Err(error) => {
+                    // If the user has lost a right, the client is told which one.
+                    check_rights(&self.client, self.pattern.as_str())?;
+                    return Err(error.into());
                 }
             };
             check_rights(&self.client, self.pattern.as_str())?;

@@ -3,6 +3,7 @@
 use macula::Error;
 use macula::pubsub::Message;
 use macula::pubsub::durable::Backlog;
+use macula::pubsub::durable::DurableOptions;
 use macula::pubsub::spelling::Spelling;
 use macula_http::answer::{Document, json, millis};
 use macula_http::durable::{self, Pull};
@@ -101,8 +102,9 @@ pub(super) async fn pull(
         wait_ms: options.wait_ms,
         ..Pull::default()
     };
+    let for_user = |options: DurableOptions| options.for_user(client.user());
     let batch = tokio::select! {
-        batch = durable::pull(&hub.node, hub.node.realm(), admitted.name.as_str(), &params) => batch,
+        batch = durable::pull_with(&hub.node, hub.node.realm(), admitted.name.as_str(), &params, for_user) => batch,
         forbidden = hub.until_forbidden(client, pattern.as_str()) => Err(forbidden.into()),
         () = client.ended().cancelled() => Err(Error::Closed.into()),
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula::authorization::{Principal, Right};
 use macula::gateway::MeshLink;
 use macula::pubsub::Pattern;
-use macula::pubsub::durable::Backlog;
+use macula::pubsub::durable::{Backlog, DropReason};
 use macula::{Name, Node, Realm};
 use macula_proto::erase::boxed;
 use macula_proto::report;
@@ -122,6 +122,13 @@ fn subscription_name(client: &Client, hello: &Hello) -> String {
 
 fn belongs_to(name: &str, user: &str) -> bool {
     subscriptions::user_of(name).as_deref() == Some(user)
+}
+
+/// Returns whether the users file no longer has `user`. Anonymous users and those with a certificate never were in it.
+fn was_removed(hub: &Hub, user: &str) -> bool {
+    user != ANONYMOUS
+        && hub.node.operator().config().gateway.client_ca_file.is_none()
+        && hub.users.access().revocation(user, Credential::Listed).is_some()
 }
 
 /// Returns the per-user link limit: `share_percent` of the capacity not used by other users.
@@ -241,7 +248,7 @@ impl Accepted {
         longest.map(|(_, name)| name.clone())
     }
 
-    /// Ends a link that the dialling side has removed, and deletes its queue.
+    /// Ends a link that the dialling side has removed, and deletes its queue if that is empty.
     async fn remove(&self, hub: &Hub, name: &str) {
         let _changing = self.changing.lock().await;
         self.remove_locked(hub, name).await;
@@ -250,7 +257,7 @@ impl Accepted {
     async fn remove_locked(&self, hub: &Hub, name: &str) {
         self.links.lock().remove(name);
         for realm in hub.node.operator().realms() {
-            subscriptions::delete(hub, &realm, name).await;
+            subscriptions::release(hub, &realm, name).await;
         }
     }
 
@@ -260,7 +267,7 @@ impl Accepted {
         self.links.lock().retain(|_, link| &*link.user != user);
     }
 
-    /// Deletes the subscriptions of users that were removed or have lost a right.
+    /// Deletes the subscriptions of users that were removed, and the empty ones of users without the right `durable`.
     pub(super) async fn delete_obsolete(&self, hub: &Hub) {
         // Skip the cleanup if a change is in progress. The next refresh retries it.
         if let Ok(_changing) = self.changing.try_lock() {
@@ -272,8 +279,12 @@ impl Accepted {
         let removed_users = std::mem::take(&mut *self.removed_users.lock());
         for backlog in subscriptions::local(&hub.node) {
             let Some(user) = subscriptions::user_of(&backlog.name) else { continue };
-            if removed_users.contains(&user) || self.is_obsolete(hub, &user, &backlog) {
+            let is_running =
+                self.links.lock().get(&backlog.name).is_some_and(|link| !link.arrivals.is_closed());
+            if removed_users.contains(&user) || (!is_running && was_removed(hub, &user)) {
                 subscriptions::delete(hub, &backlog.realm, &backlog.name).await;
+            } else if self.is_obsolete(hub, &user, &backlog) {
+                subscriptions::release(hub, &backlog.realm, &backlog.name).await;
             }
         }
     }
@@ -283,22 +294,11 @@ impl Accepted {
         if let Some(link) = self.links.lock().get(&backlog.name).filter(|link| !link.arrivals.is_closed()) {
             return link.realm != backlog.realm;
         }
-        let access = hub.users.access();
-        let is_removed = if user == ANONYMOUS {
-            !access.admits(user)
-        } else {
-            // Users with a certificate are not in the users file.
-            hub.node.operator().config().gateway.client_ca_file.is_none()
-                && access.revocation(user, Credential::Listed).is_some()
-        };
         let principal = Principal::User(user.into());
-        let has = |right: Right| {
-            backlog
-                .patterns
-                .iter()
-                .all(|pattern| hub.node.operator().allows(&principal, &backlog.realm, right, pattern))
+        let may_store = |pattern: &String| {
+            hub.node.operator().allows(&principal, &backlog.realm, Right::Durable, pattern)
         };
-        is_removed || !has(Right::Subscribe) || (backlog.messages == 0 && !has(Right::Durable))
+        !backlog.patterns.iter().all(may_store)
     }
 
     /// Returns the status of every running link, followed by those that have a queue but have not reconnected.
@@ -384,6 +384,9 @@ async fn expire(
     let arrival = arriving.try_recv().ok();
     if arrival.is_none() && !arriving.is_closed() {
         arriving.close();
+        if let Some(backlog) = subscriptions::find(&link.hub.node, &link.realm, &link.name) {
+            link.hub.node.operator().record_loss(&link.name, DropReason::Expired, backlog.messages);
+        }
         subscriptions::delete(&link.hub, &link.realm, &link.name).await;
     }
     arrival

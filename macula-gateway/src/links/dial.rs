@@ -105,7 +105,7 @@ impl Backoff {
     }
 }
 
-/// Asks the remote gateway to delete its queue for a removed link. If this fails, the queue expires.
+/// Asks the remote gateway to delete its queue for a removed link. If this fails or the queue has messages, it expires.
 pub(super) async fn announce_removal(hub: Arc<Hub>, link: Link) {
     let link_id = link_id(&hub.node, &link);
     if link_id != 0 {

@@ -41,6 +41,7 @@ use std::sync::Arc;
 
 use macula::Node;
 use macula::gateway::MeshLink;
+use macula::pubsub::durable::Backlog;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -89,6 +90,21 @@ impl Dialled {
         let links = self.links.values().map(|entry| &entry.status);
         links.chain(self.bridges.iter().map(|entry| &entry.status))
     }
+
+    /// Returns the queues of the dialled links and bridges that are not running.
+    fn unlisted(&self, node: &Node) -> Vec<Backlog> {
+        let links =
+            self.links.values().map(|it| (&it.link.realm, subscriptions::dialled_name(&it.link.name)));
+        let bridges =
+            self.bridges.iter().map(|it| (&it.bridge.realm, subscriptions::bridge_name(&it.bridge.name)));
+        let running: Vec<_> = links.chain(bridges).collect();
+        let mut backlogs = subscriptions::local(node);
+        backlogs.retain(|Backlog { realm, name, .. }| {
+            (subscriptions::is_dialled(name) || subscriptions::is_bridge(name))
+                && !running.iter().any(|running| running.0 == realm && running.1 == *name)
+        });
+        backlogs
+    }
 }
 
 impl Links {
@@ -110,8 +126,8 @@ impl Links {
     }
 
     /// Returns a message and a fix for an invalid links file, for each dialled link or bridge that is down,
-    /// for subscriptions that a broker has refused, and for a policy that prevents failover.
-    pub(crate) fn troubles(&self) -> Vec<(String, String)> {
+    /// for each queue without a link, for subscriptions that a broker has refused, and for a policy that prevents failover.
+    pub(crate) fn troubles(&self, node: &Node) -> Vec<(String, String)> {
         let dialled = self.dialled.lock();
         let file = dialled
             .trouble
@@ -136,7 +152,20 @@ impl Links {
             let message = format!("`{}` runs without failover, because the policy forbids it", status.name());
             (message, "grant its nodes `register` and `call` for `$gateway/bridge/+`".into())
         });
-        file.into_iter().chain(down).chain(warnings).chain(misspelled).chain(forbidden).collect()
+        let parked = dialled.unlisted(node).into_iter().map(|Backlog { name, messages, .. }| {
+            let message = format!("the queue `{name}` is parked with {messages} messages, because no links file lists it");
+            let fix = format!(
+                "set `gateway.links_file` and list the link again, or delete the queue with `macula_ctl durable delete {name}`"
+            );
+            (message, fix)
+        });
+        file.into_iter()
+            .chain(down)
+            .chain(warnings)
+            .chain(misspelled)
+            .chain(forbidden)
+            .chain(parked)
+            .collect()
     }
 }
 
@@ -163,7 +192,9 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
     let stamps: Vec<FileStamp> = file.iter().chain(needed).map(|path| FileStamp::of(path)).collect();
     if stamps == dialled.stamps && dialled.trouble.is_none() {
         // Queues are deleted only once the file is stable, because it may be empty while an editor saves it.
-        delete_removed(hub, &mut dialled);
+        if file.is_some() {
+            delete_removed(hub, &mut dialled);
+        }
         return Ok(());
     }
     let read = file.map_or(Ok(LinksFile::default()), |path| file::read(&path, &hub.node.realm()));
@@ -201,28 +232,13 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
     Ok(())
 }
 
-/// Deletes the queues of links that are no longer in the links file, on both sides.
+/// Deletes the empty queues of links that are no longer in the links file, on both sides. The others stay parked.
 fn delete_removed(hub: &Arc<Hub>, dialled: &mut Dialled) {
     for link in std::mem::take(&mut dialled.removed) {
         tokio::spawn(boxed(dial::announce_removal(hub.clone(), link)));
     }
-    for backlog in subscriptions::local(&hub.node) {
-        let is_owner = |entry: &DialledLink| {
-            entry.link.realm == backlog.realm && subscriptions::dialled_name(&entry.link.name) == backlog.name
-        };
-        let is_owning_bridge = |entry: &RunningBridge| {
-            entry.bridge.realm == backlog.realm
-                && subscriptions::bridge_name(&entry.bridge.name) == backlog.name
-        };
-        let is_dialled = subscriptions::is_dialled(&backlog.name) || subscriptions::is_bridge(&backlog.name);
-        if is_dialled
-            && !dialled.links.values().any(is_owner)
-            && !dialled.bridges.iter().any(is_owning_bridge)
-        {
-            let hub = hub.clone();
-            tokio::spawn(boxed(
-                async move { subscriptions::delete(&hub, &backlog.realm, &backlog.name).await },
-            ));
-        }
+    for backlog in dialled.unlisted(&hub.node).into_iter().filter(|backlog| backlog.messages == 0) {
+        let hub = hub.clone();
+        tokio::spawn(boxed(async move { subscriptions::delete(&hub, &backlog.realm, &backlog.name).await }));
     }
 }

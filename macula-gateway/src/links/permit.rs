@@ -74,20 +74,20 @@ impl Permit {
     /// Returns whether the node has a data directory, and the policy allows a durable subscription to the
     /// topics that the link sends.
     pub(super) fn may_store(&self) -> bool {
-        self.may_drain() && self.user_has(Right::Durable)
-    }
-
-    /// Returns whether the link may send an existing backlog. Its user does not need the `durable` right for that.
-    pub(super) fn may_drain(&self) -> bool {
-        let node = Principal::Node(self.node.node_id());
         self.node.operator().is_outbox_persistent()
-            && self.has(&node, Right::Subscribe)
-            && self.has(&node, Right::Durable)
-            && self.user_has(Right::Subscribe)
+            && self.all_have(Right::Subscribe)
+            && self.all_have(Right::Durable)
     }
 
-    fn user_has(&self, right: Right) -> bool {
-        self.user.as_deref().is_none_or(|user| self.has(&Principal::User(user.into()), right))
+    /// Returns whether the node and the link's user have `right` for all topics that the link sends.
+    pub(super) fn all_have(&self, right: Right) -> bool {
+        self.has(&Principal::Node(self.node.node_id()), right)
+            && self.user().is_none_or(|user| self.has(&Principal::User(user.into()), right))
+    }
+
+    /// Returns the user that the other end signed in as, or `None` at the end that dials.
+    pub(super) fn user(&self) -> Option<&str> {
+        self.user.as_deref()
     }
 
     /// Returns whether `principal` has `right` for all topics that the link sends.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
+use macula::authorization::Right;
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
 use macula::pubsub::{Feed, FeedInterest, Pattern, SubscribeOptions};
 use macula::{Error, Message};
@@ -116,7 +117,7 @@ impl Source {
             }
             None => {
                 let subscribed = subscribe_live(link).await;
-                status.dropped(subscriptions::delete(hub, realm, name).await);
+                subscriptions::release(hub, realm, name).await;
                 let (feed, interests) = subscribed?;
                 Subscription::Memory { feed, _interests: interests }
             }
@@ -264,12 +265,14 @@ impl Drop for Unconfirmed {
     }
 }
 
-/// Returns whether the link may queue on disk. A user that loses the `durable` right keeps the queue until it is
-/// empty, because its messages have been acknowledged.
+/// Returns whether the link may queue on disk. An existing queue goes on storing the topics that remain allowed. Without
+/// the `durable` right, it is kept until it is empty, because its messages have been acknowledged.
 fn may_store(link: &LinkContext) -> bool {
     let backlog = || subscriptions::find(&link.hub.node, &link.realm, &link.name);
     link.permit.may_store()
-        || (link.permit.may_drain() && backlog().is_some_and(|backlog| backlog.messages > 0))
+        || backlog().is_some_and(|it| {
+            it.parked.is_none() && (it.messages > 0 || link.permit.all_have(Right::Durable))
+        })
 }
 
 async fn subscribe_durably(
@@ -277,7 +280,8 @@ async fn subscribe_durably(
     first: &Pattern,
     others: &[Pattern],
 ) -> Result<DurableSubscription, Error> {
-    let options = SubscribeOptions::default().durable(&link.name)?.with_patterns(others.iter().cloned());
+    let mut options = SubscribeOptions::default().durable(&link.name)?.with_patterns(others.iter().cloned());
+    options.user = link.permit.user().map(String::from);
     link.hub.node.subscribe_durable(link.realm.clone(), first.as_str(), options).await
 }
 

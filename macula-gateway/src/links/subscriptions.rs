@@ -64,6 +64,13 @@ pub(super) fn find(node: &Node, realm: &Realm, name: &str) -> Option<Backlog> {
     local(node).into_iter().find(|backlog| backlog.realm == *realm && backlog.name == name)
 }
 
+/// Deletes a subscription that its link no longer uses, unless it has messages or the policy has parked it.
+pub(super) async fn release(hub: &Hub, realm: &Realm, name: &str) {
+    if find(&hub.node, realm, name).is_some_and(|backlog| backlog.messages == 0 && backlog.parked.is_none()) {
+        delete(hub, realm, name).await;
+    }
+}
+
 /// Deletes a subscription if it exists. Returns the number of messages that it held on this node.
 pub(super) async fn delete(hub: &Hub, realm: &Realm, name: &str) -> u64 {
     let Some(backlog) = find(&hub.node, realm, name) else { return 0 };
@@ -78,7 +85,7 @@ pub(super) async fn delete(hub: &Hub, realm: &Realm, name: &str) -> u64 {
             hub.events,
             Warn,
             "link_dropped",
-            "deleted the queue of a link that was removed, has expired or has lost a right",
+            "deleted the queue of a link that has expired, or whose user was removed",
             link = name,
             messages = backlog.messages
         );
@@ -107,6 +114,9 @@ mod tests {
             name.parse::<macula::Name>().unwrap();
             assert_eq!(user_of(&name).as_deref(), Some(user));
         }
+        assert!(
+            [DIALLED, BRIDGE, ACCEPTED].iter().all(|it| it.starts_with(macula::pubsub::durable::LINK_PREFIX))
+        );
         assert_eq!(user_of(&dialled_name("house")), None);
         assert_eq!(user_of("gateway.house.archive"), None);
     }

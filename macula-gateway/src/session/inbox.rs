@@ -51,6 +51,8 @@ struct Announced {
     groups: BTreeSet<(Group, Pattern)>,
     /// Whether `groups` lacks some that the policy allows, of sessions that this gateway owns.
     lacks_groups: bool,
+    /// The reason why publishers do not store all messages for the sessions, if they do not.
+    problem: Option<String>,
     /// Whether the gateway cannot use a durable subscription.
     is_disabled: bool,
     /// Number of updates started and finished, respectively.
@@ -182,6 +184,7 @@ impl Sessions {
                 was_created = true;
             }
             let may_miss_plain = is_disabled || problem.is_some();
+            let pattern_problem = problem.clone();
             let problem = problem.or(group_problem);
             if let Some(cause) = problem.as_ref().filter(|_| problem != last_problem) {
                 tracing::warn!(%cause, "persistent sessions may miss messages while this gateway is unreachable");
@@ -195,6 +198,7 @@ impl Sessions {
                 announced.patterns = patterns;
                 announced.groups = groups;
                 announced.lacks_groups = lacks_groups;
+                announced.problem = pattern_problem;
                 announced.is_disabled = is_disabled;
                 announced.ended = announced.begun;
             });
@@ -209,12 +213,18 @@ impl Sessions {
         }
     }
 
-    /// Returns a message and a fix if publishers do not know all shared subscriptions of this gateway's sessions.
-    pub(crate) fn group_warning(&self) -> Option<(String, String)> {
+    /// Returns a message and a fix for each reason why publishers do not store all messages for this gateway's sessions.
+    pub(crate) fn inbox_warnings(&self) -> Vec<(String, String)> {
+        let announced = self.inbox().announced.borrow();
+        let patterns = announced.problem.iter().map(|cause| {
+            let message =
+                format!("persistent sessions miss messages while this gateway is unreachable: {cause}");
+            (message, "grant this node `subscribe` and `durable` for the topics of its clients".to_owned())
+        });
         let message =
             "publishers do not store messages for all persistent shared subscriptions of this gateway";
         let fix = "see the log for the cause; if there are too many, move clients to another gateway";
-        self.inbox().announced.borrow().lacks_groups.then(|| (message.into(), fix.into()))
+        patterns.chain(announced.lacks_groups.then(|| (message.into(), fix.into()))).collect()
     }
 
     fn durable_groups(&self) -> DurableGroups {
@@ -269,8 +279,13 @@ impl Sessions {
         let pattern = pattern.as_str();
         let me = Principal::Node(self.node().node_id());
         let realm = self.node().realm();
-        let allows = |right: Right, names: &str| self.node().operator().allows(&me, &realm, right, names);
-        let allowed_parts = |right: Right| self.node().operator().allowed_parts(&me, &realm, right, pattern);
+        // A policy that was written before the right `durable` existed does not have to grant it to gateways.
+        let needs_durable = self.node().operator().policy().policy.is_none_or(|policy| policy.uses_durable());
+        let effective = |right: Right| if needs_durable { right } else { Right::Subscribe };
+        let allows =
+            |right: Right, names: &str| self.node().operator().allows(&me, &realm, effective(right), names);
+        let allowed_parts =
+            |right: Right| self.node().operator().allowed_parts(&me, &realm, effective(right), pattern);
         if allows(Right::Subscribe, pattern) && allows(Right::Durable, pattern) {
             return StoredTopics::All;
         }

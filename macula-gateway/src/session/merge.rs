@@ -35,6 +35,8 @@ impl State {
             queue: self.queue.to_confirm().map(saved).collect(),
             seen: self.exchanges.seen().collect(),
             done: self.queue.done().collect(),
+            spilled: self.spill.messages(),
+            page_start: None,
             outbox_marks: Vec::new(),
         }
     }

@@ -65,11 +65,13 @@ mod sessions;
 mod shared;
 mod spans;
 mod spill;
+mod spill_copy;
 mod start;
 mod state;
 mod subscriptions;
 mod takeover;
 mod unreleased;
+mod warnings;
 mod wills;
 
 use std::sync::Arc;
@@ -105,6 +107,11 @@ pub(crate) struct SessionName {
 }
 
 impl SessionName {
+    /// Returns the name under which operators see the session's backlog.
+    pub(crate) fn label(&self) -> String {
+        format!("client {} of {}", self.id.escape_debug(), self.user.escape_debug())
+    }
+
     /// Returns a hash that is the same on all gateways.
     fn digest(&self) -> u64 {
         hash(&[self.user.as_bytes(), &[0], self.id.as_bytes()])

@@ -171,6 +171,11 @@ impl Queue {
         self.plain.len() + self.reliable.len() + self.given.len()
     }
 
+    /// Returns the number of unacknowledged deliveries on this connection.
+    pub(crate) const fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
     /// Returns the total payload size, excluding retained values.
     pub(crate) const fn bytes(&self) -> usize {
         self.occupancy.payload_bytes()

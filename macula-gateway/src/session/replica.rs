@@ -43,6 +43,10 @@ pub(super) struct Replica {
     fetch: Option<u64>,
     /// Whether the owner has added a subscription since that fetch began.
     has_new_subscription: bool,
+    /// Whether the next fetch copies the owner's spill even if little of it is missing, because the owner is leaving.
+    pub(super) wants_whole_spill: bool,
+    /// When that was last requested.
+    pub(super) forced_at: Option<Instant>,
 }
 
 impl Replica {
@@ -213,7 +217,15 @@ impl Sessions {
                 if found.is_none() {
                     state.spill.session_ended();
                 }
-                break found.is_some_and(|found| state.merge_owner(found, has_missed_notes));
+                let Some(found) = found else { return };
+                let size = found.backlog_size();
+                let has_more = state.merge_owner(found, has_missed_notes);
+                let is_forced = std::mem::take(&mut state.replica().wants_whole_spill);
+                match self.plan_copy(&mut state, owner, size, is_forced) {
+                    // The messages that the owner seems to lack are probably in its spill.
+                    Some(copy) => return copy.spawn(),
+                    None => break has_more,
+                }
             }
         };
         if has_more {

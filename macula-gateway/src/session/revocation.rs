@@ -6,6 +6,8 @@ use std::sync::Arc;
 use macula::Name;
 use macula::authorization::Right;
 use macula::pubsub::Pattern;
+use macula::pubsub::durable::DropReason;
+use macula_proto::erase::boxed;
 
 use super::sessions::Sessions;
 use super::state::{Session, State};
@@ -26,7 +28,7 @@ impl Sessions {
     /// Deletes the sessions of users that lost their access, and drops wills that were set with a password that has
     /// changed since.
     pub(crate) fn enforce_access(&self, access: &Access) {
-        self.set_access(access.clone());
+        let previous = self.set_access(access.clone());
         for session in self.all() {
             let user = &session.name.user;
             let mut state = session.state.lock();
@@ -44,6 +46,13 @@ impl Sessions {
                         state.changed();
                     }
                 }
+                // A start without `gateway.anonymous` is no order to delete. The client cannot connect meanwhile.
+                Some(Revocation::AnonymousDisabled)
+                    if state.is_persistent()
+                        && previous.as_ref().is_none_or(|it| it.revocation(user, credential).is_some()) =>
+                {
+                    state.will = None;
+                }
                 Some(reason) => {
                     state.will = None;
                     let messages = state.queue.len();
@@ -58,16 +67,30 @@ impl Sessions {
 
     /// Applies the current policy to all sessions.
     pub(crate) fn recheck(&self) {
+        let mut unparked = Vec::new();
         for session in self.all() {
+            unparked.extend(session.state.lock().is_parked.then(|| session.clone()));
             self.enforce_policy(&session);
             // Replicate the session again, since the policy also controls which gateways may hold a replica.
             session.state.lock().changed();
         }
+        if !unparked.is_empty() {
+            // Subscriptions that were forbidden when the gateway started have not been announced.
+            self.runtime().spawn(boxed(self.clone().subscribe_all(unparked)));
+        }
     }
 
     /// Ends the subscriptions that the current policy forbids, and discards the messages that were queued for them.
+    ///
+    /// For an offline client with a persistent session, that waits until it connects, because the policy may be a mistake.
+    /// It gets no further messages on forbidden topics meanwhile.
     pub(super) fn enforce_policy(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
+        state.is_parked = false;
+        if state.attachment.is_none() && state.is_persistent() && !state.has_groups() {
+            state.park_if_forbidden();
+            return;
+        }
         state.policy_generation = self.node().operator().policy_generation();
         let ended = state.end_forbidden_subscriptions();
         let discarded = state.discard_forbidden_messages(&ended);
@@ -100,6 +123,16 @@ impl State {
 
     pub(super) fn may_read(&self, topic: &Name) -> bool {
         !self.is_filtered || self.rights.allows(Right::Subscribe, topic.as_str())
+    }
+
+    fn park_if_forbidden(&mut self) {
+        let rights = &self.rights;
+        for (pattern, _) in self.subscriptions.keys() {
+            if !rights.allows(Right::Subscribe, pattern.as_str()) {
+                self.is_filtered = true;
+                self.is_parked |= !rights.is_filtered() || rights.readable_parts(pattern.as_str()).is_empty();
+            }
+        }
     }
 
     fn end_forbidden_subscriptions(&mut self) -> Vec<Subscribed> {
@@ -142,6 +175,7 @@ impl State {
         });
         for delivery in discarded.iter().filter(|delivery| delivery.number > 0) {
             self.abandon(delivery);
+            self.record_loss(u64::from(delivery.message.mesh_group().is_none()), DropReason::Forbidden);
         }
         discarded
     }

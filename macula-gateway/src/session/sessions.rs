@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use macula::pubsub::durable::DropReason;
 use macula::pubsub::{Pattern, Turn};
 use macula::{Name, Node};
 use macula_proto::erase::boxed;
@@ -206,8 +207,15 @@ impl Sessions {
             "messages for persistent sessions were dropped before they reached this gateway"
         );
         self.0.dropped.fetch_add(messages, Relaxed);
-        for session in self.all().iter().filter(|session| disconnects && session.is_persistent()) {
-            session.state.lock().missed_message();
+        for session in self.all() {
+            let mut state = session.state.lock();
+            // The topics of the lost messages are unknown.
+            if state.is_persistent() && state.subscriptions.values().any(|it| it.wanted.is_durable()) {
+                state.missed += messages;
+            }
+            if disconnects && state.is_persistent() {
+                state.missed_message();
+            }
         }
     }
 
@@ -266,8 +274,9 @@ impl Sessions {
         &self.0.quotas
     }
 
-    pub(super) fn set_access(&self, access: Access) {
-        *self.0.access.lock() = Some(access);
+    /// Records the credentials that are being enforced, and returns the previous ones.
+    pub(super) fn set_access(&self, access: Access) -> Option<Access> {
+        self.0.access.lock().replace(access)
     }
 
     pub(super) fn known(&self, name: &SessionName) -> Option<Arc<Session>> {
@@ -518,7 +527,14 @@ impl Sessions {
         }
         tokio::time::sleep(expires_after.saturating_sub(will_after)).await;
         // Dropping the timer aborts this task, so hold it until the end.
-        let timer = session.state.lock().timer.take();
+        let timer = {
+            let mut state = session.state.lock();
+            // Other members get the messages of shared subscriptions.
+            let unshared =
+                state.queue.to_confirm().filter(|(it, _)| it.message.mesh_group().is_none()).count();
+            state.record_loss(unshared as u64 + state.spill.messages(), DropReason::Expired);
+            state.timer.take()
+        };
         self.end_now(&session);
         drop(timer);
     }

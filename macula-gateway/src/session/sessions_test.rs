@@ -131,7 +131,7 @@ async fn a_persistent_group_that_cannot_be_announced_is_refused() {
 
     assert!(first.unsubscribe(&shared(1).pattern, shared(1).group.as_ref()));
     first.subscribe(shared(fitting)).await.unwrap();
-    assert_eq!(gateway.sessions.group_warning(), None);
+    assert_eq!(gateway.sessions.inbox_warnings(), []);
     gateway.stop().await;
 }
 

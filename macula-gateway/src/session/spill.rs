@@ -6,18 +6,23 @@
 //!      └─► spill on disk, which takes all QoS 1 and 2 messages until it is empty again
 //! ```
 //!
-//! The owner and each replica spill independently, and snapshots contain only the queue. Duplicates are detected when a
-//! message moves to the queue.
+//! The owner and each replica spill independently, and snapshots contain only the queue. A gateway that comes later
+//! [copies](super::spill_copy) the spill. Duplicates are detected when a message moves to the queue.
+//!
+//! When the spill has used up its quota, the oldest messages of the queue make room.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use macula::Message;
+use macula::authorization::Right;
+use macula::config::WhenFull;
+use macula::pubsub::durable::DropReason;
 use tokio::time::{Instant, sleep};
 
-use super::Incoming;
 use super::queue::{Admission, Pushed};
 use super::state::{Session, State};
+use super::{Delivery, Incoming};
 use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
 use crate::store::{SessionWriter, SpillEntry, SpillOffset, SpillPage};
@@ -49,14 +54,28 @@ struct Cursor {
     requested_end: SpillOffset,
     /// Whether this gateway may have spilled messages that the owner has yet to fetch.
     is_unshared: bool,
+    /// Set while older entries are being copied from another gateway, which suspends reading.
+    copying: Option<Copying>,
+    /// Size of the messages that were dropped to make room, less that of those that have taken their place.
+    freed_bytes: usize,
+}
+
+/// The progress of a copy from another gateway.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Copying {
+    pub(super) id: u64,
+    /// Estimated number of messages that have yet to be copied.
+    pub(super) remaining: u64,
 }
 
 impl Empty for Cursor {
     const EMPTY: &'static Self = &Self {
-        entries: SpillOffset::ZERO..SpillOffset::ZERO,
+        entries: SpillOffset::START..SpillOffset::START,
         refill_at: Some(usize::MAX),
-        requested_end: SpillOffset::ZERO,
+        requested_end: SpillOffset::START,
         is_unshared: false,
+        copying: None,
+        freed_bytes: 0,
     };
 }
 
@@ -73,9 +92,26 @@ impl Spill {
 
     /// Adopts the entries of an earlier run.
     pub(super) fn restore(&mut self, entries: Range<SpillOffset>) {
-        self.cursor.is_unshared = !entries.is_empty();
-        self.cursor.entries = entries;
-        self.charge.set(self.bytes());
+        if !entries.is_empty() {
+            self.cursor.is_unshared = true;
+            self.cursor.entries = entries;
+            self.charge.set(self.bytes());
+        }
+    }
+
+    /// Returns whether new messages must go to the spill, because older ones are in it or on their way.
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.is_empty() || self.cursor.copying.is_some()
+    }
+
+    pub(super) fn copying(&self) -> Option<Copying> {
+        self.cursor.copying
+    }
+
+    /// Returns the size that the spill may reach with the quota that other sessions leave.
+    pub(super) fn bytes_max(&self) -> u64 {
+        let account = self.charge.account();
+        account.limit().saturating_sub(account.used().saturating_sub(self.bytes())) / 2
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -118,14 +154,21 @@ impl Spill {
 }
 
 impl State {
-    /// Appends a message to the spill, and returns whether that was possible.
+    /// Stores a message for which the queue has no room, and returns whether that was possible.
     pub(super) fn spill(&mut self, incoming: Incoming, message: &Message) -> bool {
-        let Some(writer) = self.writer.as_ref().filter(|writer| writer.is_writable()) else { return false };
-        let entry = SpillEntry::new(incoming);
-        let spill = &mut self.spill;
-        if spill.charge.account().check(spill.quota_for(entry.size()), 100).is_err() {
-            return false;
+        let Some(writer) = self.writer.clone().filter(SessionWriter::is_writable) else { return false };
+        let entry = SpillEntry::new(incoming.clone());
+        if self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_err() {
+            if !self.spill.is_in_use() {
+                return self.replace_oldest(incoming, message);
+            }
+            while self.spill.cursor.freed_bytes < entry.size() {
+                let Some(bytes) = self.drop_oldest() else { return false };
+                self.spill.cursor.freed_bytes += bytes;
+            }
+            self.spill.cursor.freed_bytes -= entry.size();
         }
+        let spill = &mut self.spill;
         if spill.is_empty() && spill.cursor.refill_at.is_some() {
             spill.cursor.refill_at = Some(self.queue.len() / 2);
         }
@@ -138,9 +181,69 @@ impl State {
         true
     }
 
+    /// Queues a message in place of the oldest ones, for a session that gets no disk space at all.
+    fn replace_oldest(&mut self, incoming: Incoming, message: &Message) -> bool {
+        while self.drop_oldest().is_some() {
+            if let Pushed::Queued { evicted, .. } = self.queue.offer(incoming.clone(), Admission::Queue) {
+                self.lose(evicted);
+                self.store_newest(message.is_awaited().then(|| message.clone()));
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Drops the oldest sixteenth of the queue, except for deliveries in flight. Returns the space that they would take in
+    /// the spill, or `None` if there are none or the configuration forbids it.
+    fn drop_oldest(&mut self) -> Option<usize> {
+        if self.replication.node().operator().config().durable.when_full == WhenFull::Refuse {
+            return None;
+        }
+        let in_flight = self.queue.in_flight();
+        let oldest = self.queue.to_confirm().take(in_flight + self.queue.len().div_ceil(16));
+        let last = oldest.map(|(delivery, _)| delivery.number).max()?;
+        let dropped = self.queue.discard(|delivery| (1..=last).contains(&delivery.number));
+        self.lose_acknowledged(dropped.len(), DropReason::Full);
+        let mut bytes = None;
+        for delivery in dropped {
+            match &self.writer {
+                // The owner may have more room, so a replica must not count the message as completed.
+                Some(writer) if self.ownership.is_copy() => writer.taken(delivery.number),
+                _ => self.abandon(&delivery),
+            }
+            *bytes.get_or_insert(0) += SpillEntry::new(delivery.into()).size();
+        }
+        self.missed_message();
+        self.refill_from_spill();
+        bytes
+    }
+
+    /// Inserts a message before all others in the spill, and returns whether there was room.
+    pub(super) fn prepend_to_spill(&mut self, incoming: Incoming) -> bool {
+        let entry = SpillEntry::new(incoming);
+        let spill = &mut self.spill;
+        let has_quota = spill.charge.account().has_room(spill.quota_for(entry.size()));
+        let offset = spill.cursor.entries.start.before(entry.size()).filter(|_| has_quota);
+        let Some((offset, writer)) = offset.zip(self.writer.as_ref()) else { return false };
+        spill.cursor.entries.start = offset;
+        spill.charge.set(spill.bytes());
+        writer.spill(offset, entry, None);
+        true
+    }
+
+    /// Records the progress of a copy, or its end.
+    pub(super) fn set_copying(&mut self, copying: Option<Copying>) {
+        self.spill.cursor.copying = copying;
+        if copying.is_none() {
+            self.spill.cursor.refill_at = self.spill.cursor.refill_at.map(|_| usize::MAX);
+            self.refill_from_spill();
+        }
+    }
+
     /// Requests the next page if the queue has become short enough.
     pub(super) fn refill_from_spill(&mut self) {
         if !self.spill.is_empty()
+            && self.spill.cursor.copying.is_none()
             && let Some(writer) = &self.writer
             && self.spill.cursor.refill_at.take_if(|len| self.queue.len() <= *len).is_some()
         {
@@ -152,6 +255,7 @@ impl State {
     /// Deletes all spilled messages.
     pub(super) fn clear_spill(&mut self) {
         self.spill.session_ended();
+        self.spill.cursor.copying = None;
         if let Some(writer) = self.writer.as_ref().filter(|_| !self.spill.is_empty()) {
             self.spill.consume(self.spill.cursor.entries.end, writer);
         }
@@ -159,6 +263,12 @@ impl State {
 
     /// Queues a message from the spill, and returns `false` if there is no room.
     fn queue_spilled(&mut self, incoming: Incoming) -> bool {
+        // The queue of an offline client is checked when it connects.
+        if self.attachment.is_some() && !self.rights.allows(Right::Subscribe, incoming.message.topic.as_str())
+        {
+            self.lose_acknowledged(1, DropReason::Forbidden);
+            return true;
+        }
         let incoming = self.adapted(incoming);
         // Ignore the quota if the queue is empty, since nothing would trigger another read.
         let admission = if self.queue.len() == 0 { Admission::Queue } else { self.admission() };
@@ -180,6 +290,12 @@ impl State {
     /// Returns the number of messages in the queue and the spill.
     pub(super) fn backlog(&self) -> u64 {
         self.queue.len() as u64 + self.spill.messages()
+    }
+}
+
+impl From<Delivery> for Incoming {
+    fn from(Delivery { message, quality, retain, identifiers, .. }: Delivery) -> Self {
+        Self { message, quality, retain, identifiers }
     }
 }
 
@@ -206,7 +322,7 @@ impl Session {
         let unreadable = consumed.messages - first.messages - read;
         if unreadable > 0 {
             tracing::error!(client = %self.name.id.escape_debug(), unreadable, "lost queued messages on disk");
-            state.lose(unreadable as usize);
+            state.lose_acknowledged(unreadable as usize, DropReason::Disk);
             state.missed_message();
         }
         state.spill.consume(consumed, &writer);
@@ -218,7 +334,7 @@ impl Session {
     /// Returns whether a message of `bytes` does not fit now, but is expected to soon.
     pub(crate) fn is_congested(&self, bytes: usize) -> bool {
         let state = self.state.lock();
-        if state.spill.is_empty() && state.queue.has_room(bytes) {
+        if !state.spill.is_in_use() && state.queue.has_room(bytes) {
             return false;
         }
         let Some(writer) = &state.writer else { return state.is_catching_up() };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::pubsub::Sequence;
+use macula::pubsub::durable::DropReason;
 use macula::pubsub::spelling::Spelling;
 use macula::{Message, Name};
 use macula_proto::SmallMap;
@@ -53,6 +54,8 @@ pub(super) struct State {
     pub(super) credential: Option<Credential>,
     /// The policy generation that the subscriptions and queue were last checked against, or 0 if unchecked.
     pub(super) policy_generation: u64,
+    /// Whether the policy forbids a subscription of the offline client, which keeps its messages until it connects.
+    pub(super) is_parked: bool,
     /// Whether any subscription has been allowed only in part, so that messages are checked before they are queued.
     pub(super) is_filtered: bool,
     /// The charge against the session quota. Only the owner is charged, not the replicas.
@@ -89,6 +92,8 @@ pub(super) struct State {
     pub(super) since: Instant,
     /// Number of messages that were refused or evicted.
     pub(super) dropped: u64,
+    /// Number of messages that publishers have dropped for this gateway, any of which may have been for this session.
+    pub(super) missed: u64,
     /// Number of dropped messages not yet reported to the client.
     pub(super) lost: u64,
     /// Highest delivery number that is considered acknowledged.
@@ -153,6 +158,7 @@ impl Session {
             rights,
             credential: None,
             policy_generation: 0,
+            is_parked: false,
             is_filtered: false,
             session_charge: None,
             subscription_charge: None,
@@ -176,6 +182,7 @@ impl Session {
             attachment: None,
             since: Instant::now(),
             dropped: 0,
+            missed: 0,
             lost: 0,
             last_taken: 0,
             reconnects_on_loss: false,
@@ -261,7 +268,7 @@ impl Session {
             since: state.since.elapsed(),
             queued: state.backlog(),
             queued_bytes: state.queue.bytes() as u64 + state.spill.bytes(),
-            dropped: state.dropped,
+            dropped: state.dropped + state.missed,
             subscriptions: state.subscriptions.len(),
         }
     }
@@ -461,8 +468,9 @@ impl State {
         let may_spill =
             self.writer.is_some() && quality > Quality::AtMostOnce && incoming.message.mesh_group().is_none();
         let position = incoming.message.position.filter(|_| quality > Quality::AtMostOnce);
+        let is_shared = incoming.message.mesh_group().is_some();
         let spare = may_spill.then(|| incoming.clone());
-        let pushed = match may_spill && !self.spill.is_empty() {
+        let pushed = match may_spill && self.spill.is_in_use() {
             true => Pushed::Refused,
             false => self.queue.offer(incoming, self.admission()),
         };
@@ -471,6 +479,9 @@ impl State {
                 if !spare.is_some_and(|incoming| self.spill(incoming, message)) {
                     position.into_iter().for_each(|position| self.queue.dropped(position));
                     self.refuse(quality, message);
+                    // While the disk fails, the publisher is told to try again.
+                    let is_final = !is_shared && self.writer.as_ref().is_none_or(SessionWriter::is_writable);
+                    self.record_loss(u64::from(is_final && quality > Quality::AtMostOnce), DropReason::Full);
                 }
             }
             // A resent or late duplicate must not be acknowledged before the original is on disk.
@@ -647,6 +658,19 @@ impl State {
     pub(super) const fn lose(&mut self, count: usize) {
         self.dropped += count as u64;
         self.lost += count as u64;
+    }
+
+    /// Counts messages whose publishers were told that they are stored.
+    pub(super) fn lose_acknowledged(&mut self, count: usize, reason: DropReason) {
+        self.lose(count);
+        self.record_loss(count as u64, reason);
+    }
+
+    /// Adds to the losses that the node reports to operators, if this gateway owns the session and it is persistent.
+    pub(super) fn record_loss(&self, messages: u64, reason: DropReason) {
+        if messages > 0 && self.is_persistent() && !self.ownership.is_copy() {
+            self.replication.node().operator().record_loss(&self.name.label(), reason, messages);
+        }
     }
 
     /// Drops a message for which there is no room.

@@ -1,5 +1,6 @@
 //! Carries out changes of a session's owner, which [`Ownership`](super::protocol::Ownership) decides.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::protocol::{Claim, Decision, Duty, Leftover};
 use super::replication::{NamedClaim, Note, Of, Snapshot};
 use super::sessions::Sessions;
+use super::spill_copy::SpillCopy;
 use super::state::{Session, State};
 use super::{Promise, SessionName};
 
@@ -52,9 +54,14 @@ impl Sessions {
             return have_all_answered;
         }
         let previous = found.iter().find(|(_, snapshot)| !snapshot.record.is_copy).or(found.first());
+        let former_owners = found.iter().filter(|(_, snapshot)| !snapshot.record.is_copy).map(|(id, _)| *id);
+        let followed = known.and_then(|session| session.state.lock().ownership.follows());
+        self.announce_adoption(former_owners.chain(followed).collect());
         let previous = previous.map(|(id, _)| *id).filter(|_| !is_complete);
+        let current = found.iter().filter(|(_, snapshot)| !snapshot.may_be_stale);
+        let largest = current.map(|(id, it)| (*id, it.backlog_size())).max_by_key(|(_, size)| size.spilled);
         let session = self.known_or_new(&name);
-        let changes = {
+        let (changes, copy) = {
             let mut state = session.state.lock();
             if state.ownership.is_settled() {
                 // Another connection from the same client has already acquired the session.
@@ -67,7 +74,10 @@ impl Sessions {
                 will.delay = will.delay.max(ATTACH_TIMEOUT);
             }
             self.own_without_client(&session, &mut state);
-            changes
+            if state.writer.is_none() && largest.is_some_and(|(_, size)| size.spilled > 0) {
+                state.persist_with(self.writer(session.id));
+            }
+            (changes, largest.and_then(|(source, size)| self.plan_copy(&mut state, source, size, false)))
         };
         self.subscriptions_changed(&session, changes);
         let subscribing = tokio::spawn(boxed(self.clone().subscribe_all(vec![session.clone()])));
@@ -82,7 +92,15 @@ impl Sessions {
                 state.merge_previous_owner(latest);
             }
         }
+        copy.into_iter().for_each(SpillCopy::spawn);
         have_all_answered
+    }
+
+    /// Tells publishers that their backlogs for `gateways` may have messages for this gateway's sessions.
+    fn announce_adoption(&self, gateways: BTreeSet<NodeId>) {
+        for gateway in gateways {
+            tokio::spawn(boxed(self.node().operator().adopt_sessions(gateway)));
+        }
     }
 
     /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
@@ -137,6 +155,7 @@ impl Sessions {
     /// instead. See [`Ownership::review`](super::protocol::Ownership::review).
     pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty, has_newcomer: bool) {
         let mut taken = Vec::new();
+        let mut departed = BTreeSet::new();
         for session in self.all() {
             let mut state = session.state.lock();
             let now = self.replication().uptime();
@@ -147,15 +166,18 @@ impl Sessions {
             let is_lingering = state.spill.is_unshared()
                 && state.ownership.follows().is_some_and(|owner| duty(&owner) == Duty::None);
             let duty = |owner: &NodeId| if is_lingering { Duty::Replicate } else { duty(owner) };
+            let owner = state.ownership.follows().filter(|_| state.is_persistent());
             let decision = state.ownership.review(duty, has_newcomer, now);
             let is_stuck = decision == Decision::Nothing && state.is_stuck(is_lingering);
             self.carry_out(&session, state, decision);
             if is_stuck {
                 self.resynchronize(session, false);
             } else if decision == Decision::TakeOver {
+                departed.extend(owner);
                 taken.push(session);
             }
         }
+        self.announce_adoption(departed);
         if !taken.is_empty() {
             tracing::info!(sessions = taken.len(), "took over the sessions of a departed gateway");
             tokio::spawn(boxed(self.clone().subscribe_all(taken)));

@@ -87,7 +87,7 @@ impl Pending {
     pub(super) fn removing_sessions(&self) -> impl Iterator<Item = SessionId> {
         let ended = self.sessions.iter().filter(|(_, session)| session.is_none()).map(|(id, _)| *id);
         let taken = self.queues.iter().filter(|(_, queued)| queued.is_none()).map(|((id, _), _)| *id);
-        let consumed = self.spills.iter().filter(|(_, changes)| changes.consumed > SpillOffset::ZERO);
+        let consumed = self.spills.iter().filter(|(_, changes)| changes.consumed > SpillOffset::default());
         ended.chain(taken).chain(consumed.map(|(id, _)| *id))
     }
 

@@ -138,7 +138,7 @@ impl SessionWriter {
         self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
     }
 
-    /// Appends an entry to the session's spill. Once it is on disk, `promised` is acknowledged to its publisher.
+    /// Adds an entry to the session's spill. Once it is on disk, `promised` is acknowledged to its publisher.
     pub(crate) fn spill(&self, offset: SpillOffset, entry: SpillEntry, promised: Option<Message>) {
         self.shared.change(|pending| {
             pending.spills.entry(self.session).or_default().appended.push((offset, entry));
@@ -154,6 +154,14 @@ impl SessionWriter {
     /// Passes the spill's first entries to [`Session::unspill`], also while the disk is full.
     pub(crate) fn read_spill(&self, session: Weak<Session>) {
         self.shared.change(|pending| pending.spills.entry(self.session).or_default().reader = Some(session));
+    }
+
+    /// Returns the spill's entries that precede the offset `before`, newest first, after the next successful write.
+    pub(crate) async fn read_spill_before(&self, before: SpillOffset) -> Option<SpillPage> {
+        let (copier, mut page) = tokio::sync::mpsc::channel(1);
+        self.shared
+            .change(|pending| pending.spills.entry(self.session).or_default().copiers.push((before, copier)));
+        page.recv().await
     }
 
     /// Returns whether the store is open and its last write has succeeded.

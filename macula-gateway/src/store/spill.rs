@@ -5,6 +5,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use redb::{Error, ReadableTable, ReadableTableMetadata as _, TableDefinition, WriteTransaction};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
 use super::tables::{LoadedSession, read_message, read_queued, write_message, write_queued};
 use crate::session::{Delivery, Incoming, Session, SessionId};
@@ -18,8 +20,8 @@ const PAGE_BYTES_MAX: u64 = 1024 * 1024;
 
 type Key = (u64, u64, u64);
 
-/// The total size of a session's earlier entries.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// The position of an entry. Offsets differ by the number and the size of the entries between them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct SpillOffset {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
@@ -39,15 +41,23 @@ pub(super) struct SpillChanges {
     pub(super) consumed: SpillOffset,
     /// The session that is waiting for its next page.
     pub(super) reader: Option<Weak<Session>>,
+    /// Requests of other gateways for the entries that precede an offset.
+    pub(super) copiers: Vec<(SpillOffset, mpsc::Sender<SpillPage>)>,
 }
 
 impl SpillOffset {
-    pub(crate) const ZERO: Self = Self { messages: 0, bytes: 0 };
-    pub(super) const MAX: Self = Self { messages: u64::MAX, bytes: u64::MAX };
+    /// The offset of a new spill's first entry, which leaves room to insert older ones before it.
+    pub(crate) const START: Self = Self { messages: 1 << 40, bytes: 1 << 50 };
+    pub(crate) const MAX: Self = Self { messages: u64::MAX, bytes: u64::MAX };
 
     /// Returns the offset after an entry of `bytes`.
     pub(crate) const fn after(self, bytes: usize) -> Self {
         Self { messages: self.messages + 1, bytes: self.bytes + bytes as u64 }
+    }
+
+    /// Returns the offset of a preceding entry of `bytes`, if there is room for one.
+    pub(crate) fn before(self, bytes: usize) -> Option<Self> {
+        Some(Self { messages: self.messages.checked_sub(1)?, bytes: self.bytes.checked_sub(bytes as u64)? })
     }
 
     const fn key(self, session: u64) -> Key {
@@ -94,6 +104,8 @@ impl SpillChanges {
         self.consumed = self.consumed.max(later.consumed);
         self.appended.retain(|(offset, _)| *offset >= self.consumed);
         self.reader = later.reader.or(self.reader.take());
+        self.copiers.extend(later.copiers);
+        self.copiers.retain(|(_, copier)| !copier.is_closed());
     }
 
     /// Applies the operations, and returns the session's first page if it has asked for it.
@@ -107,6 +119,9 @@ impl SpillChanges {
             table.insert(offset.key(session), bytes.as_slice())?;
         }
         table.retain_in((session, 0, 0)..self.consumed.key(session), |_, _| false)?;
+        for (before, copier) in &self.copiers {
+            let _ = copier.try_send(last_page(&table, session, *before)?);
+        }
         let Some(reader) = self.reader.clone() else { return Ok(None) };
         Ok(Some((reader, self.first_page(&table, SessionId(session))?)))
     }
@@ -136,10 +151,28 @@ impl SpillChanges {
     }
 }
 
+/// Returns the entries that precede the offset `before`, newest first.
+fn last_page(
+    table: &impl ReadableTable<Key, &'static [u8]>,
+    session: u64,
+    before: SpillOffset,
+) -> Result<SpillPage, Error> {
+    let mut page = SpillPage::new();
+    for entry in table.range((session, 0, 0)..before.key(session))?.rev() {
+        let (key, value) = entry?;
+        if !extend_page(&mut page, SpillOffset::span(key.value(), value.value()), value.value()) {
+            break;
+        }
+    }
+    Ok(page)
+}
+
 /// Adds an entry to a page, and returns `false` if it does not fit.
 fn extend_page(page: &mut SpillPage, span: Range<SpillOffset>, entry: &[u8]) -> bool {
     let fits = page.len() < PAGE_MESSAGES_MAX
-        && page.first().is_none_or(|(first, _)| span.end.bytes - first.start.bytes <= PAGE_BYTES_MAX);
+        && page.first().is_none_or(|(first, _)| {
+            span.end.bytes.max(first.end.bytes) - span.start.bytes.min(first.start.bytes) <= PAGE_BYTES_MAX
+        });
     if fits {
         page.push((span, SpillEntry::decode(entry)));
     }

@@ -130,8 +130,13 @@ impl Rights {
 
     /// Returns the [allowed parts](macula::Operator::allowed_parts) of a subscription's pattern.
     pub(crate) fn readable_parts(&self, pattern: &str) -> Vec<String> {
+        self.allowed_parts(Right::Subscribe, pattern)
+    }
+
+    /// Like [`readable_parts`](Self::readable_parts), for any right.
+    pub(crate) fn allowed_parts(&self, right: Right, pattern: &str) -> Vec<String> {
         let principal = self.shared.principal(self.client.as_ref());
-        self.shared.node.operator().allowed_parts(&principal, &self.shared.realm, Right::Subscribe, pattern)
+        self.shared.node.operator().allowed_parts(&principal, &self.shared.realm, right, pattern)
     }
 
     /// Like [`check`](Self::check), but does not count or log a denial.

@@ -116,6 +116,7 @@ impl Source {
                     SubscribeOptions::default().durable(&subscription_name(&plugin.monitor.name))?;
                 let mut options = options.with_patterns(others.iter().cloned());
                 options.is_announced = !*is_local;
+                options.user = Some(format!("plugin:{}", plugin.monitor.name));
                 let new = plugin.node.subscribe_durable(plugin.node.realm(), first.as_str(), options).await?;
                 // The new consumer starts at the oldest unacknowledged message.
                 self.pending.clear();

@@ -11,7 +11,7 @@ use prost::Message as _;
 
 use super::orders::{order, own_orders};
 use super::table::{Announcement, Table};
-use crate::access::Scope;
+use crate::access::Subscriber;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, ReaderId, node_key};
 use crate::{DropReason, DurableError, GATEWAY_SUBSCRIPTION};
@@ -39,7 +39,6 @@ impl Shared {
             let name = &wanted.definition.name;
             let known = find(ledger, realm, name);
             let existing = known.and_then(|id| ledger.reader(id)).map(|reader| &reader.destination);
-            self.check_patterns(realm, &wanted, existing)?;
             let destination = Destination {
                 subscription: existing.map_or_else(|| rand::random::<u64>().max(1), |it| it.subscription),
                 realm: realm.to_wire(),
@@ -49,6 +48,7 @@ impl Shared {
                 base_ordinal: existing.map_or_else(|| ledger.base_ordinal(name), |it| it.base_ordinal),
                 ..wanted
             };
+            self.check_patterns(realm, &destination, existing)?;
             if let Some(id) = known.filter(|_| existing == Some(&destination)) {
                 return Ok((id, table.get(&self.me).filter(|_| table.unconfirmed.contains(&id)).cloned()));
             }
@@ -80,12 +80,11 @@ impl Shared {
         wanted: &Destination,
         existing: Option<&Destination>,
     ) -> Result<(), macula_proto::Forbidden> {
-        let subscriber = self.subscriber(wanted, realm);
+        let subscriber = Subscriber { user: "", ..self.subscriber(wanted, realm) };
         let kept: BTreeSet<&String> = existing.iter().flat_map(|it| &it.definition.patterns).collect();
-        wanted.definition.patterns.iter().try_for_each(|pattern| match kept.contains(pattern) {
-            true => subscriber.may_store(pattern, Scope::Any),
-            false => subscriber.may_add(pattern),
-        })
+        let mut added = wanted.definition.patterns.iter().filter(|pattern| !kept.contains(pattern));
+        added.try_for_each(|pattern| subscriber.may_add(pattern))?;
+        self.check_subscription(wanted)
     }
 
     /// Returns the current definition of the gateway's subscription, which is empty if it does not exist yet.

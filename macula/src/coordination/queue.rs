@@ -39,7 +39,8 @@ impl Log {
         })
     }
 
-    /// Ends the log's capture, on whichever node it runs. Messages that it has not stored yet are dropped.
+    /// Ends the log's capture, on whichever node it runs. Messages that it has not stored yet go to the log's next
+    /// capture, or are dropped when its subscription expires.
     ///
     /// # Errors
     /// [`Refusal::CaptureUnknown`] if there is none. Another [`Error::Coordination`] if the group does not

@@ -13,6 +13,8 @@ use macula_membership::names::Names;
 use macula_proto::NodeId;
 pub use macula_proto::Severity;
 
+pub use macula_diagnostics::text::fill_forecast;
+
 pub use self::checkup::{Check, Subject, Verdict};
 pub use self::health::{Health, HealthCheck, HealthReport};
 pub use self::inspector::MeshInspector;

@@ -16,6 +16,7 @@ mod startup;
 #[cfg(test)]
 #[cfg(feature = "otel")]
 mod telemetry_test;
+pub(crate) mod undelivered;
 pub(crate) mod wiring;
 
 use std::collections::BTreeMap;
@@ -141,6 +142,7 @@ pub(crate) struct Inner {
     /// Cancelled when the last handle is dropped, which ends the node's thread.
     pub(crate) dropped: CancellationToken,
     pub(crate) shutdown: tokio::sync::Mutex<()>,
+    pub(crate) departure: undelivered::Departure,
 }
 
 /// Starting and stopping.
@@ -184,7 +186,8 @@ impl Node {
     ///
     /// The node stops accepting work, hands its shared state and retained values to the remaining nodes,
     /// announces its departure, gives running handlers up to 5 s to finish, and closes its connections. Each
-    /// stage has a deadline. `Operator::handover_failure` reports data that could not be handed over.
+    /// stage has a deadline. `Operator::handover_failure` and [`Operator::undelivered`] report data that could not be
+    /// handed over.
     ///
     /// On return, the data directory and ports are released, so a new node can use them even while clones of
     /// this one exist. A second call waits for the same shutdown.
@@ -366,7 +369,7 @@ impl Node {
     /// Leaves the mesh, but keeps the node running. Seeds are not retried until the next
     /// [`join`](Self::join).
     ///
-    /// The node first hands over its shared state and retained values, as in [`shutdown`](Self::shutdown). It
+    /// The node first hands over its shared state, retained values and messages, as in [`shutdown`](Self::shutdown). It
     /// gives up its elections and locks and is replaced as a voter, but its copies of logs stay on disk.
     /// Until it rejoins, elections, locks and logs fail with
     /// [`CoordinationError::Left`](crate::coordination::CoordinationError::Left). The exception is a group in
@@ -378,7 +381,8 @@ impl Node {
         let node = self.clone();
         self.on_node(async move {
             let _resume = ResumeReplication(node.clone());
-            node.hand_over_state().await;
+            node.hand_over_sessions().await;
+            tokio::join!(node.hand_over_state(), node.drain_outbox());
             node.inner.discovery.leave().await;
             Ok(())
         })

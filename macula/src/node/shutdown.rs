@@ -32,6 +32,11 @@ pub(crate) async fn shutdown(node: &Node) {
         BOOTSTRAP, BRIDGE, COORDINATION, DIRECTORY, DURABLE, MEMBERSHIP, PUBSUB, RPC, STATE, TRANSPORT,
     };
     Shutdown::new()
+        .stage(
+            "hand over sessions",
+            node.session_handover_timeout() + STAGE_TIMEOUT,
+            node.hand_over_sessions(),
+        )
         // Disconnect gateway clients while the layers that they use are still running.
         .stage("close listeners", STAGE_TIMEOUT, async {
             if let Some(gateway) = inner.gateway.get() {
@@ -52,11 +57,9 @@ pub(crate) async fn shutdown(node: &Node) {
             tasks.stop_task(COORDINATION, STAGE_TIMEOUT).await;
         })
         // The handover has its own timeout, and reports the objects that remain.
-        .stage(
-            "hand over state",
-            node.operator().config().state.handover_timeout + STAGE_TIMEOUT,
-            node.hand_over_state(),
-        )
+        .stage("hand over state", node.operator().config().state.handover_timeout + STAGE_TIMEOUT, async {
+            tokio::join!(node.hand_over_state(), node.drain_outbox());
+        })
         .stage("leave", STAGE_TIMEOUT, async {
             inner.groups.say_goodbye();
             inner.discovery.announce_leave().await;
@@ -99,6 +102,10 @@ pub(crate) async fn shutdown(node: &Node) {
         })
         .run()
         .await;
+    let messages: u64 = node.operator().undelivered().iter().map(|undelivered| undelivered.messages).sum();
+    if messages > 0 && core.durable.is_persistent() {
+        tracing::warn!(messages, "only this node's data directory has some undelivered messages, so keep it");
+    }
     report!(inner.core.events, Info, "node_stopped", "shut down");
     inner.admin.close();
     inner.closed.cancel();

@@ -289,6 +289,7 @@ fn open(
         closed: CancellationToken::new(),
         dropped,
         shutdown: tokio::sync::Mutex::new(()),
+        departure: Default::default(),
     };
     spawn_tasks(&inner).expect("the supervisor is new and task names are unique");
     let config = inner.config.load_full();

@@ -13,12 +13,13 @@ use macula_pubsub::{
     Acknowledged, Group, MissReason, Missed, Pattern, Payload, PublishError, Published, Sending,
 };
 pub use macula_stream::{
-    Backlog, Delivery, DurableCopy, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap,
-    OutboxPosition, SUBSCRIPTIONS_MAX,
+    Backlog, Delivery, DropReason, DurableCopy, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap,
+    LINK_PREFIX, Loss, OutboxPosition, Parked, SUBSCRIPTIONS_MAX, WhenFull,
 };
 use macula_stream::{Outgoing, Placement, Recorded};
 
 use crate::node::Inner;
+pub use crate::node::undelivered::Undelivered;
 use crate::{Answer, Error, Node, Operator, Publish};
 
 /// Durable subscriptions.
@@ -178,10 +179,79 @@ impl Operator<'_> {
         })
     }
 
+    /// Deletes a durable subscription of any node, with its backlog on all nodes. Nodes that are offline or join later
+    /// follow, and so does `owner`.
+    ///
+    /// # Errors
+    /// As for [`delete_durable`](Self::delete_durable). [`Error::Durable`] unless this node is `owner` or
+    /// [may manage backlogs](Self::may_manage_backlogs).
+    pub fn delete_durable_on(self, realm: Realm, owner: NodeId, name: &str) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        self.node.on_node_with(name.parse::<Name>(), move |name| async move {
+            Ok(durable.delete_on(&realm, owner, &name).await?)
+        })
+    }
+
+    /// Moves a durable subscription from `owner` to this node. All nodes forward their backlogs for it here, and so does
+    /// `owner` if it is running or returns. A message that was in transit may be delivered twice.
+    ///
+    /// # Errors
+    /// As for [`delete_durable_on`](Self::delete_durable_on) and [`Node::subscribe_durable`].
+    pub fn move_durable(self, realm: Realm, owner: NodeId, name: &str) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        self.node.on_node_with(name.parse::<Name>(), move |name| async move {
+            Ok(durable.take_over(&realm, owner, &name).await?)
+        })
+    }
+
+    /// Returns whether other nodes follow this one when it deletes, moves or discards their subscriptions and backlogs.
+    /// With a policy, that needs `admin = "operator"`.
+    pub fn may_manage_backlogs(self, realm: &Realm) -> bool {
+        self.node.inner.core.durable.is_operator(realm)
+    }
+
+    /// Returns the messages that this node has dropped or missed since the losses were last
+    /// [cleared](Self::clear_losses). Its health has a warning until then, also after a restart.
+    pub fn losses(self) -> Vec<Loss> {
+        self.node.inner.core.durable.losses()
+    }
+
+    /// Returns the [losses](Self::losses) and forgets them.
+    pub fn clear_losses(self) -> Vec<Loss> {
+        self.node.inner.core.durable.clear_losses()
+    }
+
+    /// Adds to the [losses](Self::losses), for a queue that a gateway or the application holds.
+    pub fn record_loss(self, name: &str, reason: DropReason, messages: u64) {
+        self.node.inner.core.durable.record_loss(name, reason, messages);
+    }
+
+    /// Announces that this node's gateway has taken over sessions from `gateway`. A publisher that has been cut off since
+    /// before this gateway existed then sends it a copy of its backlog for the other one.
+    ///
+    /// # Errors
+    /// Fails if the node has shut down.
+    pub fn adopt_sessions(self, gateway: NodeId) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        self.node.on_node(async move {
+            durable.adopt_sessions(gateway).await;
+            Ok(())
+        })
+    }
+
+    /// Like [`discard_backlog`](Self::discard_backlog), for all subscriptions of `owner` that have not moved.
+    ///
+    /// # Errors
+    /// [`Error::Durable`] if the disk fails.
+    pub fn discard_backlogs(self, owner: NodeId) -> Answer<u64> {
+        let durable = self.node.inner.core.durable.clone();
+        self.node.on_node(async move { Ok(durable.retire(owner).await?) })
+    }
+
     /// Drops the outbox's backlog for a subscription of another node, and returns its number of messages.
     ///
-    /// If `owner` is absent, this node stores nothing more for the subscription until it returns. The subscriber
-    /// is then told about the gap.
+    /// If `owner` is absent, nothing more is stored for the subscription until it returns, and the subscriber is then
+    /// told about the gap. All other nodes do the same if this one [may manage backlogs](Self::may_manage_backlogs).
     ///
     /// # Errors
     /// As for [`delete_durable`](Self::delete_durable).

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::note::{Of, Request};
 use super::{PEER_TIMEOUT, Replication, Snapshot, peer};
 use crate::session::SessionName;
+use crate::store::SpillOffset;
 
 /// How long a client waits for gateways that may hold part of its session. Many clients time out after 15 s.
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,6 +43,16 @@ impl Replication {
         name: &SessionName,
     ) -> Result<Option<Snapshot>, Unanswered> {
         ask(&self.0.node, owner, &Request::Copy { of: Of::from(name) }).await
+    }
+
+    /// Fetches the page of a session's messages on disk that precedes the offset `before`.
+    pub(crate) async fn fetch_spill(
+        &self,
+        source: NodeId,
+        name: &SessionName,
+        before: SpillOffset,
+    ) -> Result<Option<Snapshot>, Unanswered> {
+        ask(&self.0.node, source, &Request::Spill { of: Of::from(name), before }).await
     }
 
     /// Notifies the owner that this replica has messages the owner is missing. A failed offer is retried later.
@@ -171,7 +182,7 @@ async fn take(node: Node, id: NodeId, of: Of) -> (NodeId, Result<Option<Snapshot
     }
 }
 
-fn request_to(node: &Node, id: NodeId, payload: Bytes) -> CallRequest {
+pub(super) fn request_to(node: &Node, id: NodeId, payload: Bytes) -> CallRequest {
     let procedure = SESSIONS_PROCEDURE.parse().expect("the procedure name is valid");
     CallRequest::new(procedure).realm(node.realm()).to(id).payload(payload)
 }

@@ -9,6 +9,7 @@
 //!
 //! A publisher that waits for an acknowledgement also waits until each replica has the message on disk.
 
+mod departure;
 mod find;
 #[cfg(feature = "testing")]
 mod fuzzing;
@@ -161,6 +162,10 @@ impl Replication {
             has_newcomer: Notify::new(),
             has_discovered: watch::Sender::new(false),
         }))
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        &self.0.node
     }
 
     pub(super) fn uptime(&self) -> Duration {
@@ -477,6 +482,25 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
             let name = of.name();
             let is_allowed = gateway.may_take(&sessions, &name);
             send(&replication.node, &call, is_allowed.then(|| sessions.snapshot(&name)).flatten()).await?;
+        }
+        Request::Spill { of, before } => {
+            let name = of.name();
+            let is_allowed = gateway.may_take(&sessions, &name);
+            let mut page = if is_allowed { sessions.spill_page(&name, before).await } else { None };
+            page.iter_mut()
+                .for_each(|page| page.queue.retain(|saved| gateway.may_read(&saved.delivery.message.topic)));
+            send(&replication.node, &call, page).await?;
+        }
+        Request::Departing(backlogs) => {
+            let missing = |(of, messages): &(Of, u64)| match gateway.may_change(&sessions, &of.name()) {
+                true => sessions.missing_from(call.caller, &of.name(), *messages),
+                false => *messages,
+            };
+            let mut missing: Vec<u64> = backlogs.iter().map(missing).collect();
+            if !sessions.is_stored().await {
+                missing = backlogs.iter().map(|(_, messages)| *messages).collect();
+            }
+            return Ok(Reply::new(serde_json::to_vec(&missing).unwrap_or_default()));
         }
         Request::More { of } => {
             if gateway.may_change(&sessions, &of.name()) {

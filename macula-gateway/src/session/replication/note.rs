@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::reconcile::Report;
 use crate::session::{Epoch, Exchange, SessionName, Span};
-use crate::store::{SavedSession, SavedSubscription};
+use crate::store::{SavedSession, SavedSubscription, SpillOffset};
 
 /// A session's name on the wire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +66,13 @@ pub(super) enum Request {
     Copy {
         of: Of,
     },
+    /// Requests the messages on disk that precede an offset, newest first.
+    Spill {
+        of: Of,
+        before: SpillOffset,
+    },
+    /// Asks how many of each session's messages the receiver lacks, given the number that the departing sender has.
+    Departing(Vec<(Of, u64)>),
     /// Reports that the sender's replica has messages that the owner lacks.
     More {
         of: Of,

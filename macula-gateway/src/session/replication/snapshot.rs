@@ -4,7 +4,9 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::session::Spans;
-use crate::store::{SavedDelivery, SavedSession, read_message, read_queued, write_message, write_queued};
+use crate::store::{
+    SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
+};
 
 /// One gateway's view of a session.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -18,6 +20,12 @@ pub(crate) struct Snapshot {
     pub(crate) is_partial: bool,
     #[serde(skip)]
     pub(crate) queue: Vec<SavedDelivery>,
+    /// Number of further messages, which are on disk.
+    #[serde(default)]
+    pub(crate) spilled: u64,
+    /// The offset of the oldest entry, if `queue` is a page of those messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) page_start: Option<SpillOffset>,
     pub(crate) seen: Vec<u16>,
     /// Keys of recently completed messages.
     pub(crate) done: Vec<u64>,

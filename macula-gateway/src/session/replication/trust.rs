@@ -107,6 +107,11 @@ impl Gateway {
         is_owner || self.may_have(&record)
     }
 
+    /// Returns whether the gateway may hold messages on `topic`.
+    pub(super) fn may_read(&self, topic: &macula::Name) -> bool {
+        self.is_trusted() || self.may(Right::Subscribe, topic.as_str())
+    }
+
     /// Returns whether the gateway may fetch the session and its messages. Returns `true` for an unknown session.
     pub(super) fn may_take(&self, sessions: &Sessions, name: &SessionName) -> bool {
         let is_allowed =

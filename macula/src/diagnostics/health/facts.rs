@@ -3,14 +3,13 @@
 use macula_diagnostics::Finding;
 use macula_diagnostics::health::name::{GATEWAY, PLUGINS};
 use macula_diagnostics::health::{
-    BacklogFacts, CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks,
-    ListenerCertificate, MeshFacts, TaskCondition, durable_delivery, lost_contact, network,
+    CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks, ListenerCertificate,
+    MeshFacts, TaskCondition, lost_contact, network,
 };
 use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
 use macula_diagnostics::text::count;
 use macula_membership::MemberState;
-use macula_stream::Backlog;
 use macula_transport::QuicTransport;
 
 use crate::Node;
@@ -33,7 +32,7 @@ impl Node {
         let components = network_checks
             .chain(self.contact_check())
             .chain(self.platform_checks())
-            .chain(self.durable_check())
+            .chain(self.durable_checks())
             .chain(self.gateway_checks())
             .chain(self.plugin_checks());
         let settled = positions.members.iter().filter(|it| it.is_settled && positions.is_routable(it));
@@ -100,18 +99,6 @@ impl Node {
         let failure = self.operator().join_failure()?.to_string();
         let has_lost_members = swim.gone().values().any(|state| *state == MemberState::Dead);
         has_lost_members.then(|| lost_contact(silence, Some(failure.as_str())))
-    }
-
-    fn durable_check(&self) -> Option<HealthFinding> {
-        let facts = |backlog: Backlog| BacklogFacts {
-            owner: (!backlog.is_local).then_some(backlog.owner),
-            messages: backlog.messages,
-            age: backlog.age.unwrap_or_default(),
-            is_full: backlog.is_full && !backlog.is_expired(),
-            name: backlog.name,
-        };
-        let backlogs: Vec<BacklogFacts> = self.operator().backlogs().into_iter().map(facts).collect();
-        durable_delivery(&backlogs, self.operator().outbox_error().as_deref())
     }
 
     /// Returns the gateway's health checks, if one is attached.

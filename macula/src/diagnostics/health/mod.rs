@@ -1,5 +1,6 @@
 //! Health reports of a node, evaluated by [`macula_diagnostics::health`].
 
+mod durable;
 mod facts;
 mod network;
 

@@ -1,7 +1,8 @@
 //! Connects durable subscriptions to replicated logs.
 //!
 //! A capture is a durable subscription named `_capture.LOG`, which is its only state on this node. Messages
-//! are acknowledged once the group has stored them, and the group skips those that it already has.
+//! are acknowledged once the group has stored them, and the group skips those that it already has. When a capture is
+//! stopped, all nodes keep their backlogs for the log's next capture.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,17 +14,15 @@ use macula_platform::node::{Coordination, Log};
 use macula_platform::objects::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use macula_platform::{CapturedMessage, CoordinationError, LogName, Nonce, Refusal};
 use macula_proto::erase::boxed;
-use macula_proto::{Name, Realm};
+use macula_proto::{Name, NodeId, Realm};
 use macula_pubsub::{Message, Pattern, SubscribeOptions};
-use macula_stream::{Backlog, Delivery, Durable, DurableError, DurableSubscription};
+use macula_stream::{Backlog, CAPTURE_PREFIX, Delivery, Durable, DurableError, DurableSubscription, Parked};
 use macula_transport::AnyTransport;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Error;
-
-const SUBSCRIPTION_PREFIX: &str = "_capture.";
 
 /// Time for which a batch waits for more messages.
 const LINGER: Duration = Duration::from_millis(2);
@@ -68,6 +67,13 @@ struct Source {
     is_opening: bool,
 }
 
+/// The reason why a capture ends, which decides whether its backlogs are kept.
+#[derive(Clone, Copy)]
+enum Ending {
+    Stopped,
+    LogDeleted,
+}
+
 impl Captures {
     /// Finds the node's captures. Must be called before the node can receive messages, so that each floor
     /// reflects what was on the disk. A floor stays pinned across restarts until the group has received it.
@@ -93,7 +99,6 @@ impl Captures {
     pub(crate) async fn start(&self, target: &Target, pattern: Pattern) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         let log = self.groups.log(&target.realm, target.log.clone())?;
-        let name = target.subscription()?;
         self.table.lock().tasks.remove(target);
         let is_new = self.backlog(target).is_none();
         let known = self.table.lock().sources.get(target).copied().filter(|_| !is_new);
@@ -110,9 +115,12 @@ impl Captures {
             is_definite(error) || matches!(error, Error::Coordination(CoordinationError::NoGroup { .. }))
         };
         if is_new && opened.as_ref().is_err_and(is_abandoned) {
-            self.table.lock().sources.remove(target);
-            let _ = self.durable.delete(&target.realm, &name).await;
+            // It may have inherited messages already.
+            let _ = self.end(target, Ending::Stopped).await;
         } else {
+            if opened.is_ok() {
+                self.stop_others(target).await;
+            }
             source.is_confirmed |= opened.is_ok();
             // An existing subscription does not prove that the group still has the capture, because another node
             // may have stopped it.
@@ -127,20 +135,47 @@ impl Captures {
     pub(crate) async fn stop(&self, target: &Target) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         let existed = self.groups.log(&target.realm, target.log.clone())?.close_capture(false).await?;
+        let had_others = self.stop_others(target).await;
         if self.backlog(target).is_some() {
-            return self.remove(target).await;
+            return self.end(target, Ending::Stopped).await;
         }
-        if existed { Ok(()) } else { Err(CoordinationError::from(Refusal::CaptureUnknown).into()) }
+        if existed || had_others {
+            Ok(())
+        } else {
+            Err(CoordinationError::from(Refusal::CaptureUnknown).into())
+        }
     }
 
-    /// Deletes a capture's subscription and aborts its task.
-    async fn remove(&self, target: &Target) -> Result<(), Error> {
+    /// Stops the subscriptions that other nodes have for a log whose capture is not theirs. Returns whether there were any.
+    async fn stop_others(&self, target: &Target) -> bool {
+        let Ok(name) = target.subscription() else { return false };
+        let is_running = |backlog: &Backlog| {
+            let is_ended = backlog.moved_to.is_some()
+                || matches!(backlog.parked, Some(Parked::Stopped | Parked::Unknown));
+            !backlog.is_local && !is_ended && backlog.realm == target.realm && backlog.name == name.as_str()
+        };
+        let owners: Vec<NodeId> =
+            self.durable.backlogs().into_iter().filter(is_running).map(|it| it.owner).collect();
+        for owner in &owners {
+            if let Err(error) = self.durable.stop(&target.realm, *owner, &name).await {
+                tracing::warn!(log = %target.log, %error, "could not stop another node's capture");
+            }
+        }
+        !owners.is_empty()
+    }
+
+    /// Ends a capture's subscription and aborts its task.
+    async fn end(&self, target: &Target, ending: Ending) -> Result<(), Error> {
         let name = target.subscription()?;
-        let deleted = self.durable.delete(&target.realm, &name).await;
+        let ended = match (self.backlog(target), ending) {
+            (None, _) => Ok(()),
+            (Some(backlog), Ending::Stopped) => self.durable.stop(&target.realm, backlog.owner, &name).await,
+            (Some(_), Ending::LogDeleted) => self.durable.delete(&target.realm, &name).await,
+        };
         let mut table = self.table.lock();
         table.sources.remove(target);
         table.tasks.remove(target);
-        Ok(deleted?)
+        Ok(ended?)
     }
 
     fn spawn(&self, target: Target, source: Source) {
@@ -195,7 +230,9 @@ impl Captures {
         };
         tracing::warn!(log = %target.log, %cause, "a capture has ended");
         let _changing = self.changing.lock().await;
-        let _ = self.remove(&target).await;
+        let is_deleted =
+            matches!(cause, Error::Coordination(CoordinationError::Refused(Refusal::LogUnknown)));
+        let _ = self.end(&target, if is_deleted { Ending::LogDeleted } else { Ending::Stopped }).await;
     }
 
     /// Moves messages from the subscription to the log until either fails.
@@ -267,12 +304,12 @@ impl Drop for Running<'_> {
 impl Target {
     /// Returns the log that a subscription captures into, if it is one of this node's captures.
     fn of(backlog: &Backlog) -> Option<Self> {
-        let log = backlog.name.strip_prefix(SUBSCRIPTION_PREFIX).filter(|_| backlog.is_local)?;
+        let log = backlog.name.strip_prefix(CAPTURE_PREFIX).filter(|_| backlog.is_local)?;
         Some(Self { realm: backlog.realm.clone(), log: log.parse().ok()? })
     }
 
     fn subscription(&self) -> Result<Name, Error> {
-        Ok(format!("{SUBSCRIPTION_PREFIX}{}", self.log).parse::<Name>()?)
+        Ok(format!("{CAPTURE_PREFIX}{}", self.log).parse::<Name>()?)
     }
 }
 

@@ -1,0 +1,64 @@
+//! Health warnings about the backlogs of persistent sessions.
+
+use std::time::Duration;
+
+use macula::diagnostics::fill_forecast;
+
+use super::sessions::Sessions;
+use super::state::State;
+
+/// Shortest expiry interval that is announced beforehand. An operator could not react to a shorter one.
+const ANNOUNCED_EXPIRY_MIN: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The checks of one session. Each returns the rest of a sentence about its backlog, and has a fix.
+const PROBLEMS: [(fn(&State) -> Option<String>, &str); 3] = [
+    (parked, "grant its user `subscribe` again before the client connects"),
+    (filling, "connect the client, raise `gateway.queue_disk_bytes_max`"),
+    (expiring, "connect the client"),
+];
+
+impl Sessions {
+    /// Returns a message and a fix for each kind of problem that the backlogs of this gateway's sessions have.
+    pub(crate) fn backlog_warnings(&self) -> Vec<(String, String)> {
+        let mut sessions = self.all();
+        sessions.retain(|session| {
+            let state = session.state.lock();
+            state.is_persistent() && !state.ownership.is_copy() && state.backlog() > 0
+        });
+        let warning = |(problem, fix): (fn(&State) -> Option<String>, &str)| {
+            let mut found = sessions.iter().filter_map(|it| Some((&it.name, problem(&it.state.lock())?)));
+            let (name, problem) = found.next()?;
+            let mut message = format!("the backlog of `{}` {problem}", name.label());
+            if let others @ 1.. = found.count() {
+                message.push_str(&format!("; `macula_ctl clients` shows {others} more"));
+            }
+            let user = name.user.escape_debug();
+            let id = name.id.escape_debug();
+            Some((
+                message,
+                format!(
+                    "{fix}, or remove it with `macula_ctl clients disconnect {user} --client {id} --forget`"
+                ),
+            ))
+        };
+        PROBLEMS.into_iter().filter_map(warning).collect()
+    }
+}
+
+fn parked(state: &State) -> Option<String> {
+    state.is_parked.then(|| "is parked, because the policy forbids a subscription".into())
+}
+
+fn filling(state: &State) -> Option<String> {
+    // The queue in memory has filled first, and counts for the rate.
+    let bytes = state.spill.bytes();
+    let queue_bytes = bytes / state.spill.messages().max(1) * state.queue.len() as u64;
+    fill_forecast(queue_bytes + bytes, queue_bytes + state.spill.bytes_max(), state.since.elapsed())
+}
+
+fn expiring(state: &State) -> Option<String> {
+    let left = state.expires_after.saturating_sub(state.since.elapsed());
+    let is_near = state.attachment.is_none() && left < state.expires_after / 4;
+    (is_near && state.expires_after >= ANNOUNCED_EXPIRY_MIN)
+        .then(|| format!("expires with {} messages in {} h", state.backlog(), left.as_secs() / 3_600))
+}
