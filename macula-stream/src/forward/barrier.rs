@@ -33,6 +33,8 @@ const ABSENT_TIMEOUT: Duration = Duration::from_secs(15);
 const PRESENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Limit on the whole wait for one mark, so that a false mark cannot stop a stream for good.
 const MARK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// Maximum number of awaited publishers that a subscriber remembers. Exceeding it restarts their timeouts.
+const AWAITED_MAX: usize = 4_096;
 
 /// The last entry of a publisher's backlog for one subscription.
 #[derive(Clone, Copy)]
@@ -49,6 +51,9 @@ pub(crate) struct MarkTimeouts {
     /// Recent timeouts, by local reader, waiting publisher and marked publisher. They keep a series of barriers for
     /// one dead node from timing out one by one.
     timed_out: Mutex<BTreeMap<(ReaderId, NodeId, NodeId), Instant>>,
+    /// The last ordinal received from each marked publisher, and the time since which a stream has waited for the next.
+    /// Clients carry the marks of a publisher that is gone for good to other nodes, which must not all wait again.
+    awaited: Mutex<BTreeMap<(ReaderId, NodeId), (u64, Instant)>>,
 }
 
 /// The barriers at the front of a reader's queue.
@@ -194,7 +199,14 @@ impl Shared {
 
     /// Waits until a local reader has reached the marks with which `from` opened a stream, or until they time out.
     pub(super) async fn reach_marks(&self, reader: ReaderId, from: NodeId, encoded: &[u8]) {
-        for mark in encoded.chunks_exact(MARK_BYTES).take(MARKS_MAX).filter_map(Mark::decode) {
+        let marks = encoded.chunks_exact(MARK_BYTES).take(MARKS_MAX).filter_map(Mark::decode);
+        // Start all timeouts now, so that they do not add up.
+        marks.clone().for_each(|mark| _ = self.awaited_for(reader, mark));
+        for mark in marks {
+            if self.awaited_for(reader, mark) >= ABSENT_TIMEOUT && !self.liveness.is_present(&mark.publisher)
+            {
+                continue;
+            }
             let key = (reader, from, mark.publisher);
             let is_recent = |at: &Instant| at.elapsed() < PRESENT_TIMEOUT;
             if self.mark_timeouts.timed_out.lock().get(&key).is_some_and(is_recent) {
@@ -207,6 +219,23 @@ impl Shared {
                 timed_out.insert(key, Instant::now());
             }
         }
+    }
+
+    /// Returns how long streams have waited for the next entry of a mark's publisher, or zero if the mark is reached.
+    fn awaited_for(&self, id: ReaderId, mark: Mark) -> Duration {
+        let received = self.store.ledger().reader(id).map(|reader| mark.received_by(reader));
+        let Some(received) = received.filter(|received| *received < mark.ordinal) else {
+            return Duration::ZERO;
+        };
+        let mut awaited = self.mark_timeouts.awaited.lock();
+        if awaited.len() >= AWAITED_MAX {
+            awaited.clear();
+        }
+        let (ordinal, since) = awaited.entry((id, mark.publisher)).or_insert((received, Instant::now()));
+        if std::mem::replace(ordinal, received) != received {
+            *since = Instant::now();
+        }
+        since.elapsed()
     }
 
     /// Returns `true` once the reader has the marked entry, or `false` if its publisher makes no progress.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, wire};
 use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
@@ -171,7 +172,9 @@ impl<T: Transport> Forwarder<T> {
             Some(_) => DueBarriers::default(),
             None => self.shared.due_barriers(self.reader).await?,
         };
-        let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, due.marks.clone())?;
+        // Marks are positions in the streams to the predecessor, which a successor would wait for in vain.
+        let marks = if route.open.predecessor == 0 { due.marks.clone() } else { Bytes::new() };
+        let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, marks)?;
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);

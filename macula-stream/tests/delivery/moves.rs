@@ -83,3 +83,39 @@ async fn order_survives_a_stop_at_the_subscribing_node() {
     assert_eq!(next(&mut archive).await, "second");
     assert!(subscriber.outbox_marks(id(2)).await.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_moved_subscription_does_not_wait_for_the_marks_of_its_predecessor() {
+    let mut mesh = Mesh::new(1);
+    drop(move_with_backlog(&mut mesh).await);
+    mesh.cut_power(SUBSCRIBER).await;
+    mesh.cut_power(1).await;
+    let successor = mesh.start(4);
+    mesh.connect(4, 2).await;
+    let name = "archive".parse().unwrap();
+    successor.take_over(&macula_proto::Realm::default(), id(SUBSCRIBER), &name).await.unwrap();
+
+    let mut archive = subscribe(&successor, "archive", "meter.#").await;
+    assert_eq!(timeout(Duration::from_secs(10), next(&mut archive)).await.unwrap(), "second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_publisher_is_not_awaited_again_when_its_mark_is_passed_on() {
+    let mut mesh = Mesh::new(1);
+    let mut archive = subscribe(&mesh.start(SUBSCRIBER), "archive", "meter.#").await;
+    let [old, second, third] = [1, 2, 4].map(|node| mesh.start(node));
+    for node in [1, 2, 4] {
+        mesh.connect(node, SUBSCRIBER).await;
+    }
+    mesh.network.partition(id(1), id(SUBSCRIBER));
+    publish(&old, "meter.a", "first").await.unwrap();
+    second.follow_marks(&old.outbox_marks(id(2)).await);
+    third.follow_marks(&second.outbox_marks(id(4)).await);
+    mesh.cut_power(1).await;
+    publish(&second, "meter.a", "second").await.unwrap();
+    sleep(Duration::from_secs(90)).await;
+    assert_eq!(next(&mut archive).await, "second");
+
+    let delivery = async { tokio::join!(publish(&third, "meter.a", "third"), next(&mut archive)).1 };
+    assert_eq!(timeout(Duration::from_secs(5), delivery).await.unwrap(), "third");
+}
