@@ -144,10 +144,13 @@ impl State {
         let replica = self.replica.take();
         if !is_from_owner {
             // The previous owner may still be running.
-            self.avoid_numbers_after(replica.map_or(0, |replica| replica.last_number));
+            self.avoid_numbers_after(replica.as_ref().map_or(0, |replica| replica.last_number));
         }
         self.pending.restored = None;
         self.refill(snapshots);
+        if let Some(replica) = replica {
+            self.count_shortfall(replica.shortfall);
+        }
     }
 
     /// Replaces the queue's contents with the merged `snapshots`.

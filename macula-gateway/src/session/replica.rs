@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
+use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
@@ -16,6 +17,7 @@ use super::state::{Session, State};
 use super::subscriptions::{Changes, Subscribed};
 use super::takeover::leave_groups;
 use super::{Delivery, Epoch, Incoming, Promise, SessionName, Span, Wanted};
+use crate::router::{Position, Routed};
 use crate::store::{SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
 
@@ -27,6 +29,9 @@ const STUCK_AFTER: Duration = Duration::from_secs(20);
 
 /// Delay before retrying an owner that did not answer.
 const RETRY: Duration = Duration::from_secs(1);
+
+/// Maximum number of dropped messages that a replica remembers individually.
+const SHORTFALL_KEYS_MAX: usize = 4_096;
 
 /// The state that only a replica has.
 #[derive(Debug, Default)]
@@ -47,6 +52,28 @@ pub(super) struct Replica {
     pub(super) wants_whole_spill: bool,
     /// When that was last requested.
     pub(super) forced_at: Option<Instant>,
+    pub(super) shortfall: Shortfall,
+}
+
+/// The messages for which a replica had no room. They are lost only if it becomes the owner before they are completed.
+#[derive(Debug, Default)]
+pub(super) struct Shortfall {
+    /// The positions of dropped messages, by key.
+    dropped: BTreeMap<u64, Option<Position>>,
+    /// Number of further dropped messages.
+    unlisted: u64,
+    /// Number of messages that did not fit when the owner's spill was last copied.
+    pub(super) uncopied: u64,
+}
+
+impl Shortfall {
+    /// Records that the owner has completed a message that is not in the replica's queue.
+    fn complete(&mut self, message: u64) {
+        if self.dropped.remove(&message).is_none() {
+            let count = if self.unlisted > 0 { &mut self.unlisted } else { &mut self.uncopied };
+            *count = count.saturating_sub(1);
+        }
+    }
 }
 
 impl Replica {
@@ -118,6 +145,11 @@ impl Sessions {
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
         let Decision::Follow(leftover) = decision else { return self.carry_out(&session, state, decision) };
         self.replication().report_unreleased(from, &session.name, unreleased);
+        if has_moved && record.expires_after_secs > 0 {
+            // A publisher that is cut off may learn of this gateway before it takes the session over, and it looks for
+            // an adoption only then.
+            self.announce_adoption([from].into());
+        }
         state.become_replica(leftover);
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
@@ -328,6 +360,26 @@ impl State {
         self.replica.get_or_insert_default()
     }
 
+    /// Remembers a message for which there was no room, if this is a replica.
+    pub(super) fn add_to_shortfall(&mut self, message: &Routed) {
+        let Some(Replica { shortfall, .. }) = self.replica.as_deref_mut() else { return };
+        if shortfall.dropped.len() < SHORTFALL_KEYS_MAX {
+            shortfall.dropped.insert(message.key(), message.position);
+        } else {
+            shortfall.unlisted += 1;
+        }
+    }
+
+    /// Counts the messages that a former replica still lacks, now that it owns the session.
+    pub(super) fn count_shortfall(&mut self, shortfall: Shortfall) {
+        let is_lost = |(key, position): &(u64, Option<Position>)| {
+            !self.queue.has_had(*key) && !position.is_some_and(|it| self.queue.has_completed(it))
+        };
+        let dropped = shortfall.dropped.into_iter().filter(is_lost).count() as u64;
+        self.record_loss(dropped + shortfall.unlisted, DropReason::Full);
+        self.lose_acknowledged(shortfall.uncopied as usize, DropReason::Full);
+    }
+
     /// Records the delivery numbers in the owner's snapshot, so that the client sees the same ones here.
     pub(super) fn adopt_numbers(&mut self, owner: &Snapshot) {
         for SavedDelivery { delivery, is_received } in &owner.queue {
@@ -347,10 +399,9 @@ impl State {
         if let Some(number) = self.replica().numbers.remove(&message) {
             self.replica().received.remove(&number);
         }
-        if let Some(delivery) = self.queue.take_message(message)
-            && let Some(writer) = &self.writer
-        {
-            writer.taken(delivery.number);
+        match self.queue.take_message(message) {
+            Some(delivery) => self.writer.iter().for_each(|writer| writer.taken(delivery.number)),
+            None => self.replica().shortfall.complete(message),
         }
         self.refill_from_spill();
     }

@@ -157,6 +157,15 @@ impl State {
     /// Stores a message for which the queue has no room, and returns whether that was possible.
     pub(super) fn spill(&mut self, incoming: Incoming, message: &Message) -> bool {
         let Some(writer) = self.writer.clone().filter(SessionWriter::is_writable) else { return false };
+        let routed = incoming.message.clone();
+        let is_stored = self.spill_with(&writer, incoming, message);
+        if !is_stored {
+            self.add_to_shortfall(&routed);
+        }
+        is_stored
+    }
+
+    fn spill_with(&mut self, writer: &SessionWriter, incoming: Incoming, message: &Message) -> bool {
         let entry = SpillEntry::new(incoming.clone());
         if self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_err() {
             if !self.spill.is_in_use() {
@@ -193,10 +202,14 @@ impl State {
         false
     }
 
+    pub(super) fn refuses_when_full(&self) -> bool {
+        self.replication.node().operator().config().durable.when_full == WhenFull::Refuse
+    }
+
     /// Drops the oldest sixteenth of the queue, except for deliveries in flight. Returns the space that they would take in
     /// the spill, or `None` if there are none or the configuration forbids it.
     fn drop_oldest(&mut self) -> Option<usize> {
-        if self.replication.node().operator().config().durable.when_full == WhenFull::Refuse {
+        if self.refuses_when_full() {
             return None;
         }
         let in_flight = self.queue.in_flight();
@@ -206,6 +219,7 @@ impl State {
         self.lose_acknowledged(dropped.len(), DropReason::Full);
         let mut bytes = None;
         for delivery in dropped {
+            self.add_to_shortfall(&delivery.message);
             match &self.writer {
                 // The owner may have more room, so a replica must not count the message as completed.
                 Some(writer) if self.ownership.is_copy() => writer.taken(delivery.number),
@@ -340,7 +354,12 @@ impl Session {
         let Some(writer) = &state.writer else { return state.is_catching_up() };
         let has_quota =
             state.spill.charge.account().has_room(state.spill.quota_for(bytes + ENTRY_MARGIN_BYTES));
-        if has_quota { !writer.is_writable() } else { state.is_catching_up() }
+        if has_quota {
+            return !writer.is_writable();
+        }
+        // The oldest messages can make room only once they are in the queue, which a burst would otherwise empty.
+        let is_refilling = state.spill.cursor.refill_at.is_none() && writer.is_writable();
+        is_refilling || state.is_catching_up()
     }
 
     /// Waits until the client has completed a tenth of its queue, or is no longer expected to.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
+use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep};
@@ -199,11 +200,18 @@ impl State {
 
     /// Inserts a page before the spill's entries, and returns whether all of it had room.
     fn prepend_page(&mut self, page: Snapshot) -> bool {
-        let copied = page.queue.len() as u64;
-        let progress =
-            self.spill.copying().map(|it| Copying { remaining: it.remaining.saturating_sub(copied), ..it });
-        self.set_copying(progress);
-        page.queue.into_iter().all(|saved| self.prepend_to_spill(saved.delivery.into()))
+        let Some(copying) = self.spill.copying() else { return false };
+        let offered = page.queue.len() as u64;
+        let inserted = page.queue.into_iter().map(|saved| self.prepend_to_spill(saved.delivery.into()));
+        let copied = inserted.take_while(|has_room| *has_room).count() as u64;
+        let remaining = copying.remaining.max(offered) - copied;
+        self.set_copying(Some(Copying { remaining, ..copying }));
+        let uncopied = if copied < offered { remaining } else { 0 };
+        match &mut self.replica {
+            Some(replica) => replica.shortfall.uncopied = uncopied,
+            None => self.lose_acknowledged(uncopied as usize, DropReason::Full),
+        }
+        uncopied == 0
     }
 
     /// Adds the messages of the source's queue that this gateway has not had.

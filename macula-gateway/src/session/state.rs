@@ -478,9 +478,14 @@ impl State {
             Pushed::Refused => {
                 if !spare.is_some_and(|incoming| self.spill(incoming, message)) {
                     position.into_iter().for_each(|position| self.queue.dropped(position));
-                    self.refuse(quality, message);
                     // While the disk fails, the publisher is told to try again.
                     let is_final = !is_shared && self.writer.as_ref().is_none_or(SessionWriter::is_writable);
+                    let mut message = message.clone();
+                    if is_final && may_spill && !self.refuses_when_full() {
+                        // A session that drops messages when it is full must not fail their publishers.
+                        message.acknowledge();
+                    }
+                    self.refuse(quality, &message);
                     self.record_loss(u64::from(is_final && quality > Quality::AtMostOnce), DropReason::Full);
                 }
             }

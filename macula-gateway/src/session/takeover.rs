@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::protocol::{Claim, Decision, Duty, Leftover};
+use super::replica::Shortfall;
 use super::replication::{NamedClaim, Note, Of, Snapshot};
 use super::sessions::Sessions;
 use super::spill_copy::SpillCopy;
@@ -97,7 +98,7 @@ impl Sessions {
     }
 
     /// Tells publishers that their backlogs for `gateways` may have messages for this gateway's sessions.
-    fn announce_adoption(&self, gateways: BTreeSet<NodeId>) {
+    pub(super) fn announce_adoption(&self, gateways: BTreeSet<NodeId>) {
         for gateway in gateways {
             tokio::spawn(boxed(self.node().operator().adopt_sessions(gateway)));
         }
@@ -298,6 +299,7 @@ impl State {
             Leftover::Discard => {
                 self.clear_queue();
                 self.clear_spill();
+                self.replica().shortfall = Shortfall::default();
             }
             Leftover::DiscardRestored => self.discard_restored(),
             Leftover::Forward => self.remove_positions(),

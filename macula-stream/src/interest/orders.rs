@@ -68,7 +68,8 @@ pub(super) fn own_orders(table: &Table, me: &NodeId, new: &[DurableOrder]) -> Ve
 }
 
 /// Returns the [keys](node_key) of the nodes whose sessions have moved to `gateway`, directly or through others.
-pub(super) fn adopted_by(table: &Table, gateway: &NodeId) -> BTreeSet<u64> {
+/// The search does not continue beyond the nodes in `ends`.
+pub(super) fn adopted_by(table: &Table, gateway: &NodeId, ends: &BTreeSet<u64>) -> BTreeSet<u64> {
     let lists: BTreeMap<u64, &[DurableOrder]> =
         table.iter().map(|it| (it.key(), &it.list.orders[..])).collect();
     let mut adopted = BTreeSet::new();
@@ -76,7 +77,7 @@ pub(super) fn adopted_by(table: &Table, gateway: &NodeId) -> BTreeSet<u64> {
     while let Some(node) = pending.pop() {
         let orders = lists.get(&node).copied().unwrap_or_default().iter();
         let sources = orders.filter(|order| order.action() == DurableAction::Adopt).map(|order| order.owner);
-        pending.extend(sources.filter(|source| adopted.insert(*source)));
+        pending.extend(sources.filter(|source| adopted.insert(*source) && !ends.contains(source)));
     }
     adopted
 }

@@ -92,7 +92,14 @@ impl Shared {
     /// adopted. They moved while this node was cut off, so nothing was stored for their new gateway.
     fn choose_prelude(&self, table: &Table, ledger: &mut Ledger, id: ReaderId) {
         let Some(new) = ledger.reader(id).map(|reader| &reader.destination) else { return };
-        let adopted = new.remote_owner().map(|gateway| adopted_by(table, &gateway)).unwrap_or_default();
+        // A gateway for which this node has been storing messages has had those of its own predecessors.
+        let served = ledger.readers().filter(|(_, reader)| {
+            let Destination { definition, prelude, .. } = &reader.destination;
+            definition.is_gateway && prelude.is_none() && reader.progress.ordinal > 0
+        });
+        let served = served.map(|(_, reader)| node_key(&reader.destination.owner)).collect();
+        let adopted =
+            new.remote_owner().map(|gateway| adopted_by(table, &gateway, &served)).unwrap_or_default();
         let sources = ledger.readers().filter(|(_, reader)| {
             let Destination { owner, realm, definition, .. } = &reader.destination;
             definition.is_gateway

@@ -226,8 +226,8 @@ impl Operator<'_> {
         self.node.inner.core.durable.record_loss(name, reason, messages);
     }
 
-    /// Announces that this node's gateway has taken over sessions from `gateway`. A publisher that has been cut off since
-    /// before this gateway existed then sends it a copy of its backlog for the other one.
+    /// Announces that this node's gateway replicates or has taken over sessions of `gateway`. A publisher that has been cut
+    /// off since before this gateway existed then sends it a copy of its backlog for the other one.
     ///
     /// # Errors
     /// Fails if the node has shut down.

@@ -15,6 +15,7 @@ mod order;
 mod outages;
 mod policy;
 mod probe;
+mod replacement;
 mod restarts;
 mod simulated;
 mod stale_values;

@@ -153,7 +153,7 @@ async fn publish_to_offline_members(x: (&TestGateway, Connect<'_>), y: (&TestGat
 }
 
 /// Publishes on the topics `n/NUMBER` from a program, and expects each message to be delivered or stored.
-async fn publish_from(node: &Node, numbers: Range<u32>) {
+pub(super) async fn publish_from(node: &Node, numbers: Range<u32>) {
     for number in numbers {
         let message = Publish::new(&format!("n.{number}"), "").unwrap();
         let acknowledged = node.publish_acknowledged(message, 10 * SECOND).await.unwrap();

@@ -1,0 +1,150 @@
+//! Long queues of persistent sessions while their gateways are replaced or full.
+
+use std::ops::Range;
+
+use macula::Node;
+use macula_gateway::testing::TestGateway;
+use macula_testkit::wait_until;
+use tokio::time::sleep;
+
+use super::outages::{MINUTE, SECOND, Sites, expect, expect_nothing, persistent, publish_from, subscriber};
+
+/// A disk quota that holds a few dozen of these tests' messages.
+const SMALL_QUOTA: &str = "8000";
+
+/// Leaves the session `database` offline at `gateway`, and returns a publisher without a gateway that knows it.
+async fn offline_session(sites: &Sites, gateway: &TestGateway) -> Node {
+    let sensor = sites.mesh.node(sites.builder(9)).await;
+    sensor.arrived().await;
+    drop(subscriber(gateway, persistent("database")).await);
+    sleep(10 * SECOND).await;
+    sensor
+}
+
+async fn with_quota(sites: &Sites, index: usize, quota: &str) -> TestGateway {
+    sites.mesh.gateway(sites.builder(index).set("gateway.queue_disk_bytes_max", quota)).await
+}
+
+/// Stops `old` as soon as it knows `new`, and expects it to hand everything over.
+async fn replace(old: TestGateway, new: &TestGateway) {
+    wait_until("the gateways to meet", || old.other_gateways() > 0 && new.other_gateways() > 0).await;
+    old.node().shutdown().await;
+    assert_eq!(old.node().operator().undelivered(), []);
+}
+
+async fn expect_only(gateway: &TestGateway, numbers: Range<u32>) {
+    let mut database = persistent("database").to(gateway).await;
+    assert!(database.has_session());
+    expect(&mut database, numbers).await;
+    expect_nothing(&mut database).await;
+}
+
+fn losses(gateway: &TestGateway) -> u32 {
+    gateway.node().operator().losses().iter().map(|loss| loss.messages as u32).sum()
+}
+
+#[tokio::test(start_paused = true)]
+async fn spilled_messages_survive_the_replacement_of_each_gateway() {
+    let sites = Sites::new(10);
+    let [mut gateway] = sites.start().await;
+    let sensor = offline_session(&sites, &gateway).await;
+    publish_from(&sensor, 0..60).await;
+    for index in 1..3 {
+        let new = sites.mesh.gateway(sites.builder(index)).await;
+        replace(gateway, &new).await;
+        gateway = new;
+        sleep(10 * SECOND).await;
+        let first = 40 + 20 * index as u32;
+        publish_from(&sensor, first..first + 20).await;
+    }
+    expect_only(&gateway, 0..100).await;
+    assert_eq!(gateway.dropped(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_takes_its_spill_to_a_gateway_without_a_replica() {
+    let sites = Sites::new(10);
+    let gateways: [TestGateway; 4] = sites.start().await;
+    let sensor = offline_session(&sites, &gateways[0]).await;
+    publish_from(&sensor, 0..60).await;
+    // Only a gateway with the session has a durable subscription.
+    let is_bare = |gateway: &&TestGateway| gateway.node().operator().backlogs().iter().all(|it| !it.is_local);
+    let bare = gateways.iter().find(is_bare).expect("a session has two replicas");
+
+    let mut database = persistent("database").to(bare).await;
+    publish_from(&sensor, 60..70).await;
+    expect(&mut database, 0..70).await;
+    expect_nothing(&mut database).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publisher_that_was_cut_off_forwards_its_backlog_to_the_new_gateway() {
+    let sites = Sites::new(10);
+    let [old] = sites.start().await;
+    let sensor = offline_session(&sites, &old).await;
+    publish_from(&sensor, 0..30).await;
+    sites.mesh.network().pause(sensor.node_id());
+    sleep(MINUTE).await;
+    publish_from(&sensor, 30..50).await;
+    let new = sites.mesh.gateway(sites.builder(1)).await;
+    replace(old, &new).await;
+    publish_from(&sensor, 50..60).await;
+    sleep(10 * SECOND).await;
+
+    sites.mesh.network().resume(sensor.node_id());
+    sleep(MINUTE).await;
+    publish_from(&sensor, 60..70).await;
+    expect_only(&new, 0..70).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_at_its_quota_drops_its_oldest_messages_and_counts_them() {
+    let sites = Sites::new(10);
+    let gateway = with_quota(&sites, 0, SMALL_QUOTA).await;
+    let sensor = offline_session(&sites, &gateway).await;
+    publish_from(&sensor, 0..100).await;
+    sleep(SECOND).await;
+
+    let dropped = losses(&gateway);
+    assert!((1..90).contains(&dropped), "{dropped}");
+    assert_eq!(gateway.dropped(), u64::from(dropped));
+    expect_only(&gateway, dropped..100).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_counts_the_messages_that_it_had_no_room_for_when_it_takes_over() {
+    let sites = Sites::new(10);
+    let [owner] = sites.start().await;
+    let replica = with_quota(&sites, 1, SMALL_QUOTA).await;
+    let sensor = offline_session(&sites, &owner).await;
+    publish_from(&sensor, 0..100).await;
+    sleep(SECOND).await;
+    assert_eq!(losses(&replica), 0, "the owner has all messages");
+    sites.mesh.crash(owner).await;
+    sleep(MINUTE).await;
+
+    let lost = losses(&replica);
+    assert!(lost > 0);
+    expect_only(&replica, lost..100).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_replica_gets_the_backlog_of_a_publisher_that_was_cut_off() {
+    let sites = Sites::new(10);
+    let [old] = sites.start().await;
+    let sensor = offline_session(&sites, &old).await;
+    publish_from(&sensor, 0..30).await;
+    sites.mesh.network().pause(sensor.node_id());
+    sleep(MINUTE).await;
+    publish_from(&sensor, 30..40).await;
+    let owner = sites.mesh.gateway(sites.builder(1)).await;
+    replace(old, &owner).await;
+    let replica = sites.mesh.gateway(sites.builder(2)).await;
+    sleep(20 * SECOND).await;
+
+    sites.mesh.network().resume(sensor.node_id());
+    sleep(MINUTE).await;
+    publish_from(&sensor, 40..50).await;
+    sites.mesh.crash(owner).await;
+    expect_only(&replica, 0..50).await;
+}
