@@ -161,6 +161,7 @@ export interface Backlog {
   bytes: number;
   age_s: number | null;
   dropped: number;
+  parked?: string;
   state: 'active' | 'idle' | 'absent' | 'full' | 'expired';
 }
 

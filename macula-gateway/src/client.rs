@@ -276,9 +276,12 @@ impl Clients {
         connected.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Returns statistics for all clients except revoked ones, whose connections are about to close.
-    pub(crate) fn infos(&self) -> Vec<ClientInfo> {
-        self.all().iter().filter(|client| client.revocation().is_none()).map(|client| client.info()).collect()
+    /// Returns the statistics and the session id of all clients except revoked ones, whose connections are about to close.
+    pub(crate) fn infos(&self) -> Vec<(ClientInfo, Arc<str>)> {
+        let describe = |client: &Arc<Client>| {
+            (client.info(), client.session_id.get().map_or_else(|| client.id.clone(), |id| Arc::from(&**id)))
+        };
+        self.all().iter().filter(|client| client.revocation().is_none()).map(describe).collect()
     }
 
     /// Returns a later connection with the same user and client identifier, if there is one.

@@ -200,15 +200,15 @@ fn clients(hub: &Hub) -> Vec<ClientInfo> {
         .into_iter()
         .map(|session| ((session.name.user.clone(), session.name.id.clone()), session));
     let mut sessions: HashMap<_, _> = sessions.collect();
-    let mut all = hub.clients.infos();
-    for client in &mut all {
-        if let Some(session) = sessions.remove(&(client.user.as_str().into(), client.client.as_str().into()))
-        {
+    let mut all = Vec::new();
+    for (mut client, session_id) in hub.clients.infos() {
+        if let Some(session) = sessions.remove(&(client.user.as_str().into(), session_id)) {
             client.queued = session.queued;
             client.queued_bytes = session.queued_bytes;
             client.dropped = session.dropped;
             client.subscriptions = session.subscriptions;
         }
+        all.push(client);
     }
     let away = sessions.into_values().filter(|session| !session.is_attached).map(|session| ClientInfo {
         user: session.name.user.to_string(),

@@ -43,9 +43,6 @@ impl Hub {
         let mut reserved = reservations.0.lock();
         let backlogs = self.local_backlogs();
         let backlog = backlogs.iter().find(|backlog| backlog.name == name.as_str()).cloned();
-        if backlog.as_ref().is_none_or(|backlog| backlog.patterns != [pattern]) {
-            check_new_pattern(client, pattern)?;
-        }
         if backlog.is_none() {
             let existing = backlogs.iter().map(|backlog| backlog.name.as_str());
             let mut names: BTreeSet<&str> = existing.chain(reserved.iter().map(Name::as_str)).collect();
@@ -57,7 +54,7 @@ impl Hub {
         Ok(Admitted { name, backlog, reservations })
     }
 
-    /// Waits until the policy no longer allows the client any topic of `pattern`.
+    /// Waits until the policy no longer allows the client to subscribe durably to `pattern`.
     pub(crate) async fn until_forbidden(&self, client: &Client, pattern: &str) -> Forbidden {
         self.until_denied(|| check_rights(client, pattern)).await
     }
@@ -143,24 +140,14 @@ impl Drop for Admitted<'_> {
     }
 }
 
-/// Checks that the client may subscribe durably to some topics of `pattern`. Each message is [checked](may_read) too.
+/// Checks that the client may subscribe durably to `pattern`. Deny rules may overlap it, since each message is
+/// [checked](may_read) too.
 pub(crate) fn check_rights(client: &Client, pattern: &str) -> Result<(), Forbidden> {
-    check_parts(client, pattern, |parts| !parts.is_empty())
-}
-
-/// Checks that allow rules cover all of `pattern`. Deny rules may overlap it.
-fn check_new_pattern(client: &Client, pattern: &str) -> Result<(), Forbidden> {
-    check_parts(client, pattern, |parts| parts.iter().any(|part| part == pattern))
-}
-
-fn check_parts(client: &Client, pattern: &str, suffice: impl Fn(&[String]) -> bool) -> Result<(), Forbidden> {
+    let rights = client.rights();
     for right in [Right::Subscribe, Right::Durable] {
-        let rights = client.rights();
-        if rights.allows(right, pattern) || !suffice(&rights.allowed_parts(right, pattern)) {
-            client.may(right, pattern)?;
-        } else {
-            client.check_access(right, pattern)?;
-        }
+        let is_covered = rights.allows(right, pattern)
+            || rights.allowed_parts(right, pattern).iter().any(|part| part == pattern);
+        if is_covered { client.check_access(right, pattern)? } else { client.may(right, pattern)? }
     }
     Ok(())
 }

@@ -304,8 +304,8 @@ schema! {
 
     /// The outbox and the queues of durable subscriptions.
     durable: DurableSection {
-        /// Maximum disk space for all backlogs on this node. Without a data directory, they are limited to
-        /// 32 MiB of memory.
+        /// Maximum disk space for all backlogs on this node. They use less if the disk is nearly full. Without a data
+        /// directory, they are limited to 32 MiB of memory.
         bytes_max: u64 = size(1 << 16, 1 << 40), Some("1GiB"), Change::Live;
 
         /// Maximum size of one subscription's backlog on this node, so that an absent subscriber cannot use
@@ -419,9 +419,9 @@ schema! {
         /// to `state.memory_max` if that is less.
         disk_max: usize = size(1 << 20, 1 << 40), Some("1073741824"), STARTUP;
 
-        /// Maximum time that a stopping or leaving node spends handing its shared state and retained values
-        /// over to the remaining nodes. Configure your process supervisor to wait 30 s longer than this
-        /// before it kills the process.
+        /// Maximum time that a stopping or leaving node spends handing its shared state, retained values and outbox
+        /// over to the remaining nodes. A gateway first spends up to half as long on its sessions. Configure your
+        /// process supervisor to wait 30 s longer than this before it kills the process.
         handover_timeout: Duration = duration(secs(1), DAY), Some("30s"), Change::Live;
     }
 

@@ -86,7 +86,7 @@ function backlogs({ signal }) {
       { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem' },
       { title: 'Age', show: (row) => (row.age_s ? duration(row.age_s * 1000) : ''), by: (row) => row.age_s ?? 0, kind: 'number', width: '6.5rem', wide: true },
       { title: 'Dropped', show: (row) => (row.dropped ? badge('warning', number(row.dropped)) : 0), by: (row) => row.dropped, kind: 'number', width: '6rem', wide: true },
-      { title: 'State', show: (row) => badge(BACKLOG_TONES[row.state], row.state), by: (row) => row.state, width: '6rem', wide: true },
+      { title: 'State', show: (row) => (row.parked ? badge('warning', 'parked') : badge(BACKLOG_TONES[row.state], row.state)), by: (row) => row.state, width: '6rem', wide: true },
     ]),
     key: (row) => `${row.realm} ${row.name} ${row.node}`,
     filter: 'Filter by subscription, node, pattern',

@@ -49,6 +49,8 @@ const COMMANDS: &[&str] = &[
     "retained a.b",
     "durable list",
     "durable delete none",
+    "durable move none --from node",
+    "durable losses",
     "outbox",
     "outbox discard node none",
     "call x.none",

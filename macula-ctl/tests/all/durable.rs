@@ -166,3 +166,24 @@ fn backlogs_can_be_traced_discarded_and_deleted() {
     assert_eq!(mesh.user.ctl(&delete).code(), 4);
     mesh.user.wait_for(&["--node", "a", "outbox"], "no backlog", |outbox| outbox["backlogs"] == json!([]));
 }
+
+#[test]
+fn a_machine_is_replaced_with_one_command_and_stop_says_what_remains() {
+    let mut mesh = mesh();
+    kill(&mut mesh, "b");
+    publish(&mesh.user, 1);
+    let seed = mesh.node("a").addr();
+    mesh.start("c", Some(seed));
+    let user = &mesh.user;
+    user.wait_for_members("c", 2);
+    let owner = wait_for_outbox(user, 1)["node"].as_str().unwrap().to_owned();
+
+    let left = user.json(&["--node", "a", "leave"]);
+    assert_eq!(left["handover_failure"]["messages"], 1, "{left}");
+    user.json(&["--node", "c", "durable", "move", "archive", "--from", &owner]);
+    user.json(&["--node", "a", "join", &mesh.node("c").addr()]);
+    let subscribe = ["--node", "c", "subscribe", "--durable", "archive", "meter.#", "--count", "1"];
+    assert!(user.stream(&subscribe, "subscribed").rest().contains("meter.hall"));
+    assert_eq!(user.json(&["--node", "a", "outbox", "discard", &owner])["everywhere"], true);
+    assert_eq!(user.json(&["--node", "c", "durable", "losses"]), json!([]));
+}

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use macula::pubsub::Pattern;
+use macula::pubsub::durable::WhenFull;
 use macula::{Error, Realm};
 use macula_proto::report;
 use tokio::time::{MissedTickBehavior, interval};
@@ -44,6 +45,15 @@ pub(super) struct LinkScope {
     /// Prefix added to sent topics.
     pub(super) prefix_there: String,
     pub(super) procedures: Procedures,
+    /// The limit and the policy of this end's queue on disk.
+    pub(super) queue: QueueLimits,
+}
+
+/// The settings of a link's or a bridge's queue that override the node's `[durable]` section.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct QueueLimits {
+    pub(super) bytes_max: Option<u64>,
+    pub(super) when_full: Option<WhenFull>,
 }
 
 impl LinkScope {

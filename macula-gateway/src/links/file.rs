@@ -12,6 +12,7 @@ use std::sync::Arc;
 use macula::config::tls_files::authorities;
 use macula::config::{Kind, Raw, Rule, Value, decoded, expanded};
 use macula::pubsub::Pattern;
+use macula::pubsub::durable::WhenFull;
 use macula::pubsub::spelling::canonical;
 use macula::{Name, Realm};
 use macula_proto::Misspelling;
@@ -22,7 +23,7 @@ use toml::de::{DeString, DeTable, DeValue};
 use super::accept::NAMES_MAX;
 use super::bridges::Bridge;
 use super::calls::Procedures;
-use super::endpoint::LinkScope;
+use super::endpoint::{LinkScope, QueueLimits};
 use super::frame::Hello;
 use super::tls;
 
@@ -72,12 +73,16 @@ pub(super) struct Link {
     fingerprint: Vec<String>,
 }
 
+pub(super) const BACKLOG_BYTES_MAX: (&str, Kind) =
+    ("backlog_bytes_max", Kind::Size { min: 1 << 16, max: 1 << 40 });
+pub(super) const WHEN_FULL: (&str, Kind) = ("when_full", Kind::Choice(&["refuse", "drop-oldest"]));
+
 fn names(each: Rule) -> Kind {
     Kind::List { each, items_min: 0, items_max: NAMES_MAX }
 }
 
 /// Returns the valid keys of a link table, in the order the manual lists them.
-fn keys() -> [(&'static str, Kind); 12] {
+fn keys() -> [(&'static str, Kind); 14] {
     [
         ("url", Kind::Text(URL)),
         ("user", Kind::Text(USER)),
@@ -91,6 +96,8 @@ fn keys() -> [(&'static str, Kind); 12] {
         ("call", names(PROCEDURE)),
         ("prefix", Kind::Text(PREFIX)),
         ("prefix_there", Kind::Text(PREFIX)),
+        BACKLOG_BYTES_MAX,
+        WHEN_FULL,
     ]
 }
 
@@ -360,6 +367,17 @@ impl Values {
         Ok(Some(path))
     }
 
+    pub(super) fn queue_limits(&self) -> QueueLimits {
+        let policy = |word| if word == "refuse" { WhenFull::Refuse } else { WhenFull::DropOldest };
+        QueueLimits {
+            bytes_max: match self.0.get(BACKLOG_BYTES_MAX.0) {
+                Some(Value::Count(bytes)) => Some(*bytes),
+                _ => None,
+            },
+            when_full: self.text(WHEN_FULL.0).map(policy),
+        }
+    }
+
     /// Returns a prefix with its trailing dot, or an empty string.
     fn prefix(&self, key: &str) -> String {
         self.text(key).map(|prefix| format!("{prefix}.")).unwrap_or_default()
@@ -419,7 +437,8 @@ impl Link {
         let sent = values.all("send");
         let received = values.all("receive");
         let fingerprint = vec![format!("{:?}", values.0), format!("{login:?}"), format!("{certificates:?}")];
-        let scope = LinkScope { sent, received, prefix_here, prefix_there, procedures };
+        let scope =
+            LinkScope { sent, received, prefix_here, prefix_there, procedures, queue: values.queue_limits() };
         let realm = values.text("realm").and_then(|realm| realm.parse().ok()).unwrap_or_else(|| here.clone());
         let realm_there = values.text("realm_there").unwrap_or_default().to_owned();
         Ok(Self { name: name.into(), host, port, tls, login, realm, realm_there, scope, files, fingerprint })

@@ -281,6 +281,8 @@ async fn subscribe_durably(
     others: &[Pattern],
 ) -> Result<DurableSubscription, Error> {
     let mut options = SubscribeOptions::default().durable(&link.name)?.with_patterns(others.iter().cloned());
+    options.backlog_bytes_max = link.scope.queue.bytes_max;
+    options.when_full = link.scope.queue.when_full;
     options.user = link.permit.user().map(String::from);
     link.hub.node.subscribe_durable(link.realm.clone(), first.as_str(), options).await
 }

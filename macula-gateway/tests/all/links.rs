@@ -621,7 +621,8 @@ async fn link_falls_back_to_memory_without_the_durable_right() {
     b.allow("subscribe = ['garden.#']");
     b.nth_event("link_not_durable", 1).await;
     b.nth_event("link_up", 2).await;
-    assert_eq!(b.link_queues(), 0);
+    let parked = Vec::from_iter(b.node.operator().backlogs().iter().map(|backlog| backlog.parked.is_some()));
+    assert_eq!(parked, [true], "other nodes may have messages for the queue");
     b.node.publish("garden.pump", "on").await.unwrap();
     assert_eq!(next(&mut here).await, "garden.pump on");
 }

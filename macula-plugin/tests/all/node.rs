@@ -161,12 +161,16 @@ async fn a_plugin_has_only_its_own_rights() {
 }
 
 /// Lets the node do everything, and the plugin `copy` publish on `out` and do what `rules` add.
-fn set_rights(host: &Host, rules: &str) {
+fn policy_with(rules: &str) -> Policy {
     let text = format!(
         "[all_nodes]\npublish = ['#']\nsubscribe = ['#']\ndurable = ['#']\n\
          [user.'plugin:copy']\npublish = ['out']\n{rules}"
     );
-    host.node.operator().set_policy(Some(Policy::parse("test", &text).unwrap()));
+    Policy::parse("test", &text).unwrap()
+}
+
+fn set_rights(host: &Host, rules: &str) {
+    host.node.operator().set_policy(Some(policy_with(rules)));
 }
 
 const ALL_BUT_THE_SECRET: &str =
@@ -187,7 +191,8 @@ async fn a_deny_rule_hides_only_its_topic() {
         host.store("raw.public", "weather").await;
         assert_eq!(next_stored(&mut archive).await, "weather");
         let counts = host.plugins.statuses()["copy"].counts.unwrap();
-        assert_eq!((counts.inputs, counts.dropped), (1, 1));
+        // A durable subscription does not even store the message.
+        assert_eq!((counts.inputs, counts.dropped), (1, u64::from(!durable)));
         assert_eq!(host.plugins.problems(), []);
         host.node.shutdown().await;
     }
@@ -197,16 +202,24 @@ async fn a_deny_rule_hides_only_its_topic() {
 async fn a_plugin_that_loses_its_pattern_keeps_its_backlog() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::start(builder(dir.path(), "a")()).await;
-    let mut archive = host.archive("out").await;
+    drop(host.archive("out").await);
     let mut options = spec("raw.#", "out");
     options.durable = true;
     host.run("copy", forwarder(""), options).await;
-    set_rights(&host, "");
+    host.node.shutdown().await;
+
+    let host = Host::start(builder(dir.path(), "a")().set("plugins.enabled", "false")).await;
     host.store("raw.secret", "code").await;
     host.store("raw.public", "weather").await;
+    host.node.shutdown().await;
+
+    let host = Host::start(builder(dir.path(), "a")().policy(policy_with(""))).await;
+    let mut archive = host.archive("out").await;
+    host.store("raw.public", "published while it is forbidden").await;
     host.wait_warning(r#"lacks `subscribe = ["raw.#"]`"#).await;
     set_rights(&host, ALL_BUT_THE_SECRET);
-    assert_eq!(next_stored(&mut archive).await, "weather");
+    host.store("raw.public", "news").await;
+    assert_eq!([next_stored(&mut archive).await, next_stored(&mut archive).await], ["weather", "news"]);
     host.node.shutdown().await;
 }
 

@@ -216,6 +216,96 @@ async fn dropping_the_oldest_keeps_the_newest_within_either_limit() {
     }
 }
 
+fn add_dropping_reader(store: &Store) -> ReaderId {
+    let reader = add_reader(store);
+    store.ledger().change_destination(reader, |destination| destination.definition.drops_oldest = Some(true));
+    reader
+}
+
+#[tokio::test]
+async fn a_dropping_backlog_makes_room_for_a_refusing_one() {
+    let store = open(&MemoryDisk::simulated(), Limits { bytes_max: 512 * 1024, ..Limits::default() });
+    let (dropping, refusing) = (add_dropping_reader(&store), add_reader(&store));
+    for number in 0..7_000 {
+        assert!(publish(&store, &[if number < 5_000 { dropping } else { refusing }], number));
+        store.commit().unwrap();
+    }
+    assert_eq!(numbers(&store, refusing).len(), 2_000);
+    assert_eq!(numbers(&store, dropping).last(), Some(&4_999));
+    assert!(store.ledger().disk_bytes() < 600 * 1024);
+}
+
+#[tokio::test]
+async fn messages_that_a_refusing_backlog_needs_too_are_not_dropped_in_vain() {
+    let store = open(&MemoryDisk::simulated(), Limits { bytes_max: 512 * 1024, ..Limits::default() });
+    let (dropping, refusing) = (add_dropping_reader(&store), add_reader(&store));
+    (0..5_000).for_each(|number| _ = publish(&store, &[dropping, refusing], number));
+    assert_eq!(numbers(&store, dropping)[0], 0);
+    let ledger = store.ledger();
+    let refusal = |id| ledger.refusal(ledger.reader(id).unwrap());
+    assert_eq!((refusal(dropping), refusal(refusing)), (Some(Refusal::Displaced), Some(Refusal::Log)));
+}
+
+#[tokio::test]
+async fn the_log_never_fills_a_small_disk() {
+    let disk = MemoryDisk::simulated();
+    disk.set_capacity(Some(1 << 20));
+    let store = open(&disk, Limits::default());
+    let (dropping, prompt) = (add_dropping_reader(&store), add_reader(&store));
+    for number in 0..20_000 {
+        assert!(publish(&store, &[dropping, prompt], number));
+        acknowledge_all(&store, prompt);
+        store.commit().unwrap();
+    }
+    assert!((500_000..900_000).contains(&disk.used_bytes()), "{disk:?}");
+
+    // Another program that takes all free space, again and again, does not empty the backlog.
+    let queued = numbers(&store, dropping).len();
+    for number in 0..20 {
+        disk.set_capacity(Some(disk.used_bytes()));
+        publish(&store, &[dropping], number);
+        let _ = sync(&store);
+    }
+    assert!(numbers(&store, dropping).len() > queued * 3 / 4);
+}
+
+#[tokio::test]
+async fn delivered_messages_free_their_space_on_a_disk_that_is_completely_full() {
+    let disk = MemoryDisk::simulated();
+    disk.set_capacity(Some(200 << 20));
+    let store = open(&disk, Limits::default());
+    let reader = add_reader(&store);
+    (0..10_000).for_each(|number| assert!(publish(&store, &[reader], number)));
+    sync(&store).unwrap();
+    store.tick(NOW, false);
+    store.commit().unwrap();
+
+    disk.set_capacity(Some(disk.used_bytes()));
+    let delivered = store.ledger().reader(reader).unwrap().tail;
+    let large = Bytes::from(format!("message {}10000", "0".repeat(600_000)));
+    store.ledger().publish(&[reader], large, None, NOW).unwrap();
+    assert!(sync(&store).is_err() && !publish(&store, &[reader], 0));
+    store.acknowledge(reader, delivered, 0);
+    assert!((0..3).any(|_| sync(&store).is_ok()));
+    assert!(publish(&store, &[reader], 10_001));
+    sync(&store).unwrap();
+    let disk = disk.after_power_cut(&mut StdRng::seed_from_u64(1));
+    assert_eq!(numbers(&open(&disk, Limits::default()), reader), [10_000, 10_001]);
+}
+
+#[tokio::test]
+async fn an_idle_log_gives_its_space_back() {
+    let disk = MemoryDisk::simulated();
+    let store = open(&disk, Limits::default());
+    let reader = add_reader(&store);
+    (0..10_000).for_each(|number| assert!(publish(&store, &[reader], number)));
+    acknowledge_all(&store, reader);
+    sync(&store).unwrap();
+    store.tick(LATER, false);
+    store.commit().unwrap();
+    assert!(disk.used_bytes() < 10_000, "{disk:?}");
+}
+
 #[tokio::test]
 async fn corruption_costs_only_the_damaged_message() {
     // The first is in an old segment and the second in the last one. The third is the very last message.

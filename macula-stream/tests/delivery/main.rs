@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test support code also fails by panicking")]
 
 mod faults;
+mod fleet;
 mod groups;
 mod history;
 mod ids;

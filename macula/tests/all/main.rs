@@ -7,6 +7,7 @@
 #[path = "../processes/mod.rs"]
 mod processes;
 
+mod backlogs;
 mod calls;
 mod closed_mesh;
 mod examples;

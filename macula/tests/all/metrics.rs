@@ -25,7 +25,7 @@ const FAULT_METRICS: &str = "
     membership_suspects membership_syncs_failed
     dht_clock_behind_seconds dht_contacts_crowded dht_contacts_drawn dht_garbage dht_notifies_lapsed dht_overloads dht_peers_hedged
     dht_requests_failed
-    durable_backlogs_full durable_duplicates durable_malformed durable_missed durable_refused
+    durable_backlogs_full durable_backlogs_parked durable_duplicates durable_malformed durable_missed durable_refused
     group_behind group_refused group_sessions_lost group_store_failures group_voters_silent
     pubsub_announce_failures pubsub_duplicates pubsub_group_handovers pubsub_group_missed pubsub_group_unserved pubsub_resent
     pubsub_retained pubsub_retained_failures pubsub_unresolved pubsub_unsupported pubsub_unwanted

@@ -166,7 +166,7 @@ mod in_memory {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unanswered_restart_of_a_stopped_capture_is_repeated() {
+    async fn a_capture_that_is_stopped_while_its_node_is_cut_off_passes_its_messages_on() {
         let folder = tempfile::tempdir().unwrap();
         let network = MemoryNetwork::new(4);
         let (a, b) = pair(&network, |name| Node::builder().data_dir(folder.path().join(name))).await;
@@ -174,14 +174,15 @@ mod in_memory {
         on_b.capture("meter.#").await.unwrap();
         publish(&b, "1").await;
         wait_for_messages(&on_a, &["1"]).await;
-        // The capturing node keeps its subscription, because no further message arrives.
-        on_a.stop_capture().await.unwrap();
 
         network.partition(a.node_id(), b.node_id());
+        on_a.stop_capture().await.unwrap();
         on_b.capture("meter.#").await.unwrap_err();
         b.publish("meter.hall", "2").await.unwrap();
         network.heal_all();
         wait_for_members(&[&a, &b]).await;
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        on_a.capture("meter.#").await.unwrap();
         wait_for_messages(&on_a, &["1", "2"]).await;
     }
 

@@ -13,7 +13,10 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::mapping::{Mapping, Mappings, mesh_name};
 use crate::links::accept::NAMES_MAX;
-use crate::links::file::{Entry, ParseError, REALM, Values, parse_authority, read_password};
+use crate::links::endpoint::QueueLimits;
+use crate::links::file::{
+    BACKLOG_BYTES_MAX, Entry, ParseError, REALM, Values, WHEN_FULL, parse_authority, read_password,
+};
 use crate::links::tls;
 use crate::mqtt::codec::Version;
 use crate::mqtt::topics::is_portable;
@@ -24,7 +27,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const TLS_KEYS: [&str; 4] = ["certificate_file", "client_certificate_file", "client_key_file", "alpn"];
 
 /// The valid keys of a bridge's table, in the order the manual lists them.
-const KEYS: [(&str, Kind); 19] = [
+const KEYS: [(&str, Kind); 21] = [
     ("url", Kind::Text(URL)),
     // Listed for error messages only. `Mapping::read` parses it.
     ("topics", Kind::Flag),
@@ -45,6 +48,8 @@ const KEYS: [(&str, Kind); 19] = [
     ("state_topic", Kind::Text(TOPIC)),
     ("state_topic_there", Kind::Text(TOPIC)),
     ("realm", Kind::Text(REALM)),
+    BACKLOG_BYTES_MAX,
+    WHEN_FULL,
 ];
 
 const URL: Rule = Rule {
@@ -92,6 +97,7 @@ pub(in crate::links) struct Bridge {
     pub(super) state_topic: Option<String>,
     pub(super) state_topic_there: Option<String>,
     pub(super) mappings: Mappings,
+    pub(super) queue: QueueLimits,
     /// All settings and file contents, for detecting changes.
     fingerprint: Vec<String>,
 }
@@ -119,6 +125,7 @@ impl Bridge {
             state_topic: None,
             state_topic_there: None,
             mappings,
+            queue: QueueLimits::default(),
             fingerprint: Vec::new(),
         }
     }
@@ -218,6 +225,7 @@ impl Bridge {
             },
             state_topic: text("state_topic"),
             state_topic_there: text("state_topic_there"),
+            queue: values.queue_limits(),
             ..Self::new(name, host, port, mappings)
         };
         if is_encrypted {

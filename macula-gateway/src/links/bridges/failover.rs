@@ -48,7 +48,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time after which a member that no longer offers the procedure is forgotten. A node that shuts down withdraws the
-/// procedure before it leaves, and must remain a partner so that its backlog can be discarded.
+/// procedure before it leaves, and must remain a partner because it may return with a queue.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a starting node waits for its earlier partners to appear among the members.
@@ -195,7 +195,7 @@ impl Failover {
             role.send_if_modified(|role| std::mem::replace(role, decided) != decided);
             self.responder.progress.exchanged.notify_one();
             if decided == Role::Active {
-                self.release_absent_partners().await;
+                self.forget_absent_partners();
             }
             rounds += 1;
             if rounds.is_multiple_of(SAVE_ROUNDS) || self.partners.len() != partners {
@@ -307,9 +307,8 @@ impl Failover {
         }
     }
 
-    /// Forgets the absent partners that have no queue. Discards a full backlog for the others, which would stop this
-    /// node's publishers although its own queue takes the same messages.
-    async fn release_absent_partners(&mut self) {
+    /// Forgets the absent partners that have no queue.
+    fn forget_absent_partners(&mut self) {
         let members = self.members();
         if self.partners.keys().all(|id| members.contains(id)) {
             return;
@@ -319,13 +318,6 @@ impl Failover {
         backlogs.retain(|backlog| backlog.realm == *realm && backlog.name == *name);
         self.partners
             .retain(|id, _| members.contains(id) || backlogs.iter().any(|backlog| backlog.owner == *id));
-        for backlog in backlogs {
-            let is_absent = self.partners.contains_key(&backlog.owner) && !backlog.is_active;
-            if is_absent && backlog.is_full && backlog.messages > 0 {
-                // The next round retries after a failure.
-                let _ = hub.node.operator().discard_backlog(realm.clone(), backlog.owner, name).await;
-            }
-        }
     }
 
     async fn save(&mut self) {

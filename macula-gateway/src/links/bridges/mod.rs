@@ -67,6 +67,7 @@ impl RunningBridge {
         let scope = LinkScope {
             sent: bridge.mappings.patterns(|mapping| mapping.is_out),
             received: bridge.mappings.patterns(|mapping| mapping.is_in),
+            queue: bridge.queue,
             ..LinkScope::default()
         };
         let context = Arc::new(LinkContext {

@@ -191,3 +191,14 @@ async fn a_position_in_a_deleted_subscription_does_not_acknowledge_its_successor
     assert!(batch["lost"] == 0 && batch["messages"][0]["payload"] == "c", "{batch}");
     assert_eq!(ask(&format!("&after={}", batch["after"])).await.json()["messages"], json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deny_rule_hides_only_its_topic_from_a_consumer() {
+    let gateway = start().await;
+    allow_durable(&gateway, r#"["meter.#"]"#).await;
+    let (mut client, _) = subscribe(&gateway, "meter.*", 0).await;
+    allow_durable(&gateway, "[\"meter.#\"]\n[all_users]\ndeny_subscribe = [\"meter.safe\"]").await;
+    publish(&gateway, "meter.safe", &["secret"]).await;
+    publish(&gateway, "meter.hall", &["a"]).await;
+    expect(&mut client, 1, "a").await;
+}

@@ -190,12 +190,17 @@ async fn changes_made_while_the_node_was_stopped_apply_to_stored_sessions() {
     file.set("dora", "other").unwrap();
     let restarted = builder(directory.path()).set("gateway.anonymous", "never").policy(narrow);
     let gateway = Gateway::start(restarted).await;
-    assert_eq!(gateway.users(), ["anna", "dora"]);
-    for session in gateway.node.operator().gateway().unwrap().clients() {
-        assert_eq!((session.subscriptions, session.queued), (1, 1));
+    // A setting or a policy may be a mistake, so it deletes nothing while the client is away.
+    assert_eq!(gateway.users(), ["anna", "anonymous", "dora"]);
+    gateway.publish("secret.later").await;
+    let hooks = gateway.node.operator().gateway().unwrap();
+    for session in hooks.clients() {
+        assert_eq!((session.subscriptions, session.queued), (2, 2));
     }
+    assert!(hooks.troubles().iter().any(|(message, _)| message.contains("is parked")));
     let mut anna = persistent("anna").to(&gateway).await;
     assert_eq!(anna.topic().await, "public/news");
+    assert_eq!(gateway.node.operator().losses()[0].messages, 1);
     assert_eq!(anna.try_subscribe("secret/#").await, NOT_AUTHORIZED);
 
     // Ending a session publishes its will, if it still has one.
