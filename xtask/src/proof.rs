@@ -3,6 +3,7 @@
 //! ```text
 //!   proof ──┬─► crashes ────────────────────► chaos            node processes are killed
 //!           ├─► partition, loss, slow ──────► mesh ► network   a relay partitions, drops and delays packets
+//!           ├─► backlogs                                       `cargo xtask torture backlogs`
 //!           ├─► load ───────────────────────► rig              `macula_ctl bench` and the simulator
 //!           ├─► full_size                                      the tests, with more seeds and nodes
 //!           └─► growth ─► jobs, drawing ────► mesh, usage      resource usage at ten times the size
@@ -30,6 +31,7 @@ use clap::ValueEnum;
 
 use crate::command::target;
 use crate::figure::Figure;
+use crate::tools;
 use rig::Rig;
 
 #[derive(clap::Args)]
@@ -60,6 +62,8 @@ enum Scenario {
     Loss,
     /// Deadlines hold on a slow network
     Slow,
+    /// Every loss is counted while machines are replaced and backlogs fill up (simulated)
+    Backlogs,
     /// 10,000 messages a second
     Messages,
     /// 5,000 calls a second
@@ -108,6 +112,10 @@ impl Scenario {
             Self::Partition => partition::run(rig),
             Self::Loss => loss::run(rig),
             Self::Slow => slow::run(rig),
+            Self::Backlogs => {
+                let arguments = ["backlogs", "--seeds", "1..31", "--rounds", "2"].map(String::from);
+                tools::run(root, "release", "macula-torture", &arguments).map(|()| Vec::new())
+            }
             Self::Messages => load::messages(rig),
             Self::Calls => load::calls(rig),
             Self::Hops => load::hops(rig),

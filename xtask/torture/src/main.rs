@@ -14,8 +14,10 @@
 //! effective faults and leader changes. A run fails if any of these counts is zero, or if an injected bug
 //! goes undetected.
 //!
-//! The [`sessions`] subcommand tests MQTT sessions instead.
+//! The [`sessions`] subcommand tests MQTT sessions instead, and [`backlogs`] accounts for every acknowledged
+//! message while machines are replaced and backlogs fill up.
 
+mod backlogs;
 mod bug;
 mod check;
 mod clock;
@@ -56,6 +58,8 @@ struct Arguments {
 enum Command {
     /// Run MQTT clients against simulated gateways under faults, and verify what they receive
     Sessions(sessions::Options),
+    /// Replace and retire simulated machines and fill backlogs, and verify that every loss is counted
+    Backlogs(backlogs::Options),
     /// Run a single node with its workload
     #[command(hide = true)]
     Node(node::Options),
@@ -65,6 +69,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let outcome = match arguments.command {
         Some(Command::Sessions(options)) => sessions::run(&options),
+        Some(Command::Backlogs(options)) => backlogs::run(&options),
         Some(Command::Node(options)) => node::run(options),
         None => driver::run(&arguments.options),
     };

@@ -11,12 +11,12 @@
 
 mod check;
 mod client;
-mod cluster;
+pub(crate) mod cluster;
 mod explain;
 mod facts;
 mod faults;
-mod history;
-mod session;
+pub(crate) mod history;
+pub(crate) mod session;
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -105,10 +105,15 @@ impl FormatTime for VirtualTime {
 
 /// Runs all seeds. Fails on a violation, or if too little happened for the result to be meaningful.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
+    init_logging();
+    simulated::run_seeds(options.seeds.clone(), options.jobs, |seed| run_seed(seed, options))
+}
+
+/// Prints the nodes' logs with virtual times, if `RUST_LOG` is set.
+pub(crate) fn init_logging() {
     if let Ok(filter) = EnvFilter::try_from_default_env() {
         tracing_subscriber::fmt().with_env_filter(filter).with_timer(VirtualTime).with_ansi(false).init();
     }
-    simulated::run_seeds(options.seeds.clone(), options.jobs, |seed| run_seed(seed, options))
 }
 
 async fn run_seed(seed: u64, options: &Options) -> Report {

@@ -24,6 +24,13 @@ fn skipped_fsync_is_detected() {
 }
 
 #[test]
+fn every_loss_is_counted_while_machines_are_replaced() {
+    // Seed 3 has no low limit on its nodes, so its sessions must lose nothing.
+    let run = torture(&["backlogs", "--seeds", "3..4", "--faults", "replace-cut-off,retire,move"]);
+    assert!(run.status.success() && !printed(&run).contains("panicked"), "{}", printed(&run));
+}
+
+#[test]
 fn mqtt_sessions_keep_their_guarantees_under_all_faults() {
     let run = torture(&["sessions", "--seeds", "1..3", "--seconds", "30", "--jobs", "2"]);
     // A panic in a gateway's task does not end the process.

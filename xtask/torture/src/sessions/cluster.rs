@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use macula::Node;
+use macula::{Node, NodeBuilder};
 use macula_gateway::testing::{TestGateway, TestMesh};
 use macula_proto::NodeId;
 use macula_transport::memory::{Faults, MemoryNetwork};
@@ -14,10 +14,11 @@ use tokio::io::DuplexStream;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     mesh: TestMesh,
     sites: RefCell<Vec<Site>>,
     directory: TempDir,
+    settings: Vec<(&'static str, &'static str)>,
 }
 
 #[derive(Default)]
@@ -36,51 +37,81 @@ struct Running {
 
 impl Cluster {
     /// Creates a cluster of `size` gateways, none of which is running.
-    pub(super) fn new(seed: u64, size: usize) -> Self {
+    pub(crate) fn new(seed: u64, size: usize) -> Self {
         let mesh = TestMesh::new(seed);
         mesh.network().set_faults(Faults::lan());
         let sites = RefCell::new((0..size).map(|_| Site::default()).collect());
-        Self { mesh, sites, directory: tempfile::tempdir().expect("a temporary directory") }
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        Self { mesh, sites, directory, settings: Vec::new() }
     }
 
-    pub(super) fn size(&self) -> usize {
+    /// Sets configuration keys for all nodes.
+    pub(crate) fn with_settings(self, settings: Vec<(&'static str, &'static str)>) -> Self {
+        Self { settings, ..self }
+    }
+
+    /// Adds a gateway that is not running, and returns its index.
+    pub(crate) fn add(&self) -> usize {
+        self.sites.borrow_mut().push(Site::default());
+        self.size() - 1
+    }
+
+    pub(crate) fn size(&self) -> usize {
         self.sites.borrow().len()
     }
 
-    pub(super) fn network(&self) -> &MemoryNetwork {
+    pub(crate) fn network(&self) -> &MemoryNetwork {
         self.mesh.network()
     }
 
     /// Returns the node ids of the selected gateways, except those that have never started.
-    pub(super) fn ids(&self, is_selected: impl Fn(usize) -> bool) -> Vec<NodeId> {
+    pub(crate) fn ids(&self, is_selected: impl Fn(usize) -> bool) -> Vec<NodeId> {
         let sites = self.sites.borrow();
         (0..sites.len()).filter(|index| is_selected(*index)).filter_map(|index| sites[index].id).collect()
     }
 
-    pub(super) fn running(&self) -> Vec<usize> {
+    pub(crate) fn running(&self) -> Vec<usize> {
         let sites = self.sites.borrow();
         (0..sites.len()).filter(|index| sites[*index].running.is_some()).collect()
     }
 
     /// Returns whether each running gateway knows all the other running ones, as members and as gateways.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
+        self.is_whole_with(0)
+    }
+
+    /// Like [`is_whole`](Self::is_whole), in a mesh that also has `plain_nodes` without a gateway.
+    pub(crate) fn is_whole_with(&self, plain_nodes: usize) -> bool {
         let count = self.running().len();
         let sites = self.sites.borrow();
         sites.iter().filter_map(|site| site.running.as_ref()).all(|Running { gateway, .. }| {
-            gateway.other_gateways() + 1 == count && gateway.node().members().len() == count
+            gateway.other_gateways() + 1 == count && gateway.node().members().len() == count + plain_nodes
         })
     }
 
     /// Opens a connection if the gateway is running. The caller must not use it once the token is cancelled.
-    pub(super) fn connect(&self, index: usize) -> Option<(DuplexStream, CancellationToken)> {
+    pub(crate) fn connect(&self, index: usize) -> Option<(DuplexStream, CancellationToken)> {
         let sites = self.sites.borrow();
         let running = sites[index].running.as_ref()?;
         Some((running.gateway.connect(), running.exited.clone()))
     }
 
+    /// Returns a running gateway's node. The caller must not use it once the token is cancelled.
+    pub(crate) fn node(&self, index: usize) -> Option<(Node, CancellationToken)> {
+        let sites = self.sites.borrow();
+        let running = sites[index].running.as_ref()?;
+        Some((running.gateway.node().clone(), running.exited.clone()))
+    }
+
+    /// Starts a node without a gateway, which the caller must shut down. It is always eligible as a voter.
+    pub(crate) async fn start_plain_node(&self, name: &str) -> Node {
+        let builder = self.builder(name, self.directory.path().join(name)).set("platform.eligible", "true");
+        Box::pin(self.mesh.node(builder.listen("10.0.1.1:4000"))).await
+    }
+
     /// Starts a gateway that is not running, and returns its node id.
-    pub(super) async fn start(&self, index: usize) -> NodeId {
-        let builder = Node::builder().name(&format!("g{index}")).data_dir(self.data_dir(index));
+    pub(crate) async fn start(&self, index: usize) -> NodeId {
+        let builder = self.builder(&format!("g{index}"), self.data_dir(index));
         let builder = builder.listen(&format!("10.0.0.{}:4000", index + 1));
         let gateway = Box::pin(self.mesh.gateway(builder)).await;
         let id = gateway.node().node_id();
@@ -91,7 +122,7 @@ impl Cluster {
     }
 
     /// Stops a gateway as SIGKILL would: no peer, client or later incarnation sees the effects of its shutdown.
-    pub(super) async fn kill(&self, index: usize) {
+    pub(crate) async fn kill(&self, index: usize) {
         wait_for_disks().await;
         let Some(running) = self.take(index) else { return };
         running.exited.cancel();
@@ -100,7 +131,7 @@ impl Cluster {
     }
 
     /// Stops a gateway gracefully.
-    pub(super) async fn shut_down(&self, index: usize) {
+    pub(crate) async fn shut_down(&self, index: usize) {
         let Some(running) = self.take(index) else { return };
         running.gateway.node().shutdown().await;
         // Free the address even if a task still holds the transport.
@@ -108,6 +139,11 @@ impl Cluster {
         running.exited.cancel();
         wait_for_disks().await;
         self.copy_data_dir(index);
+    }
+
+    fn builder(&self, name: &str, data_dir: PathBuf) -> NodeBuilder {
+        let builder = Node::builder().name(name).data_dir(data_dir);
+        self.settings.iter().fold(builder, |builder, (key, value)| builder.set(key, *value))
     }
 
     fn take(&self, index: usize) -> Option<Running> {

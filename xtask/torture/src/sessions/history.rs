@@ -17,8 +17,13 @@ thread_local! {
 }
 
 /// Returns the virtual time since the start of the run.
-pub(super) fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     START.get().map_or(Duration::ZERO, |start| start.elapsed())
+}
+
+/// Resets this thread's [`now`] to zero.
+pub(crate) fn start_clock() {
+    START.set(Some(Instant::now()));
 }
 
 /// A numbered message. Its text form is its payload.
@@ -145,7 +150,7 @@ pub(super) struct Recorder(Rc<RefCell<History>>);
 impl Recorder {
     /// Creates an empty history, and resets this thread's [`now`] to zero.
     pub(super) fn start() -> Self {
-        START.set(Some(Instant::now()));
+        start_clock();
         Self(Rc::default())
     }
 

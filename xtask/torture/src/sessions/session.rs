@@ -7,8 +7,8 @@ use macula_gateway::testing::probe::{block, text};
 use super::client::PROFILES;
 use super::history::{Event, MessageId, Recorder};
 
-const PUBLISH: u8 = 0x30;
-const PUBACK: u8 = 0x40;
+pub(crate) const PUBLISH: u8 = 0x30;
+pub(crate) const PUBACK: u8 = 0x40;
 const PUBREC: u8 = 0x50;
 const PUBREL: u8 = 0x62;
 const PUBCOMP: u8 = 0x70;
@@ -20,7 +20,7 @@ const DUP: u8 = 0b1000;
 const RETAIN: u8 = 0b1;
 
 /// The lowest reason code that reports a failure.
-const FAILURE: u8 = 0x80;
+pub(crate) const FAILURE: u8 = 0x80;
 
 /// Number of topics over which a publisher spreads its messages.
 const TOPICS: u32 = 3;
@@ -39,16 +39,16 @@ impl Packet {
 }
 
 /// A received PUBLISH.
-pub(super) struct Publish {
+pub(crate) struct Publish {
     pub(super) topic: String,
-    pub(super) payload: String,
+    pub(crate) payload: String,
     qos: u8,
-    packet_id: u16,
+    pub(crate) packet_id: u16,
 }
 
 impl Publish {
     /// Returns `None` for other packets and malformed ones.
-    pub(super) fn parse(packet: &[u8], level: u8) -> Option<Self> {
+    pub(crate) fn parse(packet: &[u8], level: u8) -> Option<Self> {
         let (&first, rest) = packet.split_first().filter(|(first, _)| **first & 0xF0 == PUBLISH)?;
         let qos = (first >> 1) & 0b11;
         let (_, body) = split_varint(rest)?;
