@@ -9,7 +9,7 @@
 //! The owner and each replica spill independently, and snapshots contain only the queue. A gateway that comes later
 //! [copies](super::spill_copy) the spill. Duplicates are detected when a message moves to the queue.
 //!
-//! When the spill has used up its quota, the oldest messages of the queue make room.
+//! When the spill has used up its quota, or the disk is nearly full, the oldest messages of the queue make room.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -36,6 +36,9 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Upper bound on what the topic and the headers add to the payload of an entry.
 const ENTRY_MARGIN_BYTES: usize = 32 * 1024;
+
+/// Backlog size up to which an offline client loses nothing to a disk that is nearly full.
+const PROTECTED_BYTES: u64 = 64 * 1024;
 
 /// The part of a session's queue that is only on disk.
 #[derive(Debug)]
@@ -167,15 +170,19 @@ impl State {
 
     fn spill_with(&mut self, writer: &SessionWriter, incoming: Incoming, message: &Message) -> bool {
         let entry = SpillEntry::new(incoming.clone());
-        if self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_err() {
-            if !self.spill.is_in_use() {
-                return self.replace_oldest(incoming, message);
-            }
+        let has_quota = self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_ok();
+        if !has_quota && !self.spill.is_in_use() {
+            return self.replace_oldest(incoming, message);
+        }
+        if !has_quota || self.is_short_of_disk() {
             while self.spill.cursor.freed_bytes < entry.size() {
                 let Some(bytes) = self.drop_oldest() else { return false };
                 self.spill.cursor.freed_bytes += bytes;
             }
             self.spill.cursor.freed_bytes -= entry.size();
+            if !self.spill.is_in_use() && self.queue_anyway(incoming, message) {
+                return true;
+            }
         }
         let spill = &mut self.spill;
         if spill.is_empty() && spill.cursor.refill_at.is_some() {
@@ -193,13 +200,33 @@ impl State {
     /// Queues a message in place of the oldest ones, for a session that gets no disk space at all.
     fn replace_oldest(&mut self, incoming: Incoming, message: &Message) -> bool {
         while self.drop_oldest().is_some() {
-            if let Pushed::Queued { evicted, .. } = self.queue.offer(incoming.clone(), Admission::Queue) {
-                self.lose(evicted);
-                self.store_newest(message.is_awaited().then(|| message.clone()));
+            if self.queue_anyway(incoming.clone(), message) {
                 return true;
             }
         }
         false
+    }
+
+    /// Queues a message if the queue's own limits allow it, and returns whether the session has it.
+    fn queue_anyway(&mut self, incoming: Incoming, message: &Message) -> bool {
+        let promised = message.is_awaited().then(|| message.clone());
+        match self.queue.offer(incoming, Admission::Queue) {
+            Pushed::Refused => return false,
+            Pushed::Known => self.writer.iter().zip(promised).for_each(|(writer, it)| writer.promise(it)),
+            Pushed::Queued { evicted, .. } => {
+                self.lose(evicted);
+                self.store_newest(promised);
+            }
+        }
+        true
+    }
+
+    /// Returns whether the backlog must not grow, because its client is offline and the disk is nearly full.
+    pub(super) fn is_short_of_disk(&self) -> bool {
+        self.attachment.is_none()
+            && self.writer.as_ref().is_some_and(|writer| writer.headroom_bytes() == 0 && writer.is_writable())
+            && self.queue.bytes() as u64 + self.spill.bytes() >= PROTECTED_BYTES
+            && !self.refuses_when_full()
     }
 
     pub(super) fn refuses_when_full(&self) -> bool {
@@ -354,12 +381,9 @@ impl Session {
         let Some(writer) = &state.writer else { return state.is_catching_up() };
         let has_quota =
             state.spill.charge.account().has_room(state.spill.quota_for(bytes + ENTRY_MARGIN_BYTES));
-        if has_quota {
-            return !writer.is_writable();
-        }
         // The oldest messages can make room only once they are in the queue, which a burst would otherwise empty.
-        let is_refilling = state.spill.cursor.refill_at.is_none() && writer.is_writable();
-        is_refilling || state.is_catching_up()
+        let is_refilling = state.spill.cursor.refill_at.is_none();
+        !writer.is_writable() || (!has_quota && (is_refilling || state.is_catching_up()))
     }
 
     /// Waits until the client has completed a tenth of its queue, or is no longer expected to.
