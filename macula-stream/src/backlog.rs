@@ -129,14 +129,16 @@ impl Backlog {
     pub fn remedy(&self) -> String {
         let Self { name, owner, .. } = self;
         let id = owner.short();
-        let discard = format!("drop the backlog with `macula_ctl durable delete {name} --owner {id}`");
+        let realm =
+            if self.realm == Realm::default() { String::new() } else { format!(" --realm {}", self.realm) };
+        let discard = format!("drop the backlog with `macula_ctl durable delete {name} --owner {id}{realm}`");
         match self.parked {
             Some(Parked::Forbidden) => {
                 format!("grant `subscribe` and `durable` for its topics, or {discard}")
             }
             Some(Parked::Unknown) => format!("create the subscription on that node again, or {discard}"),
             Some(Parked::Stopped) => format!("capture into the log again, or {discard}"),
-            None => remedy(name, owner),
+            None => remedy(name, owner, &realm),
         }
     }
 }

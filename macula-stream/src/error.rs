@@ -46,7 +46,7 @@ pub enum DurableError {
         "the backlog of durable subscription `{name}` on node {} is full: {}, or raise `durable.backlog_bytes_max` \
          and `durable.bytes_max` if the disk has room",
         owner.short(),
-        remedy(name, owner)
+        remedy(name, owner, "")
     )]
     BacklogFull {
         /// The subscription's name.

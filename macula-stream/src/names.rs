@@ -12,18 +12,23 @@ pub const CAPTURE_PREFIX: &str = "_capture.";
 /// Prefix of the subscriptions of links and bridges, which drop their oldest messages by default.
 pub const LINK_PREFIX: &str = "macula-link.";
 
-/// Returns the advice for an operator whose backlog `name` of node `owner` does not drain.
-pub(crate) fn remedy(name: &str, owner: &NodeId) -> String {
+/// Returns the advice for an operator whose backlog `name` of node `owner` does not drain. `realm` is the flag that
+/// selects its realm, if one is needed.
+pub(crate) fn remedy(name: &str, owner: &NodeId, realm: &str) -> String {
     let owner = owner.short();
     if let Some(log) = name.strip_prefix(CAPTURE_PREFIX) {
-        format!("restore its node and its log's quorum, or end it with `macula_ctl log stop-capture {log}`")
+        format!(
+            "restore its node and its log's quorum, or end it with `macula_ctl log stop-capture {log}{realm}`"
+        )
     } else if name == GATEWAY_SUBSCRIPTION {
         format!("start that gateway, or retire it with `macula_ctl outbox discard {owner}`")
     } else if name.starts_with(LINK_PREFIX) {
         format!(
-            "restore the link, or delete its queue with `macula_ctl durable delete {name} --owner {owner}`"
+            "restore the link, or delete its queue with `macula_ctl durable delete {name} --owner {owner}{realm}`"
         )
     } else {
-        format!("start its consumer, or delete it with `macula_ctl durable delete {name} --owner {owner}`")
+        format!(
+            "start its consumer, or delete it with `macula_ctl durable delete {name} --owner {owner}{realm}`"
+        )
     }
 }

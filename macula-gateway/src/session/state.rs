@@ -470,7 +470,7 @@ impl State {
         let position = incoming.message.position.filter(|_| quality > Quality::AtMostOnce);
         let is_shared = incoming.message.mesh_group().is_some();
         let spare = may_spill.then(|| incoming.clone());
-        let pushed = match may_spill && self.spill.is_in_use() {
+        let pushed = match may_spill && (self.spill.is_in_use() || self.is_short_of_disk()) {
             true => Pushed::Refused,
             false => self.queue.offer(incoming, self.admission()),
         };

@@ -13,7 +13,7 @@ const ANNOUNCED_EXPIRY_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// The checks of one session. Each returns the rest of a sentence about its backlog, and has a fix.
 const PROBLEMS: [(fn(&State) -> Option<String>, &str); 3] = [
     (parked, "grant its user `subscribe` again before the client connects"),
-    (filling, "connect the client, raise `gateway.queue_disk_bytes_max`"),
+    (filling, "connect the client, raise `gateway.queue_disk_bytes_max`, free disk space"),
     (expiring, "connect the client"),
 ];
 
@@ -50,10 +50,15 @@ fn parked(state: &State) -> Option<String> {
 }
 
 fn filling(state: &State) -> Option<String> {
-    // The queue in memory has filled first, and counts for the rate.
-    let bytes = state.spill.bytes();
-    let queue_bytes = bytes / state.spill.messages().max(1) * state.queue.len() as u64;
-    fill_forecast(queue_bytes + bytes, queue_bytes + state.spill.bytes_max(), state.since.elapsed())
+    let spilled = state.spill.bytes();
+    // Count the queue in the same unit as the spill, if there is one.
+    let queued = spilled.checked_div(state.spill.messages()).map(|each| each * state.queue.len() as u64);
+    let used = queued.unwrap_or(state.queue.bytes() as u64) + spilled;
+    // A message takes about twice its size in the file.
+    let headroom = state.writer.as_ref().map_or(u64::MAX, |writer| writer.headroom_bytes() / 2);
+    let left = state.spill.bytes_max().saturating_sub(spilled).min(headroom);
+    fill_forecast(used, used + left, state.since.elapsed())
+        .filter(|_| spilled > 0 || state.attachment.is_none())
 }
 
 fn expiring(state: &State) -> Option<String> {

@@ -17,7 +17,18 @@ const MARGIN_BYTES: u64 = 256 * 1024;
 /// Free space at which any batch is tried. The estimate counts a message once for each of its sessions.
 const AMPLE_BYTES: u64 = 32 * 1024 * 1024;
 
+/// Maximum space that the backlogs of offline clients leave free, so that the disk keeps working for the others.
+const DISK_MARGIN_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
 impl Writer {
+    /// Returns by how much the backlogs of offline clients may grow. They leave a quarter of the space that the file could
+    /// use, up to [`DISK_MARGIN_BYTES_MAX`].
+    pub(super) fn headroom_bytes(&self) -> u64 {
+        let Some(free) = self.spare.free_bytes() else { return u64::MAX };
+        let available = free.saturating_add(self.path.metadata().map_or(0, |file| file.len()));
+        free.saturating_sub((available / 4).min(DISK_MARGIN_BYTES_MAX))
+    }
+
     /// Commits a batch, unless the disk is known to lack the space.
     pub(super) fn write_if_room(&mut self, batch: &mut Pending) -> Result<Pages, OpenError> {
         self.is_waiting = self.is_full && !batch.is_closing && !self.spare.refill_leaving(batch.disk_bytes());

@@ -169,6 +169,11 @@ impl SessionWriter {
         self.shared.is_writable()
     }
 
+    /// Returns the disk space by which the backlogs of offline clients may still grow.
+    pub(crate) fn headroom_bytes(&self) -> u64 {
+        self.shared.headroom_bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Marks a delivery as received by the client but not yet completed.
     pub(crate) fn received(&self, number: u64) {
         self.shared.change(|pending| pending.receive((self.session, number)));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{mem, thread};
@@ -65,6 +65,8 @@ pub(super) struct Shared {
     has_failed: AtomicBool,
     /// The cause of that failure.
     failure: Mutex<Option<String>>,
+    /// See [`Writer::headroom_bytes`]. Updated after each batch, and while idle.
+    pub(super) headroom_bytes: AtomicU64,
 }
 
 /// The changes since the last batch.
@@ -149,7 +151,8 @@ pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Vec<LoadedSession>), Ope
 impl Shared {
     fn start(mut writer: Writer) -> Result<Arc<Self>, Error> {
         let pending = Mutex::new(Pending { number: 1, ..Pending::default() });
-        let shared = Arc::new(Self { pending, ..Self::default() });
+        let shared =
+            Arc::new(Self { pending, headroom_bytes: writer.headroom_bytes().into(), ..Self::default() });
         #[cfg(feature = "testing")]
         if crate::testing::simulated_time().is_some() {
             tokio::spawn(boxed(simulated::write_batches(shared.clone(), writer)));
@@ -164,6 +167,7 @@ impl Shared {
                     Next::Close => break,
                 }
                 writer.shrink();
+                served.headroom_bytes.store(writer.headroom_bytes(), Relaxed);
                 if writer.is_failing {
                     served.wait_for_retry(writer.is_waiting && writer.database.is_some());
                 }

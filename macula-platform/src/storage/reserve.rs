@@ -56,6 +56,11 @@ impl SpareSpace {
         true
     }
 
+    /// Returns the free space on the disk, if it is known.
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.0.free().ok()
+    }
+
     /// Releases the space. Returns `false` if none was reserved.
     pub fn release(&self) -> bool {
         self.0.held() > 0 && self.0.hold(0).is_ok()

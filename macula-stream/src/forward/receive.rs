@@ -115,21 +115,24 @@ impl<'a> Receiver<'a> {
             patterns: Mutex::default(),
             rights: Mutex::default(),
         };
-        receiver.is_allowed().then_some(receiver)
+        receiver.update_patterns();
+        (receiver.is_subscription_allowed() && receiver.may_publish_any()).then_some(receiver)
     }
 
-    /// Returns `false` if the policy forbids the subscription altogether, or forbids the peer to publish any of its topics.
-    /// The peer then keeps its backlog.
-    fn is_allowed(&self) -> bool {
-        self.update_patterns();
+    /// Returns `false` if the policy forbids the subscription altogether. The peer then keeps its backlog.
+    fn is_subscription_allowed(&self) -> bool {
+        self.rights.lock().refresh(self.shared, self.reader).is_ok()
+    }
+
+    /// Returns `false` if the policy forbids the peer to publish any of the subscription's topics. It then keeps its backlog.
+    fn may_publish_any(&self) -> bool {
         let may_publish = |pattern: &String| {
             let access =
                 Access { peer: self.from, realm: &self.realm, action: Action::PublishWithin(pattern) };
             self.shared.gate.check_further(access).is_ok()
         };
         let patterns = &self.patterns.lock().0;
-        self.rights.lock().refresh(self.shared, self.reader).is_ok()
-            && (self.is_predecessor || patterns.is_empty() || patterns.iter().any(may_publish))
+        self.is_predecessor || patterns.is_empty() || patterns.iter().any(may_publish)
     }
 
     pub(super) async fn wait_for_room(&self) -> Result<(), SessionError> {
@@ -168,11 +171,16 @@ impl<'a> Receiver<'a> {
     /// Stores the new entries of a batch. Returns `false`, and stores nothing, if the queue is full.
     pub(super) fn store_entries(&self, entries: Vec<wire::DurableEntry>) -> Result<bool, SessionError> {
         let Shared { store, metrics, clock, events, .. } = self.shared;
-        if !self.is_allowed() {
+        self.update_patterns();
+        if !self.is_subscription_allowed() {
             return Err(SessionError::Refused);
         }
         let bytes = entries.iter().map(|entry| entry.message.len()).max().unwrap_or(0);
         let checked: Vec<_> = entries.into_iter().map(|entry| (self.check(&entry), entry)).collect();
+        if checked.iter().any(|(checked, _)| matches!(checked, Checked::Rejected)) && !self.may_publish_any()
+        {
+            return Err(SessionError::Refused);
+        }
         let now = clock.unix();
         let mut missed = 0;
         let mut ledger = store.ledger();

@@ -44,19 +44,15 @@ pub(super) fn order(action: DurableAction, owner: &NodeId, subscription: u64) ->
 }
 
 /// Returns this node's current orders, followed by `new`, without those that are void or no longer fit.
-pub(super) fn own_orders(table: &Table, me: &NodeId, new: &[DurableOrder]) -> Vec<DurableOrder> {
-    let versions = table.versions();
-    let is_void = |order: &DurableOrder| {
-        order.action() == DurableAction::Discard
-            && versions.get(&order.owner).is_none_or(|version| *version > order.owner_version)
-    };
+pub(super) fn own_orders(shared: &Shared, table: &Table, new: &[DurableOrder]) -> Vec<DurableOrder> {
+    let me = &shared.me;
     let mut orders = table.get(me).map(|own| own.list.orders.clone()).unwrap_or_default();
     for order in new {
         if !orders.contains(order) {
             orders.push(*order);
         }
     }
-    orders.retain(|order| !is_void(order));
+    orders.retain(|order| !is_void(shared, table, order));
     // The orders that an operator has given about other nodes are the last to go.
     let me = node_key(me.as_bytes());
     let is_routine = |order: &DurableOrder| order.owner == me || order.action() == DurableAction::Adopt;
@@ -67,15 +63,22 @@ pub(super) fn own_orders(table: &Table, me: &NodeId, new: &[DurableOrder]) -> Ve
     orders
 }
 
+/// Returns whether an order discards the backlogs for a node that has returned or is forgotten. A node of an older
+/// release does not dispute the order, so its issuer has to withdraw it.
+pub(super) fn is_void(shared: &Shared, table: &Table, order: &DurableOrder) -> bool {
+    order.action() == DurableAction::Discard
+        && table.by_key(order.owner).is_none_or(|announcement| {
+            announcement.list.version > order.owner_version || shared.liveness.is_present(&announcement.owner)
+        })
+}
+
 /// Returns the [keys](node_key) of the nodes whose sessions have moved to `gateway`, directly or through others.
 /// The search does not continue beyond the nodes in `ends`.
 pub(super) fn adopted_by(table: &Table, gateway: &NodeId, ends: &BTreeSet<u64>) -> BTreeSet<u64> {
-    let lists: BTreeMap<u64, &[DurableOrder]> =
-        table.iter().map(|it| (it.key(), &it.list.orders[..])).collect();
     let mut adopted = BTreeSet::new();
     let mut pending = vec![node_key(gateway.as_bytes())];
     while let Some(node) = pending.pop() {
-        let orders = lists.get(&node).copied().unwrap_or_default().iter();
+        let orders = table.by_key(node).into_iter().flat_map(|announcement| &announcement.list.orders);
         let sources = orders.filter(|order| order.action() == DurableAction::Adopt).map(|order| order.owner);
         pending.extend(sources.filter(|source| adopted.insert(*source) && !ends.contains(source)));
     }

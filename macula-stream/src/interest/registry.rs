@@ -9,7 +9,7 @@ use macula_proto::wire::{DurableAction, DurableOrder};
 use macula_proto::{Key, Name, NodeId, Realm, wire};
 use prost::Message as _;
 
-use super::orders::{order, own_orders};
+use super::orders::{is_void, order, own_orders};
 use super::table::{Announcement, Table};
 use crate::access::Subscriber;
 use crate::service::Shared;
@@ -339,7 +339,12 @@ impl Shared {
     /// Reissues this node's announcement if it is outdated, and returns the new one. If `has_new_keys` is set,
     /// also reprocesses the announcements of other nodes.
     pub(crate) fn review_announcements(&self, has_new_keys: bool) -> Option<Announcement> {
-        if !has_new_keys && !self.table.lock().is_outdated {
+        let is_current = {
+            let table = self.table.lock();
+            let mut orders = table.get(&self.me).into_iter().flat_map(|own| &own.list.orders);
+            !table.is_outdated && !orders.any(|order| is_void(self, &table, order))
+        };
+        if is_current && !has_new_keys {
             return None;
         }
         self.update(|table, ledger| {
@@ -347,7 +352,9 @@ impl Shared {
                 let owners: Vec<NodeId> = table.iter().map(|announcement| announcement.owner).collect();
                 self.reconcile(table, ledger, &owners);
             }
-            self.announce(table, ledger)
+            let announcement = self.announce(table, ledger)?;
+            self.reconcile(table, ledger, &[]);
+            Some(announcement)
         })
     }
 
@@ -401,7 +408,7 @@ impl Shared {
             subscriptions.filter(|destination| !destination.is_unannounced).map(describe).collect();
         entries.sort_unstable_by_key(|entry| entry.id);
         let current = table.get(&self.me).map(|current| &current.list);
-        let orders = own_orders(table, &self.me, new_orders);
+        let orders = own_orders(self, table, new_orders);
         let is_unchanged = current.map_or(entries.is_empty() && orders.is_empty(), |current| {
             current.entries == entries && current.orders == orders && current.is_explicit
         });

@@ -82,7 +82,7 @@ impl Announcement {
             .encode_to_vec()
     }
 
-    pub(super) fn key(&self) -> u64 {
+    fn key(&self) -> u64 {
         node_key(self.owner.as_bytes())
     }
 
@@ -109,6 +109,14 @@ impl Table {
 
     pub(super) fn get(&self, owner: &NodeId) -> Option<&Announcement> {
         self.announcements.get(owner)
+    }
+
+    /// Returns the announcement of the node with this [key](node_key).
+    pub(super) fn by_key(&self, key: u64) -> Option<&Announcement> {
+        let mut least = [0; 32];
+        least[..8].copy_from_slice(&key.to_be_bytes());
+        let next = self.announcements.range(NodeId::from_bytes(least)..).next();
+        next.map(|(_, announcement)| announcement).filter(|announcement| announcement.key() == key)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Announcement> {
