@@ -35,6 +35,7 @@ pub(crate) async fn pull(
     request.cancel_if_client_leaves();
     let realm = request.realm(params.realm.as_deref())?;
     let adjust = |mut options: DurableOptions| {
+        options.keeps_limits = true;
         options.backlog_bytes_max = params.backlog_bytes_max;
         options.when_full = params.when_full.map(|policy| match policy {
             api::WhenFull::Refuse => WhenFull::Refuse,

@@ -384,7 +384,8 @@ pub(crate) struct Subscribe {
     /// Use the durable subscription with this name, which stores messages while this command is not running
     ///
     /// The subscription is created if necessary. A message is acknowledged once it has been written to stdout,
-    /// and the next run resumes after it. `durable delete` ends the subscription.
+    /// and the next run resumes after it. The subscription keeps its expiry, limit and policy unless they are
+    /// given again. `durable delete` ends it.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["group", "retained", "lag", "queue"])]
     pub(crate) durable: Option<String>,

@@ -101,7 +101,7 @@ impl Hub {
             previous.into_iter().flat_map(Access::users).map(prefix).collect();
         // At a start, an unlisted user was removed in the meantime, unless it may have signed in with a certificate.
         let accepts_certificates = self.node.operator().config().gateway.client_ca_file.is_some();
-        let are_all_listed = access.has_users_file() && !accepts_certificates;
+        let are_all_listed = access.lists_all_users() && !accepts_certificates;
         let was_admitted = |owner: &str| match previous {
             Some(_) => formerly_admitted.contains(owner),
             // A missing `gateway.anonymous` is no order to delete.

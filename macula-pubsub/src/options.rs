@@ -82,6 +82,7 @@ impl SubscribeOptions {
             is_announced: true,
             when_full: None,
             backlog_bytes_max: None,
+            keeps_limits: false,
             user: None,
             subscribe: self,
         })
@@ -104,6 +105,8 @@ pub struct DurableOptions {
     pub when_full: Option<WhenFull>,
     /// The [size limit](Self::backlog_bytes_max()) of the backlog, or `None` for each node's own limit.
     pub backlog_bytes_max: Option<u64>,
+    /// Whether an existing subscription keeps its expiry, policy and size limit where these options have `None`.
+    pub keeps_limits: bool,
     /// The user [on whose behalf](Self::for_user) the node subscribes, if any.
     pub user: Option<String>,
     /// The filter applies as usual, and a queue group is an error. The limits of the queue are ignored, because

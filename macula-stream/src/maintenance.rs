@@ -76,7 +76,7 @@ impl Shared {
             let Some(reader) = ledger.reader(id) else { continue };
             let destination = &reader.destination;
             if !reader.is_expired() {
-                ended.extend((destination.is_closed && reader.is_finished()).then_some(id));
+                ended.extend(reader.is_obsolete().then_some(id));
                 continue;
             }
             if !was_expired {

@@ -59,13 +59,15 @@ pub enum DropReason {
     Deleted,
     /// The policy denies the topic to the publisher or to the subscriber.
     Forbidden,
-    /// The publishing node dropped or lost it.
+    /// The publishing node dropped or lost it, or the subscribing node's disk was restored.
     Missed,
+    /// The destination does not accept it: it is too large, or a link no longer lists its topic.
+    Rejected,
 }
 
 impl DropReason {
-    const ALL: [Self; 6] =
-        [Self::Full, Self::Disk, Self::Expired, Self::Deleted, Self::Forbidden, Self::Missed];
+    const ALL: [Self; 7] =
+        [Self::Full, Self::Disk, Self::Expired, Self::Deleted, Self::Forbidden, Self::Missed, Self::Rejected];
 
     /// Returns the word for this reason in metrics, in the API and on disk.
     pub const fn as_str(self) -> &'static str {
@@ -76,6 +78,7 @@ impl DropReason {
             Self::Deleted => "deleted",
             Self::Forbidden => "forbidden",
             Self::Missed => "missed",
+            Self::Rejected => "rejected",
         }
     }
 
@@ -87,7 +90,8 @@ impl DropReason {
             Self::Expired => "the subscription expired",
             Self::Deleted => "the backlog was deleted",
             Self::Forbidden => "the policy denies their topics",
-            Self::Missed => "their publisher dropped or lost them",
+            Self::Missed => "their publisher dropped or lost them, or this node's disk was restored",
+            Self::Rejected => "their destination does not accept their topics or sizes",
         }
     }
 

@@ -157,11 +157,14 @@ impl<T: Transport> Durable<T> {
             backlog_bytes_max: options.backlog_bytes_max.map_or(0, |bytes| bytes.max(1)),
             ..wire::DurableDefinition::default()
         };
-        let wanted = Destination {
+        let mut wanted = Destination {
             is_unannounced: !options.is_announced,
             user: options.user.clone().unwrap_or_default(),
             ..self.destination(definition, options.expiry)
         };
+        if options.keeps_limits {
+            self.inherit_limits(realm, &options, &mut wanted);
+        }
         let (reader, announcement) = self.shared.define(realm, wanted)?;
         let is_announced = options.is_announced;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, options);
@@ -174,6 +177,22 @@ impl<T: Transport> Durable<T> {
             let _ = subscription.commit().await;
         }
         Ok(subscription)
+    }
+
+    /// Copies the limits that `options` leave unset from the existing subscription, if there is one.
+    fn inherit_limits(&self, realm: &Realm, options: &DurableOptions, wanted: &mut Destination) {
+        let known = self.shared.find_local(realm, &options.name);
+        let ledger = self.shared.store.ledger();
+        let Some(existing) = known.and_then(|id| ledger.reader(id)).map(|it| &it.destination) else { return };
+        if options.expiry.is_none() {
+            wanted.expiry_secs = existing.expiry_secs;
+        }
+        if options.when_full.is_none() {
+            wanted.definition.drops_oldest = existing.definition.drops_oldest;
+        }
+        if options.backlog_bytes_max.is_none() {
+            wanted.definition.backlog_bytes_max = existing.definition.backlog_bytes_max;
+        }
     }
 
     fn destination(&self, definition: wire::DurableDefinition, expiry: Option<Duration>) -> Destination {

@@ -202,6 +202,7 @@ impl DurableSubscription {
             if missing > 0 {
                 // The gap is acknowledged with this entry, so it is reported again if the consumer crashes now.
                 self.ordinal += missing;
+                self.count_unreadable(offset.messages.saturating_sub(u64::from(entry.has_message())));
                 self.ready.push_front(entry);
                 return Some(Delivery::Gap(Gap { messages: missing }));
             }
@@ -213,6 +214,16 @@ impl DurableSubscription {
             }
         }
         None
+    }
+
+    /// Counts the messages that are still queued before the next entry, but were skipped because they are corrupt.
+    /// `preceding` is the number of all messages that were ever queued before that entry.
+    fn count_unreadable(&self, preceding: u64) {
+        let Acknowledgements { store, reader, window, .. } = &*self.acknowledgements;
+        let handed_out = window.lock().last.messages;
+        let mut ledger = store.ledger();
+        let removed = ledger.reader(*reader).map_or(preceding, |reader| reader.progress.cursor.messages);
+        ledger.count_dropped(*reader, preceding.saturating_sub(handed_out.max(removed)), DropReason::Disk);
     }
 
     /// Replaces a message with a gap if the policy has denied its topic since it was stored.

@@ -71,7 +71,7 @@ pub struct Loss {
     pub node: String,
     /// Name of that node, if it is known.
     pub node_name: Option<String>,
-    /// `full`, `disk`, `expired`, `forbidden`, or `missed` if the publishing node has dropped or lost them.
+    /// `full`, `disk`, `expired`, `forbidden`, `rejected`, or `missed` if the publishing node has dropped or lost them.
     pub reason: String,
     /// Number of lost messages.
     pub messages: u64,

@@ -128,6 +128,7 @@ fn belongs_to(name: &str, user: &str) -> bool {
 fn was_removed(hub: &Hub, user: &str) -> bool {
     user != ANONYMOUS
         && hub.node.operator().config().gateway.client_ca_file.is_none()
+        && hub.users.access().lists_all_users()
         && hub.users.access().revocation(user, Credential::Listed).is_some()
 }
 

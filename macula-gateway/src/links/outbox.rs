@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::pubsub::MESSAGE_ID;
-use macula::pubsub::durable::OutboxPosition;
+use macula::pubsub::durable::{DropReason, OutboxPosition};
 use macula::{Error, Message, Name, Realm};
 use macula_http::retained::is_clearing;
 use macula_proto::report;
@@ -372,6 +372,7 @@ impl Outbox {
             } else {
                 // Drop the message, so that it is not forwarded even if permission is restored later.
                 self.link.status.refused();
+                self.record_loss(&held, if is_listed { DropReason::Forbidden } else { DropReason::Rejected });
                 held.finish(false);
             }
         }
@@ -456,8 +457,16 @@ impl Outbox {
         let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
         self.sent_bytes -= encoded.payload.len();
         self.link.status.dropped(1);
+        self.record_loss(&original, DropReason::Rejected);
         self.complete(original, false);
         self.finish_snapshot_if_confirmed();
+    }
+
+    /// Reports a dropped message to operators if it was stored. The publisher of any other one is notified.
+    fn record_loss(&self, dropped: &Unconfirmed, reason: DropReason) {
+        if dropped.is_stored {
+            self.link.hub.node.operator().record_loss(&self.link.name, reason, 1);
+        }
     }
 
     /// Returns the position at which the current backlog on disk ends.

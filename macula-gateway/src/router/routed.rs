@@ -51,12 +51,13 @@ pub(crate) struct Origin {
 }
 
 /// A message's position in its publisher's outbox, which is the same for all gateways.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Position {
     /// Hash of the publisher's id and its outbox incarnation.
     pub(crate) source: u64,
     pub(crate) number: u64,
     /// Whether this node is the publisher.
+    #[serde(skip)]
     pub(crate) is_local: bool,
 }
 

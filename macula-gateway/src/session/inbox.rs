@@ -405,7 +405,7 @@ impl State {
 }
 
 fn describe_forbidden(pattern: &Pattern) -> String {
-    format!("the policy denies this node the right `durable` for `{pattern}`")
+    format!("the policy denies this node the right `subscribe` or `durable` for `{pattern}`")
 }
 
 impl Drop for Unwritten {

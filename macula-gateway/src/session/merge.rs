@@ -36,7 +36,8 @@ impl State {
             seen: self.exchanges.seen().collect(),
             done: self.queue.done().collect(),
             spilled: self.spill.messages(),
-            page_start: None,
+            page_start: Some(self.spill.start()),
+            shortfall: self.replica.as_ref().map(|replica| replica.shortfall.clone()).unwrap_or_default(),
             outbox_marks: Vec::new(),
         }
     }

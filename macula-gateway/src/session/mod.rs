@@ -31,6 +31,7 @@
 //!         ├ Ownership       takeover.rs       changes of owner
 //!         │                 unreleased.rs     QoS 2 exchanges that another owner left unfinished
 //!         ├ Replica         replica.rs        updates from the owner
+//!         │                 shortfall.rs      messages for which it had no room
 //!         │                 merge.rs          snapshots of the queue; combine.rs merges them
 //!         └ SessionWriter   ../store          persistence
 //! ```
@@ -63,6 +64,7 @@ mod revocation;
 mod sequences;
 mod sessions;
 mod shared;
+mod shortfall;
 mod spans;
 mod spill;
 mod spill_copy;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
-use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
@@ -13,11 +12,11 @@ use super::protocol::{Decision, Ownership};
 use super::queue::Pushed;
 use super::replication::{Note, Of, Snapshot};
 use super::sessions::Sessions;
+use super::shortfall::Shortfall;
 use super::state::{Session, State};
 use super::subscriptions::{Changes, Subscribed};
 use super::takeover::leave_groups;
 use super::{Delivery, Epoch, Incoming, Promise, SessionName, Span, Wanted};
-use crate::router::{Position, Routed};
 use crate::store::{SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
 
@@ -29,9 +28,6 @@ const STUCK_AFTER: Duration = Duration::from_secs(20);
 
 /// Delay before retrying an owner that did not answer.
 const RETRY: Duration = Duration::from_secs(1);
-
-/// Maximum number of dropped messages that a replica remembers individually.
-const SHORTFALL_KEYS_MAX: usize = 4_096;
 
 /// The state that only a replica has.
 #[derive(Debug, Default)]
@@ -53,27 +49,6 @@ pub(super) struct Replica {
     /// When that was last requested.
     pub(super) forced_at: Option<Instant>,
     pub(super) shortfall: Shortfall,
-}
-
-/// The messages for which a replica had no room. They are lost only if it becomes the owner before they are completed.
-#[derive(Debug, Default)]
-pub(super) struct Shortfall {
-    /// The positions of dropped messages, by key.
-    dropped: BTreeMap<u64, Option<Position>>,
-    /// Number of further dropped messages.
-    unlisted: u64,
-    /// Number of messages that did not fit when the owner's spill was last copied.
-    pub(super) uncopied: u64,
-}
-
-impl Shortfall {
-    /// Records that the owner has completed a message that is not in the replica's queue.
-    fn complete(&mut self, message: u64) {
-        if self.dropped.remove(&message).is_none() {
-            let count = if self.unlisted > 0 { &mut self.unlisted } else { &mut self.uncopied };
-            *count = count.saturating_sub(1);
-        }
-    }
 }
 
 impl Replica {
@@ -256,7 +231,10 @@ impl Sessions {
                 match self.plan_copy(&mut state, owner, size, is_forced) {
                     // The messages that the owner seems to lack are probably in its spill.
                     Some(copy) => return copy.spawn(),
-                    None => break has_more,
+                    None => {
+                        state.estimate_shortfall(size);
+                        break has_more;
+                    }
                 }
             }
         };
@@ -358,26 +336,6 @@ impl Sessions {
 impl State {
     pub(super) fn replica(&mut self) -> &mut Replica {
         self.replica.get_or_insert_default()
-    }
-
-    /// Remembers a message for which there was no room, if this is a replica.
-    pub(super) fn add_to_shortfall(&mut self, message: &Routed) {
-        let Some(Replica { shortfall, .. }) = self.replica.as_deref_mut() else { return };
-        if shortfall.dropped.len() < SHORTFALL_KEYS_MAX {
-            shortfall.dropped.insert(message.key(), message.position);
-        } else {
-            shortfall.unlisted += 1;
-        }
-    }
-
-    /// Counts the messages that a former replica still lacks, now that it owns the session.
-    pub(super) fn count_shortfall(&mut self, shortfall: Shortfall) {
-        let is_lost = |(key, position): &(u64, Option<Position>)| {
-            !self.queue.has_had(*key) && !position.is_some_and(|it| self.queue.has_completed(it))
-        };
-        let dropped = shortfall.dropped.into_iter().filter(is_lost).count() as u64;
-        self.record_loss(dropped + shortfall.unlisted, DropReason::Full);
-        self.lose_acknowledged(shortfall.uncopied as usize, DropReason::Full);
     }
 
     /// Records the delivery numbers in the owner's snapshot, so that the client sees the same ones here.

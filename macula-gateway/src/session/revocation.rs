@@ -46,9 +46,11 @@ impl Sessions {
                         state.changed();
                     }
                 }
-                // A start without `gateway.anonymous` is no order to delete. The client cannot connect meanwhile.
-                Some(Revocation::AnonymousDisabled)
-                    if state.is_persistent()
+                // A start without `gateway.anonymous` or `gateway.users_file` is no order to delete. The client cannot
+                // connect meanwhile.
+                Some(reason)
+                    if (reason == Revocation::AnonymousDisabled || !access.lists_all_users())
+                        && state.is_persistent()
                         && previous.as_ref().is_none_or(|it| it.revocation(user, credential).is_some()) =>
                 {
                     state.will = None;
@@ -166,7 +168,7 @@ impl State {
     fn discard_forbidden_messages(&mut self, ended: &[Subscribed]) -> Vec<Delivery> {
         let is_forbidden = |topic: &Name| {
             let matches = |subscribed: &Subscribed| subscribed.wanted.pattern.matches(topic);
-            !self.rights.allows(Right::Subscribe, topic.as_str())
+            !self.rights.may_deliver(topic)
                 || (ended.iter().any(matches) && !self.subscriptions.values().any(matches))
         };
         let mut decided = HashMap::new();

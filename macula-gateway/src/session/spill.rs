@@ -15,7 +15,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use macula::Message;
-use macula::authorization::Right;
 use macula::config::WhenFull;
 use macula::pubsub::durable::DropReason;
 use tokio::time::{Instant, sleep};
@@ -119,6 +118,10 @@ impl Spill {
 
     pub(super) fn is_empty(&self) -> bool {
         self.cursor.entries.is_empty()
+    }
+
+    pub(super) fn start(&self) -> SpillOffset {
+        self.cursor.entries.start
     }
 
     pub(super) fn messages(&self) -> u64 {
@@ -305,8 +308,7 @@ impl State {
     /// Queues a message from the spill, and returns `false` if there is no room.
     fn queue_spilled(&mut self, incoming: Incoming) -> bool {
         // The queue of an offline client is checked when it connects.
-        if self.attachment.is_some() && !self.rights.allows(Right::Subscribe, incoming.message.topic.as_str())
-        {
+        if self.attachment.is_some() && !self.rights.may_deliver(&incoming.message.topic) {
             self.lose_acknowledged(1, DropReason::Forbidden);
             return true;
         }

@@ -38,6 +38,12 @@ pub(super) struct BacklogSize {
     pub(super) spilled: u64,
 }
 
+impl BacklogSize {
+    pub(super) const fn messages(self) -> u64 {
+        self.queued.saturating_add(self.spilled)
+    }
+}
+
 /// One copy of one session's spill.
 pub(super) struct SpillCopy {
     sessions: Sessions,
@@ -63,7 +69,7 @@ impl Sessions {
         is_forced: bool,
     ) -> Option<SpillCopy> {
         let is_lacking = size.spilled > 0
-            && state.backlog() < size.queued.saturating_add(size.spilled)
+            && state.backlog() < size.messages()
             && (is_forced || state.spill.messages() < size.spilled.div_ceil(2));
         if !is_lacking || state.spill.copying().is_some() || state.writer.is_none() {
             return None;
@@ -143,17 +149,20 @@ impl SpillCopy {
         let first = self.fetch(None).await?;
         self.state()?.keep_only(first);
         let mut before = SpillOffset::MAX;
-        loop {
+        // The offset of the oldest message that had room, once one had none.
+        let mut full_at = None;
+        while full_at.is_none() {
             let page = self.fetch(Some(before)).await?;
             let Some(start) = page.page_start.filter(|start| *start < before) else { break };
             before = start;
-            self.state()?.prepend_page(page).then_some(())?;
+            let rejected = self.state()?.prepend_page(page);
+            full_at = (rejected > 0).then(|| start.messages.saturating_add(rejected));
             self.sessions.is_stored().await.then_some(())?;
         }
         // Entries may have moved from the source's spill to its queue.
         let last = self.fetch(None).await?;
-        self.state()?.merge_source(last);
-        Some(())
+        self.state()?.finish_copy(last, full_at);
+        full_at.is_none().then_some(())
     }
 
     /// Fetches the source's snapshot, or the page of its spill that precedes an offset.
@@ -198,20 +207,31 @@ impl State {
         }
     }
 
-    /// Inserts a page before the spill's entries, and returns whether all of it had room.
-    fn prepend_page(&mut self, page: Snapshot) -> bool {
-        let Some(copying) = self.spill.copying() else { return false };
+    /// Inserts a page before the spill's entries, and returns the number of messages that had no room.
+    fn prepend_page(&mut self, page: Snapshot) -> u64 {
         let offered = page.queue.len() as u64;
+        let Some(copying) = self.spill.copying() else { return offered };
         let inserted = page.queue.into_iter().map(|saved| self.prepend_to_spill(saved.delivery.into()));
         let copied = inserted.take_while(|has_room| *has_room).count() as u64;
         let remaining = copying.remaining.max(offered) - copied;
         self.set_copying(Some(Copying { remaining, ..copying }));
-        let uncopied = if copied < offered { remaining } else { 0 };
+        offered - copied
+    }
+
+    /// Merges the source's final snapshot, and accounts for its spilled messages before the offset `full_at` and for
+    /// those that it has dropped.
+    fn finish_copy(&mut self, mut source: Snapshot, full_at: Option<u64>) {
+        let uncopied =
+            full_at.zip(source.page_start).map_or(0, |(end, start)| end.saturating_sub(start.messages));
+        let shortfall = std::mem::take(&mut source.shortfall);
+        self.merge_source(source);
         match &mut self.replica {
             Some(replica) => replica.shortfall.uncopied = uncopied,
-            None => self.lose_acknowledged(uncopied as usize, DropReason::Full),
+            None => {
+                self.lose_acknowledged(uncopied as usize, DropReason::Full);
+                self.count_shortfall(shortfall);
+            }
         }
-        uncopied == 0
     }
 
     /// Adds the messages of the source's queue that this gateway has not had.

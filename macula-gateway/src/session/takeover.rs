@@ -11,9 +11,9 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::protocol::{Claim, Decision, Duty, Leftover};
-use super::replica::Shortfall;
 use super::replication::{NamedClaim, Note, Of, Snapshot};
 use super::sessions::Sessions;
+use super::shortfall::Shortfall;
 use super::spill_copy::SpillCopy;
 use super::state::{Session, State};
 use super::{Promise, SessionName};

@@ -10,8 +10,11 @@ use super::state::State;
 /// Shortest expiry interval that is announced beforehand. An operator could not react to a shorter one.
 const ANNOUNCED_EXPIRY_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The checks of one session. Each returns the rest of a sentence about its backlog, and has a fix.
-const PROBLEMS: [(fn(&State) -> Option<String>, &str); 3] = [
+/// A check of one session, which returns the rest of a sentence about its backlog.
+type Check = fn(&State) -> Option<String>;
+
+/// Each check with its fix.
+const PROBLEMS: [(Check, &str); 3] = [
     (parked, "grant its user `subscribe` again before the client connects"),
     (filling, "connect the client, raise `gateway.queue_disk_bytes_max`, free disk space"),
     (expiring, "connect the client"),

@@ -32,6 +32,8 @@ pub(crate) enum Credential {
 pub(crate) struct Access {
     /// `None` if no users file has been read, in which case no user counts as removed.
     pub(super) table: Option<Arc<Table>>,
+    /// Whether `gateway.users_file` names the file. The default file may be in use only because that key was forgotten.
+    pub(super) is_configured: bool,
     /// At least `Local` if a listener admits anonymous clients by its own methods.
     pub(super) anonymous: Anonymous,
 }
@@ -62,9 +64,9 @@ impl Access {
         listed.chain(self.admits_anonymous(true).then_some(ANONYMOUS))
     }
 
-    /// Returns whether a users file has been read.
-    pub(crate) const fn has_users_file(&self) -> bool {
-        self.table.is_some()
+    /// Returns whether a user that is unlisted when the gateway starts has been removed on purpose.
+    pub(crate) const fn lists_all_users(&self) -> bool {
+        self.table.is_some() && self.is_configured
     }
 
     /// Returns whether `user` is one of [`users`](Self::users).

@@ -162,7 +162,11 @@ impl Users {
             Anonymous::Never if has_open_listener => Anonymous::Local,
             anonymous => anonymous,
         };
-        Access { table: self.read.lock().table.clone(), anonymous }
+        Access {
+            table: self.read.lock().table.clone(),
+            is_configured: config.gateway.users_file.is_some(),
+            anonymous,
+        }
     }
 
     /// Fails if `gateway.users_file` names a path that holds no users file.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use macula::authorization::{Principal, Right};
 use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
 use macula::plugin::OBJECT_PREFIX;
-use macula::{Node, Realm};
+use macula::{Name, Node, Realm};
 use macula_proto::spelling::readable;
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
@@ -137,6 +137,14 @@ impl Rights {
     pub(crate) fn allowed_parts(&self, right: Right, pattern: &str) -> Vec<String> {
         let principal = self.shared.principal(self.client.as_ref());
         self.shared.node.operator().allowed_parts(&principal, &self.shared.realm, right, pattern)
+    }
+
+    /// Returns whether the policy lets both the user and this node read a message that was queued earlier.
+    pub(crate) fn may_deliver(&self, topic: &Name) -> bool {
+        let UserRights { node, realm, .. } = &*self.shared;
+        let me = Principal::Node(node.node_id());
+        self.allows(Right::Subscribe, topic.as_str())
+            && node.operator().allows(&me, realm, Right::Subscribe, topic.as_str())
     }
 
     /// Like [`check`](Self::check), but does not count or log a denial.

@@ -12,7 +12,7 @@ use super::orders::{Orders, Verdict, adopted_by};
 use super::table::{Announcement, Table};
 use crate::DropReason;
 use crate::service::Shared;
-use crate::store::{Destination, Ledger, Prelude, ReaderId, Successor, node_key};
+use crate::store::{Destination, Ledger, Prelude, Reader, ReaderId, Successor, node_key};
 
 /// Reader count at which unauthorized subscriptions are no longer assigned a reader. Below this limit they are,
 /// because the authorizing certificate may arrive just after the announcement.
@@ -166,7 +166,7 @@ impl Shared {
                 });
                 self.store.wake_reader(id);
             }
-            if ledger.reader(id).is_some_and(|reader| is_closed && reader.is_finished()) {
+            if ledger.reader(id).is_some_and(Reader::is_obsolete) {
                 self.remove(ledger, id, DropReason::Deleted);
             }
         }

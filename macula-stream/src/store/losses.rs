@@ -64,7 +64,7 @@ impl Losses {
                 losses[known].last_at = None;
             }
             None if losses.len() >= NAMED_MAX && !name.is_empty() => {
-                self.add("", &Bytes::new(), reason, messages)
+                self.add("", &Bytes::new(), reason, messages);
             }
             None => losses.push(StoredLoss {
                 name: name.into(),

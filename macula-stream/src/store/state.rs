@@ -179,6 +179,17 @@ impl Reader {
         self.is_drained() && self.progress.cursor.ordinal >= self.progress.ordinal
     }
 
+    /// Returns whether the reader is closed and has no further use.
+    ///
+    /// A reader whose subscription has vanished without an order stays parked even if it is empty, because nothing else
+    /// tells the operator that this node's messages are no longer stored.
+    pub(crate) const fn is_obsolete(&self) -> bool {
+        let super::Destination { is_closed, is_stopped, is_discarded, successor, definition, .. } =
+            &self.destination;
+        let has_vanished = !*is_stopped && !*is_discarded && successor.is_none() && !definition.is_gateway;
+        *is_closed && self.is_finished() && !(has_vanished && self.progress.ordinal > 0)
+    }
+
     pub(crate) const fn is_expired(&self) -> bool {
         self.progress.idle_secs >= self.destination.expiry_secs
     }

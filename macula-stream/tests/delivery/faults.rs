@@ -98,8 +98,8 @@ async fn a_restored_subscriber_is_told_what_its_backup_lacks() {
     mesh.connect(1, 2).await;
     publish(&publisher, "meter", "three").await.unwrap();
     assert_eq!([next(&mut archive).await, next(&mut archive).await], ["gap of 2", "three"]);
-    let is_open = |later: Backlog| later.parked.is_none();
-    wait_until("the backup's list prevails", || !backlog(&publisher, "later").is_some_and(is_open)).await;
+    let is_parked = |later: Backlog| later.parked.is_some();
+    wait_until("the backup's list prevails", || backlog(&publisher, "later").is_some_and(is_parked)).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -251,3 +251,21 @@ async fn a_restored_disk_has_no_position_that_it_has_never_delivered() {
         mesh.cut_power(1).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_corrupt_message_is_listed_as_lost() {
+    let mut mesh = Mesh::new(1);
+    let node = mesh.start(1);
+    drop(subscribe(&node, "archive", "#").await);
+    for text in ["first", "damaged", "last"] {
+        publish(&node, "meter", text).await.unwrap();
+    }
+    node.close().await;
+    mesh.cut_power(1).await;
+    assert!(mesh.disks[&1].corrupt(b"damaged"));
+    let node = mesh.start(1);
+    let mut archive = subscribe(&node, "archive", "#").await;
+    assert_delivers(&mut archive, &["first", "gap of 1", "last"]).await;
+    let losses: Vec<_> = node.losses().iter().map(|loss| (loss.reason, loss.messages)).collect();
+    assert_eq!(losses, [(DropReason::Disk, 1)]);
+}

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use macula_discovery::PeersFile;
 use macula_proto::NodeId;
 use macula_stream::{Backlog, GATEWAY_SUBSCRIPTION, Parked};
 use parking_lot::Mutex;
 
+use crate::data_dir::DataDir;
 use crate::{Node, Operator};
 
 /// Time without progress after which the outbox is left as it is.
@@ -39,7 +41,7 @@ impl Node {
         if self.operator().has_left() {
             return;
         }
-        let had_peers = self.members().len() > 1;
+        let had_peers = self.has_had_peers();
         let left = match self.inner.gateway.get().filter(|_| had_peers) {
             Some(gateway) => gateway.hand_over(self.session_handover_timeout()).await,
             None => Vec::new(),
@@ -47,6 +49,14 @@ impl Node {
         let undelivered = |(name, messages)| Undelivered { name, owner: self.node_id(), messages };
         *self.inner.departure.sessions.lock() = left.into_iter().map(undelivered).collect();
         *self.inner.departure.had_peers.lock() = had_peers;
+    }
+
+    /// Returns whether the node knows of other members, including those that are down.
+    fn has_had_peers(&self) -> bool {
+        let has_saved_peers = |data: &DataDir| !PeersFile::new(data.peers_file()).load().is_empty();
+        self.members().len() > 1
+            || !self.inner.core.membership.gone().is_empty()
+            || self.inner.data.as_ref().is_some_and(has_saved_peers)
     }
 
     pub(crate) fn session_handover_timeout(&self) -> Duration {

@@ -1,8 +1,10 @@
 //! Backlogs under a changing policy, and at a node's departure.
 
+use std::time::Duration;
+
 use macula::authorization::Policy;
 use macula::pubsub::SubscribeOptions;
-use macula::pubsub::durable::{Delivery, DropReason, DurableOptions, DurableSubscription, Parked};
+use macula::pubsub::durable::{Delivery, DropReason, DurableOptions, DurableSubscription, Parked, WhenFull};
 use macula::{Error, Node};
 use macula_testkit::{in_time, wait_until};
 
@@ -55,6 +57,40 @@ async fn a_deny_rule_applies_to_each_message_when_it_is_stored_and_when_it_is_re
         assert!(matches!(wider, Err(Error::Durable(_))), "allow rules must cover a new pattern");
         node.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn the_last_node_to_stop_reports_its_own_backlogs() {
+    let data = tempfile::tempdir().unwrap();
+    let cloud = node("cloud", Some(data.path()), None).await;
+    let site = node("site", Some(data.path()), Some(&cloud)).await;
+    wait_for_members(&[&cloud, &site]).await;
+    drop(cloud.subscribe_durable(cloud.realm(), "home.#", archive()).await.unwrap());
+    cloud.publish("home.meter", "").await.unwrap();
+    site.shutdown().await;
+    wait_until("the site has left", || cloud.members().len() == 1).await;
+    cloud.shutdown().await;
+    assert_eq!(cloud.operator().undelivered()[0].messages, 1);
+}
+
+#[tokio::test]
+async fn a_consumer_can_keep_the_limits_of_its_subscription() {
+    let data = tempfile::tempdir().unwrap();
+    let node = node("a", Some(data.path()), None).await;
+    let limits_after = async |options| {
+        drop(node.subscribe_durable(node.realm(), "home.#", options).await.unwrap());
+        let backlog = node.operator().backlogs().remove(0);
+        (backlog.expiry, backlog.when_full, backlog.bytes_max)
+    };
+    let defaults = limits_after(archive()).await;
+    let day = Duration::from_secs(86_400);
+    let own = archive().expiry(day).when_full(WhenFull::DropOldest).backlog_bytes_max(1 << 20);
+    assert_eq!(limits_after(own).await, (day, WhenFull::DropOldest, 1 << 20));
+    let mut keeping = archive().expiry(2 * day);
+    keeping.keeps_limits = true;
+    assert_eq!(limits_after(keeping).await, (2 * day, WhenFull::DropOldest, 1 << 20));
+    assert_eq!(limits_after(archive()).await, defaults);
+    node.shutdown().await;
 }
 
 #[tokio::test]

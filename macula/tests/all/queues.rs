@@ -181,6 +181,7 @@ mod in_memory {
         b.publish("meter.hall", "2").await.unwrap();
         network.heal_all();
         wait_for_members(&[&a, &b]).await;
+        // tidy: allow(sleep): the clock is paused, and the stopped capture must not expire meanwhile
         tokio::time::sleep(Duration::from_secs(30)).await;
         on_a.capture("meter.#").await.unwrap();
         wait_for_messages(&on_a, &["1", "2"]).await;

@@ -4,6 +4,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::session::Spans;
+use crate::session::shortfall::Shortfall;
 use crate::store::{
     SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
 };
@@ -23,9 +24,12 @@ pub(crate) struct Snapshot {
     /// Number of further messages, which are on disk.
     #[serde(default)]
     pub(crate) spilled: u64,
-    /// The offset of the oldest entry, if `queue` is a page of those messages.
+    /// The offset of the oldest of those messages. If `queue` is a page of them, the offset of its oldest entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) page_start: Option<SpillOffset>,
+    /// The messages for which a replica had no room.
+    #[serde(default, skip_serializing_if = "Shortfall::is_empty")]
+    pub(in crate::session) shortfall: Shortfall,
     pub(crate) seen: Vec<u16>,
     /// Keys of recently completed messages.
     pub(crate) done: Vec<u64>,

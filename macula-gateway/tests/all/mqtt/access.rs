@@ -172,6 +172,25 @@ async fn revoked_client_gets_disconnect_and_will_is_dropped() {
 }
 
 #[tokio::test]
+async fn a_start_with_the_default_users_file_deletes_no_session() {
+    let directory = tempfile::tempdir().unwrap();
+    write_users(directory.path(), &["anna"]);
+    let gateway = Gateway::start(builder(directory.path())).await;
+    gateway.leave_session(persistent("anna"), &["public/#"]).await;
+    gateway.publish("public.news").await;
+    let data = gateway.node.operator().data_dir().unwrap().to_owned();
+    gateway.node.shutdown().await;
+
+    UsersFile::at(data.join("users")).set("ben", "secret").unwrap();
+    let forgetful = Gateway::start(local_node().data_dir(data).set("gateway.mqtt", "0")).await;
+    assert_eq!(forgetful.users(), ["anna"]);
+    forgetful.node.shutdown().await;
+
+    let gateway = Gateway::start(builder(directory.path())).await;
+    assert_eq!(persistent("anna").to(&gateway).await.topic().await, "public/news");
+}
+
+#[tokio::test]
 async fn changes_made_while_the_node_was_stopped_apply_to_stored_sessions() {
     let directory = tempfile::tempdir().unwrap();
     write_users(directory.path(), &["anna", "ben", "dora"]);

@@ -33,8 +33,9 @@ fn outlook(backlog: Backlog) -> BacklogOutlook {
     outlook.idle = backlog.idle;
     outlook.expiry = backlog.expiry;
     // Any node can announce a subscription that this one forbids.
-    outlook.parked =
-        backlog.parked.filter(|_| backlog.is_local || backlog.messages > 0).map(Parked::explanation);
+    let is_relevant =
+        |parked: &Parked| *parked != Parked::Forbidden || backlog.is_local || backlog.messages > 0;
+    outlook.parked = backlog.parked.filter(is_relevant).map(Parked::explanation);
     outlook.remedy = backlog.remedy();
     outlook.facts = BacklogFacts {
         owner: (!backlog.is_local).then_some(backlog.owner),

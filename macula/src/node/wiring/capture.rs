@@ -16,7 +16,9 @@ use macula_platform::{CapturedMessage, CoordinationError, LogName, Nonce, Refusa
 use macula_proto::erase::boxed;
 use macula_proto::{Name, NodeId, Realm};
 use macula_pubsub::{Message, Pattern, SubscribeOptions};
-use macula_stream::{Backlog, CAPTURE_PREFIX, Delivery, Durable, DurableError, DurableSubscription, Parked};
+use macula_stream::{
+    Backlog, CAPTURE_PREFIX, Delivery, DropReason, Durable, DurableError, DurableSubscription, Parked,
+};
 use macula_transport::AnyTransport;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -252,7 +254,7 @@ impl Captures {
         self.table.lock().sources.entry(target.clone()).and_modify(|known| known.is_opening = false);
         let mut missed = 0;
         loop {
-            let batch = Batch::receive(&mut subscription, log, &mut missed).await?;
+            let batch = Batch::receive(&self.durable, &mut subscription, log, &mut missed).await?;
             log.capture(source.nonce, batch.first, batch.missed, batch.entries).await?;
             for mut message in batch.messages {
                 message.0.acknowledge();
@@ -332,6 +334,7 @@ struct Batch {
 impl Batch {
     /// Waits for at least one message. `missed` carries lost messages over to the batch that follows them.
     async fn receive(
+        durable: &Durable<AnyTransport>,
         subscription: &mut DurableSubscription,
         log: &Log,
         missed: &mut u64,
@@ -356,6 +359,7 @@ impl Batch {
             let entry = message.to_entry();
             if entry.len() > APPEND_BYTES_MAX {
                 log.report_uncaptured(1, "the message is larger than the largest log entry");
+                durable.record_loss(subscription.name().as_str(), DropReason::Rejected, 1);
                 *missed += 1;
                 message.0.acknowledge();
                 continue;
