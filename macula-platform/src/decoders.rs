@@ -1,4 +1,4 @@
 //! Entry points to every decoder in this crate, for fuzzing.
 
-pub use crate::consensus::decoders::*;
-pub use crate::state::fuzzing::*;
+pub use macula_consensus::decoders::*;
+pub use macula_state::fuzzing::*;

@@ -1,26 +1,36 @@
-//! Replicated data for the Macula mesh, in two modules that are independent of each other.
+//! Replicated data for the Macula mesh. This crate re-exports two others, which are independent of each other.
 //!
 //! - [`consensus`]: sessions, elections, locks and logs, replicated with Raft.
 //! - [`state`]: CRDTs that any node can change at any time, without a quorum.
 //!
-//! Both persist their data with the help of [`storage`].
-//!
-//! This crate must not know about sockets, pub/sub or RPC.
+//! Both persist their data with the help of [`storage`]. A program that needs only one can depend on it directly.
 
-pub mod consensus;
 #[cfg(feature = "testing")]
 pub mod decoders;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "each wrapper links to the documented type")]
 pub mod node;
-#[cfg(test)]
-#[path = "served_test.rs"]
-mod served;
-pub mod state;
-pub mod storage;
+
+/// The contents of [`macula_consensus`].
+pub mod consensus {
+    #[doc(no_inline)]
+    pub use macula_consensus::*;
+}
+
+/// The contents of [`macula_state`].
+pub mod state {
+    #[doc(no_inline)]
+    pub use macula_state::*;
+}
+
+/// The contents of [`macula_storage`].
+pub mod storage {
+    #[doc(no_inline)]
+    pub use macula_storage::*;
+}
 
 // Every name is also available at the crate root, which is where released programs import it from.
 #[doc(no_inline)]
-pub use self::consensus::*;
+pub use macula_consensus::*;
 #[doc(no_inline)]
-pub use self::state::*;
+pub use macula_state::*;

@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use macula::pubsub::Payload;
 use macula::{Name, NodeId};
-use macula_platform::storage;
+use macula_storage as storage;
 use redb::{
     Database, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, Table,
     TableDefinition, WriteTransaction,

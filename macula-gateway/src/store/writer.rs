@@ -8,9 +8,9 @@ use std::time::Duration;
 use std::{mem, thread};
 
 use macula::Message;
-use macula_platform::storage::{Compactor, SpareSpace};
 #[cfg(feature = "testing")]
 use macula_proto::erase::boxed;
+use macula_storage::{Compactor, SpareSpace};
 use parking_lot::{Condvar, Mutex};
 use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;

@@ -37,6 +37,9 @@ const PLUGIN_RELEASE_LIBRARIES: [&str; 6] = [
     "macula-diagnostics",
 ];
 
+/// The libraries that no release had. The older ones re-export their items.
+const UNRELEASED_LIBRARIES: [&str; 3] = ["macula-storage", "macula-consensus", "macula-state"];
+
 /// The rustdoc flags that `cargo semver-checks` needs. They require `RUSTC_BOOTSTRAP` on a stable toolchain.
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";
 
@@ -66,7 +69,7 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
         println!("cargo-semver-checks is missing: installing it");
         watch(cargo(root, &["install", "--locked", "cargo-semver-checks"]), |_| ())?;
     }
-    let all = [&LIBRARIES[..], &GATEWAY_LIBRARIES, &PLUGIN_RELEASE_LIBRARIES].concat();
+    let all = [&LIBRARIES[..], &GATEWAY_LIBRARIES, &PLUGIN_RELEASE_LIBRARIES, &UNRELEASED_LIBRARIES].concat();
     let today = describe(root, root, "today", &all)?;
     let mut breaks = Vec::new();
     for release in releases {

@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 27] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 30] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -22,24 +22,35 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 27] = [
     ("macula-dht", 2, Some(&["macula-proto", "macula-transport"])),
     ("macula-discovery", 2, Some(&["macula-proto", "macula-transport"])),
     ("macula-trust", 2, Some(&["macula-proto", "macula-transport"])),
+    ("macula-storage", 2, Some(&["macula-transport"])),
     ("macula-pubsub", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
     ("macula-rpc", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
-    ("macula-platform", 3, Some(&["macula-proto", "macula-transport"])),
-    ("macula-stream", 4, Some(&["macula-proto", "macula-transport", "macula-pubsub"])),
-    ("macula-diagnostics", 4, None),
-    ("macula-config", 5, None),
-    ("macula", 6, None),
-    ("macula-http", 7, Some(&["macula-proto", "macula"])),
-    ("macula-console", 8, Some(&["macula-proto", "macula", "macula-http"])),
-    ("macula-gateway", 8, Some(&["macula-proto", "macula-platform", "macula", "macula-http"])),
-    ("macula-plugin", 8, Some(&["macula-proto", "macula"])),
-    ("macula-ctl", 9, Some(&["macula-proto", "macula", "macula-console", "macula-gateway", "macula-plugin"])),
-    ("macula-sim", 9, None),
-    ("macula-bench", 9, None),
-    ("macula-torture", 9, None),
-    ("macula-fuzz", 9, None),
-    ("macula-features-all", 10, None),
-    ("xtask", 10, Some(&["macula-testkit"])),
+    ("macula-consensus", 3, Some(&["macula-proto", "macula-transport", "macula-storage"])),
+    ("macula-state", 3, Some(&["macula-proto", "macula-transport", "macula-storage"])),
+    (
+        "macula-platform",
+        4,
+        Some(&["macula-proto", "macula-transport", "macula-storage", "macula-consensus", "macula-state"]),
+    ),
+    ("macula-stream", 5, Some(&["macula-proto", "macula-transport", "macula-pubsub"])),
+    ("macula-diagnostics", 5, None),
+    ("macula-config", 6, None),
+    ("macula", 7, None),
+    ("macula-http", 8, Some(&["macula-proto", "macula"])),
+    ("macula-console", 9, Some(&["macula-proto", "macula", "macula-http"])),
+    ("macula-gateway", 9, Some(&["macula-proto", "macula-storage", "macula", "macula-http"])),
+    ("macula-plugin", 9, Some(&["macula-proto", "macula"])),
+    (
+        "macula-ctl",
+        10,
+        Some(&["macula-proto", "macula", "macula-console", "macula-gateway", "macula-plugin"]),
+    ),
+    ("macula-sim", 10, None),
+    ("macula-bench", 10, None),
+    ("macula-torture", 10, None),
+    ("macula-fuzz", 10, None),
+    ("macula-features-all", 11, None),
+    ("xtask", 11, Some(&["macula-testkit"])),
 ];
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
@@ -187,6 +198,7 @@ mod tests {
             ("macula-pubsub", "macula-rpc"),
             ("macula-rpc", "macula-membership"),
             ("macula-platform", "macula-pubsub"),
+            ("macula-state", "macula-consensus"),
             ("macula-ctl", "macula-sim"),
             ("macula-extra", "macula-proto"),
         ] {

@@ -1,0 +1,58 @@
+//! A node's participation in the consensus group of each of its realms.
+
+mod access;
+mod api;
+mod config;
+mod error;
+mod injected_bug;
+mod leader;
+mod member;
+mod metrics;
+mod peers;
+mod service;
+mod session;
+mod status;
+mod wire;
+
+pub use api::capture::CapturedMessage;
+pub use api::consumer::{Job, JobBatch, JobReceipt};
+pub use api::election::{CallbackId, Election, ElectionChanges, ElectionView};
+pub use api::lock::{Lock, LockGuard};
+pub use api::log::{Log, LogPage, LogTail};
+pub use config::{CoordinationConfig, Founding};
+pub use error::CoordinationError;
+#[cfg(feature = "testing")]
+pub use injected_bug::CoordinationBug;
+pub use member::recover::{GroupLineage, Recovered, RivalGroup};
+pub use metrics::GroupMetrics;
+pub use peers::Peers;
+pub use service::{Coordination, CoordinationEnvironment};
+pub use status::RealmStatus;
+pub use wire::message::Manage;
+
+/// Wire types, exposed to the decoder fuzz tests.
+#[cfg(feature = "testing")]
+pub(crate) mod wire_forms {
+    pub(crate) use crate::group::member::compare::{DiskRecord, VoterState};
+    pub(crate) use crate::group::member::replica::Replica;
+    pub(crate) use crate::group::session::feed::{Interest, change_in, change_out};
+    pub(crate) use crate::group::session::query::Query;
+    pub(crate) use crate::group::wire::message::{Reply, RequestBody, RequestEnvelope};
+}
+
+#[cfg(test)]
+#[path = "group/service_test.rs"]
+mod tests;
+
+#[deprecated(since = "0.2.0", note = "renamed to `GroupLineage`")]
+#[doc(hidden)]
+pub use GroupLineage as Kinship;
+
+#[deprecated(since = "0.2.0", note = "renamed to `RivalGroup`")]
+#[doc(hidden)]
+pub type Foreign = RivalGroup;
+
+#[cfg(feature = "testing")]
+#[deprecated(since = "0.2.0", note = "renamed to `CoordinationBug`")]
+#[doc(hidden)]
+pub use CoordinationBug as Plant;

@@ -1,0 +1,371 @@
+//! The application handle for a replicated log.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_transport::Transport;
+use tokio::sync::{Mutex, watch};
+
+use crate::group::api::election::REQUEST_TIMEOUT;
+use crate::group::error::{CoordinationError, Result};
+use crate::group::session::client::Client;
+use crate::group::session::query::{Query, QueryResult};
+use crate::group::session::watched::Bounds;
+use crate::objects::limits::Bounded;
+use crate::objects::{
+    Answer, Epoch, FencingToken, LogId, LogInfo, LogName, LogOffset, Nonce, QueueOperation, Refusal, Request,
+    Retention, WriterId, WriterSequence,
+};
+use crate::raft::LogEntry;
+use crate::{GroupId, LogStore};
+
+/// Interval at which a tail polls for new entries, in case it missed a notification.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Number of times that a request is repeated while the group's version is too old, and the delay before each.
+/// An upgrade has to wait for any membership change, which is common in a new group.
+const UPGRADE_RETRIES: usize = 3;
+const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A replicated log. Entries are totally ordered, appended exactly once, and kept according to the log's
+/// [`Retention`].
+///
+/// Clones share one writer, so their appends are serialized. Separately opened handles append concurrently.
+pub struct Log<T: Transport, S: LogStore> {
+    pub(super) name: LogName,
+    pub(super) client: Arc<Client<T, S>>,
+    writer: Arc<Mutex<Option<Writer>>>,
+}
+
+/// This handle's writer id and last sequence number.
+#[derive(Clone, Copy, Debug, Default)]
+struct Writer {
+    id: WriterId,
+    sequence: WriterSequence,
+}
+
+impl<T: Transport, S: LogStore> Clone for Log<T, S> {
+    fn clone(&self) -> Self {
+        Self { name: self.name.clone(), client: self.client.clone(), writer: self.writer.clone() }
+    }
+}
+
+/// One page of a log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogPage {
+    /// The log's metadata, or `None` if it does not exist.
+    pub log: Option<LogInfo>,
+    /// Consecutive entries, limited to 256 entries and 512 KiB.
+    pub entries: Vec<LogEntry>,
+}
+
+impl<T: Transport, S: LogStore> Log<T, S> {
+    pub(crate) fn new(client: Arc<Client<T, S>>, name: LogName) -> Self {
+        Self { name, client, writer: Arc::default() }
+    }
+
+    /// Returns the log's name.
+    pub const fn name(&self) -> &LogName {
+        &self.name
+    }
+
+    /// Appends one entry and returns its offset.
+    ///
+    /// # Errors
+    /// See [`append_all`](Self::append_all).
+    pub async fn append(&self, entry: impl Into<Bytes>) -> Result<LogOffset> {
+        self.append_all(vec![entry.into()]).await
+    }
+
+    /// Appends the entries atomically and returns the offset of the first. Creates the log if necessary.
+    ///
+    /// Internal retries never duplicate entries. If the future is dropped, the entries may still be appended.
+    ///
+    /// # Errors
+    /// [`CoordinationError::Unavailable`] if the outcome is unknown. [`CoordinationError::Refused`] if a
+    /// limit is exceeded or the log was deleted concurrently, in which case nothing was appended.
+    pub async fn append_all(&self, entries: Vec<Bytes>) -> Result<LogOffset> {
+        self.append_with(None, entries).await
+    }
+
+    /// Appends one entry under the fencing token of an election or a lock.
+    ///
+    /// The log rejects the entry if it has accepted one with a newer token, so a previous leader or holder
+    /// cannot append once its successor has appended. A successor should therefore read the log after its
+    /// first append, not before.
+    ///
+    /// # Errors
+    /// [`Refusal::Fenced`] if the token is stale, or [`Refusal::Version`] while a member of the group runs a
+    /// release without fencing. Nothing is appended in either case. See also
+    /// [`append_all`](Self::append_all).
+    pub async fn append_fenced(&self, token: FencingToken, entry: impl Into<Bytes>) -> Result<LogOffset> {
+        self.append_all_fenced(token, vec![entry.into()]).await
+    }
+
+    /// Appends the entries atomically under a fencing token and returns the offset of the first.
+    ///
+    /// # Errors
+    /// See [`append_fenced`](Self::append_fenced).
+    pub async fn append_all_fenced(&self, token: FencingToken, entries: Vec<Bytes>) -> Result<LogOffset> {
+        self.append_with(Some(token), entries).await
+    }
+
+    async fn append_with(&self, token: Option<FencingToken>, entries: Vec<Bytes>) -> Result<LogOffset> {
+        let mut slot = self.writer.lock().await;
+        match self.append_as(&mut slot, token, entries.clone()).await {
+            // A quorum-loss recovery dropped some of this writer's earlier appends. The refused append is not
+            // in the log, so it is safe to retry with a new writer.
+            Err(CoordinationError::Refused(Refusal::SequenceGap { .. })) => {
+                self.append_as(&mut slot, token, entries).await
+            }
+            other => other,
+        }
+    }
+
+    async fn append_as(
+        &self,
+        slot: &mut Option<Writer>,
+        token: Option<FencingToken>,
+        entries: Vec<Bytes>,
+    ) -> Result<LogOffset> {
+        // Take the writer out of the slot. If the outcome is unknown, the next append then opens a new writer
+        // instead of leaving a gap in the sequence.
+        let mut writer = match slot.take() {
+            Some(writer) => writer,
+            None => {
+                // Validate first, so that an invalid append does not create the log.
+                self.append_by(Writer::default(), token, entries.clone()).check()?;
+                self.open_writer().await?
+            }
+        };
+        writer.sequence.0 += 1;
+        let append = self.append_by(writer, token, entries);
+        match self.client.agent.request(append, REQUEST_TIMEOUT).await {
+            Ok(Answer::Appended { first, .. }) => {
+                *slot = Some(writer);
+                Ok(first)
+            }
+            Ok(other) => Err(CoordinationError::Protocol(format!("{other:?}"))),
+            Err(CoordinationError::Refused(refusal)) => {
+                // Leaders that run an older release report a full disk without checking for a duplicate, so
+                // after `DiskFull` the sequence number may already be taken.
+                if !is_writer_history_lost(&refusal) && refusal != Refusal::DiskFull {
+                    // Nothing was appended, so the sequence number can be reused.
+                    writer.sequence.0 -= 1;
+                    *slot = Some(writer);
+                }
+                Err(refusal.into())
+            }
+            Err(other) => Err(other),
+        }
+    }
+
+    /// Appends an entry and simulates a lost reply.
+    #[cfg(test)]
+    pub(crate) async fn append_losing_reply(&self, entry: &'static str) -> Result<LogOffset> {
+        let mut slot = self.writer.lock().await;
+        let before = *slot;
+        let appended = self.append_as(&mut slot, None, vec![entry.into()]).await;
+        *slot = before;
+        appended
+    }
+
+    fn append_by(&self, writer: Writer, token: Option<FencingToken>, entries: Vec<Bytes>) -> Request {
+        let log = self.name.clone();
+        let Writer { id: writer, sequence } = writer;
+        match token {
+            Some(token) => Request::AppendFenced { token, log, writer, sequence, entries },
+            None => Request::Append { log, writer, sequence, entries },
+        }
+    }
+
+    async fn open_writer(&self) -> Result<Writer> {
+        let open = Request::OpenWriter { log: self.name.clone(), nonce: Nonce(self.client.agent.draw()) };
+        match self.client.agent.request(open, REQUEST_TIMEOUT).await? {
+            Answer::WriterOpened { writer, .. } => Ok(Writer { id: writer, sequence: WriterSequence(0) }),
+            other => Err(CoordinationError::Protocol(format!("{other:?}"))),
+        }
+    }
+
+    /// Reads one page starting at `from`, or at the oldest retained entry if that is later. The page is empty
+    /// at the end of the log.
+    ///
+    /// # Errors
+    /// [`CoordinationError`] if the group does not respond.
+    pub async fn read(&self, from: LogOffset) -> Result<LogPage> {
+        let query = Query::LogEntries { log: self.name.clone(), from };
+        let QueryResult { logs, entries, .. } = self.client.agent.query(query, REQUEST_TIMEOUT).await?;
+        Ok(LogPage { log: logs.into_iter().next(), entries })
+    }
+
+    /// Returns a stream of existing and future entries, starting at `from`.
+    pub fn tail(&self, from: LogOffset) -> LogTail<T, S> {
+        let bounds = self.client.watched.log(&self.name);
+        LogTail {
+            log: self.clone(),
+            next: from,
+            page: VecDeque::new(),
+            bounds,
+            group: None,
+            id: None,
+            epoch: None,
+        }
+    }
+
+    /// Fetches the log's bounds and settings, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// [`CoordinationError`] if the group does not respond.
+    pub async fn info(&self) -> Result<Option<LogInfo>> {
+        Ok(self.describe().await?.logs.into_iter().next())
+    }
+
+    /// Sets the retention policy. By default a log keeps everything.
+    ///
+    /// # Errors
+    /// [`CoordinationError::Refused`] if the log does not exist or the policy would retain nothing.
+    pub async fn retain(&self, retention: Retention) -> Result<()> {
+        let retain = |retention| {
+            let retain = Request::Retain { log: self.name.clone(), retention };
+            self.client.agent.request(retain, REQUEST_TIMEOUT)
+        };
+        let for_first = retention.for_first();
+        match retain(retention).await {
+            // A leader running the first release does not support unlimited logs.
+            Err(CoordinationError::Refused(
+                Refusal::TooLarge { of: Bounded::RetainedEntries, .. }
+                | Refusal::Full { of: Bounded::RetainedBytes, .. },
+            )) if for_first != retention => retain(for_first).await.map(drop),
+            other => other.map(drop),
+        }
+    }
+
+    /// Deletes the log and its entries. A later append creates a new log that starts at offset 0.
+    ///
+    /// # Errors
+    /// [`CoordinationError`] if the group does not respond.
+    pub async fn delete(&self) -> Result<()> {
+        self.client
+            .agent
+            .request(Request::DropLog { log: self.name.clone() }, REQUEST_TIMEOUT)
+            .await
+            .map(drop)
+    }
+
+    /// Carries out an operation on the log's capture or consumers.
+    pub(super) async fn operate(&self, operation: QueueOperation) -> Result<Answer> {
+        let request = Request::Queue { log: self.name.clone(), operation };
+        let mut retries = 0;
+        loop {
+            match self.client.agent.request(request.clone(), REQUEST_TIMEOUT).await {
+                Err(CoordinationError::Refused(Refusal::Version { .. })) if retries < UPGRADE_RETRIES => {}
+                answered => return answered,
+            }
+            retries += 1;
+            tokio::time::sleep(UPGRADE_RETRY_DELAY).await;
+        }
+    }
+
+    /// Fetches the log's bounds together with its capture and consumers.
+    pub(super) async fn describe(&self) -> Result<QueryResult> {
+        self.client.agent.query(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await
+    }
+}
+
+/// The stream returned by [`Log::tail`].
+pub struct LogTail<T: Transport, S: LogStore> {
+    log: Log<T, S>,
+    next: LogOffset,
+    page: VecDeque<LogEntry>,
+    bounds: watch::Receiver<Bounds>,
+    /// The group that served the last read.
+    group: Option<GroupId>,
+    /// Distinguishes the log from a re-created one of the same name.
+    id: Option<LogId>,
+    /// Epoch of the latest recovery that this tail has seen.
+    epoch: Option<Epoch>,
+}
+
+impl<T: Transport, S: LogStore> LogTail<T, S> {
+    /// Returns the offset of the next entry. Persist it to resume after a crash.
+    pub const fn position(&self) -> LogOffset {
+        self.next
+    }
+
+    /// Waits for the next entry. Entries removed by retention are skipped, which shows as a gap in the
+    /// offsets.
+    ///
+    /// # Errors
+    /// [`CoordinationError::LogRewound`], once, if entries that were already returned are gone: after a
+    /// quorum-loss recovery, after the node abandoned its group, or after the log was deleted and re-created.
+    /// The tail resumes at the first offset that may have changed.
+    ///
+    /// Another [`CoordinationError`] if the group does not respond for ten seconds. The position is then
+    /// unchanged.
+    pub async fn next(&mut self) -> Result<LogEntry> {
+        loop {
+            if let Some(entry) = self.page.pop_front() {
+                self.next = LogOffset(entry.offset.0 + 1);
+                return Ok(entry);
+            }
+            self.bounds.borrow_and_update();
+            let LogPage { log, entries } = self.log.read(self.next).await?;
+            self.check_rewound(log.as_ref())?;
+            self.page = entries.into();
+            if self.page.is_empty() {
+                self.wait_for_entries().await;
+            }
+        }
+    }
+
+    /// Rewinds the tail and fails if entries that it has returned no longer exist.
+    fn check_rewound(&mut self, log: Option<&LogInfo>) -> Result<()> {
+        let newest = log.and_then(|log| log.recovered.last()).map_or(Epoch(0), |recovery| recovery.epoch);
+        let known = self.epoch.replace(newest);
+        let lineage = self.log.client.agent.lineage();
+        let of_before = self.group;
+        self.group = lineage.first().copied().or(of_before);
+        let was_given_up =
+            of_before.is_some_and(|before| self.group != Some(before) && !lineage.contains(&before));
+        let was_deleted =
+            log.is_some_and(|log| self.id.replace(log.id).is_some_and(|before| before != log.id));
+        if (was_given_up || was_deleted) && self.next > LogOffset(0) {
+            self.next = LogOffset(0);
+            return Err(CoordinationError::LogRewound {
+                log: self.log.name.clone(),
+                epoch: newest,
+                from: self.next,
+            });
+        }
+        let Some(log) = log else { return Ok(()) };
+        let Some(known) = known else { return Ok(()) };
+        let since = log.recovered.iter().filter(|recovery| recovery.epoch > known);
+        match since.map(|recovery| recovery.from).min() {
+            Some(from) if from < self.next => {
+                self.next = from;
+                Err(CoordinationError::LogRewound { log: log.log.clone(), epoch: newest, from })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for an append notification or the poll interval.
+    async fn wait_for_entries(&mut self) {
+        let next = self.next;
+        let notified = self.bounds.wait_for(|bounds| bounds.is_some_and(|(_, _, end)| end > next));
+        let _ = tokio::time::timeout(POLL_INTERVAL, notified).await;
+    }
+}
+
+/// Returns whether the log has lost this writer's history, through deletion or a recovery.
+const fn is_writer_history_lost(refusal: &Refusal) -> bool {
+    matches!(
+        refusal,
+        Refusal::WriterUnknown(_)
+            | Refusal::WriterForeign(_)
+            | Refusal::SequenceGap { .. }
+            | Refusal::SequenceOver { .. }
+    )
+}

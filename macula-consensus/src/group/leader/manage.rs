@@ -1,0 +1,248 @@
+//! Membership changes requested by operators and by nodes that leave the mesh.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use macula_proto::NodeId;
+use macula_proto::erase::boxed;
+use macula_transport::Transport;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::group::leader::planner::{Step, Unwilling};
+use crate::group::leader::task::{Done, LeaderTask, apply_step, call};
+use crate::group::wire::message::{Manage, RequestBody};
+use crate::objects::Command;
+use crate::raft::{Group, GroupError, GroupStatus};
+use crate::{LogStore, VoterId};
+
+/// Timeout for a leadership transfer.
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of nodes prompted at once to replace a departing voter.
+const PROMPTED_MAX: usize = 3;
+
+/// The reason for removing a member.
+#[derive(Clone, Copy, Debug)]
+enum Removal {
+    /// An operator removed the member. The removal is replicated, so that later leaders do not readmit it.
+    Ordered(NodeId),
+    /// The node is leaving the mesh.
+    Leaves(NodeId),
+}
+
+/// Reply channel of a membership change.
+pub(crate) type ReplySender = oneshot::Sender<Result<(), ManageError>>;
+
+/// An error from a membership change.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ManageError {
+    #[error("this member is not the leader")]
+    NotLeader,
+    #[error(transparent)]
+    Unwilling(#[from] Unwilling),
+    #[error(transparent)]
+    Group(GroupError),
+    #[error("another membership change is in progress")]
+    Busy,
+    #[error("no other live voter has an up-to-date log")]
+    NoSuccessor,
+}
+
+impl From<GroupError> for ManageError {
+    fn from(error: GroupError) -> Self {
+        match error {
+            GroupError::NotLeader { .. } => Self::NotLeader,
+            other => Self::Group(other),
+        }
+    }
+}
+
+impl<T: Transport, S: LogStore> LeaderTask<T, S> {
+    /// Carries out an operator's membership change.
+    pub(super) fn manage(&mut self, manage: Manage, answer: ReplySender) {
+        let status = self.group.status();
+        let peers = self.agent.env.peers.clone();
+        let planned = if status.is_leader() {
+            match manage {
+                Manage::Add(node) => {
+                    let is_there = peers.others(&self.agent.realm).contains(&node);
+                    call(self.agent.clone(), node, RequestBody::Discover);
+                    self.update_dismissed();
+                    if self
+                        .group
+                        .with_objects(|objects| objects.dismissed().any(|dismissed| *dismissed == node))
+                    {
+                        self.propose(Command::Readmit { node });
+                    }
+                    let invited = self.planner.invite(node, &status, is_there);
+                    if invited.is_ok() && node != status.me.node {
+                        // Tell the node, so that it can renew the invitation if the leader changes first.
+                        call(self.agent.clone(), node, RequestBody::Manage(Manage::Add(node)));
+                    }
+                    invited.map(|()| None).map_err(ManageError::from)
+                }
+                Manage::Remove(node) => {
+                    match self.planner.remove(node, &status, |node| peers.is_gone(node)) {
+                        // The leader is removing itself, so transfer leadership first. The next leader
+                        // performs and records the removal.
+                        Ok(_) if node == status.me.node => {
+                            let retry = Err(GroupError::NotLeader { leader: None });
+                            return self.transfer(None, &status, answer, retry);
+                        }
+                        step => step.map(|step| Some((node, step))).map_err(ManageError::from),
+                    }
+                }
+                Manage::Transfer(Some(to)) if to == status.me.node => {
+                    self.planner.pin_leader(status.term);
+                    Ok(None)
+                }
+                Manage::Transfer(to) => return self.transfer(to, &status, answer, Ok(())),
+            }
+        } else {
+            Err(ManageError::NotLeader)
+        };
+        match planned {
+            Ok(Some(_)) if self.stepping => {
+                let _ = answer.send(Err(ManageError::Busy));
+            }
+            Ok(Some((node, step))) => self.remove(step, Removal::Ordered(node), answer),
+            Ok(None) => {
+                let _ = answer.send(Ok(()));
+            }
+            Err(cause) => {
+                let _ = answer.send(Err(cause));
+            }
+        }
+    }
+
+    /// Removes a node that is leaving the mesh. It may rejoin later.
+    pub(super) fn remove_departing(&mut self, node: NodeId, answer: ReplySender) {
+        let status = self.group.status();
+        let peers = &self.agent.env.peers;
+        let votes = status.voters.iter().any(|voter| voter.node == node);
+        let is_departing = votes && self.planner.is_departing(self.agent.env.clock.now(), &node);
+        let planned = match status.is_leader() {
+            false => Err(ManageError::NotLeader),
+            true if self.stepping || is_departing => Err(ManageError::Busy),
+            true => Ok(self.planner.remove_departing(node, &status, |node| peers.is_gone(node))),
+        };
+        match planned.and_then(|step| step.map_err(ManageError::from)) {
+            Ok(step) => self.remove(step, Removal::Leaves(node), answer),
+            // The node is not a member, so this is a retry of a removal that already succeeded.
+            Err(ManageError::Unwilling(Unwilling::NoMember(_))) => _ = answer.send(Ok(())),
+            Err(cause) => _ = answer.send(Err(cause)),
+        }
+    }
+
+    /// Removes a member after checking that a majority of the remaining voters responds. Otherwise an
+    /// undetected failure could leave the change half done and stall the group.
+    fn remove(&mut self, step: Step, removal: Removal, answer: ReplySender) {
+        self.stepping = true;
+        let group = self.group.clone();
+        let agent = self.agent.clone();
+        let timeout = self.group.timing().silence_max();
+        self.work.spawn(boxed(async move {
+            if let Step::SetVoters(rest) = &step
+                && !has_quorum_of(&group, rest, timeout).await
+            {
+                return match removal {
+                    Removal::Ordered(_) => Done::Step(Some(answer), Err(GroupError::NoQuorum)),
+                    Removal::Leaves(node) => Done::Missed(node, answer),
+                };
+            }
+            let removing = async {
+                if let Removal::Ordered(node) = removal {
+                    group.propose(&Command::Dismiss { node }).await?;
+                }
+                apply_step(&group, step).await
+            };
+            let removed = removing.await;
+            if let (Removal::Ordered(node), true) = (removal, removed.is_ok()) {
+                call(agent, node, RequestBody::Discover);
+            }
+            Done::Step(Some(answer), removed)
+        }));
+    }
+
+    /// Prompts non-members to offer themselves as a replacement for a departing voter that the quorum still
+    /// needs. Replies with `Busy`, so that the voter retries its withdrawal.
+    pub(super) fn replace(&mut self, node: NodeId, answer: ReplySender) {
+        self.stepping = false;
+        self.planner.part(self.agent.env.clock.now(), node);
+        // Update the planner first, so that it accepts the offers of the prompted nodes.
+        self.manage_members();
+        let status = self.group.status();
+        let is_member =
+            |node: &NodeId| status.voters.iter().chain(&status.learners).any(|member| member.node == *node);
+        let mut others = self.agent.env.peers.others(&self.agent.realm);
+        others.retain(|node| !is_member(node));
+        for other in self.agent.sample(&others, PROMPTED_MAX) {
+            call(self.agent.clone(), other, RequestBody::Discover);
+        }
+        let _ = answer.send(Err(ManageError::Busy));
+    }
+
+    /// Transfers leadership and replies with `then` on success.
+    fn transfer(
+        &mut self,
+        to: Option<NodeId>,
+        status: &GroupStatus,
+        answer: ReplySender,
+        then: Result<(), GroupError>,
+    ) {
+        let Some(successor) = self.successor(to, status) else {
+            let why = to.map_or(ManageError::NoSuccessor, |to| Unwilling::NoVoter(to).into());
+            let _ = answer.send(Err(why));
+            return;
+        };
+        let group = self.group.clone();
+        let agent = self.agent.clone();
+        self.work.spawn(boxed(async move {
+            let transferred = group.transfer(successor, TRANSFER_TIMEOUT).await;
+            if let Some(to) = to.filter(|_| transferred.is_ok()) {
+                // Repeat the request to the new leader, to mark it as chosen by an operator.
+                call(agent, to, RequestBody::Manage(Manage::Transfer(Some(to))));
+            }
+            Done::Step(Some(answer), transferred.and(then))
+        }));
+        self.stepping = true;
+    }
+
+    /// Picks the transfer target: `to` if given, otherwise the responsive voter with the longest log,
+    /// preferring those that are not private.
+    fn successor(&self, to: Option<NodeId>, status: &GroupStatus) -> Option<VoterId> {
+        let peers = &self.agent.env.peers;
+        let heard = self.group.heard();
+        let timeout = self.group.timing().silence_max();
+        let answers = |voter: &VoterId| heard.get(voter).copied().flatten().is_some_and(|age| age <= timeout);
+        let others = status.voters.iter().filter(|voter| **voter != status.me && !peers.is_gone(&voter.node));
+        others
+            .filter(|voter| to.is_none_or(|to| voter.node == to))
+            .max_by_key(|voter| {
+                (
+                    answers(voter),
+                    !self.planner.is_private(voter),
+                    status.matched.get(voter).copied().flatten(),
+                )
+            })
+            .copied()
+    }
+}
+
+/// Returns whether a majority of `voters` responds to this leader within `timeout`.
+async fn has_quorum_of<S: LogStore>(group: &Group<S>, voters: &BTreeSet<VoterId>, timeout: Duration) -> bool {
+    let started = Instant::now();
+    // Trigger a heartbeat instead of waiting for the next one.
+    let _ = tokio::time::timeout(timeout, group.next_round(true)).await;
+    let is_followed = |_: &GroupStatus| {
+        let since = started.elapsed();
+        let heard = group.heard();
+        let has_answered = |voter: &&VoterId| {
+            let age = heard.get(*voter).copied().flatten();
+            **voter == group.me() || age.is_some_and(|age| age <= since)
+        };
+        voters.iter().filter(has_answered).count() * 2 > voters.len()
+    };
+    group.wait_until(timeout.saturating_sub(started.elapsed()), is_followed).await.is_some()
+}

@@ -1,0 +1,499 @@
+//! The state that this node keeps for one realm's group, as a member or as a client.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula_proto::erase::boxed;
+use macula_proto::{Events, NodeId, Realm, Timestamp, report};
+use macula_transport::Transport;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::Instant;
+
+use crate::group::access::CheckedGenerations;
+use crate::group::config::CoordinationConfig;
+use crate::group::error::{CoordinationError, Result};
+use crate::group::leader::task::LeaderRequest;
+use crate::group::leader::version::KnownVersions;
+use crate::group::member::compare::Disks;
+use crate::group::member::damage::Faults;
+use crate::group::member::participation::{Effect, Participation, Role};
+use crate::group::member::recover::RivalGroup;
+use crate::group::member::replica::{NO_STORAGE, Replica};
+use crate::group::metrics::GroupMetrics;
+use crate::group::service::CoordinationEnvironment;
+use crate::group::session::leave::MeshPresence;
+use crate::group::session::watching::Watchers;
+use crate::group::wire::message::{GroupInfo, Outcome, Reply, RequestBody, RequestEnvelope};
+use crate::group::wire::pipeline::RequestPipeline;
+use crate::objects::FencingToken;
+use crate::raft::{Group, Lead, recovery};
+use crate::store::write_durably;
+use crate::{GroupId, LogStore, Slot, StoreError, VoterId, Write};
+
+/// This node's state for one realm's group.
+pub(crate) struct Agent<T: Transport, S: LogStore> {
+    pub(crate) realm: Realm,
+    pub(crate) env: CoordinationEnvironment<T, S>,
+    pub(crate) config: CoordinationConfig,
+    /// Whether this is the node's only realm, in which case the store holds no other groups.
+    pub(crate) is_only_realm: bool,
+    rng: Mutex<StdRng>,
+    pub(crate) state: Mutex<State<S>>,
+    /// Incremented whenever this node's knowledge of the group changes.
+    changed: watch::Sender<u64>,
+    /// Time at which the group was first needed.
+    pub(crate) needed: watch::Sender<Option<Instant>>,
+    /// Wakes the task that maintains this node's membership.
+    pub(crate) called: Notify,
+    /// Held while opening, stopping or replacing the local replica.
+    pub(crate) moving: tokio::sync::Mutex<()>,
+    /// Held while writing the replica's metadata.
+    pub(crate) writing: tokio::sync::Mutex<()>,
+    /// Open watch streams, by peer.
+    pub(crate) watchers: Watchers,
+    pub(crate) versions: KnownVersions,
+    pub(crate) pipeline: RequestPipeline,
+    pub(crate) presence: MeshPresence,
+    pub(crate) checked_generations: CheckedGenerations,
+    pub(crate) metrics: GroupMetrics,
+    pub(crate) events: Events,
+}
+
+/// The mutable part of an [`Agent`].
+pub(crate) struct State<S: LogStore> {
+    pub(crate) participation: Participation,
+    /// The Raft engine of the local replica. Remains set after the engine stops.
+    pub(crate) member: Option<Member<S>>,
+    /// Storage id for this node's next replica.
+    storage: u64,
+    /// A peer to query because it reported a different group.
+    pub(crate) rival_hint: Option<NodeId>,
+    /// Nodes that identified themselves as potential founders in the last discovery round.
+    pub(crate) founders: Vec<NodeId>,
+    /// The store error that currently prevents this node from being a member.
+    pub(crate) store_error: Option<StoreError>,
+    /// The leader that received an operator's request to add this node. Cleared once this node is a voter.
+    pub(crate) invited_by: Option<NodeId>,
+    /// Members that do not respond. Only set on the leader.
+    pub(crate) silent: Vec<VoterId>,
+    /// Monotonic time at which this node, as leader, finished applying all earlier commits.
+    pub(crate) serving_since: Option<Instant>,
+    pub(crate) disks: Disks,
+    pub(crate) faults: Faults,
+    /// Time at which this node stopped trusting its replica.
+    pub(crate) aside_since: Option<Timestamp>,
+}
+
+/// A running member: the Raft engine and the channel to its task.
+pub(crate) struct Member<S: LogStore> {
+    pub(crate) group: Group<S>,
+    pub(crate) duties: mpsc::Sender<LeaderRequest>,
+}
+
+impl<S: LogStore> Clone for Member<S> {
+    fn clone(&self) -> Self {
+        Self { group: self.group.clone(), duties: self.duties.clone() }
+    }
+}
+
+/// Accessors.
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    pub(crate) fn new(
+        realm: Realm,
+        env: CoordinationEnvironment<T, S>,
+        config: CoordinationConfig,
+        is_only_realm: bool,
+        metrics: GroupMetrics,
+        events: Events,
+    ) -> Arc<Self> {
+        let mut rng = StdRng::seed_from_u64(env.seed);
+        let state = State {
+            participation: Participation::default(),
+            member: None,
+            storage: new_storage(&mut rng),
+            rival_hint: None,
+            founders: Vec::new(),
+            store_error: None,
+            invited_by: None,
+            silent: Vec::new(),
+            serving_since: None,
+            disks: Disks::default(),
+            faults: Faults::default(),
+            aside_since: None,
+        };
+        Arc::new(Self {
+            realm,
+            env,
+            config,
+            is_only_realm,
+            rng: Mutex::new(rng),
+            state: Mutex::new(state),
+            changed: watch::Sender::new(0),
+            needed: watch::Sender::new(None),
+            called: Notify::new(),
+            moving: Default::default(),
+            writing: Default::default(),
+            watchers: Watchers::default(),
+            versions: KnownVersions::default(),
+            pipeline: RequestPipeline::default(),
+            presence: MeshPresence::default(),
+            checked_generations: CheckedGenerations::default(),
+            metrics,
+            events,
+        })
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.env.transport.local().id
+    }
+
+    /// Returns the voter id that this node has, or would have if it joined.
+    pub(crate) fn my_voter(&self) -> VoterId {
+        let state = self.state.lock();
+        let storage = state.participation.replica().map_or(state.storage, |replica| replica.storage);
+        VoterId { node: self.me(), storage }
+    }
+
+    pub(crate) fn member(&self) -> Option<Member<S>> {
+        self.state.lock().member.clone()
+    }
+
+    /// Returns the metadata of the local replica.
+    pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
+        self.state.lock().participation.replica().cloned()
+    }
+
+    /// Returns the successor group if this node's group was recovered without it.
+    pub(crate) fn superseded(&self) -> Option<GroupId> {
+        let state = self.state.lock();
+        let is_superseded = state.participation.role() == Role::Superseded;
+        state.participation.rival().filter(|_| is_superseded).map(|rival| rival.group)
+    }
+
+    /// Returns a rival group of the realm, as long as the node that reported it is present.
+    pub(crate) fn rival(&self) -> Option<RivalGroup> {
+        let rival = self.state.lock().participation.rival()?;
+        let is_there = || self.env.peers.others(&self.realm).contains(&rival.node);
+        (self.superseded().is_some() || is_there()).then_some(rival)
+    }
+
+    /// Returns the group followed by the groups it was recovered from.
+    pub(crate) fn lineage(&self) -> Vec<GroupId> {
+        let state = self.state.lock();
+        state
+            .participation
+            .lineage()
+            .map(|(group, replaces)| [&[group], replaces].concat())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn group_id(&self) -> Option<GroupId> {
+        self.state.lock().participation.group()
+    }
+
+    /// Returns the group information reported by peers.
+    pub(crate) fn known(&self) -> Option<GroupInfo> {
+        self.state.lock().participation.info().cloned()
+    }
+
+    /// Returns the group information from the local engine, or else from peers.
+    pub(crate) fn info(&self) -> Option<GroupInfo> {
+        let state = self.state.lock();
+        let lead =
+            state.member.as_ref().map(|member| (member.group.id(), member.group.me(), member.group.lead()));
+        // A member that has not been admitted yet has an empty configuration.
+        let Some((group, me, lead)) = lead.filter(|(.., lead)| !lead.voters.is_empty()) else {
+            return state.participation.info().map(|info| GroupInfo { silent: Vec::new(), ..info.clone() });
+        };
+        let Lead { leader, term, voters, since, is_settled } = lead;
+        Some(GroupInfo {
+            group,
+            leader,
+            term,
+            is_wanted: voters.len() < self.config.voters,
+            voters,
+            voters_since: if is_settled { since } else { 0 },
+            replaces: state
+                .participation
+                .lineage()
+                .map(|(_, replaces)| replaces.to_vec())
+                .unwrap_or_default(),
+            silent: if leader == Some(me) { state.silent.clone() } else { Vec::new() },
+        })
+    }
+
+    pub(crate) fn voters(&self) -> Vec<VoterId> {
+        self.info().map(|info| info.voters).unwrap_or_default()
+    }
+
+    pub(crate) fn envelope(&self, body: RequestBody) -> RequestEnvelope {
+        RequestEnvelope { realm: self.realm.clone(), group: None, body }
+    }
+
+    /// Builds a reply without a payload.
+    pub(crate) fn reply(&self, outcome: Outcome) -> Reply {
+        let at = |member: &Member<S>| {
+            member.group.with_objects(|objects| FencingToken::new(objects.epoch(), objects.last_index()))
+        };
+        let applied = self.state.lock().member.as_ref().map(at).unwrap_or_default();
+        let info = self.info();
+        let version = self.newest_version();
+        Reply {
+            outcome,
+            text: String::new(),
+            info,
+            storage: NO_STORAGE,
+            applied,
+            version,
+            answer: Bytes::new(),
+        }
+    }
+
+    pub(crate) fn reply_with(&self, answer: Vec<u8>) -> Reply {
+        Reply { answer: answer.into(), ..self.reply(Outcome::Done) }
+    }
+
+    pub(crate) fn refuse(&self, outcome: Outcome, why: impl ToString) -> Reply {
+        Reply { text: why.to_string(), ..self.reply(outcome) }
+    }
+}
+
+/// Updates from peers.
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    /// Marks the group as needed, which starts discovery and, if permitted, founding.
+    pub(crate) fn need(&self) {
+        self.needed.send_if_modified(|since| since.is_none() && since.replace(Instant::now()).is_none());
+    }
+
+    /// Waits for the first call to [`need`](Self::need).
+    pub(crate) async fn until_needed(&self) {
+        let mut needed = self.needed.subscribe();
+        while needed.borrow_and_update().is_none() && needed.changed().await.is_ok() {}
+    }
+
+    /// Handles a discovery request from `from`. A request from the leader may mean that this node's
+    /// membership has changed. A request from a node in a different group makes this node query that node in
+    /// return.
+    pub(crate) fn on_discovery_request(&self, from: NodeId, theirs: Option<GroupId>) {
+        let leads = self.info().is_some_and(|info| {
+            // A client may not know the latest leader. Ordinary discovery requests name the sender's group,
+            // so a request without a group may be a prompt from the leader.
+            let may_lead = theirs.is_none() && self.member().is_none();
+            info.leader.is_some_and(|leader| leader.node == from)
+                || may_lead && info.voters.iter().any(|voter| voter.node == from)
+        });
+        let rival = self.rival().map(|rival| rival.group);
+        let mut state = self.state.lock();
+        let is_unknown_group = theirs
+            .is_some_and(|theirs| Some(theirs) != rival && state.participation.is_unknown_group(theirs));
+        if is_unknown_group {
+            state.rival_hint = Some(from);
+        }
+        if leads || is_unknown_group {
+            self.called.notify_one();
+        }
+    }
+
+    /// Merges the group information reported by `from`.
+    pub(crate) fn learn(&self, from: NodeId, reported: &GroupInfo) {
+        let mut effects = Vec::new();
+        let (before, now) = {
+            let State { participation, member, .. } = &mut *self.state.lock();
+            let before = participation.group();
+            let key = participation.replica().map(|replica| replica.key);
+            let is_co_member = |node: &NodeId| match (member.as_ref(), key) {
+                (Some(member), _) => {
+                    let status = member.group.status();
+                    status.voters.iter().chain(&status.learners).any(|member| member.node == *node)
+                }
+                (None, Some(key)) => {
+                    let sets = recovery::voters(&*self.env.store, key).unwrap_or_default();
+                    sets.iter().flatten().any(|voter| voter.node == *node)
+                }
+                (None, None) => false,
+            };
+            participation.on_info(from, reported, is_co_member, &mut effects);
+            (before, participation.group())
+        };
+        if let (Some(ours), Some(theirs)) = (before, now)
+            && ours != theirs
+        {
+            report!(
+                self.events,
+                Info,
+                "group_recovered",
+                "the group was recovered from a lost quorum",
+                realm = self.realm,
+                ours = ours,
+                theirs = theirs
+            );
+        }
+        for effect in effects {
+            match effect {
+                Effect::Changed => self.notify_changed(),
+                Effect::Warn(RivalGroup { group: theirs, node, kinship }) => {
+                    let ours = now.map(tracing::field::display);
+                    tracing::warn!(realm = %self.realm, ours, %theirs, %node, "{kinship}");
+                }
+                Effect::Stop => {
+                    if let Some(member) = self.member() {
+                        tokio::spawn(boxed(async move { member.group.stop().await }));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Stops acting as a member: drops the handle to the Raft engine, but remembers the other members.
+    pub(crate) fn stop_membership(&self) {
+        let info = self.info();
+        let now = self.env.clock.now();
+        {
+            let mut state = self.state.lock();
+            state.member = None;
+            state.aside_since.get_or_insert(now);
+            state.participation.rest();
+        }
+        if let Some(info) = info {
+            self.learn(self.me(), &GroupInfo { leader: None, ..info });
+        }
+        self.notify_changed();
+    }
+
+    /// Discards stale group information and triggers discovery.
+    pub(crate) fn forget_info(&self) {
+        if self.state.lock().participation.forget_info() {
+            self.called.notify_one();
+        }
+    }
+
+    /// Subscribes to changes in what is known about the group.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changed.subscribe()
+    }
+
+    pub(crate) fn notify_changed(&self) {
+        self.changed.send_modify(|count| *count += 1);
+    }
+
+    /// Completes when this node switches to a different group. If no group is known yet, finding the first
+    /// one does not count as a switch.
+    pub(crate) async fn wait_for_group_change(&self) {
+        let mut changed = self.changes();
+        let mut first = self.group_id();
+        loop {
+            if changed.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+            let now = self.group_id();
+            first = first.or(now);
+            if now.is_some() && now != first {
+                return;
+            }
+        }
+    }
+}
+
+/// Randomness.
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    /// Returns a random nonce.
+    pub(crate) fn draw(&self) -> u64 {
+        self.rng.lock().random()
+    }
+
+    /// Returns a random, non-zero group id.
+    pub(crate) fn random_group_id(&self) -> GroupId {
+        GroupId(self.rng.lock().random::<u128>().max(1))
+    }
+
+    /// Returns up to `count` random elements.
+    pub(crate) fn sample<E: Copy>(&self, of: &[E], count: usize) -> Vec<E> {
+        of.sample(&mut *self.rng.lock(), count).copied().collect()
+    }
+}
+
+/// Replica storage.
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    fn replicas(&self) -> Result<Vec<Replica>> {
+        let mut replicas = Vec::new();
+        for (key, bytes) in self.env.store.groups()? {
+            let replica = Replica::read(key, bytes, &self.realm);
+            replicas.extend(replica.map_err(|cause| CoordinationError::Protocol(cause.to_string()))?);
+        }
+        Ok(replicas)
+    }
+
+    /// Reads this realm's replica from the store.
+    pub(crate) fn stored_replica(&self) -> Result<Option<Replica>> {
+        Ok(self.replicas()?.into_iter().find(|replica| replica.storage != NO_STORAGE))
+    }
+
+    /// Returns whether the store has, or once had, a replica for this realm. Such a node never founds a
+    /// group.
+    pub(crate) fn had_replica(&self) -> Result<bool> {
+        Ok(!self.replicas()?.is_empty())
+    }
+
+    /// Persists a new replica. A founder passes the first log entry as `first`.
+    pub(crate) async fn create(&self, mut replica: Replica, first: Option<Write>) -> Result<Arc<Replica>> {
+        let store = &self.env.store;
+        let key = replica.key;
+        store.begin(key)?;
+        replica.owner = Some(self.me());
+        replica.starts.begin(self.env.clock.unix());
+        // Any suspect data under this key belongs to a replica that was already abandoned.
+        if store.doubt(key).is_some() {
+            store.trust(key)?;
+        }
+        let writes = [replica.write(&self.realm)].into_iter().chain(first).collect();
+        write_durably(&**store, key, writes).await?;
+        Ok(Arc::new(replica))
+    }
+
+    /// Updates and persists the replica's metadata.
+    pub(crate) async fn change_replica(&self, change: impl FnOnce(&mut Replica)) -> Result<Arc<Replica>> {
+        let _writing = self.writing.lock().await;
+        let before = self.replica().ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
+        let mut replica = Replica::clone(&before);
+        change(&mut replica);
+        if replica == *before {
+            return Ok(before);
+        }
+        write_durably(&*self.env.store, replica.key, vec![replica.write(&self.realm)]).await?;
+        let replica = Arc::new(replica);
+        self.state.lock().participation.on_written(replica.clone());
+        Ok(replica)
+    }
+
+    /// Deletes the local replica and leaves a tombstone, so that this node never founds a second group. Keeps
+    /// `info` as the last known group information.
+    pub(crate) async fn give_up(&self, replica: &Replica, info: Option<GroupInfo>) -> Result<()> {
+        let _writing = self.writing.lock().await;
+        let nothing = vec![Write::Forget, Write::Set(Slot::Part, Replica::tombstone(&self.realm))];
+        write_durably(&*self.env.store, replica.key, nothing).await?;
+        self.forget(info);
+        Ok(())
+    }
+
+    /// Resets the in-memory state except for `info`, so that the store is read again. Draws a new storage id,
+    /// so that a new replica never acts as the previous voter.
+    pub(crate) fn forget(&self, info: Option<GroupInfo>) {
+        let storage = new_storage(&mut self.rng.lock());
+        {
+            let mut state = self.state.lock();
+            (state.member, state.storage) = (None, storage);
+            (state.faults, state.aside_since) = (Faults::default(), None);
+            state.participation.give_up(info);
+        }
+        self.notify_changed();
+    }
+}
+
+/// Returns a random storage id. See [`VoterId`].
+fn new_storage(rng: &mut StdRng) -> u64 {
+    rng.random::<u64>().max(NO_STORAGE + 1)
+}

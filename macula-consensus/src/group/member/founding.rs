@@ -1,0 +1,84 @@
+//! Decides which node founds a missing group, and when.
+
+use std::collections::BTreeSet;
+
+use macula_proto::NodeId;
+use macula_transport::Transport;
+
+use crate::group::config::Founding;
+use crate::group::member::agent::Agent;
+use crate::group::member::replica::NO_STORAGE;
+use crate::group::member::run::DISCOVERY_FANOUT;
+use crate::group::wire::message::Reply;
+use crate::{LogStore, VoterId};
+
+/// Number of nodes queried per round when searching for the expected founders.
+const SEARCH_FANOUT: usize = 64;
+
+/// The reason why a potential founder is still waiting.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Waiting {
+    #[error(
+        "node {} is expected to found the group because it has the lowest id among the founders: see its \
+         log for the cause of the delay",
+        .0.short()
+    )]
+    Lowest(NodeId),
+    #[error(
+        "founding the group requires that all nodes in `platform.founders` are running and have never been \
+         in a group: waiting for {}",
+        .0.iter().map(|node| node.short().to_string()).collect::<Vec<_>>().join(", ")
+    )]
+    Missing(Vec<NodeId>),
+    #[error(
+        "`platform.founders_expected` is {expected}, but the number of nodes that may found the group is \
+         {found}. If no node is missing and the realm never had a group, set it to {found} on each of these \
+         nodes and restart them"
+    )]
+    Count { expected: usize, found: usize },
+}
+
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    /// Returns the nodes to query while this node may still found the group.
+    ///
+    /// The expected founders must all reply in the same round, and a random sample could miss some of them.
+    /// Founders that have replied before are therefore always included.
+    pub(crate) fn founder_candidates(&self) -> BTreeSet<NodeId> {
+        let expects_others = self.config.founding == Founding::Others && self.config.founders_expected > 0;
+        if !expects_others || self.group_id().is_some() {
+            return self.discovery_targets(DISCOVERY_FANOUT);
+        }
+        let mut targets = self.discovery_targets(SEARCH_FANOUT);
+        targets.extend(&self.state.lock().founders);
+        targets
+    }
+
+    /// Returns the initial voters if this node should found the group now, or `None` if it is not a founder.
+    pub(crate) fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<Result<BTreeSet<VoterId>, Waiting>> {
+        let me = self.my_voter();
+        // The discovery request has also told the responding nodes that the group is needed.
+        let others = replies.iter().filter(|(_, reply)| reply.storage != NO_STORAGE);
+        let others = others.map(|(node, reply)| VoterId { node: *node, storage: reply.storage });
+        let voters: BTreeSet<VoterId> = others.chain([me]).collect();
+        let nodes: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect();
+        self.state.lock().founders = nodes.iter().filter(|node| **node != me.node).copied().collect();
+        let lower = |nodes: &BTreeSet<NodeId>| nodes.first().copied().filter(|node| *node != me.node);
+        let alone = || lower(&nodes).map_or_else(|| Ok([me].into()), |node| Err(Waiting::Lowest(node)));
+        let expected = self.config.founders_expected;
+        Some(match &self.config.founding {
+            // If several nodes may found a group alone, the lowest id wins.
+            Founding::Alone => alone(),
+            // Among listed founders, the lowest id wins once all of them have reported an empty store.
+            Founding::With(named) => match lower(named) {
+                None if nodes == *named => Ok(voters),
+                Some(node) if nodes == *named => Err(Waiting::Lowest(node)),
+                _ => Err(Waiting::Missing(named.difference(&nodes).copied().collect())),
+            },
+            Founding::Others if expected == 0 => return None,
+            // Wait for all expected nodes. Otherwise a node that lost its disk could mistake an unreachable
+            // group for a missing one.
+            Founding::Others if nodes.len() == expected => alone(),
+            Founding::Others => Err(Waiting::Count { expected, found: nodes.len() }),
+        })
+    }
+}

@@ -1,0 +1,270 @@
+//! The commands in the replicated log: client requests and the leader's own decisions.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_proto::{NodeId, UnixMillis};
+
+use super::names::{ElectionName, LockName, LogName};
+use super::position::{Epoch, FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
+use super::queue::QueueOperation;
+use super::version::GroupVersion;
+
+/// A command in the replicated log. The proposing leader has already resolved everything that depends on time
+/// or randomness.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Command {
+    /// A node's request. See [`Request`] for the answers.
+    Asked {
+        /// The requester, as authenticated by the transport.
+        by: NodeId,
+        /// The leader's wall clock, used only for the age of log entries.
+        stamp: UnixMillis,
+        /// The request.
+        request: Request,
+    },
+    /// Ends sessions that the [`LeaseTable`](crate::lease::LeaseTable) has found expired. Unknown
+    /// sessions are ignored. Answered with [`Done`](super::Answer::Done).
+    Expire {
+        /// At most [`EXPIRE_MAX`](super::limits::EXPIRE_MAX) sessions.
+        sessions: Vec<SessionId>,
+    },
+    /// Removes log entries that exceed their retention age. Proposed when
+    /// [`Objects::is_trim_due`](super::Objects::is_trim_due). Answered with [`Done`](super::Answer::Done).
+    Trim {
+        /// The leader's wall clock.
+        stamp: UnixMillis,
+    },
+    /// Starts a new epoch after a quorum-loss recovery, which may have lost acknowledged commands.
+    ///
+    /// All sessions end, because lost grants are unknown, and none can be opened before
+    /// [`Resume`](Self::Resume). Logs remain and record the offset from which entries may have been lost.
+    /// Positions in the new epoch are larger than all earlier ones.
+    ///
+    /// This is the only command whose index may be lower than its predecessor's. Answered with
+    /// [`Done`](super::Answer::Done).
+    RaiseEpoch {
+        /// The new epoch, which must be larger than the current one.
+        epoch: Epoch,
+    },
+    /// Allows new sessions after a recovery.
+    ///
+    /// Propose it no sooner than [`TTL_MAX`](super::limits::TTL_MAX) after the old quorum could last have
+    /// answered a keep-alive, so that all unknown leases have expired. Answered with
+    /// [`Done`](super::Answer::Done).
+    Resume {
+        /// The epoch that the recovery started. The command has no effect in any other epoch.
+        epoch: Epoch,
+    },
+    /// Raises the epoch above that of a rival group that is being abandoned, so that future tokens exceed all
+    /// tokens of that group. Sessions and their grants are unaffected. Answered with
+    /// [`Done`](super::Answer::Done).
+    Outgrow {
+        /// The rival group's last epoch.
+        epoch: Epoch,
+    },
+    /// Records that an operator removed a node, so that no leader readmits it. Answered with
+    /// [`Done`](super::Answer::Done).
+    Dismiss {
+        /// The node.
+        node: NodeId,
+    },
+    /// Reverts a [`Dismiss`](Self::Dismiss). Answered with [`Done`](super::Answer::Done).
+    Readmit {
+        /// The node.
+        node: NodeId,
+    },
+    /// Applies all later commands by the rules of a newer version.
+    ///
+    /// Propose it only after every member has confirmed that it supports the version, since any other member
+    /// would diverge. A version that is not newer is ignored. Answered with [`Done`](super::Answer::Done).
+    RaiseVersion {
+        /// The new version.
+        version: GroupVersion,
+    },
+}
+
+/// A node's request to change the objects.
+///
+/// Requests within a session carry increasing ids. A duplicate has no effect, even long after its lock or
+/// candidacy has ended, and is answered with the current status.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Request {
+    /// Opens a session. Repeating it with the same node and nonce returns the same session. Answered with
+    /// [`SessionOpened`](super::Answer::SessionOpened).
+    OpenSession {
+        /// A random value that identifies this request.
+        nonce: Nonce,
+        /// Time to live without a keep-alive, from [`TTL_MIN`](super::limits::TTL_MIN) to
+        /// [`TTL_MAX`](super::limits::TTL_MAX), in whole milliseconds.
+        ttl: Duration,
+    },
+    /// Closes a session and ends its locks and candidacies. An unknown session is not an error. Answered with
+    /// [`Ended`](super::Answer::Ended).
+    CloseSession {
+        /// The session.
+        session: SessionId,
+    },
+    /// Enters an election. The first candidate leads, and later ones queue in order. For an existing
+    /// candidate, it only updates the value. Answered with [`Standing`](super::Answer::Standing).
+    Campaign {
+        /// The session that owns the candidacy.
+        session: SessionId,
+        /// The election.
+        election: ElectionName,
+        /// The id of this request.
+        request: RequestId,
+        /// A value for observers, such as an address, of at most
+        /// [`VALUE_BYTES_MAX`](super::limits::VALUE_BYTES_MAX) bytes.
+        value: Bytes,
+    },
+    /// Ends a candidacy. If it was leading, the next candidate takes over. Answered with
+    /// [`Ended`](super::Answer::Ended).
+    Resign {
+        /// The candidate's session.
+        session: SessionId,
+        /// The election.
+        election: ElectionName,
+        /// The id of the last campaign request. A candidacy started or updated by a later request is
+        /// unaffected.
+        campaign: RequestId,
+    },
+    /// Acquires a lock or queues for it. Locks are not reentrant: a second request of the same session waits
+    /// for the first unless both are shared. Answered with [`Standing`](super::Answer::Standing).
+    Acquire {
+        /// The session that owns the request.
+        session: SessionId,
+        /// The lock.
+        lock: LockName,
+        /// The id of this request.
+        request: RequestId,
+        /// Shared or exclusive.
+        mode: LockMode,
+        /// Whether to queue if the lock is not available.
+        wait: bool,
+    },
+    /// Releases a lock or withdraws a queued request. Answered with [`Ended`](super::Answer::Ended).
+    Release {
+        /// The holder's session.
+        session: SessionId,
+        /// The lock.
+        lock: LockName,
+        /// The id of the acquiring request.
+        acquired: RequestId,
+    },
+    /// Withdraws a queued request, and is answered with [`Ended`](super::Answer::Ended). A request that has
+    /// already been granted keeps the lock, and the answer is [`Standing`](super::Answer::Standing).
+    Withdraw {
+        /// The waiter's session.
+        session: SessionId,
+        /// The lock.
+        lock: LockName,
+        /// The id of the queued request.
+        acquired: RequestId,
+    },
+    /// Opens a writer, creating the log if necessary. Repeating it with the same node and nonce returns the
+    /// same writer. Answered with [`WriterOpened`](super::Answer::WriterOpened).
+    OpenWriter {
+        /// The log.
+        log: LogName,
+        /// A random value that identifies this request.
+        nonce: Nonce,
+    },
+    /// Appends entries, at most once per sequence number. A log tracks a bounded number of writers, and
+    /// refuses evicted ones rather than risk duplicates. Answered with [`Appended`](super::Answer::Appended).
+    Append {
+        /// The log.
+        log: LogName,
+        /// The writer, which must belong to the requesting node.
+        writer: WriterId,
+        /// The writer's sequence number. Send an append only after the previous one has been answered.
+        sequence: WriterSequence,
+        /// From 1 to [`APPEND_ENTRIES_MAX`](super::limits::APPEND_ENTRIES_MAX) entries, totaling at most
+        /// [`APPEND_BYTES_MAX`](super::limits::APPEND_BYTES_MAX) bytes.
+        entries: Vec<Bytes>,
+    },
+    /// Sets a log's retention policy. Answered with [`Done`](super::Answer::Done).
+    Retain {
+        /// The log.
+        log: LogName,
+        /// The new policy.
+        retention: Retention,
+    },
+    /// Deletes a log and all its entries. Answered with [`Ended`](super::Answer::Ended).
+    DropLog {
+        /// The log.
+        log: LogName,
+    },
+    /// Like [`Append`](Self::Append), but refused if the log has seen a newer fencing token. Requires group
+    /// version 2.
+    AppendFenced {
+        /// The fencing token of the writer's election or lock.
+        token: FencingToken,
+        /// As in [`Append`](Self::Append).
+        log: LogName,
+        /// As in [`Append`](Self::Append).
+        writer: WriterId,
+        /// As in [`Append`](Self::Append).
+        sequence: WriterSequence,
+        /// As in [`Append`](Self::Append).
+        entries: Vec<Bytes>,
+    },
+    /// Operates on a log's capture or on one of its consumers. Requires group version 3.
+    Queue {
+        /// The log.
+        log: LogName,
+        /// The operation, which determines the answer.
+        operation: QueueOperation,
+    },
+}
+
+/// The mode in which a lock is held.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum LockMode {
+    /// Held together with other shared holders.
+    Shared,
+    /// Held by a single holder.
+    Exclusive,
+}
+
+impl Request {
+    /// Returns the first group version that supports this request.
+    pub const fn version(&self) -> GroupVersion {
+        match self {
+            Self::AppendFenced { .. } => GroupVersion::SECOND,
+            Self::Queue { .. } => GroupVersion::THIRD,
+            _ => GroupVersion::FIRST,
+        }
+    }
+}
+
+/// A log's retention policy. An entry is removed once it exceeds any one limit. By default everything is
+/// kept.
+///
+/// Entries are removed in chunks of a sixteenth of each limit, so a log may exceed a limit by one chunk plus
+/// one append. Entries within all limits are never removed.
+///
+/// ```
+/// use macula_consensus::Retention;
+///
+/// let newest = Retention { entries: 1_000, ..Retention::default() };
+/// assert_eq!(newest.bytes, u64::MAX, "no size limit");
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Retention {
+    /// Number of newest entries to keep. Defaults to [`u64::MAX`], meaning no limit.
+    pub entries: u64,
+    /// Number of bytes of the newest entries to keep. Defaults to [`u64::MAX`], meaning no limit.
+    pub bytes: u64,
+    /// Maximum age of entries in whole milliseconds, or `None` for no limit.
+    ///
+    /// Age is measured by the leaders' clocks. A clock jump or an outage adds only a small amount to the age,
+    /// so entries are never removed early.
+    pub age: Option<Duration>,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self { entries: u64::MAX, bytes: u64::MAX, age: None }
+    }
+}

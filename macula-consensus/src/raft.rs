@@ -1,0 +1,40 @@
+//! A single Raft group, built on openraft, a [`LogStore`](crate::LogStore) and mesh streams.
+
+mod appends;
+mod candidacy;
+pub(crate) mod codec;
+mod error;
+mod follower_offset;
+mod group;
+mod log;
+mod network;
+mod pace;
+mod panicked;
+mod propose;
+pub(crate) mod recovery;
+mod restore;
+mod server;
+mod state;
+mod ticker;
+mod types;
+
+pub(crate) use candidacy::Claim;
+pub use error::GroupError;
+pub use group::{Group, GroupStatus, Roles, Timing};
+pub(crate) use log::DurableState;
+pub(crate) use panicked::Panicked;
+pub use state::LogEntry;
+pub use types::VoterId;
+pub(crate) use types::{Lead, Position};
+
+#[cfg(test)]
+#[path = "raft/store_test.rs"]
+mod store_tests;
+
+#[cfg(test)]
+#[path = "raft/state_test.rs"]
+mod state_tests;
+
+#[cfg(test)]
+#[path = "raft/group_test.rs"]
+mod group_tests;

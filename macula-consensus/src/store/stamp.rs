@@ -1,0 +1,164 @@
+//! A small file that records how far the store was written, to detect a backup copied over newer files.
+//!
+//! Overwriting the store's file with a backup does not change its creation time. The stamp, however, is a new
+//! file each time: it is written as `groups.redb.stamp.new` and then renamed. It contains an id that is
+//! chosen each time the store is opened, the journal position and its own creation time.
+//!
+//! - If an older stamp is restored, the creation time in it differs from that of the file.
+//! - If the stamp is not restored with the other files, it refers to an id or a record that the backup lacks.
+//!
+//! Stamps are not synced. A power loss may leave an older stamp, which is also valid, or an empty one, which
+//! is ignored.
+
+use std::fs::{self, File, Metadata};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use super::journal::JournalPosition;
+use super::writer::now;
+use macula_storage::{discard_staged, staging_path, with_suffix};
+
+/// Suffix of the stamp file.
+const STAMP: &str = ".stamp";
+
+/// Minimum interval between stamps. Kept short, because a restore goes undetected if it loses only writes
+/// made since the last stamp.
+const INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 50 });
+
+/// Minimum interval between stamps, as a multiple of the time that writing the last stamp took. Limits the
+/// load on a busy disk.
+const INTERVAL_FACTOR: u32 = 50;
+
+/// Explanation in the file, for operators.
+const TEXT: &str = "This file is used to detect a backup that was copied over newer files.";
+
+/// Content of a stamp file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stamp {
+    /// Random id, chosen each time the store is opened.
+    pub opening: u64,
+    /// All journal records before this number were synced.
+    pub record: u64,
+    /// [Creation time](birth) of the file, or 0 if the file system does not record it.
+    pub birth: u64,
+}
+
+/// A stamp read from disk, with the actual creation time of its file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StampFile {
+    pub stamp: Stamp,
+    /// Whether the creation time written in the file differs from the actual one.
+    pub is_copy: bool,
+}
+
+/// The stamps that a store accepts as its own.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct AcceptedStamps {
+    /// The stamp that was found when the store was last opened. It remains on disk if no new stamp can be
+    /// written.
+    pub before: Stamp,
+    /// The id in all stamps written since the store was last opened.
+    pub opening: u64,
+    /// Id of the journal that later stamps refer to.
+    pub journal: u64,
+}
+
+impl AcceptedStamps {
+    /// Returns the stored representation.
+    pub(super) const fn numbers(self) -> [u64; 5] {
+        let Self { before, opening, journal } = self;
+        [before.opening, before.record, before.birth, opening, journal]
+    }
+
+    pub(super) const fn of([before, record, birth, opening, journal]: [u64; 5]) -> Self {
+        Self { before: Stamp { opening: before, record, birth }, opening, journal }
+    }
+
+    /// Returns whether a store whose journal ends at `end` contains everything written before the stamp.
+    pub(super) fn covers(&self, found: &StampFile, end: JournalPosition) -> bool {
+        // After a clean shutdown, the tables contain the whole journal and a new journal is started.
+        let is_reached = end.journal != self.journal || found.stamp.record <= end.number;
+        let is_own = !found.is_copy && found.stamp.opening == self.opening;
+        (is_own && is_reached) || found.stamp == self.before
+    }
+}
+
+/// Returns a file's creation time in nanoseconds since the Unix epoch, if the file system records it.
+pub(super) fn birth(file: &Metadata) -> Option<u64> {
+    u64::try_from(file.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
+}
+
+/// Reads a store's stamp. Returns `None` if it is missing or invalid.
+pub(super) fn find(store: &Path) -> Option<StampFile> {
+    let path = with_suffix(store, STAMP);
+    let text = fs::read_to_string(&path).ok()?;
+    let birth = birth(&fs::metadata(&path).ok()?).unwrap_or(0);
+    let (numbers, _) = text.split_once('\n')?;
+    let numbers: Vec<u64> =
+        numbers.split(' ').map(|number| u64::from_str_radix(number, 16).ok()).collect::<Option<_>>()?;
+    let [opening, record, recorded_birth] = *numbers else { return None };
+    let is_copy = recorded_birth != 0 && birth != 0 && recorded_birth != birth;
+    Some(StampFile { stamp: Stamp { opening, record, birth }, is_copy })
+}
+
+/// Removes the stamp of a store that is being replaced.
+pub(super) fn remove(store: &Path) -> io::Result<()> {
+    match fs::remove_file(with_suffix(store, STAMP)) {
+        Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(cause),
+        _ => Ok(()),
+    }
+}
+
+/// Updates the stamp of an open store.
+#[derive(Debug)]
+pub(super) struct Stamper {
+    path: PathBuf,
+    opening: u64,
+    /// Earliest time for the next stamp.
+    next: Instant,
+    /// Whether batches were written since the last stamp.
+    is_behind: bool,
+}
+
+impl Stamper {
+    pub(super) fn new(store: &Path, opening: u64) -> Self {
+        Self { path: with_suffix(store, STAMP), opening, next: now(), is_behind: false }
+    }
+
+    /// Notes that batches were written and that all journal records before `record` are durable.
+    pub(super) fn on_batches(&mut self, record: u64) {
+        self.is_behind = true;
+        if self.next <= now() {
+            self.catch_up(record);
+        }
+    }
+
+    /// Returns the time until the next stamp is due, or `None` if the stamp is up to date.
+    pub(super) fn due_in(&self) -> Option<Duration> {
+        self.is_behind.then(|| self.next.saturating_duration_since(now()))
+    }
+
+    /// Writes a stamp. A failure is retried after the next batch.
+    pub(super) fn catch_up(&mut self, record: u64) {
+        let begun = now();
+        if let Err(cause) = self.write(record) {
+            tracing::debug!(path = %self.path.display(), %cause, "failed to write the store's stamp file");
+        }
+        self.is_behind = false;
+        self.next = now() + (begun.elapsed() * INTERVAL_FACTOR).max(INTERVAL_MIN);
+    }
+
+    fn write(&self, record: u64) -> io::Result<()> {
+        let new = staging_path(&self.path);
+        let written = || {
+            let mut file = File::create_new(&new)?;
+            macula_transport::file::adopt(&new);
+            let birth = birth(&file.metadata()?).unwrap_or(0);
+            file.write_all(format!("{:x} {record:x} {birth:x}\n{TEXT}\n", self.opening).as_bytes())?;
+            fs::rename(&new, &self.path)
+        };
+        // Remove the file on failure, since a leftover would have an outdated creation time.
+        written().inspect_err(|_| discard_staged(&self.path))
+    }
+}

@@ -1,0 +1,111 @@
+//! Tests of the offline cache, and of reads that no replica confirms.
+
+use super::*;
+use crate::cache::CACHED_OBJECTS_MAX;
+
+/// Returns a settled mesh, and a node with an offline cache that is not a replica of `object`.
+fn mesh_with_home(object: &ObjectId) -> (Net, NodeId) {
+    let mut net = Net::new(7, 3);
+    net.settle(5);
+    let home = net.replicas(object).1[0];
+    net.replica(home).cache.is_enabled = true;
+    (net, home)
+}
+
+fn read(net: &mut Net, node: NodeId, object: &ObjectId) {
+    net.open(node, object);
+    net.flow();
+    net.replica(node).close(object);
+}
+
+fn value(value: &str) -> Option<View> {
+    Some(View::Lww(Some(text(value))))
+}
+
+#[test]
+fn used_object_stays_current_and_survives_a_restart_without_uplink() {
+    let mode = id(Kind::Lww, "mode");
+    let (mut net, home) = mesh_with_home(&mode);
+    let server = net.replicas(&mode).0[0];
+    net.edit(server, &mode, Edit::Write(text("eco")));
+    read(&mut net, home, &mode);
+    net.settle(600);
+    net.edit(server, &mode, Edit::Write(text("away")));
+    net.flow();
+
+    net.isolate(home);
+    net.kill(home);
+    net.start(home);
+    net.replica(home).cache.is_enabled = true;
+    net.settle(100);
+    assert_eq!(net.view(home, &mode), value("away"));
+    net.edit(home, &mode, Edit::Write(text("boost")));
+    net.heal();
+    net.settle(600);
+    assert_eq!(net.view(server, &mode), value("boost"));
+    assert_eq!(net.view(home, &mode), value("boost"));
+}
+
+#[test]
+fn replica_without_a_cache_records_only_the_use_of_existing_objects() {
+    let mode = id(Kind::Lww, "mode");
+    let (mut net, _) = mesh_with_home(&mode);
+    let server = net.replicas(&mode).0[0];
+    read(&mut net, server, &mode);
+    net.replica(server).cache.is_enabled = true;
+    assert!(!net.replica(server).cache.holds(&mode));
+
+    net.replica(server).cache.is_enabled = false;
+    net.edit(server, &mode, Edit::Write(text("eco")));
+    net.replica(server).cache.is_enabled = true;
+    assert!(net.replica(server).cache.holds(&mode));
+}
+
+#[test]
+fn object_that_exceeds_the_budget_is_evicted() {
+    let picture = id(Kind::Lww, "picture");
+    let (mut net, home) = mesh_with_home(&picture);
+    net.replica(home).bytes_max = 40_000;
+    net.edit(home, &picture, Edit::Write(vec![7; 20_000].into()));
+    net.settle(600);
+    assert_eq!(net.view(home, &picture), None);
+    assert_eq!(net.views(&picture).len(), 5);
+}
+
+#[test]
+fn prefetching_stops_when_the_cache_is_full() {
+    let mode = id(Kind::Lww, "mode");
+    let (mut net, home) = mesh_with_home(&mode);
+    let server = net.replicas(&mode).0[0];
+    net.edit(server, &mode, Edit::Write(text("eco")));
+    let now = net.time(home).into();
+    net.replica(home).prefetch(now, &mode, 3);
+    net.flow();
+    assert_eq!(net.view(home, &mode), value("eco"));
+
+    let others: Vec<_> = (0..2 * CACHED_OBJECTS_MAX).map(|at| id(Kind::Lww, &format!("t{at}"))).collect();
+    let replica = net.replica(home);
+    others.iter().for_each(|other| replica.prefetch(now, other, 3));
+    assert_eq!(others.iter().filter(|other| replica.cache.holds(other)).count(), CACHED_OBJECTS_MAX - 1);
+    assert!(replica.cache.holds(&mode));
+}
+
+#[test]
+fn read_is_unconfirmed_while_no_replica_answers() {
+    let mode = id(Kind::Lww, "mode");
+    let (mut net, home) = mesh_with_home(&mode);
+    let members: Vec<_> = net.ids().into_iter().map(|node| ReplicaNode { node, is_durable: true }).collect();
+    net.open(home, &mode);
+    // The membership has not noticed the outage, and the requests are lost.
+    for _ in 0..10 {
+        net.pass(1);
+        let now = net.time(home);
+        let node = net.node(home).unwrap();
+        node.tick(now, &members);
+        node.take();
+    }
+    assert!(net.replica(home).is_caught_up(&mode), "readers no longer wait");
+    assert!(!net.replica(home).is_confirmed(&mode));
+    net.settle(30);
+    assert!(net.replica(home).is_confirmed(&mode));
+}

@@ -1,0 +1,78 @@
+//! Shared state: delta CRDTs that every node can modify at any time, without a quorum.
+//!
+//! ```text
+//!   SharedObject ── edit ──▶ Replica ──┬──▶ StateStore (durable by the time `edit` returns)
+//!        ▲                             ├──▶ the object's five replicas ──▶ nodes that have it open
+//!        └──────── watch ──────────────┴──◀ remote updates
+//! ```
+//!
+//! Replicas that have received the same deltas are equal, regardless of delivery order. [`Kind`] describes
+//! how each type of object resolves concurrent updates. The replication logic is a state machine without I/O,
+//! which the `service`, `outbound`, `persistence` and `store` modules connect to the network and the disk.
+//!
+//! This crate must not know about sockets, pub/sub, calls or Raft.
+
+mod access;
+mod actor;
+mod anti_entropy;
+mod author;
+mod blob_index;
+mod blob_maintenance;
+mod blob_store;
+mod blob_transfer;
+mod blobs;
+mod buckets;
+mod cache;
+mod codec;
+mod context;
+mod counter;
+mod deprecated;
+mod edit;
+mod expiries;
+mod follow;
+#[cfg(feature = "testing")]
+pub mod fuzzing;
+mod generation;
+mod handover;
+mod inbound;
+mod listing;
+#[cfg(any(test, feature = "testing"))]
+mod machine;
+mod message;
+mod metrics;
+mod object;
+mod object_table;
+mod outbound;
+mod outbox;
+mod outdated;
+mod persistence;
+mod placement;
+mod pull;
+mod register;
+mod replica;
+mod rows;
+mod rows_delta;
+mod sealed;
+mod search;
+mod service;
+mod stamp;
+mod status;
+mod store;
+mod wall_clock;
+mod write_acks;
+
+pub use blobs::BlobRef;
+#[allow(deprecated, reason = "the old names must keep resolving")]
+pub use deprecated::{KEEPERS, Keeper};
+pub use edit::{DEPTH_MAX, ELEMENT_BYTES_MAX, Edit, EditError, FIELD_BYTES_MAX, VALUE_BYTES_MAX, View};
+pub use handover::{HandoverCause, HandoverError};
+pub use listing::{ObjectInfo, ObjectList};
+#[cfg(any(test, feature = "testing"))]
+pub use machine::{StateDisk, StateMachine};
+pub use metrics::StateMetrics;
+pub use object::{Kind, KindError, ObjectId};
+pub use placement::{REPLICATION_FACTOR, ReplicaNode};
+pub use sealed::{Proofs, SealedValue, Written};
+pub use service::{SharedObject, SharedState, StateConfig, StateEnvironment, StateError, StatePeers};
+pub use status::StateStatus;
+pub use store::StateStore;

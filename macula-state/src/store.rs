@@ -1,0 +1,558 @@
+//! Persistence of shared state, in one redb file for all realms of a node.
+//!
+//! ```text
+//!   heads   realm, object        ──▶ epoch, and a register, a counter or the causal context of its rows
+//!   rows    realm, object, row   ──▶ content of the row
+//! ```
+//!
+//! All objects are also held in memory and replicated on other nodes. An unreadable object is therefore
+//! dropped, and a damaged file is quarantined at startup and rewritten in the background. Failed writes are
+//! retried, and no error here stops the node.
+//!
+//! The store reserves some disk space in a separate file and releases it for deletions. Otherwise, a disk
+//! that shared state has filled could never be emptied.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::ops::Bound;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use bytes::Bytes;
+use macula_proto::Realm;
+use parking_lot::Mutex;
+use redb::{Database, Error, ReadableDatabase as _, ReadableTableMetadata as _, TableDefinition};
+
+use super::codec::{Decode, DecodeError, Encode, Reader};
+use super::context::CausalContext;
+use super::counter::Counter;
+use super::object::{Content, Kind, Object, ObjectId};
+use super::object_table::SaveNumber;
+use super::register::Register;
+use super::rows::{Key, Row, Rows};
+use super::stamp::Stamp;
+#[cfg(test)]
+use macula_storage::disk::{Disk, TABLES};
+use macula_storage::{
+    Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, discard_staged, is_damage,
+    is_disk_full, quarantine, staging_path, verifying_builder,
+};
+
+const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
+const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
+
+/// Disk space reserved so that deletions succeed on a full disk.
+const SPARE_BYTES: u64 = 1 << 20;
+
+/// Maximum number of unreadable objects that are logged individually.
+const LOGGED_OBJECTS_MAX: usize = 100;
+
+/// The stored objects of one realm.
+#[derive(Debug, Default)]
+pub(crate) struct Loaded {
+    pub(crate) objects: Vec<(ObjectId, Object)>,
+    /// Objects that could not be decoded, each with the reason.
+    pub(crate) damaged: BTreeMap<ObjectId, &'static str>,
+    /// Number of entries whose object id could not be decoded. They are left in place, since a later version
+    /// may have written them.
+    unknown: usize,
+}
+
+/// The pending changes of one object.
+#[derive(Debug)]
+pub(crate) struct Saved {
+    pub(crate) id: ObjectId,
+    /// Sequence number of the oldest unsaved change.
+    pub(crate) since: SaveNumber,
+    /// Whether all stored rows of the object are deleted first.
+    pub(crate) is_new: bool,
+    /// `None` if the object was removed.
+    pub(crate) head: Option<Head>,
+    /// Changed rows, with `None` for deleted ones.
+    pub(crate) rows: Vec<(Key, Option<Bytes>)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Head {
+    pub(crate) epoch: Stamp,
+    pub(crate) content: Bytes,
+}
+
+impl Saved {
+    /// Returns the approximate size in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let row = |(key, row): &(Key, Option<Bytes>)| key.len() + row.as_ref().map_or(0, Bytes::len);
+        let head = self.head.as_ref().map_or(0, |head| head.content.len());
+        64 + head + self.rows.iter().map(row).sum::<usize>()
+    }
+}
+
+/// An error from reading or writing the shared state file.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{path}: {cause}{hint}", path = path.display())]
+pub(crate) struct StateStoreError {
+    path: PathBuf,
+    cause: String,
+    hint: &'static str,
+}
+
+/// Storage for shared state: a file, or nothing if the state is only held in memory.
+#[derive(Debug, Default)]
+pub struct StateStore(Option<StateFile>);
+
+/// Opens the database, creating it if necessary.
+type OpenFn = Box<dyn Fn(&Path) -> Result<Database, Error> + Send + Sync>;
+
+struct StateFile {
+    path: PathBuf,
+    open: OpenFn,
+    /// `None` if the database must be opened before its next use.
+    database: Mutex<Option<Database>>,
+    /// Inode number of the file that was last opened or created.
+    file: Mutex<Option<u64>>,
+    /// The replacement database, while it is being written.
+    new: Mutex<Option<Database>>,
+    /// Whether the file may lack data that was written to it.
+    is_lost: AtomicBool,
+    /// Whether the last write failed for lack of space.
+    is_full: AtomicBool,
+    spare: SpareSpace,
+    /// Locked after `database`.
+    compactor: Mutex<Compactor>,
+}
+
+impl StateStore {
+    /// Creates a store that persists nothing.
+    pub fn in_memory() -> Self {
+        Self::default()
+    }
+
+    /// Creates a store backed by the file at `path`, which is opened or created on the first read.
+    pub fn at(path: &Path) -> Self {
+        Self::opened_by(path, Box::new(open), SpareSpace::beside(path, SPARE_BYTES))
+    }
+
+    fn opened_by(path: &Path, open: OpenFn, spare: SpareSpace) -> Self {
+        let database = Mutex::default();
+        let file = Mutex::default();
+        let new = Mutex::default();
+        let is_lost = AtomicBool::default();
+        let is_full = AtomicBool::default();
+        let compactor = Mutex::new(Compactor::new(path));
+        let path = path.to_owned();
+        Self(Some(StateFile { path, open, database, file, new, is_lost, is_full, spare, compactor }))
+    }
+
+    /// Creates a store on a simulated disk.
+    #[cfg(test)]
+    pub(crate) fn on_disk(disk: &Disk) -> Self {
+        let file = disk.file(TABLES);
+        let open = move |_: &Path| -> Result<Database, Error> {
+            let is_new = redb::StorageBackend::len(&file)? == 0;
+            let database = verifying_builder().create_with_backend(file.clone())?;
+            if is_new {
+                write(&database, &[])?;
+            }
+            Ok(database)
+        };
+        Self::opened_by(Path::new("disk"), Box::new(open), SpareSpace::new(disk.clone()))
+    }
+
+    /// Returns whether the store persists data across restarts.
+    pub const fn is_durable(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns the directory for a realm's blobs, or `None` if the store persists nothing.
+    pub(super) fn blob_directory(&self, realm: &Realm) -> Option<PathBuf> {
+        Some(self.0.as_ref()?.path.with_extension("blobs").join(realm.to_string()))
+    }
+
+    /// Loads all objects of a realm, and logs those that are unreadable. A damaged file is quarantined.
+    pub(crate) fn load(&self, realm: &Realm) -> Result<Loaded, StateStoreError> {
+        let Some(state_file) = &self.0 else { return Ok(Loaded::default()) };
+        let load = || state_file.with(|database| read(database, &prefix(realm)));
+        let loaded = load().or_else(|cause| {
+            if !is_damage(&cause) {
+                return Err(cause);
+            }
+            let aside = quarantine(&state_file.path)?;
+            tracing::error!(
+                file = %state_file.path.display(), aside = %aside.display(), %cause,
+                "cannot read the shared state file; it was set aside, and the state will be fetched from other nodes"
+            );
+            // The file may also have held realms that were loaded earlier.
+            state_file.is_lost.store(true, Relaxed);
+            load()
+        });
+        loaded.inspect(|loaded| loaded.log(realm)).map_err(|cause| state_file.failed(&cause))
+    }
+
+    /// Writes the changes atomically. Blocks until they are on disk.
+    pub(crate) fn save(&self, changes: &[(Realm, Vec<Saved>)]) -> Result<(), StateStoreError> {
+        let Some(state_file) = &self.0 else { return Ok(()) };
+        if state_file.is_displaced() {
+            state_file.is_lost.store(true, Relaxed);
+            return Err(state_file.failed(&Error::Io(ErrorKind::NotFound.into())));
+        }
+        state_file
+            .with(|database| write(database, changes))
+            .map_err(|cause| state_file.write_failed(&cause))?;
+        state_file.compactor.lock().changed();
+        state_file.is_full.store(false, Relaxed);
+        state_file.spare.refill();
+        Ok(())
+    }
+
+    /// Like [`save`](Self::save), for changes that only remove data. If the disk is full, the reserved space
+    /// is released and the write is retried.
+    pub(crate) fn save_removals(&self, changes: &[(Realm, Vec<Saved>)]) -> Result<(), StateStoreError> {
+        let Some(state_file) = self.0.as_ref().filter(|state_file| !state_file.is_displaced()) else {
+            return self.save(changes);
+        };
+        let save = || state_file.with(|database| write(database, changes));
+        let saved = save().or_else(|cause| match is_disk_full(&cause) && state_file.spare.release() {
+            true => save(),
+            false => Err(cause),
+        });
+        saved.map_err(|cause| state_file.write_failed(&cause))?;
+        state_file.compactor.lock().changed();
+        // The other changes may fail again, which closes the database.
+        self.shrink();
+        Ok(())
+    }
+
+    /// Returns whether [`shrink`](Self::shrink) may have anything to do.
+    pub(crate) fn may_shrink(&self) -> bool {
+        let compactor = self.0.as_ref().and_then(|state_file| state_file.compactor.try_lock());
+        compactor.is_some_and(|compactor| !compactor.is_settled())
+    }
+
+    /// Returns the space of deleted objects to the disk, if that is worthwhile. Blocks on disk I/O.
+    pub(crate) fn shrink(&self) {
+        let Some(state_file) = &self.0 else { return };
+        let mut database = state_file.database.lock();
+        let mut compactor = state_file.compactor.lock();
+        let Some(mut open) = database.take_if(|open| compactor.is_due(open)) else { return };
+        let compacted = guard(|| {
+            compactor.compact(&mut open)?;
+            *database = Some(open);
+            Ok(())
+        });
+        match compacted {
+            Ok(()) => state_file.spare.refill(),
+            Err(cause) => {
+                tracing::debug!(%cause, "failed to compact the shared state file");
+                // Reopen the file for another attempt, which then has some space.
+                if is_disk_full(&cause) && state_file.spare.release() {
+                    *database = guard(|| (state_file.open)(&state_file.path)).ok();
+                }
+            }
+        }
+    }
+
+    /// Returns whether the last write failed for lack of space.
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.as_ref().is_some_and(|state_file| state_file.is_full.load(Relaxed))
+    }
+
+    /// Closes the file. Blocks on disk I/O.
+    pub(crate) fn close(&self) {
+        if let Some(state_file) = &self.0 {
+            state_file.close_database();
+            if state_file.new.lock().take().is_some() {
+                discard_staged(&state_file.path);
+            }
+        }
+    }
+
+    /// Returns whether the file may lack data that was written to it, in which case the caller must
+    /// [`replace`](Self::replace) it.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.0.as_ref().is_some_and(|state_file| state_file.is_lost.load(Relaxed))
+    }
+
+    /// Writes one part of the complete state to a new file, which replaces the current one after the last
+    /// part.
+    ///
+    /// After an error, the next call starts another file. Blocks on disk I/O.
+    pub(crate) fn replace(&self, part: &[(Realm, Vec<Saved>)], is_last: bool) -> Result<(), StateStoreError> {
+        let Some(state_file) = &self.0 else { return Ok(()) };
+        state_file.close_database();
+        guard(|| state_file.add_to_new(part, is_last)).map_err(|cause| {
+            discard_staged(&state_file.path);
+            state_file.failed(&cause)
+        })
+    }
+}
+
+impl Loaded {
+    /// Marks the object whose id is the prefix of `key` as damaged. It must be dropped entirely, because its
+    /// missing rows would otherwise replicate as deletions.
+    fn mark_damaged(&mut self, key: &[u8], DecodeError(cause): DecodeError) {
+        match ObjectId::decode(&mut Reader(Bytes::copy_from_slice(key))) {
+            Ok(id) => _ = self.damaged.entry(id).or_insert(cause),
+            Err(_) => self.unknown += 1,
+        }
+    }
+
+    fn log(&self, realm: &Realm) {
+        for (object, cause) in self.damaged.iter().take(LOGGED_OBJECTS_MAX) {
+            tracing::error!(
+                %realm, %object, cause,
+                "dropped an unreadable shared object from this node's disk; it will be restored if another node has it"
+            );
+        }
+        let more = self.damaged.len().saturating_sub(LOGGED_OBJECTS_MAX);
+        if more > 0 {
+            tracing::error!(%realm, more, "dropped further unreadable shared objects");
+        }
+        if self.unknown > 0 {
+            let entries = self.unknown;
+            tracing::warn!(%realm, entries, "ignored stored entries of an unknown kind of shared object");
+        }
+    }
+}
+
+impl StateFile {
+    /// Runs `act` on the database, opening it if necessary. An error closes it, because redb rejects all
+    /// operations after a failure.
+    fn with<R>(&self, act: impl FnOnce(&mut Database) -> Result<R, Error>) -> Result<R, Error> {
+        let mut database = self.database.lock();
+        guard(|| {
+            let mut open = match database.take() {
+                Some(open) => open,
+                None => {
+                    let open = (self.open)(&self.path)?;
+                    *self.file.lock() = inode(&self.path);
+                    open
+                }
+            };
+            let done = act(&mut open)?;
+            *database = Some(open);
+            Ok(done)
+        })
+    }
+
+    fn close_database(&self) {
+        let mut database = self.database.lock();
+        // Closing writes to the file, so it can also hit a corrupt page. The next open detects that.
+        let _ = catch_corruption(|| drop(database.take()));
+    }
+
+    fn add_to_new(&self, part: &[(Realm, Vec<Saved>)], is_last: bool) -> Result<(), Error> {
+        let mut new = self.new.lock();
+        let database = match new.take() {
+            Some(begun) => begun,
+            None => create_staged(&self.path)?,
+        };
+        write(&database, part)?;
+        if !is_last {
+            *new = Some(database);
+            return Ok(());
+        }
+        install_staged(&self.path, database)?;
+        *self.file.lock() = inode(&self.path);
+        self.is_lost.store(false, Relaxed);
+        Ok(())
+    }
+
+    /// Returns whether the file was deleted, moved or replaced since it was opened.
+    fn is_displaced(&self) -> bool {
+        self.file.lock().is_some_and(|file| inode(&self.path) != Some(file))
+    }
+
+    /// Records a failed write and returns its error.
+    fn write_failed(&self, cause: &Error) -> StateStoreError {
+        // A full disk rejects the write cleanly. After other failures, the kernel may report data as written
+        // that never reached the disk.
+        let what = if is_disk_full(cause) { &self.is_full } else { &self.is_lost };
+        what.store(true, Relaxed);
+        self.failed(cause)
+    }
+
+    fn failed(&self, cause: &Error) -> StateStoreError {
+        let kind = if let Error::Io(cause) = cause { Some(cause.kind()) } else { None };
+        let hint = match kind {
+            _ if is_disk_full(cause) => FREE_SPACE_HINT,
+            Some(ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {
+                ": give the node's user read and write access to it, and the node will resume automatically"
+            }
+            _ => "",
+        };
+        StateStoreError { path: self.path.clone(), cause: cause.to_string(), hint }
+    }
+}
+
+impl std::fmt::Debug for StateFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "StateFile({})", self.path.display())
+    }
+}
+
+/// Runs a database operation, converting redb's panics on corrupt pages to errors.
+///
+/// Checksums are only verified when the file is opened, so redb can still read a page that was corrupted
+/// later.
+fn guard<R>(operation: impl FnOnce() -> Result<R, Error>) -> Result<R, Error> {
+    catch_corruption(operation).map_err(|cause| Error::Corrupted(cause.to_string()))?
+}
+
+fn inode(path: &Path) -> Option<u64> {
+    fs::metadata(path).ok().map(|file| file.ino())
+}
+
+fn open(path: &Path) -> Result<Database, Error> {
+    if !fs::exists(path)? {
+        let made = create_staged(path).and_then(|new| install_staged(path, new));
+        made.inspect_err(|_| discard_staged(path))?;
+    }
+    Ok(verifying_builder().open(path)?)
+}
+
+/// Creates an empty database in a temporary file, which is later renamed to `path`.
+fn create_staged(path: &Path) -> Result<Database, Error> {
+    let new = staging_path(path);
+    // Remove leftovers of an earlier attempt.
+    if fs::exists(&new)? {
+        fs::remove_file(&new)?;
+    }
+    let database = verifying_builder().create(&new)?;
+    macula_transport::file::adopt(&new);
+    write(&database, &[])?;
+    Ok(database)
+}
+
+/// Closes the staged database and renames it to `path`.
+fn install_staged(path: &Path, new: Database) -> Result<(), Error> {
+    new.close()?;
+    Ok(commit_staged(path)?)
+}
+
+fn prefix(realm: &Realm) -> Vec<u8> {
+    Bytes::copy_from_slice(realm.as_str().as_bytes()).to_bytes().into()
+}
+
+/// Returns the range of all keys that start with `prefix`.
+fn prefix_range(prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+    let mut end = prefix.to_vec();
+    while end.last() == Some(&u8::MAX) {
+        end.pop();
+    }
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    (Bound::Included(prefix.to_vec()), if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) })
+}
+
+fn write(database: &Database, changes: &[(Realm, Vec<Saved>)]) -> Result<(), Error> {
+    let transaction = database.begin_write()?;
+    {
+        let mut heads = transaction.open_table(HEADS)?;
+        let mut rows = transaction.open_table(ROWS)?;
+        for (realm, saved) in changes {
+            let realm = prefix(realm);
+            for Saved { id, is_new, head, rows: changed, .. } in saved {
+                let mut key = realm.clone();
+                id.encode(&mut key);
+                if *is_new && !rows.is_empty()? {
+                    let (from, until) = prefix_range(&key);
+                    let range = (from.as_ref().map(Vec::as_slice), until.as_ref().map(Vec::as_slice));
+                    rows.retain_in::<&[u8], _>(range, |_, _| false)?;
+                }
+                match head {
+                    None => drop(heads.remove(key.as_slice())?),
+                    Some(Head { epoch, content }) => {
+                        let mut value = epoch.to_bytes().to_vec();
+                        value.extend_from_slice(content);
+                        heads.insert(key.as_slice(), value.as_slice())?;
+                    }
+                }
+                for (row, value) in changed {
+                    let key = [&key, row.as_ref()].concat();
+                    match value {
+                        None => drop(rows.remove(key.as_slice())?),
+                        Some(value) => drop(rows.insert(key.as_slice(), value.as_ref())?),
+                    }
+                }
+            }
+        }
+    }
+    transaction.commit()?;
+    Ok(())
+}
+
+/// Reads the objects of a realm by merging the two tables, which are sorted in the same order.
+fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
+    let transaction = database.begin_read()?;
+    let heads = transaction.open_table(HEADS)?;
+    let rows = transaction.open_table(ROWS)?;
+    let (from, until) = prefix_range(realm);
+    let range = (from.as_ref().map(Vec::as_slice), until.as_ref().map(Vec::as_slice));
+    let mut rows = rows.range::<&[u8]>(range)?;
+    let mut next_row = || match rows.next() {
+        Some(entry) => {
+            let (key, row) = entry?;
+            Ok::<_, Error>(Some((key.value().to_vec(), Bytes::copy_from_slice(row.value()))))
+        }
+        None => Ok(None),
+    };
+    let mut loaded = Loaded::default();
+    let mut row = next_row()?;
+    for entry in heads.range::<&[u8]>(range)? {
+        let (key, head) = entry?;
+        let key = key.value();
+        let mut own = Vec::new();
+        while let Some((at, value)) = row.take_if(|(at, _)| at.as_slice() < key || at.starts_with(key)) {
+            match at.strip_prefix(key) {
+                Some(row) => own.push((Bytes::copy_from_slice(row), value)),
+                None => loaded.mark_damaged(&at[realm.len()..], HEADLESS),
+            }
+            row = next_row()?;
+        }
+        let id = &key[realm.len()..];
+        match read_object(id, head.value(), own) {
+            Ok(object) => loaded.objects.push(object),
+            Err(cause) => loaded.mark_damaged(id, cause),
+        }
+    }
+    while let Some((at, _)) = row {
+        loaded.mark_damaged(&at[realm.len()..], HEADLESS);
+        row = next_row()?;
+    }
+    Ok(loaded)
+}
+
+const HEADLESS: DecodeError = DecodeError("rows without an object head");
+
+pub(super) fn read_object(
+    id: &[u8],
+    head: &[u8],
+    rows: Vec<(Key, Bytes)>,
+) -> Result<(ObjectId, Object), DecodeError> {
+    let id = ObjectId::from_bytes(Bytes::copy_from_slice(id))?;
+    let row = |(key, row)| Ok::<_, DecodeError>((key, Row::from_bytes(row)?));
+    let rows = rows.into_iter().map(row).collect::<Result<_, _>>()?;
+    let object = restore(id.kind, Bytes::copy_from_slice(head), rows)?;
+    Ok((id, object))
+}
+
+pub(super) fn restore(kind: Kind, head: Bytes, rows: Vec<(Key, Row)>) -> Result<Object, DecodeError> {
+    let mut from = Reader(head);
+    let epoch = Stamp::decode(&mut from)?;
+    let content = match kind {
+        Kind::Lww | Kind::Sealed => Content::Register(Register::decode(&mut from)?),
+        Kind::Counter => Content::Counter(Counter::decode(&mut from)?),
+        Kind::Mv | Kind::Set | Kind::Map => {
+            Content::Rows(Rows::restore(CausalContext::decode(&mut from)?, rows))
+        }
+    };
+    from.end()?;
+    Ok(Object::restore(epoch, content))
+}
+
+#[cfg(test)]
+#[path = "store_test.rs"]
+mod tests;
