@@ -203,7 +203,7 @@ mod tests {
         let page = read(&workspace_root().join(PAGE)).unwrap();
         assert!(blocks(&page, "rust")[0].contains("home.kitchen"));
         let settings = replace_paths(&blocks(&page, "toml").concat(), |path| format!("<{path}>"));
-        for part in ["macula = { <macula> }", "[patch.crates-io]", "base2histogram = { <macula-platform/"] {
+        for part in ["macula = { <macula> }", "[patch.crates-io]", "base2histogram = { <patches/"] {
             assert!(settings.contains(part), "{part}: {settings}");
         }
     }

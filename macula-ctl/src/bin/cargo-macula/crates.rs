@@ -57,9 +57,8 @@ impl Source {
     /// Returns the `[patch]` section that docs/LIBRARY.md recommends for applications.
     pub(crate) fn patches(&self) -> String {
         let Self::Directory(directory) = self else { return String::new() };
-        let patched = ["base2histogram", "display-more"].map(|name| {
-            format!("{name} = {{ path = {} }}\n", quoted(&directory.join("macula-platform").join(name)))
-        });
+        let patched = ["base2histogram", "display-more"]
+            .map(|name| format!("{name} = {{ path = {} }}\n", quoted(&directory.join("patches").join(name))));
         format!("\n[patch.crates-io]\n{}", patched.concat())
     }
 }
