@@ -13,6 +13,7 @@ use macula::pubsub::{
 };
 use macula::{Error, Name, Node, Publish};
 use macula_http::retained::CLEARED;
+use macula_mqtt::QoS;
 use tokio::task::unconstrained;
 
 use crate::client::Client;
@@ -20,7 +21,7 @@ use crate::clock;
 use crate::error::Forbidden;
 use crate::hub::Hub;
 use crate::router::QUALITY;
-use crate::session::{Quality, Session};
+use crate::session::Session;
 use crate::users::Rights;
 
 /// How long a QoS 1 or 2 publish waits for subscribers to acknowledge.
@@ -39,7 +40,7 @@ pub(crate) struct Outgoing {
     /// Lifetime of the retained value; `None` keeps it until it is replaced.
     pub(crate) lifetime: Option<Duration>,
     /// Above QoS 0, publishing waits up to [`ACK_TIMEOUT`] for all subscribers to acknowledge.
-    pub(crate) quality: Quality,
+    pub(crate) quality: QoS,
     /// The publishing session, whose `no_local` subscriptions skip the message.
     pub(crate) session: Option<Weak<Session>>,
     /// The message's slot in its client's publish order.
@@ -215,9 +216,9 @@ pub(crate) async fn publish(
     // Record the QoS in a header where it would be lost: retained values do not store it, and the mesh has no
     // QoS 2.
     match quality {
-        Quality::AtLeastOnce if is_retained => payload = payload.header(QUALITY, "1"),
-        Quality::ExactlyOnce => payload = payload.header(QUALITY, "2"),
-        Quality::AtMostOnce | Quality::AtLeastOnce => {}
+        QoS::AtLeastOnce if is_retained => payload = payload.header(QUALITY, "1"),
+        QoS::ExactlyOnce => payload = payload.header(QUALITY, "2"),
+        QoS::AtMostOnce | QoS::AtLeastOnce => {}
     }
     if is_cleared {
         // The value is already gone, so a message whose headers are full must still be published.
@@ -230,7 +231,7 @@ pub(crate) async fn publish(
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {
         publish = publish.retain_for(lifetime);
     }
-    let is_awaited = quality != Quality::AtMostOnce;
+    let is_awaited = quality != QoS::AtMostOnce;
     match on_miss.filter(|_| is_awaited) {
         None => send(node, publish, is_awaited, is_retained).await,
         Some(on_miss) => {

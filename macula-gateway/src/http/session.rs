@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
 use macula_http::Failure;
+use macula_mqtt::QoS;
 use sha2::{Digest as _, Sha256};
 
 use super::request;
 use crate::client::Client;
 use crate::hub::Hub;
-use crate::session::{Attached, Promise, Quality, RetainedWanted, SessionName, SessionOptions, Wanted};
+use crate::session::{Attached, Promise, RetainedWanted, SessionName, SessionOptions, Wanted};
 
 /// How long a session is kept after its client disconnects.
 pub(super) const SESSION_EXPIRY: Duration = Duration::from_secs(60);
@@ -83,7 +84,7 @@ pub(super) fn subscription(
     Ok(Wanted {
         pattern: request::pattern(pattern)?,
         group: group.map(Into::into),
-        quality: Quality::AtLeastOnce,
+        quality: QoS::AtLeastOnce,
         raises_quality: true,
         no_local: false,
         retained,

@@ -14,6 +14,7 @@ use macula_http::messaging::{check_lifetime, name};
 use macula_http::retained::{ListFormat, RetainedList};
 use macula_http::state::UNCONFIRMED_HINT;
 use macula_http::{ErrorCode, Failure, Operation, whole_if_any};
+use macula_mqtt::QoS;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,6 @@ use crate::hub::Hub;
 use crate::mqtt::is_reserved;
 use crate::publish::{Outgoing, Reached};
 use crate::router::is_shown;
-use crate::session::Quality;
 
 /// Options for publishing a message.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -72,7 +72,7 @@ impl PublishOptions {
             return Err(Failure::new(ErrorCode::Forbidden, why).hint(Some(hint)));
         }
         let lifetime = self.for_ms.map(Duration::from_millis);
-        let quality = if self.acknowledged { Quality::AtLeastOnce } else { Quality::AtMostOnce };
+        let quality = if self.acknowledged { QoS::AtLeastOnce } else { QoS::AtMostOnce };
         Ok(Outgoing {
             topic,
             payload,

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use macula::authorization::Right;
 use macula::pubsub::Payload;
 use macula::{CallRequest, Error, HandlerError, Name, Reply};
+use macula_mqtt::codec::Reason;
+use macula_mqtt::topics;
 use macula_proto::erase::boxed;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::codec::Reason;
 use super::payload::{CORRELATION_DATA, RESPONSE_TOPIC, is_special};
-use super::topics;
 use crate::client::Client;
 use crate::hub::Hub;
 use crate::offers::{IncomingCall, Offer, OfferError, PROCEDURES_MAX};

@@ -6,15 +6,18 @@ use std::task::{Context, Waker};
 use bytes::BytesMut;
 use macula::NodeId;
 use macula::pubsub::Pattern;
+use macula_mqtt::QoS;
+use macula_mqtt::codec::client::BrokerPacket;
+use macula_mqtt::codec::{
+    self, Connect, Fault, Frame, Framer, Incoming, Outbox, Publish, Version, put_field,
+};
+use macula_mqtt::topics;
 use tokio::time::Instant;
 
-use super::codec::client::BrokerPacket;
-use super::codec::{self, Connect, Fault, Frame, Framer, Incoming, Outbox, Publish, Version, put_field};
 use super::machine::{ConnectOptions, Destination, Machine, Message, Request};
-use super::topics;
 use crate::fuzzing::Decoders;
 use crate::router::{Origin, Routed};
-use crate::session::{Delivery, Quality};
+use crate::session::Delivery;
 
 /// Kept small so that the fuzzer reaches the oversized-packet paths.
 const PACKET_BYTES_MAX: usize = 300;
@@ -99,7 +102,7 @@ fn echo(machine: &mut Machine, version: Version, Message { to, payload, retain, 
     let Destination::Topic(topic) = to else { return };
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 0, sequence: 0 };
     let message = Arc::new(Routed::new(topic, payload, origin));
-    let quality = Quality::AtLeastOnce;
+    let quality = QoS::AtLeastOnce;
     let identifiers = Arc::default();
     let delivery = Delivery { number: 1, message, quality, retain, repeated: false, identifiers };
     let mut out = Outbox::default();
@@ -121,7 +124,7 @@ fn forward(publish: &Publish<'_>, version: Version) {
         payload: &publish.payload,
         qos: publish.qos,
         retain: publish.retain,
-        is_repeated: publish.is_repeated,
+        dup: publish.dup,
         packet_id: publish.packet_id,
         topic_alias: None,
         expiry: None,
@@ -133,7 +136,7 @@ fn forward(publish: &Publish<'_>, version: Version) {
     let Ok(BrokerPacket::Publish(again)) = BrokerPacket::read(&sent[0], version) else { panic!("{sent:?}") };
     assert_eq!((again.topic, &again.payload), (publish.topic, &publish.payload));
     assert_eq!((again.qos, again.packet_id), (publish.qos, publish.packet_id));
-    assert_eq!((again.retain, again.is_repeated), (publish.retain, publish.is_repeated));
+    assert_eq!((again.retain, again.dup), (publish.retain, publish.dup));
 }
 
 /// Removes and returns the packets in `out`.

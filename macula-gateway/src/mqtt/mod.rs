@@ -6,7 +6,6 @@
 //! ```
 
 mod calls;
-pub(crate) mod codec;
 #[cfg(feature = "testing")]
 mod fuzzing;
 mod in_order;
@@ -15,7 +14,6 @@ mod open;
 pub(crate) mod payload;
 mod serve;
 mod statistics;
-pub(crate) mod topics;
 mod transport;
 
 use std::io;
@@ -23,17 +21,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use codec::{Fault, Reason};
 pub(crate) use machine::is_reserved;
+use macula_mqtt::codec::{Fault, Reason};
 use serve::ClientConnection;
 pub(crate) use statistics::Statistics;
 use tokio::time::timeout;
-use transport::Transport;
 
 use crate::client_log::Claimed;
 use crate::hub::Hub;
 use crate::listen::{Connection, Peer, Stream};
 use crate::progress::Progress;
+use transport::Transport;
 
 /// Time allowed from accepting a connection to sending its CONNACK.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);

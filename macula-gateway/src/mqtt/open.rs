@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use macula_mqtt::codec::{Accepted, Connect, Fault, Frame, Reason, Version};
 use tokio::time::Instant;
 
 use super::CloseReason;
-use super::codec::{Accepted, Connect, Fault, Frame, Reason, Version};
 use super::machine::{ConnectOptions, Machine, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAXIMUM};
 use super::serve::ClientConnection;
 use super::transport::Transport;

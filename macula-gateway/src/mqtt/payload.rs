@@ -4,9 +4,9 @@
 
 use bytes::Bytes;
 use macula::pubsub::Payload;
+use macula_mqtt::codec::{Properties, Version, id, put_field, put_string, put_text};
+use macula_mqtt::topics::{self, is_portable};
 
-use super::codec::{Properties, Version, id, put_field, put_string, put_text};
-use super::topics::{self, is_portable};
 use crate::publish::EXPIRES;
 use crate::router::{Form, Routed};
 

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::{MESSAGE_ID, Turn};
+use macula_mqtt::QoS;
+use macula_mqtt::codec::{Fault, Frame, Reason, Version};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::CloseReason;
 use super::calls::{Calls, DirectMessage};
-use super::codec::{Fault, Frame, Reason, Version};
 use super::in_order::InOrder;
 use super::machine::{
     Destination, Machine, Message, Publishing, Refused, Request, Subscription, Subscriptions, Unsubscription,
@@ -31,7 +32,7 @@ use crate::hub::Hub;
 use crate::publish::{Outgoing, PublishFailure};
 use crate::router::{Origin, Routed, hash};
 use crate::session::{
-    Attached, Begun, Delivery, Exchange, Next, Quality, RetainedWanted, Session, SubscribeError, Wanted,
+    Attached, Begun, Delivery, Exchange, Next, RetainedWanted, Session, SubscribeError, Wanted,
 };
 use crate::throttle::Throttle;
 
@@ -80,7 +81,7 @@ pub(super) struct ClientConnection {
 struct Published {
     /// Holds back the client's later messages if this one was not sent and the client is going to resend it.
     turn: Option<Turn>,
-    qos: Quality,
+    qos: QoS,
     packet_id: u16,
     reason: Reason,
     /// Description of the rejection, for the log.
@@ -88,13 +89,13 @@ struct Published {
 }
 
 impl Published {
-    fn new(qos: Quality, packet_id: u16, reason: Reason) -> Self {
+    fn new(qos: QoS, packet_id: u16, reason: Reason) -> Self {
         Self { turn: None, qos, packet_id, reason, why: None }
     }
 
     /// Returns whether the client must resend the message.
     fn is_stalled(&self) -> bool {
-        self.reason == Reason::ServerBusy && self.qos != Quality::AtMostOnce
+        self.reason == Reason::ServerBusy && self.qos != QoS::AtMostOnce
     }
 }
 
@@ -309,11 +310,11 @@ impl ClientConnection {
     }
 
     fn publish(&mut self, publishing: Publishing) {
-        let Publishing { message, qos, packet_id, is_repeated } = publishing;
+        let Publishing { message, qos, packet_id, dup } = publishing;
 
         let mut exchange = None;
-        if qos == Quality::ExactlyOnce && message.is_ok() {
-            exchange = match self.attached.begin(packet_id, is_repeated) {
+        if qos == QoS::ExactlyOnce && message.is_ok() {
+            exchange = match self.attached.begin(packet_id, dup) {
                 // The session was taken over. The client will resend on its new connection.
                 None => return,
                 // A duplicate of a message that was already published.
@@ -520,7 +521,7 @@ impl ClientConnection {
         for delivery in deliveries {
             if self.machine.deliver(delivery, now, &mut self.transport.out) {
                 self.client.count_out(delivery.message.payload.bytes.len());
-            } else if delivery.quality != Quality::AtMostOnce {
+            } else if delivery.quality != QoS::AtMostOnce {
                 self.attached.taken(delivery.number);
             }
         }
@@ -532,7 +533,7 @@ impl ClientConnection {
         self.deliver(&[Delivery {
             number: 0,
             message: Arc::new(Routed::new(topic, payload, origin)),
-            quality: Quality::AtMostOnce,
+            quality: QoS::AtMostOnce,
             retain: false,
             repeated: false,
             identifiers: Arc::default(),
@@ -577,7 +578,7 @@ async fn publish(
     outgoing: Outgoing,
 ) -> (Reason, Option<String>) {
     // PUBREC only reports acceptance or rejection, never No Matching Subscribers.
-    let counts_recipients = outgoing.quality != Quality::ExactlyOnce;
+    let counts_recipients = outgoing.quality != QoS::ExactlyOnce;
     match hub.publish_local_first(client, outgoing).await {
         Ok(reached) if counts_recipients && reached.recipients == 0 => (Reason::NoMatchingSubscribers, None),
         Ok(_) => (Reason::Success, None),

@@ -7,10 +7,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use macula_mqtt::codec::{Fault, Frame, Framer, Outbox};
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
-use super::codec::{Fault, Frame, Framer, Outbox};
 use crate::listen::Stream;
 use crate::progress::Progress;
 
@@ -129,9 +129,9 @@ mod tests {
     use std::time::Duration;
 
     use futures_util::FutureExt as _;
+    use macula_mqtt::codec::{Reason, Version};
     use tokio::io::{AsyncWriteExt as _, copy, duplex, sink};
 
-    use super::super::codec::{Reason, Version};
     use super::*;
 
     #[tokio::test]

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use macula::pubsub::{Pattern, Trie};
 use macula::{Message, Name};
+use macula_mqtt::QoS;
 
 use super::Routed;
 use super::routed::has_retain_flag;
-use crate::session::{Incoming, Quality, Session, SessionId, Wanted};
+use crate::session::{Incoming, Session, SessionId, Wanted};
 
 /// Maximum number of topics whose recipients are cached.
 const TOPICS_MAX: usize = 10_000;
@@ -30,7 +31,7 @@ pub(crate) struct Recipient {
     pub(crate) session: Arc<Session>,
     /// Whether the session's own messages are skipped.
     pub(crate) no_local: bool,
-    quality: Quality,
+    quality: QoS,
     raises_quality: bool,
     keeps_retain_flag: bool,
     identifiers: Arc<[u32]>,
@@ -109,13 +110,13 @@ impl Recipient {
     }
 
     /// Returns the QoS at which this session receives a message published at `published`.
-    pub(super) fn quality_of(&self, published: Quality) -> Quality {
+    pub(super) fn quality_of(&self, published: QoS) -> QoS {
         if self.raises_quality { self.quality } else { self.quality.min(published) }
     }
 
     /// Returns whether the session receives the topic at QoS 1 or 2.
     pub(crate) fn is_reliable(&self) -> bool {
-        self.quality > Quality::AtMostOnce
+        self.quality > QoS::AtMostOnce
     }
 
     /// Returns whether the session must get the topic's messages from the gateway's durable subscription.
@@ -131,14 +132,14 @@ impl Recipient {
     pub(super) fn clearing(&self, message: &Arc<Routed>) -> Incoming {
         Incoming {
             message: message.clone(),
-            quality: Quality::AtMostOnce,
+            quality: QoS::AtMostOnce,
             retain: self.keeps_retain_flag,
             identifiers: self.identifiers.clone(),
         }
     }
 
     /// Prepares a message for this session's queue.
-    pub(super) fn incoming(&self, message: &Arc<Routed>, published: Quality, of: &Message) -> Incoming {
+    pub(super) fn incoming(&self, message: &Arc<Routed>, published: QoS, of: &Message) -> Incoming {
         Incoming {
             message: message.clone(),
             quality: self.quality_of(published),

@@ -10,11 +10,11 @@ use std::time::Duration;
 use macula::pubsub::{RetainedEntry, RetainedLookup};
 use macula::{Message, Name};
 use macula_http::retained::is_clearing;
+use macula_mqtt::QoS;
 use macula_proto::UnixMillis;
 use tokio::time::Instant;
 
 use super::routed::quality_header;
-use crate::session::Quality;
 
 /// Maximum number of topics. Further ones are not tracked until the next [reset](KnownValues::reset_if_full).
 const TOPICS_MAX: usize = 200_000;
@@ -238,7 +238,7 @@ impl KnownValues {
         // and so may a refresh from a replica that has not been repaired yet.
         let is_overwritten =
             path == DeliveryPath::Correction || path == DeliveryPath::Backlog && from_publisher.is_none();
-        if is_durable && quality_header(&value.headers) > Some(Quality::AtMostOnce) && !is_overwritten {
+        if is_durable && quality_header(&value.headers) > Some(QoS::AtMostOnce) && !is_overwritten {
             return false;
         }
         if since_lookup.is_none() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use macula::pubsub::{DeferredValue, Pattern, RetainedLookup};
 use macula::{Answer, Message};
+use macula_mqtt::QoS;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
@@ -13,13 +14,12 @@ use tokio::time::Instant;
 use super::Routed;
 use super::audience::is_hidden;
 use super::known_values::KnownValues;
-use crate::session::Quality;
 
 /// Retained values, sorted by topic.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedValues {
     /// Each value and the QoS at which it was published.
-    pub(crate) values: Vec<(Arc<Routed>, Quality)>,
+    pub(crate) values: Vec<(Arc<Routed>, QoS)>,
     /// The same messages without payloads, for comparison with live messages.
     pub(crate) marks: Arc<[Message]>,
     /// Further values, whose large payloads each session loads when its client is ready.

@@ -8,12 +8,12 @@ use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload};
 use macula::{Message, Name, NodeId};
 use macula_http::retained::{QUALITY_HEADER, is_clearing};
+use macula_mqtt::QoS;
 use sha2::{Digest as _, Sha256};
 
 use super::groups::Share;
 use crate::links;
 use crate::quota::{Account, Charge};
-use crate::session::Quality;
 
 /// Internal header that records the publish QoS where it cannot be inferred.
 pub(crate) const QUALITY: &str = QUALITY_HEADER;
@@ -92,11 +92,11 @@ impl Routed {
     }
 
     /// Converts a mesh message, and returns it with the QoS at which it was published.
-    pub(crate) fn of(message: &Message) -> (Self, Quality) {
+    pub(crate) fn of(message: &Message) -> (Self, QoS) {
         let mut payload = Payload::new(message.payload.clone());
         payload.content_type = message.content_type.clone();
         let is_reliable = message.is_awaited() || !message.outbox_position.is_empty();
-        let published = if is_reliable { Quality::AtLeastOnce } else { Quality::AtMostOnce };
+        let published = if is_reliable { QoS::AtLeastOnce } else { QoS::AtMostOnce };
         if message.headers.iter().all(|(name, _)| is_shown(name)) {
             payload.headers = message.headers.clone();
         } else {
@@ -209,11 +209,11 @@ pub(super) fn has_retain_flag(message: &Message) -> bool {
     message.is_last_value() || is_clearing(message)
 }
 
-pub(super) fn quality_header(headers: &Headers) -> Option<Quality> {
+pub(super) fn quality_header(headers: &Headers) -> Option<QoS> {
     match headers.get(QUALITY)?.as_ref() {
-        b"0" => Some(Quality::AtMostOnce),
-        b"1" => Some(Quality::AtLeastOnce),
-        b"2" => Some(Quality::ExactlyOnce),
+        b"0" => Some(QoS::AtMostOnce),
+        b"1" => Some(QoS::AtLeastOnce),
+        b"2" => Some(QoS::ExactlyOnce),
         _ => None,
     }
 }

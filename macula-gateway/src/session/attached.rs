@@ -275,7 +275,7 @@ impl Attached {
         });
     }
 
-    /// Records that the client has received a [QoS 2](super::Quality) delivery, so that it is not resent. Returns
+    /// Records that the client has received a [QoS 2](macula_mqtt::QoS) delivery, so that it is not resent. Returns
     /// whether it had been sent.
     ///
     /// Waits until the change is persisted. Only then may the client be asked to release the packet identifier.

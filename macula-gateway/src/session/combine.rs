@@ -3,7 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Delivery, Quality, Spans};
+use macula_mqtt::QoS;
+
+use super::{Delivery, Spans};
 use crate::router::Routed;
 use crate::session::replication::Snapshot;
 use crate::store::SavedDelivery;
@@ -51,7 +53,7 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
         queue.retain(|SavedDelivery { delivery, .. }| {
             let Some(position) = delivery.message.position else { return true };
             // A replica learns the number of a QoS 2 delivery before it is sent, unless it has missed the owner's notes.
-            let is_missed = record.is_copy && delivery.quality == Quality::ExactlyOnce && !delivery.repeated;
+            let is_missed = record.is_copy && delivery.quality == QoS::ExactlyOnce && !delivery.repeated;
             // The first snapshot's own ranges also cover the messages that it still has to deliver.
             !completed.contains(position) || (at == 0 && own.contains(position) && !is_missed)
         });
@@ -90,7 +92,7 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
             }
             // Skip QoS 2 deliveries that a previous gateway sent, if the client has them or may have completed them
             // at a later one. A position would have shown that.
-            let is_once = delivery.quality == Quality::ExactlyOnce;
+            let is_once = delivery.quality == QoS::ExactlyOnce;
             if done_keys.contains(&key) || (at > 0 && was_given && is_once && !has_numbers) {
                 continue;
             }
@@ -149,7 +151,7 @@ mod tests {
     fn delivery(topic: &str, sequence: u64) -> Delivery {
         let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence };
         let message = Arc::new(Routed::new(topic.parse().unwrap(), Payload::new(""), origin));
-        let quality = Quality::ExactlyOnce;
+        let quality = QoS::ExactlyOnce;
         let identifiers = Arc::default();
         Delivery { number: 0, message, quality, retain: false, repeated: false, identifiers }
     }

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_mqtt::QoS;
+
 use super::combine::{Combined, combine, sort};
 use super::replication::Snapshot;
 use super::state::State;
 use super::subscriptions::Changes;
 use super::unreleased::unreleased;
-use super::{Delivery, Incoming, Quality};
+use super::{Delivery, Incoming};
 use crate::store::{DONE_MAX, SavedDelivery};
 
 impl State {
@@ -92,7 +94,7 @@ impl State {
             // Duplicates are acceptable at lower QoS levels.
             own.queue.retain(|SavedDelivery { delivery, .. }| {
                 delivery.message.position.is_some()
-                    || delivery.quality != Quality::ExactlyOnce
+                    || delivery.quality != QoS::ExactlyOnce
                     || !restored.contains(&delivery.message.key())
             });
         } else if has_missed_notes && has_forgotten {

@@ -80,6 +80,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::pubsub::Pattern;
+use macula_mqtt::QoS;
 
 pub(crate) use attached::{Attached, Next};
 pub(crate) use cover::GROUPS_BYTES_MAX;
@@ -174,35 +175,6 @@ pub(crate) struct Resumed {
     pub(crate) received: Vec<u64>,
 }
 
-/// A delivery guarantee (MQTT's quality of service).
-#[expect(clippy::enum_variant_names, reason = "these are MQTT's names")]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Quality {
-    /// QoS 0: may be lost with the connection.
-    #[default]
-    AtMostOnce,
-    /// QoS 1: resent until the client acknowledges it.
-    AtLeastOnce,
-    /// QoS 2: acknowledged in two steps, so that the client processes it once.
-    ExactlyOnce,
-}
-
-impl Quality {
-    /// Returns the MQTT QoS level.
-    pub(crate) const fn number(self) -> u8 {
-        self as u8
-    }
-
-    pub(crate) const fn of_number(number: u8) -> Option<Self> {
-        match number {
-            0 => Some(Self::AtMostOnce),
-            1 => Some(Self::AtLeastOnce),
-            2 => Some(Self::ExactlyOnce),
-            _ => None,
-        }
-    }
-}
-
 /// Whether a subscription begins with retained values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum RetainedWanted {
@@ -223,7 +195,7 @@ pub(crate) struct Wanted {
     /// The shared subscription group. Each message goes to one subscriber of this pattern and group in the mesh.
     pub(crate) group: Option<Arc<str>>,
     /// Maximum QoS of deliveries.
-    pub(crate) quality: Quality,
+    pub(crate) quality: QoS,
     /// Whether messages published with a lower QoS are upgraded to `quality`.
     pub(crate) raises_quality: bool,
     /// Whether to skip the session's own messages.
@@ -238,11 +210,11 @@ pub(crate) struct Wanted {
 /// A message for a client.
 #[derive(Debug, Clone)]
 pub(crate) struct Delivery {
-    /// A number that increases from 1 within the session, or 0 for [`Quality::AtMostOnce`], which is not acknowledged.
+    /// A number that increases from 1 within the session, or 0 for [`QoS::AtMostOnce`], which is not acknowledged.
     /// Deliveries in flight never share a [`packet`](Self::packet).
     pub(crate) number: u64,
     pub(crate) message: Arc<Routed>,
-    pub(crate) quality: Quality,
+    pub(crate) quality: QoS,
     /// Whether it is a retained value, or was published as one and the subscription [keeps the
     /// flag](Wanted::keeps_retain_flag).
     pub(crate) retain: bool,
@@ -271,7 +243,7 @@ const PACKETS: u64 = 65_535;
 #[derive(Debug, Clone)]
 pub(crate) struct Incoming {
     pub(crate) message: Arc<Routed>,
-    pub(crate) quality: Quality,
+    pub(crate) quality: QoS,
     pub(crate) retain: bool,
     pub(crate) identifiers: Arc<[u32]>,
 }

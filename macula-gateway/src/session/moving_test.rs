@@ -67,13 +67,12 @@ async fn until_replicated(gateways: &[Gateway], id: &str, messages: usize) {
 async fn a_client_resumes_at_gateways_without_a_replica() {
     let mut gateways = Gateway::many(5).await;
     let (mut anna, _) = gateways[0].attach("a", persistent()).await;
-    anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::AtLeastOnce)).await.unwrap();
     let mut owner = 0;
     for round in 0..4 {
         until_replicated(&gateways, "a", round.min(1)).await;
         for n in 0..2 {
-            let reached =
-                gateways[0].publish("home.door", &format!("{round} {n}"), Quality::AtLeastOnce).await;
+            let reached = gateways[0].publish("home.door", &format!("{round} {n}"), QoS::AtLeastOnce).await;
             assert_eq!(reached.missed, 0);
         }
         // Stop the owner without a handover, and resume at a gateway without a replica if there is one.
@@ -98,10 +97,10 @@ async fn a_new_gateway_receives_the_queued_messages() {
     let mesh = TestMesh::default();
     let here = Gateway::over(mesh.node(Node::builder()).await);
     let (anna, _) = here.attach("a", persistent()).await;
-    anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::AtLeastOnce)).await.unwrap();
     drop(anna);
     for n in 0..3 {
-        here.publish("home.door", &n.to_string(), Quality::AtLeastOnce).await;
+        here.publish("home.door", &n.to_string(), QoS::AtLeastOnce).await;
     }
     let there = Gateway::beside(&mesh, &here).await;
     wait_until("the replica", || there.replica_len("a") == Some(3)).await;
@@ -116,12 +115,12 @@ async fn a_session_that_moves_leaves_its_groups_behind() {
     let gateways = Gateway::many(2).await;
     let [here, there] = &gateways[..] else { unreachable!("two") };
     let (anna, _) = here.attach("a", persistent()).await;
-    let shared = Wanted { group: Some("workers".into()), ..wanted("jobs.#", Quality::AtLeastOnce) };
+    let shared = Wanted { group: Some("workers".into()), ..wanted("jobs.#", QoS::AtLeastOnce) };
     anna.subscribe(shared).await.unwrap();
     wait_until("the replica", || there.replica_len("a") == Some(0)).await;
     let (anna, _) = there.attach("a", persistent()).await;
     for n in 0..10 {
-        here.publish("jobs.new", &n.to_string(), Quality::AtLeastOnce).await;
+        here.publish("jobs.new", &n.to_string(), QoS::AtLeastOnce).await;
     }
     let mut all = texts(&next(&anna, 10).await).iter().map(ToString::to_string).collect::<Vec<_>>();
     all.sort_unstable();
@@ -149,12 +148,12 @@ async fn disk_and_replica_follow_each_change_of_a_subscription() {
     let there = Gateway::beside(&mesh, &here).await;
     let (anna, _) = here.attach("a", persistent()).await;
     for n in 0..20 {
-        anna.subscribe(wanted(&format!("room.{n}"), Quality::AtLeastOnce)).await.unwrap();
+        anna.subscribe(wanted(&format!("room.{n}"), QoS::AtLeastOnce)).await.unwrap();
     }
     for n in 2..20 {
         assert!(anna.unsubscribe(&format!("room.{n}").parse().unwrap(), None));
     }
-    anna.subscribe(wanted("room.1", Quality::ExactlyOnce)).await.unwrap();
+    anna.subscribe(wanted("room.1", QoS::ExactlyOnce)).await.unwrap();
     let subscriptions = |gateway: &Gateway| {
         let session = gateway.sessions.known(&SessionName { user: "anna".into(), id: "a".into() })?;
         Some(session.state.lock().record().subscriptions)
@@ -164,7 +163,7 @@ async fn disk_and_replica_follow_each_change_of_a_subscription() {
     wait_until("the replica", || subscriptions(&there) == expected && there.replica_len("a") == Some(0))
         .await;
     for topic in ["room.0", "room.1", "room.2"] {
-        here.publish(topic, topic, Quality::AtLeastOnce).await;
+        here.publish(topic, topic, QoS::AtLeastOnce).await;
     }
     wait_until("the replica", || there.replica_len("a") == Some(2)).await;
 
@@ -183,7 +182,7 @@ async fn an_ended_session_leaves_no_subscription_on_disk() {
     let gateway = Gateway::over(TestMesh::default().node(Node::builder().data_dir(dir.path())).await);
     for id in ["a", "b"] {
         let (anna, _) = gateway.attach(id, persistent()).await;
-        anna.subscribe(wanted(id, Quality::AtLeastOnce)).await.unwrap();
+        anna.subscribe(wanted(id, QoS::AtLeastOnce)).await.unwrap();
     }
     assert_eq!(gateway.sessions.end("anna", Some("a")), 1);
     gateway.stop().await;
@@ -197,7 +196,7 @@ async fn a_message_that_only_a_replica_has_reaches_the_client() {
     let gateways = Gateway::many(2).await;
     let [here, there] = &gateways[..] else { unreachable!("two") };
     let (anna, _) = here.attach("a", persistent()).await;
-    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::ExactlyOnce)).await.unwrap();
     wait_until("the replica", || there.has_replica("a") && there.replica_len("a") == Some(0)).await;
     // Simulate an owner that was too slow for the publisher.
     let origin = Origin { publisher: there.node.node_id(), epoch: 1, sequence: 1 };
@@ -205,7 +204,7 @@ async fn a_message_that_only_a_replica_has_reaches_the_client() {
     let replica = there.sessions.known(&SessionName { user: "anna".into(), id: "a".into() }).unwrap();
     replica.inherit(Incoming {
         message,
-        quality: Quality::ExactlyOnce,
+        quality: QoS::ExactlyOnce,
         retain: false,
         identifiers: Arc::default(),
     });
@@ -220,10 +219,10 @@ async fn a_client_resumes_at_another_gateway() {
     let here = Gateway::over(mesh.node(Node::builder()).await);
     let there = Gateway::beside(&mesh, &here).await;
     let (anna, _) = here.attach("a", persistent()).await;
-    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::ExactlyOnce)).await.unwrap();
     wait_until("the replica", || there.has_replica("a")).await;
     for n in 0..4 {
-        here.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
+        here.publish("home.door", &n.to_string(), QoS::ExactlyOnce).await;
     }
     let deliveries = next(&anna, 4).await;
     assert!(anna.received(deliveries[0].number).await && anna.taken(deliveries[0].number));
@@ -234,7 +233,7 @@ async fn a_client_resumes_at_another_gateway() {
     assert_eq!((texts(&rest), rest[0].packet()), (vec!["2", "3"], deliveries[2].packet()));
     assert!(!anna.is_current(), "it has one connection in the whole mesh");
     rest.iter().for_each(|delivery| assert!(again.taken(delivery.number)));
-    here.publish("home.door", "4", Quality::AtLeastOnce).await;
+    here.publish("home.door", "4", QoS::AtLeastOnce).await;
     assert_eq!(texts(&next(&again, 1).await), ["4"]);
 }
 
@@ -244,17 +243,17 @@ async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
     let here = Gateway::over(mesh.node(Node::builder()).await);
     let there = Gateway::beside(&mesh, &here).await;
     let (watcher, _) = there.attach("w", brief()).await;
-    watcher.subscribe(wanted("status.*", Quality::AtMostOnce)).await.unwrap();
+    watcher.subscribe(wanted("status.*", QoS::AtMostOnce)).await.unwrap();
     let will = Will {
-        message: outgoing("status.a", "gone", Quality::AtMostOnce),
+        message: outgoing("status.a", "gone", QoS::AtMostOnce),
         delay: Duration::ZERO,
         is_inherited: false,
     };
     let (anna, _) = here.attach("a", SessionOptions { will: Some(will), ..persistent() }).await;
-    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::ExactlyOnce)).await.unwrap();
     wait_until("the replica", || there.has_replica("a")).await;
     for n in 0..3 {
-        there.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
+        there.publish("home.door", &n.to_string(), QoS::ExactlyOnce).await;
     }
     let deliveries = next(&anna, 3).await;
     assert!(anna.received(deliveries[0].number).await);
@@ -262,7 +261,7 @@ async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
     std::mem::forget(anna);
     here.node.shutdown().await;
     assert_eq!(texts(&next(&watcher, 1).await), ["gone"]);
-    there.publish("home.door", "3", Quality::AtLeastOnce).await;
+    there.publish("home.door", "3", QoS::AtLeastOnce).await;
     let (anna, resumed) = there.attach("a", persistent()).await;
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[0].number] });
     let rest = next(&anna, 3).await;

@@ -11,10 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use macula::pubsub::Pattern;
+use macula_mqtt::QoS;
 
 use super::history::History;
 use super::occupancy::Occupancy;
-use super::{Delivery, Incoming, PACKETS, Quality};
+use super::{Delivery, Incoming, PACKETS};
 use crate::lazy_box::{Empty, LazyBox};
 use crate::router::{Position, Routed};
 use crate::store::{Done, SavedDelivery};
@@ -195,7 +196,7 @@ impl Queue {
 
     /// Like [`push`](Self::push), for the next message of its publisher.
     pub(crate) fn offer(&mut self, incoming: Incoming, admission: Admission) -> Pushed {
-        let position = incoming.message.position.filter(|_| incoming.quality != Quality::AtMostOnce);
+        let position = incoming.message.position.filter(|_| incoming.quality != QoS::AtMostOnce);
         let pushed = match position.is_some_and(|position| self.has_completed(position)) {
             true => Pushed::Known,
             false => self.push_if(incoming, admission),
@@ -244,7 +245,7 @@ impl Queue {
     }
 
     fn push_if(&mut self, incoming: Incoming, admission: Admission) -> Pushed {
-        let is_confirmed = incoming.quality != Quality::AtMostOnce;
+        let is_confirmed = incoming.quality != QoS::AtMostOnce;
         if is_confirmed && self.history.as_ref().is_some_and(|history| history.knows(incoming.message.key()))
         {
             return Pushed::Known;
@@ -299,7 +300,7 @@ impl Queue {
 
     fn number(&mut self, incoming: Incoming) -> Delivery {
         let Incoming { message, quality, retain, identifiers } = incoming;
-        let is_confirmed = quality != Quality::AtMostOnce;
+        let is_confirmed = quality != QoS::AtMostOnce;
         self.last_number += u64::from(is_confirmed);
         let number = if is_confirmed { self.last_number } else { 0 };
         Delivery { number, message, quality, retain, repeated: false, identifiers }

@@ -14,7 +14,7 @@ use crate::store::DONE_MAX;
 
 const LIMITS: Limits = Limits { messages: 1_000, bytes: 1_000_000, in_flight: 3 };
 
-fn incoming(n: usize, quality: Quality) -> Incoming {
+fn incoming(n: usize, quality: QoS) -> Incoming {
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence: n as u64 };
     let message = Arc::new(Routed::new("a".parse().unwrap(), Payload::new(n.to_string()), origin));
     Incoming { message, quality, retain: false, identifiers: Arc::default() }
@@ -29,7 +29,7 @@ fn ordinary_deliveries_allocate_nothing_out_of_turn() {
     let mut queue = Queue::new(LIMITS, Occupancy::default());
     queue.attach(LIMITS);
     queue.drop_retained(&"a".parse().unwrap());
-    queue.push(incoming(1, Quality::AtLeastOnce));
+    queue.push(incoming(1, QoS::AtLeastOnce));
     queue.discard(|_| false);
     assert_eq!(queue.next(&mut Vec::new(), 2), 1);
     assert!(queue.taken(1).is_some());
@@ -39,7 +39,7 @@ fn ordinary_deliveries_allocate_nothing_out_of_turn() {
 /// One step of a generated scenario.
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    Push(Quality),
+    Push(QoS),
     /// Sends up to this number of deliveries.
     Give(usize),
     /// Acknowledges the first eligible delivery, or another one.
@@ -49,8 +49,7 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let quality =
-        prop_oneof![Just(Quality::AtMostOnce), Just(Quality::AtLeastOnce), Just(Quality::ExactlyOnce)];
+    let quality = prop_oneof![Just(QoS::AtMostOnce), Just(QoS::AtLeastOnce), Just(QoS::ExactlyOnce)];
     let step = prop_oneof![
         4 => quality.prop_map(Step::Push),
         3 => (1..5_usize).prop_map(Step::Give),
@@ -63,15 +62,15 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// A model MQTT client, which keeps received packet identifiers until they are released.
 #[derive(Default)]
 struct Client {
-    taken: Vec<(Quality, usize)>,
+    taken: Vec<(QoS, usize)>,
     /// Unacknowledged deliveries, each with whether its first QoS 2 step is done.
-    open: Vec<(u64, Quality, bool)>,
+    open: Vec<(u64, QoS, bool)>,
     packets: BTreeSet<u16>,
 }
 
 impl Client {
     fn take(&mut self, delivery: &Delivery) {
-        let is_new = delivery.quality != Quality::ExactlyOnce || self.packets.insert(delivery.packet());
+        let is_new = delivery.quality != QoS::ExactlyOnce || self.packets.insert(delivery.packet());
         if is_new {
             self.taken.push((delivery.quality, content(delivery)));
         }
@@ -82,7 +81,7 @@ impl Client {
 
     fn confirm(&mut self, at: usize, queue: &mut Queue) {
         let Some((number, quality, is_received)) = self.open.get_mut(at) else { return };
-        if *quality == Quality::ExactlyOnce && !*is_received {
+        if *quality == QoS::ExactlyOnce && !*is_received {
             assert!(queue.received(*number));
             *is_received = true;
             return;
@@ -94,7 +93,7 @@ impl Client {
 
     fn attach(&mut self, queue: &mut Queue) {
         let received = queue.attach(LIMITS);
-        self.open = received.into_iter().map(|number| (number, Quality::ExactlyOnce, true)).collect();
+        self.open = received.into_iter().map(|number| (number, QoS::ExactlyOnce, true)).collect();
     }
 
     fn give(&mut self, queue: &mut Queue, max: usize) -> usize {
@@ -104,7 +103,7 @@ impl Client {
         count
     }
 
-    fn of(&self, quality: Quality) -> Vec<usize> {
+    fn of(&self, quality: QoS) -> Vec<usize> {
         self.taken.iter().filter(|(taken, _)| *taken == quality).map(|(_, n)| *n).collect()
     }
 }
@@ -133,13 +132,13 @@ proptest! {
         }
         prop_assert_eq!((queue.len(), queue.bytes(), queue.in_flight), (0, 0, 0));
         let all = |wanted| (0..pushed.len()).filter(|n| pushed[*n] == wanted).collect::<Vec<_>>();
-        prop_assert_eq!(client.of(Quality::ExactlyOnce), all(Quality::ExactlyOnce));
+        prop_assert_eq!(client.of(QoS::ExactlyOnce), all(QoS::ExactlyOnce));
         // Apart from duplicates, the same holds for QoS 1.
         let mut seen = BTreeSet::new();
-        let mut once = client.of(Quality::AtLeastOnce);
+        let mut once = client.of(QoS::AtLeastOnce);
         once.retain(|n| seen.insert(*n));
-        prop_assert_eq!(once, all(Quality::AtLeastOnce));
-        let plain = client.of(Quality::AtMostOnce);
+        prop_assert_eq!(once, all(QoS::AtLeastOnce));
+        let plain = client.of(QoS::AtMostOnce);
         prop_assert!(plain.is_sorted_by(|one, next| one < next));
     }
 }
@@ -147,16 +146,14 @@ proptest! {
 #[test]
 fn only_qos_0_messages_are_evicted() {
     let mut queue = Queue::new(Limits { messages: 3, ..LIMITS }, Occupancy::default());
-    for (n, quality) in
-        [Quality::AtMostOnce, Quality::AtLeastOnce, Quality::AtMostOnce].into_iter().enumerate()
-    {
+    for (n, quality) in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::AtMostOnce].into_iter().enumerate() {
         assert!(matches!(queue.push(incoming(n, quality)), Pushed::Queued { evicted: 0, .. }));
     }
-    assert_eq!(queue.push(incoming(3, Quality::AtLeastOnce)), Pushed::Queued { number: 2, evicted: 1 });
-    assert_eq!(queue.push(incoming(4, Quality::AtLeastOnce)), Pushed::Queued { number: 3, evicted: 1 });
-    assert_eq!(queue.push(incoming(5, Quality::AtLeastOnce)), Pushed::Refused);
-    assert_eq!(queue.push(incoming(5, Quality::AtMostOnce)), Pushed::Refused);
-    queue.push_retained(&"a".parse().unwrap(), incoming(6, Quality::AtMostOnce));
+    assert_eq!(queue.push(incoming(3, QoS::AtLeastOnce)), Pushed::Queued { number: 2, evicted: 1 });
+    assert_eq!(queue.push(incoming(4, QoS::AtLeastOnce)), Pushed::Queued { number: 3, evicted: 1 });
+    assert_eq!(queue.push(incoming(5, QoS::AtLeastOnce)), Pushed::Refused);
+    assert_eq!(queue.push(incoming(5, QoS::AtMostOnce)), Pushed::Refused);
+    queue.push_retained(&"a".parse().unwrap(), incoming(6, QoS::AtMostOnce));
     let mut deliveries = Vec::new();
     queue.next(&mut deliveries, 10);
     assert_eq!(
@@ -169,9 +166,9 @@ fn only_qos_0_messages_are_evicted() {
 #[test]
 fn duplicates_are_dropped_while_in_the_history() {
     let mut queue = Queue::new(LIMITS, Occupancy::default());
-    queue.push(incoming(0, Quality::AtLeastOnce));
+    queue.push(incoming(0, QoS::AtLeastOnce));
     queue.remember();
-    let push = |n, queue: &mut Queue| queue.push(incoming(n, Quality::ExactlyOnce)) != Pushed::Known;
+    let push = |n, queue: &mut Queue| queue.push(incoming(n, QoS::ExactlyOnce)) != Pushed::Known;
     assert!(!push(0, &mut queue), "it was already queued");
     assert!(push(1, &mut queue) && !push(1, &mut queue));
     queue.next(&mut Vec::new(), 10);
@@ -192,10 +189,10 @@ fn duplicates_are_dropped_while_in_the_history() {
 #[test]
 fn numbers_increase_although_retained_values_come_first() {
     let mut queue = Queue::new(LIMITS, Occupancy::default());
-    queue.push(incoming(0, Quality::AtLeastOnce));
-    queue.push_retained(&"a".parse().unwrap(), incoming(1, Quality::AtLeastOnce));
-    queue.push(incoming(2, Quality::AtLeastOnce));
-    queue.push_retained(&"a".parse().unwrap(), incoming(3, Quality::AtMostOnce));
+    queue.push(incoming(0, QoS::AtLeastOnce));
+    queue.push_retained(&"a".parse().unwrap(), incoming(1, QoS::AtLeastOnce));
+    queue.push(incoming(2, QoS::AtLeastOnce));
+    queue.push_retained(&"a".parse().unwrap(), incoming(3, QoS::AtMostOnce));
     let mut deliveries = Vec::new();
     queue.next(&mut deliveries, 10);
     let numbers = deliveries.iter().map(|delivery| delivery.number);
@@ -209,7 +206,7 @@ fn resubscribing_replaces_pending_retained_values() {
     for of in [&pattern, &other, &pattern] {
         let dropped = queue.drop_retained(of);
         assert_eq!(dropped, if queue.last_number == 2 { vec![1] } else { vec![] });
-        queue.push_retained(of, incoming(1, Quality::AtLeastOnce));
+        queue.push_retained(of, incoming(1, QoS::AtLeastOnce));
     }
     assert_eq!(queue.next(&mut Vec::new(), 10), 2);
 }
@@ -217,8 +214,8 @@ fn resubscribing_replaces_pending_retained_values() {
 #[test]
 fn an_oversized_message_fits_only_an_empty_queue() {
     let mut queue = Queue::new(Limits { bytes: 1, ..LIMITS }, Occupancy::default());
-    assert!(matches!(queue.push(incoming(100, Quality::AtLeastOnce)), Pushed::Queued { .. }));
-    assert_eq!(queue.push(incoming(100, Quality::AtLeastOnce)), Pushed::Refused);
+    assert!(matches!(queue.push(incoming(100, QoS::AtLeastOnce)), Pushed::Queued { .. }));
+    assert_eq!(queue.push(incoming(100, QoS::AtLeastOnce)), Pushed::Refused);
 }
 
 #[test]
@@ -226,7 +223,7 @@ fn packet_identifiers_wrap_around_and_are_unique_in_flight() {
     let mut queue =
         Queue::new(Limits { messages: 100_000, in_flight: u16::MAX, ..LIMITS }, Occupancy::default());
     for n in 0..70_000 {
-        queue.push(incoming(n, Quality::AtLeastOnce));
+        queue.push(incoming(n, QoS::AtLeastOnce));
     }
     let mut deliveries = Vec::new();
     assert_eq!(queue.next(&mut deliveries, 100_000), 65_535);
@@ -253,7 +250,7 @@ fn metered(quota: &Quota, user: &str) -> Queue {
 fn large(n: usize) -> Incoming {
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence: n as u64 };
     let message = Arc::new(Routed::new("a".parse().unwrap(), Payload::new(vec![0_u8; 1 << 16]), origin));
-    Incoming { message, ..incoming(n, Quality::AtLeastOnce) }
+    Incoming { message, ..incoming(n, QoS::AtLeastOnce) }
 }
 
 #[test]
@@ -289,10 +286,10 @@ fn a_message_in_many_queues_counts_once() {
 fn every_way_out_of_a_queue_frees_its_memory() {
     let quota = quota();
     let mut queue = metered(&quota, "house");
-    queue.push_retained(&"a".parse().unwrap(), incoming(0, Quality::AtLeastOnce));
+    queue.push_retained(&"a".parse().unwrap(), incoming(0, QoS::AtLeastOnce));
     for n in 1..20 {
         queue.offer(
-            incoming(n, if n % 2 == 0 { Quality::AtMostOnce } else { Quality::AtLeastOnce }),
+            incoming(n, if n % 2 == 0 { QoS::AtMostOnce } else { QoS::AtLeastOnce }),
             Admission::Connected,
         );
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use macula::pubsub::durable::DropReason;
 use macula::pubsub::{Pattern, Turn};
 use macula::{Name, Node};
+use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -25,9 +26,7 @@ use super::start::StartId;
 use super::state::{Attachment, Session, State};
 use super::subscriptions::Subscribed;
 use super::wills::Wills;
-use super::{
-    AttachError, Epoch, Promise, Quality, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will,
-};
+use super::{AttachError, Epoch, Promise, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will};
 use crate::client::Client;
 use crate::publish::{self, Outgoing, PublishFailure, Reached};
 use crate::quota::{Charge, Quotas};
@@ -155,7 +154,7 @@ impl Sessions {
         rights: &Rights,
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
-        if message.quality == Quality::AtMostOnce {
+        if message.quality == QoS::AtMostOnce {
             return publish::publish(self.node(), rights, message, None).await;
         }
         let on_miss = self.replication().publishing(&message.topic);

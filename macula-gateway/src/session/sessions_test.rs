@@ -5,10 +5,11 @@ use std::path::Path;
 use macula::Publish;
 use macula::authorization::Policy;
 use macula::pubsub::{Payload, Turn};
+use macula_mqtt::QoS;
 
 use super::*;
 use crate::publish::{Outgoing, PublishFailure, Reached, publish};
-use crate::session::{Begun, Delivery, Exchange, Next, Quality, RetainedWanted, SubscribeError};
+use crate::session::{Begun, Delivery, Exchange, Next, RetainedWanted, SubscribeError};
 
 #[path = "moving_test.rs"]
 mod moving;
@@ -43,7 +44,7 @@ impl Gateway {
         self.sessions.attach_with(&self.rights(), name, options).await
     }
 
-    async fn publish(&self, topic: &str, payload: &str, quality: Quality) -> Reached {
+    async fn publish(&self, topic: &str, payload: &str, quality: QoS) -> Reached {
         publish(&self.node, &self.rights(), outgoing(topic, payload, quality), None).await.unwrap()
     }
 
@@ -53,7 +54,7 @@ impl Gateway {
     }
 }
 
-fn outgoing(topic: &str, payload: &str, quality: Quality) -> Outgoing {
+fn outgoing(topic: &str, payload: &str, quality: QoS) -> Outgoing {
     let topic = topic.parse().unwrap();
     let payload = Payload::new(payload.to_owned());
     Outgoing { topic, payload, retain: false, lifetime: None, quality, session: None, turn: Turn::default() }
@@ -73,7 +74,7 @@ fn persistent() -> SessionOptions {
     SessionOptions { expires_after: Duration::from_secs(3_600), promise: Promise::Written, ..brief() }
 }
 
-fn wanted(pattern: &str, quality: Quality) -> Wanted {
+fn wanted(pattern: &str, quality: QoS) -> Wanted {
     Wanted {
         pattern: pattern.parse().unwrap(),
         group: None,
@@ -113,7 +114,7 @@ async fn a_persistent_group_that_cannot_be_announced_is_refused() {
     let gateway = Gateway::at(directory.path()).await;
     let shared = |number: usize| Wanted {
         group: Some("workers".into()),
-        ..wanted(&vec![format!("{number:0124}"); 40].join("."), Quality::AtLeastOnce)
+        ..wanted(&vec![format!("{number:0124}"); 40].join("."), QoS::AtLeastOnce)
     };
     let (first, _) = gateway.attach("first", persistent()).await;
     let fitting = crate::session::GROUPS_BYTES_MAX / first.session.announced_bytes(&shared(0)).unwrap();
@@ -139,8 +140,8 @@ async fn a_persistent_group_that_cannot_be_announced_is_refused() {
 async fn an_ordinary_session_allocates_no_optional_state() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;
-    anna.subscribe(wanted("lamp", Quality::AtLeastOnce)).await.unwrap();
-    gateway.publish("lamp", "on", Quality::AtLeastOnce).await;
+    anna.subscribe(wanted("lamp", QoS::AtLeastOnce)).await.unwrap();
+    gateway.publish("lamp", "on", QoS::AtLeastOnce).await;
     assert!(anna.taken(next(&anna, 1).await[0].number));
 
     let mut state = anna.session.state.lock();
@@ -166,24 +167,22 @@ async fn a_message_comes_once_with_the_highest_quality_and_all_identifiers() {
     let gateway = Gateway::new().await;
     let (anna, resumed) = gateway.attach("a", brief()).await;
     assert_eq!(resumed, Resumed::default());
-    for (pattern, quality, identifier) in [
-        ("home.#", Quality::AtMostOnce, 1),
-        ("home.*.light", Quality::AtLeastOnce, 2),
-        ("#", Quality::AtMostOnce, 3),
-    ] {
+    for (pattern, quality, identifier) in
+        [("home.#", QoS::AtMostOnce, 1), ("home.*.light", QoS::AtLeastOnce, 2), ("#", QoS::AtMostOnce, 3)]
+    {
         anna.subscribe(Wanted { identifier: Some(identifier), ..wanted(pattern, quality) }).await.unwrap();
     }
-    gateway.publish("-_24SYS.load", "hidden", Quality::AtMostOnce).await;
-    let reached = gateway.publish("home.kitchen.light", "on", Quality::AtLeastOnce).await;
+    gateway.publish("-_24SYS.load", "hidden", QoS::AtMostOnce).await;
+    let reached = gateway.publish("home.kitchen.light", "on", QoS::AtLeastOnce).await;
     assert_eq!(reached, Reached { recipients: 1, ..Reached::default() });
-    gateway.publish("home.door", "open", Quality::ExactlyOnce).await;
+    gateway.publish("home.door", "open", QoS::ExactlyOnce).await;
     let deliveries = next(&anna, 2).await;
     let seen: Vec<_> =
         deliveries.iter().map(|delivery| (delivery.quality, &delivery.identifiers[..])).collect();
-    assert_eq!(seen, [(Quality::AtLeastOnce, &[1, 2, 3][..]), (Quality::AtMostOnce, &[1, 3])]);
+    assert_eq!(seen, [(QoS::AtLeastOnce, &[1, 2, 3][..]), (QoS::AtMostOnce, &[1, 3])]);
     assert_eq!(texts(&deliveries), ["on", "open"]);
     assert!(anna.unsubscribe(&"home.#".parse().unwrap(), None));
-    gateway.publish("home.garden.light", "off", Quality::AtMostOnce).await;
+    gateway.publish("home.garden.light", "off", QoS::AtMostOnce).await;
     assert_eq!(next(&anna, 1).await[0].identifiers[..], [2, 3]);
 }
 
@@ -195,8 +194,8 @@ async fn retained_values_come_first_and_nothing_comes_twice() {
         gateway.node.publish_retained(retained).await.unwrap();
     }
     let (anna, _) = gateway.attach("a", brief()).await;
-    anna.subscribe(wanted("home.*", Quality::AtMostOnce)).await.unwrap();
-    gateway.publish("home.3", "later", Quality::AtMostOnce).await;
+    anna.subscribe(wanted("home.*", QoS::AtMostOnce)).await.unwrap();
+    gateway.publish("home.3", "later", QoS::AtMostOnce).await;
     let deliveries = next(&anna, 21).await;
     assert!(deliveries[..20].iter().all(|delivery| delivery.retain) && !deliveries[20].retain);
     assert_eq!(texts(&deliveries)[20], "later");
@@ -207,7 +206,7 @@ async fn retained_values_come_first_and_nothing_comes_twice() {
             gateway.node.publish_retained(retained).await.unwrap();
         }
     };
-    let subscribing = anna.subscribe(wanted("office.#", Quality::AtMostOnce));
+    let subscribing = anna.subscribe(wanted("office.#", QoS::AtMostOnce));
     let ((), subscribed) = tokio::join!(publishing, subscribing);
     subscribed.unwrap();
     let mut seen: Vec<u32> = Vec::new();
@@ -221,9 +220,9 @@ async fn retained_values_come_first_and_nothing_comes_twice() {
 async fn a_new_connection_resumes_the_session_and_displaces_the_old_one() {
     let gateway = Gateway::new().await;
     let (first, _) = gateway.attach("a", persistent()).await;
-    first.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    first.subscribe(wanted("home.#", QoS::ExactlyOnce)).await.unwrap();
     for n in 0..3 {
-        gateway.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
+        gateway.publish("home.door", &n.to_string(), QoS::ExactlyOnce).await;
     }
     let deliveries = next(&first, 3).await;
     assert!(first.received(deliveries[0].number).await);
@@ -235,7 +234,7 @@ async fn a_new_connection_resumes_the_session_and_displaces_the_old_one() {
     assert!(again.iter().all(|delivery| delivery.repeated));
     assert_eq!((texts(&again), again[0].packet()), (vec!["1", "2"], deliveries[1].packet()));
     drop((first, second));
-    gateway.publish("home.door", "3", Quality::AtLeastOnce).await;
+    gateway.publish("home.door", "3", QoS::AtLeastOnce).await;
     let (third, _) = gateway.attach("a", persistent()).await;
     assert_eq!(texts(&next(&third, 3).await), ["1", "2", "3"]);
     let clean = SessionOptions { starts_clean: true, ..persistent() };
@@ -247,17 +246,17 @@ async fn acknowledged_messages_of_a_persistent_session_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(dir.path()).await;
     let (anna, _) = gateway.attach("a", persistent()).await;
-    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::ExactlyOnce)).await.unwrap();
     let [published, unanswered, released] = [7, 8, 9].map(|packet| exchange(anna.begin(packet, false)));
     anna.published(&published);
     assert!(anna.released(9).await);
     anna.persisted().await;
-    let publishing = gateway.publish("home.door", "0", Quality::ExactlyOnce);
+    let publishing = gateway.publish("home.door", "0", QoS::ExactlyOnce);
     let (_, deliveries) = tokio::join!(publishing, next(&anna, 1));
     anna.received(deliveries[0].number).await;
     drop(anna);
     for n in 1..4 {
-        let reached = gateway.publish("home.door", &n.to_string(), Quality::AtLeastOnce).await;
+        let reached = gateway.publish("home.door", &n.to_string(), QoS::AtLeastOnce).await;
         assert_eq!(reached, Reached { recipients: 1, ..Reached::default() });
     }
     gateway.stop().await;
@@ -279,7 +278,7 @@ async fn acknowledged_messages_of_a_persistent_session_survive_a_restart() {
     assert_eq!(texts(&deliveries), ["1", "2", "3"]);
     deliveries.iter().for_each(|delivery| assert!(anna.taken(delivery.number)));
     // The subscription is restored too.
-    while gateway.publish("home.door", "4", Quality::AtLeastOnce).await.recipients == 0 {}
+    while gateway.publish("home.door", "4", QoS::AtLeastOnce).await.recipients == 0 {}
     assert_eq!(texts(&next(&anna, 1).await), ["4"]);
     gateway.stop().await;
 }
@@ -289,9 +288,9 @@ async fn a_republished_message_is_delivered_once_even_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(dir.path()).await;
     let (anna, _) = gateway.attach("a", persistent()).await;
-    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::ExactlyOnce)).await.unwrap();
     let publish = async |gateway: &Gateway, id: &str| {
-        let mut message = outgoing("home.door", id, Quality::ExactlyOnce);
+        let mut message = outgoing("home.door", id, QoS::ExactlyOnce);
         message.payload = message.payload.id(id);
         publish(&gateway.node, &gateway.rights(), message, None).await.unwrap()
     };
@@ -323,12 +322,12 @@ async fn a_shared_subscription_gives_each_message_to_one_member() {
     let mut members = Vec::new();
     for id in ["a", "b"] {
         let (member, _) = gateway.attach(id, brief()).await;
-        let shared = Wanted { group: Some("workers".into()), ..wanted("jobs.#", Quality::AtLeastOnce) };
+        let shared = Wanted { group: Some("workers".into()), ..wanted("jobs.#", QoS::AtLeastOnce) };
         member.subscribe(shared).await.unwrap();
         members.push(member);
     }
     for n in 0..10 {
-        gateway.publish("jobs.new", &n.to_string(), Quality::AtLeastOnce).await;
+        gateway.publish("jobs.new", &n.to_string(), QoS::AtLeastOnce).await;
     }
     let some = next(&members[0], 5).await;
     let others = next(&members[1], 5).await;
@@ -341,9 +340,9 @@ async fn a_shared_subscription_gives_each_message_to_one_member() {
 async fn a_will_is_published_only_after_an_unexpected_disconnect() {
     let gateway = Gateway::new().await;
     let (watcher, _) = gateway.attach("w", brief()).await;
-    watcher.subscribe(wanted("status.*", Quality::AtMostOnce)).await.unwrap();
+    watcher.subscribe(wanted("status.*", QoS::AtMostOnce)).await.unwrap();
     let will = |text, delay| {
-        Some(Will { message: outgoing("status.a", text, Quality::AtMostOnce), delay, is_inherited: false })
+        Some(Will { message: outgoing("status.a", text, QoS::AtMostOnce), delay, is_inherited: false })
     };
     let (lost, _) =
         gateway.attach("a", SessionOptions { will: will("lost", Duration::ZERO), ..brief() }).await;
@@ -366,9 +365,9 @@ async fn a_will_is_published_only_after_an_unexpected_disconnect() {
 async fn no_local_filters_out_the_sessions_own_messages() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;
-    anna.subscribe(Wanted { no_local: true, ..wanted("home.#", Quality::AtMostOnce) }).await.unwrap();
+    anna.subscribe(Wanted { no_local: true, ..wanted("home.#", QoS::AtMostOnce) }).await.unwrap();
     for (text, session) in [("own", Some(anna.session())), ("of others", None)] {
-        let message = Outgoing { session, ..outgoing("home.door", text, Quality::AtMostOnce) };
+        let message = Outgoing { session, ..outgoing("home.door", text, QoS::AtMostOnce) };
         publish(&gateway.node, &gateway.rights(), message, None).await.unwrap();
     }
     assert_eq!(texts(&next(&anna, 1).await), ["of others"]);
@@ -378,7 +377,7 @@ async fn no_local_filters_out_the_sessions_own_messages() {
 async fn forbidden_subscriptions_are_ended_and_refused() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;
-    anna.subscribe(wanted("home.#", Quality::AtMostOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::AtMostOnce)).await.unwrap();
     let policy = format!(
         "[node.{}]\npublish = [\"#\"]\nsubscribe = [\"#\"]\n[user.anna]\nsubscribe = [\"garden.#\"]\n",
         gateway.node.node_id()
@@ -386,10 +385,10 @@ async fn forbidden_subscriptions_are_ended_and_refused() {
     gateway.node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
     gateway.sessions.recheck();
     assert_eq!(gateway.sessions.list()[0].subscriptions, 0);
-    let subscribed = anna.subscribe(wanted("home.#", Quality::AtMostOnce)).await;
+    let subscribed = anna.subscribe(wanted("home.#", QoS::AtMostOnce)).await;
     assert!(matches!(subscribed, Err(SubscribeError::Forbidden(_))));
-    anna.subscribe(wanted("garden.#", Quality::AtMostOnce)).await.unwrap();
-    let message = outgoing("garden.gate", "open", Quality::AtMostOnce);
+    anna.subscribe(wanted("garden.#", QoS::AtMostOnce)).await.unwrap();
+    let message = outgoing("garden.gate", "open", QoS::AtMostOnce);
     let published = publish(&gateway.node, &gateway.rights(), message, None).await;
     assert!(matches!(published, Err(PublishFailure::Forbidden(_))));
 }
@@ -400,11 +399,11 @@ async fn a_frozen_client_that_is_not_stored_neither_delays_nor_fails_publishers(
         let node = Node::builder().listen("127.0.0.1:0").set("gateway.queue_messages_max", "10");
         let gateway = Gateway::over(node.start().await.unwrap());
         let (anna, _) = gateway.attach("a", SessionOptions { promise, ..brief() }).await;
-        anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
-        gateway.publish("home.door", "first", Quality::AtMostOnce).await;
+        anna.subscribe(wanted("home.#", QoS::AtLeastOnce)).await.unwrap();
+        gateway.publish("home.door", "first", QoS::AtMostOnce).await;
         next(&anna, 1).await;
         for _ in 0..25 {
-            assert_eq!(gateway.publish("home.door", "open", Quality::AtLeastOnce).await.missed, 0);
+            assert_eq!(gateway.publish("home.door", "open", QoS::AtLeastOnce).await.missed, 0);
         }
         assert_eq!(gateway.sessions.dropped(), 15);
     }
@@ -416,9 +415,9 @@ async fn publishers_do_not_wait_for_an_offline_client() {
     let options =
         || SessionOptions { promise: Promise::Confirmed, expires_after: Duration::from_secs(60), ..brief() };
     let (anna, _) = gateway.attach("a", options()).await;
-    anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
+    anna.subscribe(wanted("home.#", QoS::AtLeastOnce)).await.unwrap();
     drop(anna);
-    let publishing = gateway.publish("home.door", "open", Quality::AtLeastOnce);
+    let publishing = gateway.publish("home.door", "open", QoS::AtLeastOnce);
     let reached =
         tokio::time::timeout(Duration::from_secs(5), publishing).await.expect("publishing does not block");
     assert_eq!(reached.missed, 0);
@@ -432,19 +431,19 @@ async fn a_message_that_the_router_drops_is_refused_and_its_subscribers_are_disc
     let gateway = Gateway::new().await;
     let (affected, _) = gateway.attach("affected", brief()).await;
     affected.reconnect_on_loss();
-    affected.subscribe(wanted("alarm", Quality::AtLeastOnce)).await.unwrap();
+    affected.subscribe(wanted("alarm", QoS::AtLeastOnce)).await.unwrap();
     let (unaffected, _) = gateway.attach("unaffected", brief()).await;
     unaffected.reconnect_on_loss();
-    unaffected.subscribe(wanted("bulk", Quality::AtMostOnce)).await.unwrap();
+    unaffected.subscribe(wanted("bulk", QoS::AtMostOnce)).await.unwrap();
     // Resolve both routes, so that the messages below are queued before the router runs again.
     gateway.node.arrived().await;
-    gateway.publish("alarm", "first", Quality::AtLeastOnce).await;
-    gateway.publish("bulk", "first", Quality::AtLeastOnce).await;
+    gateway.publish("alarm", "first", QoS::AtLeastOnce).await;
+    gateway.publish("bulk", "first", QoS::AtLeastOnce).await;
     let first = next(&affected, 1).await;
     affected.taken(first[0].number);
 
     let rights = gateway.rights();
-    let alarm = gateway.sessions.publish(&rights, outgoing("alarm", "lost", Quality::AtLeastOnce));
+    let alarm = gateway.sessions.publish(&rights, outgoing("alarm", "lost", QoS::AtLeastOnce));
     let flood = async {
         let payload = Payload::new(vec![0_u8; 1024 * 1024]);
         for _ in 0..300 {

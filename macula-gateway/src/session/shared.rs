@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use macula::Publish;
 use macula::pubsub::Group;
+use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::sessions::Sessions;
 use super::state::{Session, State};
-use super::{Delivery, Promise, Quality, SessionName, Wanted};
+use super::{Delivery, Promise, SessionName, Wanted};
 use crate::router::{CONNECTED_ONLY, QUALITY, Routed, group_key, redeliver};
 
 /// Interval between offers that no member has taken.
@@ -260,7 +261,7 @@ impl State {
     /// Returns the group whose other members may get `delivery`.
     fn group_to_pass_to(&self, delivery: &Delivery) -> Option<Group> {
         let message = &delivery.message;
-        if delivery.quality != Quality::AtLeastOnce || !self.may_be_shared(message) {
+        if delivery.quality != QoS::AtLeastOnce || !self.may_be_shared(message) {
             return None;
         }
         if let Some(group) = message.mesh_group() {

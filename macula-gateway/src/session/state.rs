@@ -9,6 +9,7 @@ use macula::pubsub::Sequence;
 use macula::pubsub::durable::DropReason;
 use macula::pubsub::spelling::Spelling;
 use macula::{Message, Name};
+use macula_mqtt::QoS;
 use macula_proto::SmallMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -24,7 +25,7 @@ use super::spill::Spill;
 use super::start::{Held, StartId, Starts};
 use super::subscriptions::{Place, Subscribed};
 use super::{
-    Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Span, Wanted, Will, Withdrawn,
+    Delivery, Incoming, Promise, SessionId, SessionInfo, SessionName, Span, Wanted, Will, Withdrawn,
 };
 use crate::clock::unix_millis;
 use crate::lazy_box::{Empty, LazyBox};
@@ -443,7 +444,7 @@ impl State {
     }
 
     /// Queues a retained value that was published at `quality`.
-    pub(super) fn queue_retained(&mut self, wanted: &Wanted, message: Arc<Routed>, quality: Quality) {
+    pub(super) fn queue_retained(&mut self, wanted: &Wanted, message: Arc<Routed>, quality: QoS) {
         if !self.may_read(&message.topic) {
             return;
         }
@@ -460,14 +461,14 @@ impl State {
         if let Some(deferred) = self.deferred.allocated() {
             deferred.supersede(&message.topic);
         }
-        if self.attachment.is_none() && incoming.quality == Quality::AtMostOnce {
+        if self.attachment.is_none() && incoming.quality == QoS::AtMostOnce {
             return;
         }
         let quality = incoming.quality;
         // Another member of a shared subscription may take a message that is declined.
         let may_spill =
-            self.writer.is_some() && quality > Quality::AtMostOnce && incoming.message.mesh_group().is_none();
-        let position = incoming.message.position.filter(|_| quality > Quality::AtMostOnce);
+            self.writer.is_some() && quality > QoS::AtMostOnce && incoming.message.mesh_group().is_none();
+        let position = incoming.message.position.filter(|_| quality > QoS::AtMostOnce);
         let is_shared = incoming.message.mesh_group().is_some();
         let spare = may_spill.then(|| incoming.clone());
         let pushed = match may_spill && (self.spill.is_in_use() || self.is_short_of_disk()) {
@@ -486,7 +487,7 @@ impl State {
                         message.acknowledge();
                     }
                     self.refuse(quality, &message);
-                    self.record_loss(u64::from(is_final && quality > Quality::AtMostOnce), DropReason::Full);
+                    self.record_loss(u64::from(is_final && quality > QoS::AtMostOnce), DropReason::Full);
                 }
             }
             // A resent or late duplicate must not be acknowledged before the original is on disk.
@@ -524,7 +525,7 @@ impl State {
         let number = delivery.number;
         let is_owner = self.ownership.follows().is_none();
         // A QoS 2 delivery must keep its number even if the gateway is killed.
-        let is_held = is_owner && delivery.quality == Quality::ExactlyOnce;
+        let is_held = is_owner && delivery.quality == QoS::ExactlyOnce;
         // A restored session reports its numbers when it turns out to be the owner.
         if self.ownership.is_owner()
             && self.is_persistent()
@@ -548,7 +549,7 @@ impl State {
     /// Returns whether replicas need a delivery's number. Numbered deliveries are resent first, so a QoS 2
     /// delivery would overtake earlier ones without a number.
     pub(super) fn replicates_number(&self, delivery: &Delivery) -> bool {
-        self.has_exactly_once || delivery.quality == Quality::ExactlyOnce
+        self.has_exactly_once || delivery.quality == QoS::ExactlyOnce
     }
 
     /// Sends the numbers of all queued deliveries to the replicas, which may have missed some of them.
@@ -679,8 +680,8 @@ impl State {
     }
 
     /// Drops a message for which there is no room.
-    fn refuse(&mut self, quality: Quality, message: &Message) {
-        if self.dropped == 0 && quality > Quality::AtMostOnce && self.ownership.follows().is_none() {
+    fn refuse(&mut self, quality: QoS, message: &Message) {
+        if self.dropped == 0 && quality > QoS::AtMostOnce && self.ownership.follows().is_none() {
             tracing::warn!(
                 user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
                 "dropping messages for a client whose queue is full; see `gateway.queue_messages_max` and, for a persistent session, \
@@ -688,7 +689,7 @@ impl State {
             );
         }
         self.lose(1);
-        if quality > Quality::AtMostOnce {
+        if quality > QoS::AtMostOnce {
             self.missed_message();
         }
         if message.is_awaited() {
@@ -736,7 +737,7 @@ impl State {
         let number = taken.number;
         if self.promise == Promise::Written {
             let message = taken.message.key();
-            let done = self.queue.note_done(message).filter(|_| taken.quality == Quality::ExactlyOnce);
+            let done = self.queue.note_done(message).filter(|_| taken.quality == QoS::ExactlyOnce);
             match (&self.writer, done) {
                 (Some(writer), Some(done)) => writer.done(number, done),
                 (Some(writer), None) => writer.taken(number),
@@ -802,7 +803,7 @@ impl Attachment {
 
 impl Wanted {
     /// Returns the QoS with which this subscription delivers a message that was published with `published`.
-    pub(crate) fn quality_of(&self, published: Quality) -> Quality {
+    pub(crate) fn quality_of(&self, published: QoS) -> QoS {
         if self.raises_quality { self.quality } else { self.quality.min(published) }
     }
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use macula::gateway::ClientSubscription;
 use macula::pubsub::{Group, Pattern};
+use macula_mqtt::QoS;
 use tokio::time::Instant;
 
 use super::replication::{Note, Of};
 use super::state::State;
-use super::{Quality, SessionName, Sessions, Wanted};
+use super::{SessionName, Sessions, Wanted};
 use crate::router::{Interest, mesh_group};
 
 /// Pattern and group of a subscription.
@@ -47,12 +48,12 @@ impl Wanted {
 
     /// Returns whether a persistent session gets these messages through the gateway's durable subscription.
     pub(super) fn is_durable(&self) -> bool {
-        self.group.is_none() && self.quality > Quality::AtMostOnce
+        self.group.is_none() && self.quality > QoS::AtMostOnce
     }
 
     /// Returns the queue group for which publishers have to store messages if the session is persistent.
     pub(super) fn durable_group(&self) -> Option<(Group, Pattern)> {
-        let name = self.group.as_deref().filter(|_| self.quality > Quality::AtMostOnce)?;
+        let name = self.group.as_deref().filter(|_| self.quality > QoS::AtMostOnce)?;
         Some((mesh_group(name, &self.pattern).parse().ok()?, self.pattern.clone()))
     }
 
@@ -79,7 +80,7 @@ impl State {
     pub(super) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
         self.filter_unless_allowed(&subscribed.wanted.pattern);
         self.has_no_local |= subscribed.wanted.no_local;
-        self.has_exactly_once |= subscribed.wanted.quality == Quality::ExactlyOnce;
+        self.has_exactly_once |= subscribed.wanted.quality == QoS::ExactlyOnce;
         if let Some(writer) = &self.writer {
             writer.subscribed(&subscribed.wanted);
         }

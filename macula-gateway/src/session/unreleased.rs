@@ -6,9 +6,11 @@
 
 use std::ops::Range;
 
+use macula_mqtt::QoS;
+
 use super::sessions::Sessions;
 use super::state::State;
-use super::{Delivery, Quality, SessionName, packet_of};
+use super::{Delivery, SessionName, packet_of};
 
 /// Range of the distance from the previous owner's last known delivery number.
 const DISTANCE: Range<u64> = 16_384..49_152;
@@ -60,6 +62,6 @@ impl State {
 
 /// Returns the identifiers of the QoS 2 deliveries that may have been sent.
 pub(super) fn unreleased<'a>(deliveries: impl Iterator<Item = &'a Delivery>) -> Vec<u16> {
-    let sent = deliveries.filter(|delivery| delivery.repeated && delivery.quality == Quality::ExactlyOnce);
+    let sent = deliveries.filter(|delivery| delivery.repeated && delivery.quality == QoS::ExactlyOnce);
     sent.map(|delivery| packet_of(delivery.number)).take(UNRELEASED_MAX).collect()
 }

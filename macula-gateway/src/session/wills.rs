@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use macula::plugin::Rejection;
+use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -13,7 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use super::sessions::Sessions;
 use super::state::State;
-use super::{Quality, SessionName, Will};
+use super::{SessionName, Will};
 use crate::router::{QUALITY, hash};
 
 /// How long a session takeover waits for the previous connection's will message to be published.
@@ -92,11 +93,11 @@ impl Sessions {
         }
         let mut message = will.message.starting_now();
         message.turn = self.turn(state, &message.topic);
-        if message.quality == Quality::AtMostOnce && !self.replication().has_older() {
+        if message.quality == QoS::AtMostOnce && !self.replication().has_older() {
             // Publish with acknowledgement, so that the will queues behind the client's earlier messages in
             // the outbox. The header preserves QoS 0 for subscribers.
             message.payload = message.payload.header(QUALITY, "0");
-            message.quality = Quality::AtLeastOnce;
+            message.quality = QoS::AtLeastOnce;
         }
         let rights = state.rights.clone();
         let name = state.name.clone();

@@ -137,12 +137,13 @@ mod tests {
 
     use macula::NodeId;
     use macula::pubsub::Payload;
+    use macula_mqtt::QoS;
     use redb::ReadableTableMetadata as _;
 
     use super::super::Queued;
     use super::*;
     use crate::router::{Origin, Routed};
-    use crate::session::{Delivery, Incoming, Quality};
+    use crate::session::{Delivery, Incoming};
     use crate::store::SpillEntry;
 
     const ANNA: SessionId = SessionId(1);
@@ -151,7 +152,7 @@ mod tests {
     fn incoming() -> Incoming {
         let origin = Origin { publisher: NodeId::from_bytes([7; 32]), epoch: 1, sequence: 1 };
         let message = Arc::new(Routed::new("t".parse().unwrap(), Payload::new(vec![1; 10_000]), origin));
-        Incoming { message, quality: Quality::AtLeastOnce, retain: false, identifiers: Arc::default() }
+        Incoming { message, quality: QoS::AtLeastOnce, retain: false, identifiers: Arc::default() }
     }
 
     fn offset(messages: u64) -> SpillOffset {

@@ -5,11 +5,12 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use macula::Name;
 use macula::pubsub::{Pattern, Payload, Turn};
+use macula_mqtt::QoS;
 use serde::{Deserialize, Serialize};
 
 use crate::publish::Outgoing;
 use crate::session::protocol::Claim;
-use crate::session::{Ends, Epoch, Quality, RetainedWanted, SessionName, Wanted, Will};
+use crate::session::{Ends, Epoch, RetainedWanted, SessionName, Wanted, Will};
 use crate::users::Credential;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,7 +157,7 @@ impl SavedSubscription {
         Some(Wanted {
             pattern: self.pattern.parse::<Pattern>().ok()?,
             group: self.group.as_deref().map(Into::into),
-            quality: Quality::of_number(self.quality)?,
+            quality: QoS::of_number(self.quality)?,
             raises_quality: self.raises_quality,
             no_local: self.no_local,
             retained: if self.is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No },
@@ -194,7 +195,7 @@ impl SavedWill {
             payload,
             retain: self.retain,
             lifetime: self.lifetime_secs.map(Duration::from_secs),
-            quality: Quality::of_number(self.quality)?,
+            quality: QoS::of_number(self.quality)?,
             session: None,
             turn: Turn::default(),
         };

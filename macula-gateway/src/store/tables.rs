@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use macula::pubsub::Payload;
 use macula::{Name, NodeId};
+use macula_mqtt::QoS;
 use macula_storage as storage;
 use redb::{
     Database, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, Table,
@@ -34,7 +35,7 @@ use redb::{
 use super::record::{SavedSession, SavedSubscription};
 use super::spill::{self, SPILL, SpillOffset};
 use crate::router::{Origin, Position, Routed};
-use crate::session::{Delivery, Quality, Span, Spans};
+use crate::session::{Delivery, Span, Spans};
 
 pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
 pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =
@@ -66,7 +67,7 @@ pub(crate) struct LoadedSession {
     /// The further messages that stay on disk.
     pub(crate) spill: Range<SpillOffset>,
     pub(crate) seen: Vec<u16>,
-    /// The messages that the client most recently completed at [`Quality::ExactlyOnce`].
+    /// The messages that the client most recently completed at [`QoS::ExactlyOnce`].
     pub(crate) done: Vec<Done>,
     /// The positions of all completed messages.
     pub(crate) completed: Spans,
@@ -339,7 +340,7 @@ pub(crate) fn read_queued(
     let delivery = Delivery {
         number,
         message: message_of(message)?,
-        quality: Quality::of_number(quality)?,
+        quality: QoS::of_number(quality)?,
         retain: flags & RETAIN > 0,
         repeated: flags & REPEATED > 0,
         identifiers,

@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 30] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 31] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -33,12 +33,13 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 30] = [
         Some(&["macula-proto", "macula-transport", "macula-storage", "macula-consensus", "macula-state"]),
     ),
     ("macula-stream", 5, Some(&["macula-proto", "macula-transport", "macula-pubsub"])),
+    ("macula-mqtt", 5, Some(&["macula-proto", "macula-pubsub"])),
     ("macula-diagnostics", 5, None),
     ("macula-config", 6, None),
     ("macula", 7, None),
     ("macula-http", 8, Some(&["macula-proto", "macula"])),
     ("macula-console", 9, Some(&["macula-proto", "macula", "macula-http"])),
-    ("macula-gateway", 9, Some(&["macula-proto", "macula-storage", "macula", "macula-http"])),
+    ("macula-gateway", 9, Some(&["macula-proto", "macula-storage", "macula-mqtt", "macula", "macula-http"])),
     ("macula-plugin", 9, Some(&["macula-proto", "macula"])),
     (
         "macula-ctl",

@@ -7,6 +7,8 @@ use std::time::Duration;
 use macula::Realm;
 use macula::config::tls_files::{authorities, certified_key};
 use macula::config::{Kind, Rule, Value};
+use macula_mqtt::codec::Version;
+use macula_mqtt::topics::is_portable;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
@@ -18,8 +20,6 @@ use crate::links::file::{
     BACKLOG_BYTES_MAX, Entry, ParseError, REALM, Values, WHEN_FULL, parse_authority, read_password,
 };
 use crate::links::tls;
-use crate::mqtt::codec::Version;
-use crate::mqtt::topics::is_portable;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use macula_http::Stream;
+use macula_mqtt::codec::client::{BrokerPacket, Connack, ConnectRequest, describe};
+use macula_mqtt::codec::{Fault, Frame, Framer, Outbox, Version};
 use tokio::io::ReadBuf;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -16,8 +18,6 @@ use super::config::Bridge;
 use super::receiver::RECEIVE_MAXIMUM;
 use super::state::DOWN;
 use crate::links::dial::{DIAL_TIMEOUT, connect_stream};
-use crate::mqtt::codec::client::{BrokerPacket, Connack, ConnectRequest, describe};
-use crate::mqtt::codec::{Fault, Frame, Framer, Outbox, Version};
 
 /// Size at which an incoming packet is truncated. It exceeds the largest message that a mesh can accept.
 const PACKET_BYTES_MAX: usize = 17 * 1024 * 1024;

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use macula::pubsub::{MESSAGE_ID, Payload};
+use macula_mqtt::QoS;
+use macula_mqtt::codec::Publish;
+use macula_mqtt::topics;
 
 use super::mapping::{Mappings, mesh_name};
 use super::sender::Publication;
 use crate::links::frame::{Header, LinkMessage};
 use crate::links::path;
-use crate::mqtt::codec::Publish;
 use crate::mqtt::payload::{expires, payload, put_properties};
-use crate::mqtt::topics;
 use crate::router::{QUALITY, is_shown};
-use crate::session::Quality;
 
 /// Converts a local message. Returns `None` if no mapping sends its topic.
 pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<Publication> {
@@ -20,7 +20,7 @@ pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<Publ
     let retain = message.is_retained || message.is_cleared;
     let is_shared_change = retain && mappings.incoming(&topic).is_some_and(|returned| returned == local);
     // The acknowledgement shows how the broker has ordered a shared change among those of its other clients.
-    let qos_min = if is_shared_change { Quality::AtLeastOnce } else { Quality::AtMostOnce };
+    let qos_min = if is_shared_change { QoS::AtLeastOnce } else { QoS::AtMostOnce };
     let metadata = metadata(&message);
     let mut properties = Vec::new();
     put_properties(&mut properties, &metadata);
@@ -54,7 +54,7 @@ pub(super) fn incoming(
     let shown = metadata.headers.iter().filter(|(name, _)| is_shown(name));
     let mut headers: Vec<Header> = shown.map(|(name, value)| header(name, value.clone())).collect();
     let is_retained = publish.retain && !publish.payload.is_empty();
-    if publish.qos == Quality::ExactlyOnce || (publish.qos == Quality::AtLeastOnce && is_retained) {
+    if publish.qos == QoS::ExactlyOnce || (publish.qos == QoS::AtLeastOnce && is_retained) {
         headers.push(header(QUALITY, publish.qos.number().to_string()));
     }
     Ok(LinkMessage {
@@ -62,7 +62,7 @@ pub(super) fn incoming(
         payload: publish.payload.clone(),
         content_type: metadata.content_type.to_string(),
         headers,
-        is_awaited: publish.qos != Quality::AtMostOnce,
+        is_awaited: publish.qos != QoS::AtMostOnce,
         is_retained,
         is_cleared: publish.retain && !is_retained,
         ..LinkMessage::default()
@@ -83,13 +83,13 @@ fn header(name: &str, value: impl Into<Bytes>) -> Header {
     Header { name: name.into(), value: value.into() }
 }
 
-fn published_qos(message: &LinkMessage) -> Quality {
+fn published_qos(message: &LinkMessage) -> QoS {
     let recorded = message.headers.iter().find(|header| header.name == QUALITY);
     match recorded.map(|header| &header.value[..]) {
-        Some(b"2") => Quality::ExactlyOnce,
-        Some(b"1") => Quality::AtLeastOnce,
-        _ if message.is_awaited || message.is_value => Quality::AtLeastOnce,
-        _ => Quality::AtMostOnce,
+        Some(b"2") => QoS::ExactlyOnce,
+        Some(b"1") => QoS::AtLeastOnce,
+        _ if message.is_awaited || message.is_value => QoS::AtLeastOnce,
+        _ => QoS::AtMostOnce,
     }
 }
 

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use macula::Name;
 use macula::pubsub::Payload;
+use macula_mqtt::QoS;
+use macula_mqtt::codec::client::{BridgedFilter, BrokerPacket, ConnectRequest, describe};
+use macula_mqtt::codec::{Publish, Reason, Version};
 use tokio::time::{interval, timeout};
 
 use super::config::Bridge;
@@ -13,9 +16,6 @@ use super::convert;
 use super::mapping::{Mapping, Mappings};
 use crate::clock;
 use crate::links::file::parse_authority;
-use crate::mqtt::codec::client::{BridgedFilter, BrokerPacket, ConnectRequest, describe};
-use crate::mqtt::codec::{Publish, Reason, Version};
-use crate::session::Quality;
 
 /// Time allowed for the whole download.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -75,7 +75,7 @@ pub async fn download_retained(
 
 fn bridge_to(address: &str) -> Result<Bridge, String> {
     let (host, port) = parse_authority(address, 1883).ok_or("the address must have the form HOST:PORT")?;
-    let mapping = |filter| Mapping::incoming(filter, Quality::ExactlyOnce);
+    let mapping = |filter| Mapping::incoming(filter, QoS::ExactlyOnce);
     let mappings = Mappings(vec![mapping("#")?, mapping("$SYS/#")?]);
     let mut bridge = Bridge::new("download", host, port, mappings);
     bridge.version = Version::V5;

@@ -2,13 +2,13 @@
 
 use macula::Name;
 use macula::pubsub::Pattern;
+use macula_mqtt::QoS;
+use macula_mqtt::topics::{self, TopicError, is_portable};
 use macula_proto::Misspelling;
 use toml::Spanned;
 use toml::de::DeValue;
 
 use crate::links::file::{ParseError, may_hold_password, unknown_key};
-use crate::mqtt::topics::{self, TopicError, is_portable};
-use crate::session::Quality;
 
 const KEYS: [&str; 5] = ["filter", "direction", "qos", "prefix", "prefix_there"];
 
@@ -17,7 +17,7 @@ const KEYS: [&str; 5] = ["filter", "direction", "qos", "prefix", "prefix_there"]
 pub(super) struct Mapping {
     pub(super) is_out: bool,
     pub(super) is_in: bool,
-    pub(super) qos: Quality,
+    pub(super) qos: QoS,
     /// The local topics, as a mesh pattern.
     pub(super) pattern: Pattern,
     here: Side,
@@ -38,7 +38,7 @@ pub(super) struct Mappings(pub(super) Vec<Mapping>);
 
 impl Mappings {
     /// Returns the broker's topic for a local one and the highest QoS, if the bridge sends it.
-    pub(super) fn outgoing(&self, local: &str) -> Option<(String, Quality)> {
+    pub(super) fn outgoing(&self, local: &str) -> Option<(String, QoS)> {
         let mut mappings = self.0.iter().filter(|mapping| mapping.is_out);
         mappings.find_map(|mapping| Some((mapping.here.rename(local, &mapping.there)?, mapping.qos)))
     }
@@ -50,7 +50,7 @@ impl Mappings {
     }
 
     /// Returns the filters to subscribe to on the broker, each with its QoS.
-    pub(super) fn subscriptions(&self) -> impl Iterator<Item = (&str, Quality)> {
+    pub(super) fn subscriptions(&self) -> impl Iterator<Item = (&str, QoS)> {
         let mappings = self.0.iter().filter(|mapping| mapping.is_in);
         mappings.map(|mapping| (mapping.there.filter.as_str(), mapping.qos))
     }
@@ -67,7 +67,7 @@ impl Mappings {
 
 impl Mapping {
     /// Creates a mapping that receives `filter` without renaming its topics.
-    pub(super) fn incoming(filter: &str, qos: Quality) -> Result<Self, &'static str> {
+    pub(super) fn incoming(filter: &str, qos: QoS) -> Result<Self, &'static str> {
         let side = Side::new("", filter);
         Ok(Self {
             is_out: false,
@@ -86,7 +86,7 @@ impl Mapping {
         let table = table.ok_or_else(|| failed("expected a table such as `{ filter = \"sensors/#\" }`"))?;
         let mut filter = None;
         let mut direction = "out";
-        let mut qos = Quality::AtMostOnce;
+        let mut qos = QoS::AtMostOnce;
         let mut prefix = "";
         let mut prefix_there = "";
         for (key, value) in table {
@@ -100,7 +100,7 @@ impl Mapping {
                 "prefix_there" => prefix_there = text?,
                 "qos" => {
                     let number = value.get_ref().as_integer().and_then(|number| number.as_str().parse().ok());
-                    let quality = number.and_then(Quality::of_number);
+                    let quality = number.and_then(QoS::of_number);
                     qos = quality.ok_or_else(|| ParseError::at(key, "`qos`: expected 0, 1 or 2"))?;
                 }
                 _ => return Err(ParseError::at(key, unknown_key("a topic mapping", &KEYS, name))),

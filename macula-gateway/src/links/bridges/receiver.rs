@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::mqtt::codec::{Answer, Outbox, Publish, Reason, Version};
-use crate::session::Quality;
+use macula_mqtt::QoS;
+use macula_mqtt::codec::{Answer, Outbox, Publish, Reason, Version};
 
 /// The Receive Maximum of a bridge. It is below [`UNSTORED_MAX`], so that the broker's acknowledgements are
 /// still read while the mesh cannot store messages.
@@ -61,15 +61,15 @@ impl Receiver {
     /// Handles a PUBLISH. Returns its number, or `None` if it repeats a QoS 2 message.
     pub(super) fn receive(&mut self, publish: &Publish<'_>, out: &mut Outbox) -> Option<u64> {
         let packet_id = publish.packet_id;
-        let may_be_known = publish.qos == Quality::ExactlyOnce && publish.is_repeated;
+        let may_be_known = publish.qos == QoS::ExactlyOnce && publish.dup;
         let known = self.unreleased.get(&packet_id).copied().filter(|_| may_be_known);
         let number = known.unwrap_or_else(|| self.reserve(publish.payload.len()));
         match publish.qos {
-            Quality::AtMostOnce => {}
-            Quality::AtLeastOnce => {
+            QoS::AtMostOnce => {}
+            QoS::AtLeastOnce => {
                 self.receipts.push_back(Receipt { number, packet_id, answer: Answer::Puback });
             }
-            Quality::ExactlyOnce => {
+            QoS::ExactlyOnce => {
                 self.unreleased.insert(packet_id, number);
                 self.receipts.push_back(Receipt { number, packet_id, answer: Answer::Pubrec });
             }

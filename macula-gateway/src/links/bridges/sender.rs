@@ -8,12 +8,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use macula_mqtt::QoS;
+use macula_mqtt::codec::client::{Connack, describe};
+use macula_mqtt::codec::{Answer, Message, Outbox, Reason, Version, put_field};
 
 use crate::links::frame::LinkMessage;
-use crate::mqtt::codec::client::{Connack, describe};
-use crate::mqtt::codec::{Answer, Message, Outbox, Reason, Version, put_field};
 use crate::router::hash;
-use crate::session::Quality;
 
 /// Maximum number of unacknowledged messages, and their highest Packet Identifier. MQTT 3.1.1 cannot negotiate
 /// this limit, so it is the default of mosquitto.
@@ -44,7 +44,7 @@ pub(super) struct Publication {
     /// Encoded MQTT 5 properties, except for the expiry.
     pub(super) properties: Vec<u8>,
     pub(super) payload: Bytes,
-    pub(super) qos: Quality,
+    pub(super) qos: QoS,
     pub(super) retain: bool,
     /// Whether this is a copy of a current retained value, rather than a new message.
     pub(super) is_value: bool,
@@ -78,7 +78,7 @@ pub(super) struct Sender {
     /// message with such an identifier as a duplicate.
     unknown: BTreeSet<u16>,
     /// The original QoS of the message that has [`OVERTAKING_ID`].
-    overtaking_qos: Quality,
+    overtaking_qos: QoS,
     last_accepted: u64,
     /// Hashes of the retained messages that were abandoned. A broker without a session gets the current values
     /// on each connection, and would close each one.
@@ -88,7 +88,7 @@ pub(super) struct Sender {
 struct InFlight {
     publication: Publication,
     /// Whether the message was also sent on an earlier connection of the same session.
-    is_repeated: bool,
+    dup: bool,
     /// Whether PUBREL has been sent.
     is_released: bool,
 }
@@ -104,7 +104,7 @@ impl Sender {
             last_packet_id: 0,
             isolated_through: 0,
             unknown: (1..=IN_FLIGHT_MAX).filter(|_| uses_qos_2).collect(),
-            overtaking_qos: Quality::AtLeastOnce,
+            overtaking_qos: QoS::AtLeastOnce,
             last_accepted: 0,
             refused_values: BTreeSet::new(),
         }
@@ -129,7 +129,7 @@ impl Sender {
         if !broker.has_session {
             self.waiting.iter_mut().for_each(|publication| publication.packet_id = 0);
         }
-        if !broker.has_session || broker.qos_max < Quality::ExactlyOnce {
+        if !broker.has_session || broker.qos_max < QoS::ExactlyOnce {
             self.unknown.clear();
         }
         let released = self.in_flight.iter().map(|sent| &sent.publication.packet_id);
@@ -155,7 +155,7 @@ impl Sender {
         let Some(mut publication) = index.and_then(|index| self.waiting.remove(index)) else { return };
         if publication.packet_id == 0 {
             publication.packet_id = OVERTAKING_ID;
-            self.overtaking_qos = std::mem::replace(&mut publication.qos, Quality::AtLeastOnce);
+            self.overtaking_qos = std::mem::replace(&mut publication.qos, QoS::AtLeastOnce);
         }
         self.isolated_through = self.isolated_through.max(number);
         self.waiting.push_front(publication);
@@ -165,7 +165,7 @@ impl Sender {
     pub(super) fn abandon(&mut self, number: u64) -> Option<Publication> {
         let index = self.in_flight.iter().position(|sent| sent.publication.number == number)?;
         let publication = self.in_flight.remove(index)?.publication;
-        if publication.qos == Quality::ExactlyOnce {
+        if publication.qos == QoS::ExactlyOnce {
             self.unknown.insert(publication.packet_id);
         }
         if publication.retain && self.refused_values.len() < REFUSED_VALUES_MAX {
@@ -221,22 +221,22 @@ impl Sender {
             && out.len() < BACKLOG_BYTES
             && let Some(mut publication) = self.waiting.pop_front()
         {
-            let is_repeated = !matches!(publication.packet_id, 0 | OVERTAKING_ID);
-            if !is_repeated && publication.expires.is_some_and(|expires| expires <= now) {
+            let dup = !matches!(publication.packet_id, 0 | OVERTAKING_ID);
+            if !dup && publication.expires.is_some_and(|expires| expires <= now) {
                 self.outcomes.push_back(Outcome::Done(Publication { shared_change: None, ..publication }));
                 continue;
             }
-            if !is_repeated && publication.is_value && self.refused_values.contains(&publication.digest()) {
+            if !dup && publication.is_value && self.refused_values.contains(&publication.digest()) {
                 let why = "the broker has refused this retained value before".to_owned();
                 self.outcomes.push_back(Outcome::Refused { publication, why });
                 continue;
             }
             publication.qos = publication.qos.min(self.broker.qos_max);
-            let is_acknowledged = publication.qos != Quality::AtMostOnce;
+            let is_acknowledged = publication.qos != QoS::AtMostOnce;
             if is_acknowledged && publication.packet_id == 0 {
                 publication.packet_id = self.free_packet_id();
             }
-            if !publication.write(self.version, &self.broker, is_repeated && is_acknowledged, now, out) {
+            if !publication.write(self.version, &self.broker, dup && is_acknowledged, now, out) {
                 let why =
                     format!("it exceeds the limit of {} bytes for a packet", self.broker.packet_bytes_max);
                 self.outcomes.push_back(Outcome::Refused { publication, why });
@@ -244,7 +244,7 @@ impl Sender {
             }
             on_write(&publication);
             if is_acknowledged {
-                self.in_flight.push_back(InFlight { publication, is_repeated, is_released: false });
+                self.in_flight.push_back(InFlight { publication, dup, is_released: false });
             } else {
                 self.outcomes.push_back(Outcome::Done(publication));
             }
@@ -254,8 +254,7 @@ impl Sender {
     /// Returns whether a QoS 2 message must be accepted before another message is sent. An MQTT 3.1.1 broker cannot
     /// announce how many unreleased messages it holds, and mosquitto acknowledges and discards any further ones.
     fn awaits_pubrec(&self) -> bool {
-        let is_unreleased =
-            |sent: &InFlight| sent.publication.qos == Quality::ExactlyOnce && !sent.is_released;
+        let is_unreleased = |sent: &InFlight| sent.publication.qos == QoS::ExactlyOnce && !sent.is_released;
         self.version != Version::V5 && self.in_flight.back().is_some_and(is_unreleased)
     }
 
@@ -263,10 +262,10 @@ impl Sender {
     pub(super) fn acknowledged(&mut self, packet_id: u16, code: u8, out: &mut Outbox) -> Result<(), String> {
         let Some(index) = self.position(packet_id) else { return Ok(()) };
         let sent = &mut self.in_flight[index];
-        let is_qos_2 = sent.publication.qos == Quality::ExactlyOnce;
+        let is_qos_2 = sent.publication.qos == QoS::ExactlyOnce;
         let is_in_use = is_qos_2 && code == IDENTIFIER_IN_USE;
         // EMQX answers this way if it has the message already, and waits for its PUBREL.
-        let code = if is_in_use && sent.is_repeated { 0 } else { code };
+        let code = if is_in_use && sent.dup { 0 } else { code };
         if TEMPORARY.contains(&code) {
             if is_in_use {
                 // Another message holds the identifier. Release it before the retry.
@@ -328,7 +327,7 @@ impl Publication {
         &self,
         version: Version,
         broker: &Connack,
-        is_repeated: bool,
+        dup: bool,
         now: u64,
         out: &mut Outbox,
     ) -> bool {
@@ -341,7 +340,7 @@ impl Publication {
             payload: &self.payload,
             qos: self.qos,
             retain: self.retain && broker.can_retain,
-            is_repeated,
+            dup,
             packet_id: self.packet_id,
             topic_alias: None,
             expiry: self.expires.map(remaining),

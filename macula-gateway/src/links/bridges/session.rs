@@ -5,6 +5,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula_mqtt::QoS;
+use macula_mqtt::codec::client::{BridgedFilter, BrokerPacket, describe};
+use macula_mqtt::codec::{Fault, Frame, Outbox, Publish};
+use macula_mqtt::topics::is_portable;
 use macula_proto::erase::boxed;
 use macula_proto::report;
 use tokio::sync::watch;
@@ -23,10 +27,6 @@ use crate::clock;
 use crate::links::checkpoint::{Checkpoint, CheckpointFile};
 use crate::links::endpoint::{LinkContext, LinkEndpoint};
 use crate::links::frame::{Hello, LinkMessage};
-use crate::mqtt::codec::client::{BridgedFilter, BrokerPacket, describe};
-use crate::mqtt::codec::{Fault, Frame, Outbox, Publish};
-use crate::mqtt::topics::is_portable;
-use crate::session::Quality;
 
 /// Maximum number of characters of a topic to log.
 const SHOWN_MAX: usize = 80;
@@ -70,7 +70,7 @@ impl BridgeSession {
         let settings = format!("{} {:?} {:?}", bridge.url(), bridge.client_id, bridge.mappings);
         let checkpoint = CheckpointFile::with_settings(&link, &settings);
         let uses_qos_2 =
-            bridge.mappings.0.iter().any(|mapping| mapping.is_out && mapping.qos == Quality::ExactlyOnce);
+            bridge.mappings.0.iter().any(|mapping| mapping.is_out && mapping.qos == QoS::ExactlyOnce);
         let (is_up, changes) = watch::channel(false);
         if let Some(topic) = bridge.state_topic.as_deref().and_then(|topic| mesh_name(topic).ok()) {
             tokio::spawn(boxed(state::publish_changes(link.clone(), topic, changes)));
@@ -203,7 +203,7 @@ impl BridgeSession {
     fn subscribe(&mut self, is_resumed: bool, out: &mut Outbox) {
         for ((filter, qos), packet_id) in self.bridge.mappings.subscriptions().zip(IN_FLIGHT_MAX + 1..) {
             // Brokers do not queue messages for a subscription with QoS 0, so it needs the current values.
-            let wanted = BridgedFilter { filter, qos, is_resumed: is_resumed && qos != Quality::AtMostOnce };
+            let wanted = BridgedFilter { filter, qos, is_resumed: is_resumed && qos != QoS::AtMostOnce };
             out.request_subscription(self.bridge.version, packet_id, wanted);
             self.subscribing.insert(packet_id, filter.to_owned());
         }

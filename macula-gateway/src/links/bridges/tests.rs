@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use macula::Realm;
+use macula_mqtt::QoS;
+use macula_mqtt::codec::client::{BrokerPacket, Connack};
+use macula_mqtt::codec::{Framer, Outbox, Version};
 use tokio::time::Instant;
 
 use super::echoes::Echoes;
@@ -11,9 +14,6 @@ use super::receiver::Receiver;
 use super::sender::{IN_FLIGHT_MAX, Outcome, Publication, Sender};
 use super::suspect::{Suspect, Verdict};
 use crate::links::file::{self, LinksFile};
-use crate::mqtt::codec::client::{BrokerPacket, Connack};
-use crate::mqtt::codec::{Framer, Outbox, Version};
-use crate::session::Quality;
 
 fn parse(text: &str) -> Result<LinksFile, String> {
     file::parse(text, "links.toml".as_ref(), &Realm::default())
@@ -88,11 +88,8 @@ fn mappings_replace_prefixes_and_respect_directions() {
                   { filter = '#', direction = 'in', prefix_there = 'all/' }";
     let file = parse(&with_topics(topics)).unwrap();
     let mappings = &file.bridges[0].mappings;
-    assert_eq!(
-        mappings.outgoing("home/Küche/state"),
-        Some(("house 1/Küche/state".into(), Quality::AtLeastOnce))
-    );
-    assert_eq!(mappings.outgoing("alarm"), Some(("siren".into(), Quality::AtMostOnce)));
+    assert_eq!(mappings.outgoing("home/Küche/state"), Some(("house 1/Küche/state".into(), QoS::AtLeastOnce)));
+    assert_eq!(mappings.outgoing("alarm"), Some(("siren".into(), QoS::AtMostOnce)));
     assert_eq!(mappings.outgoing("home/hall/state/more"), None);
     assert_eq!(mappings.incoming("house 1/hall/state").as_deref(), Some("home/hall/state"));
     assert_eq!(mappings.incoming("all/a/b").as_deref(), Some("a/b"));
@@ -110,13 +107,13 @@ fn the_parent_of_a_prefix_maps_to_the_parent_of_the_other() {
     let mappings = &file.bridges[0].mappings;
     assert_eq!(mappings.incoming("owntracks/jane/5s").as_deref(), Some("phones/jane"));
     assert_eq!(mappings.incoming("owntracks/jane/5s/").as_deref(), Some("phones/jane/"));
-    assert_eq!(mappings.outgoing("phones/jane"), Some(("owntracks/jane/5s".into(), Quality::AtMostOnce)));
+    assert_eq!(mappings.outgoing("phones/jane"), Some(("owntracks/jane/5s".into(), QoS::AtMostOnce)));
     for local in ["phones", "phones/janet", "a", "c"] {
         assert_eq!(mappings.outgoing(local), None, "{local}");
     }
 }
 
-fn push(sender: &mut Sender, number: u64, qos: Quality) {
+fn push(sender: &mut Sender, number: u64, qos: QoS) {
     sender.push(Publication { number, topic: "t".into(), qos, ..Publication::default() });
 }
 
@@ -134,8 +131,8 @@ fn unacknowledged_packets_are_repeated_with_their_identifiers() {
     let mut sender = Sender::new(Version::V311, true);
     let mut out = Outbox::default();
     sender.begin(Connack::default(), &mut out);
-    push(&mut sender, 1, Quality::AtLeastOnce);
-    push(&mut sender, 2, Quality::ExactlyOnce);
+    push(&mut sender, 1, QoS::AtLeastOnce);
+    push(&mut sender, 2, QoS::ExactlyOnce);
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x01\x34\x05\0\x01t\0\x02");
     sender.acknowledged(2, 0, &mut Outbox::default()).unwrap();
     assert!(sender.next_outcome().is_none(), "PUBREC does not complete a message");
@@ -151,8 +148,8 @@ fn mqtt_3_broker_never_holds_two_unreleased_messages() {
     let mut sender = Sender::new(Version::V311, true);
     let mut out = Outbox::default();
     sender.begin(Connack::default(), &mut out);
-    push(&mut sender, 1, Quality::ExactlyOnce);
-    push(&mut sender, 2, Quality::ExactlyOnce);
+    push(&mut sender, 1, QoS::ExactlyOnce);
+    push(&mut sender, 2, QoS::ExactlyOnce);
     assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x01");
     sender.acknowledged(1, 0, &mut out).unwrap();
     assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01\x34\x05\0\x01t\0\x02");
@@ -162,7 +159,7 @@ fn mqtt_3_broker_never_holds_two_unreleased_messages() {
 fn identifiers_of_an_earlier_process_are_released_before_they_are_reused() {
     let mut sender = Sender::new(Version::V311, true);
     let mut out = Outbox::default();
-    push(&mut sender, 1, Quality::ExactlyOnce);
+    push(&mut sender, 1, QoS::ExactlyOnce);
     sender.begin(resumed(), &mut out);
     let releases: Vec<u8> = (1..=IN_FLIGHT_MAX).flat_map(|id| [0x62, 2, 0, id as u8]).collect();
     assert_eq!(written(&mut sender, &mut out), releases);
@@ -174,7 +171,7 @@ fn identifiers_of_an_earlier_process_are_released_before_they_are_reused() {
 fn only_a_permanent_refusal_drops_a_message() {
     let mut sender = Sender::new(Version::V5, false);
     let mut out = Outbox::default();
-    push(&mut sender, 7, Quality::AtLeastOnce);
+    push(&mut sender, 7, QoS::AtLeastOnce);
     written(&mut sender, &mut out);
     assert!(sender.acknowledged(1, 0x97, &mut out).is_err());
     assert_eq!(sender.oldest().map(|oldest| oldest.number), Some(7));
@@ -189,7 +186,7 @@ fn identifier_in_use_confirms_only_a_repeated_message() {
     let mut sender = Sender::new(Version::V5, true);
     let mut out = Outbox::default();
     sender.begin(Connack::default(), &mut out);
-    push(&mut sender, 1, Quality::ExactlyOnce);
+    push(&mut sender, 1, QoS::ExactlyOnce);
     written(&mut sender, &mut out);
     assert!(sender.acknowledged(1, 0x91, &mut out).is_err());
 
@@ -211,11 +208,11 @@ fn identifier_in_use_confirms_only_a_repeated_message() {
 fn interrupted_messages_are_repeated_one_at_a_time() {
     let mut sender = Sender::new(Version::V311, false);
     let mut out = Outbox::default();
-    push(&mut sender, 1, Quality::AtLeastOnce);
-    push(&mut sender, 2, Quality::AtLeastOnce);
+    push(&mut sender, 1, QoS::AtLeastOnce);
+    push(&mut sender, 2, QoS::AtLeastOnce);
     written(&mut sender, &mut out);
-    push(&mut sender, 3, Quality::AtLeastOnce);
-    push(&mut sender, 4, Quality::AtLeastOnce);
+    push(&mut sender, 3, QoS::AtLeastOnce);
+    push(&mut sender, 4, QoS::AtLeastOnce);
     for _ in 0..2 {
         sender.isolate();
         sender.begin(resumed(), &mut out);
@@ -231,8 +228,8 @@ fn interrupted_messages_are_repeated_one_at_a_time() {
 fn overtaking_message_returns_to_its_place_and_qos() {
     let mut sender = Sender::new(Version::V311, false);
     let mut out = Outbox::default();
-    push(&mut sender, 1, Quality::AtLeastOnce);
-    push(&mut sender, 2, Quality::ExactlyOnce);
+    push(&mut sender, 1, QoS::AtLeastOnce);
+    push(&mut sender, 2, QoS::ExactlyOnce);
     sender.send_first(2);
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\xff\xff");
     sender.begin(resumed(), &mut out);
@@ -259,7 +256,7 @@ fn refused_value_is_sent_again_only_if_it_is_published_again() {
     let value = |number, is_value| Publication {
         number,
         topic: "t".into(),
-        qos: Quality::AtLeastOnce,
+        qos: QoS::AtLeastOnce,
         retain: true,
         is_value,
         ..Publication::default()
@@ -302,7 +299,7 @@ impl Peer {
         let mut sender = Sender::new(Version::V311, false);
         for (topic, number) in ["bad"].iter().chain(later).zip(1..) {
             let topic = (*topic).to_owned();
-            sender.push(Publication { number, topic, qos: Quality::AtLeastOnce, ..Publication::default() });
+            sender.push(Publication { number, topic, qos: QoS::AtLeastOnce, ..Publication::default() });
         }
         sender.write(0, &mut Outbox::default(), |_| {});
         let mut now = Instant::now();
@@ -349,7 +346,7 @@ fn message_is_refused_if_only_it_closes_connections() {
 fn probes_keep_the_order_within_a_topic() {
     let mut sender = Sender::new(Version::V311, false);
     for (number, topic, payload) in [(1, "bad", ""), (2, "good", "OFF"), (3, "good", "ON")] {
-        let qos = Quality::AtLeastOnce;
+        let qos = QoS::AtLeastOnce;
         sender.push(Publication {
             number,
             topic: topic.into(),

@@ -24,11 +24,14 @@ pub(crate) use open::ConnectOptions;
 pub(crate) use publish::{Destination, Message, Publishing, Refused, is_reserved};
 pub(crate) use subscribe::{Subscription, Subscriptions, Unsubscription};
 
-use super::codec::{
+use macula_mqtt::QoS;
+use macula_mqtt::codec;
+use macula_mqtt::codec::{
     Acknowledgement, Answer, Connect, Disconnect, Fault, Frame, Incoming, Outbox, Reason, Version,
 };
-use super::{codec, payload};
-use crate::session::{Delivery, Quality, packet_of};
+
+use super::payload;
+use crate::session::{Delivery, packet_of};
 
 /// Receive Maximum announced to MQTT 5 clients. Matches mosquitto's default.
 ///
@@ -171,11 +174,11 @@ impl Machine {
     }
 
     /// Acknowledges a PUBLISH. Must be called in the order in which the messages arrived.
-    pub(crate) fn answer(&self, qos: Quality, packet_id: u16, reason: Reason, out: &mut Outbox) {
+    pub(crate) fn answer(&self, qos: QoS, packet_id: u16, reason: Reason, out: &mut Outbox) {
         let answer = match qos {
-            Quality::AtMostOnce => return,
-            Quality::AtLeastOnce => Answer::Puback,
-            Quality::ExactlyOnce => Answer::Pubrec,
+            QoS::AtMostOnce => return,
+            QoS::AtLeastOnce => Answer::Puback,
+            QoS::ExactlyOnce => Answer::Pubrec,
         };
         out.answer(self.version, answer, packet_id, reason);
     }
@@ -191,7 +194,7 @@ impl Machine {
     }
 
     /// Sends SUBACK with the granted QoS or a Reason Code for each filter.
-    pub(crate) fn subscribed(&self, packet_id: u16, results: &[Result<Quality, Reason>], out: &mut Outbox) {
+    pub(crate) fn subscribed(&self, packet_id: u16, results: &[Result<QoS, Reason>], out: &mut Outbox) {
         out.subscribed(self.version, packet_id, results);
     }
 
@@ -223,9 +226,9 @@ impl Machine {
         let (topic, properties) = payload::head(message, self.version);
         let (topic, topic_alias) = self.aliases.shorten(&message.topic, topic);
         let state = match delivery.quality {
-            Quality::AtMostOnce => None,
-            Quality::AtLeastOnce => Some(Expected::Puback),
-            Quality::ExactlyOnce => Some(Expected::Pubrec),
+            QoS::AtMostOnce => None,
+            QoS::AtLeastOnce => Some(Expected::Puback),
+            QoS::ExactlyOnce => Some(Expected::Pubrec),
         };
         let written = codec::Message {
             topic,
@@ -233,7 +236,7 @@ impl Machine {
             payload: &message.payload.bytes,
             qos: delivery.quality,
             retain: delivery.retain,
-            is_repeated: delivery.repeated && state.is_some(),
+            dup: delivery.repeated && state.is_some(),
             packet_id: delivery.packet(),
             topic_alias,
             expiry: expires.map(|expires| u32::try_from(expires - unix).unwrap_or(u32::MAX)),

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::pubsub::Turn;
+use macula_mqtt::codec::{Connect, Fault, Reason, Version, Will};
+use macula_mqtt::topics::{TopicError, is_portable};
 
 use super::publish::{Destination, destination};
-use crate::mqtt::codec::{Connect, Fault, Reason, Version, Will};
 use crate::mqtt::payload::without_expiry;
-use crate::mqtt::topics::{TopicError, is_portable};
 use crate::publish::Outgoing;
 use crate::session;
 

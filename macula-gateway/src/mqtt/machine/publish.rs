@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use macula::Name;
 use macula::pubsub::Payload;
+use macula_mqtt::QoS;
+use macula_mqtt::codec::{Fault, Publish, Reason};
+use macula_mqtt::topics::{self, TopicError};
 
 use super::Machine;
-use crate::mqtt::codec::{Fault, Publish, Reason};
 use crate::mqtt::payload::payload;
-use crate::mqtt::topics::{self, TopicError};
-use crate::session::Quality;
 
 /// An incoming PUBLISH and the data needed to acknowledge it.
 #[derive(Debug)]
 pub(crate) struct Publishing {
     /// The message, or the reason it is rejected. A rejection does not close the connection.
     pub(crate) message: Result<Message, Refused>,
-    pub(crate) qos: Quality,
+    pub(crate) qos: QoS,
     /// Packet Identifier; 0 at QoS 0.
     pub(crate) packet_id: u16,
     /// The DUP flag.
-    pub(crate) is_repeated: bool,
+    pub(crate) dup: bool,
 }
 
 impl Publishing {
@@ -30,7 +30,7 @@ impl Publishing {
         let clears = |message: &Message| {
             matches!(message.to, Destination::Topic(_)) && message.retain && message.payload.bytes.is_empty()
         };
-        self.qos != Quality::AtMostOnce && self.message.as_ref().is_ok_and(clears)
+        self.qos != QoS::AtMostOnce && self.message.as_ref().is_ok_and(clears)
     }
 }
 
@@ -63,8 +63,7 @@ pub(crate) enum Destination {
 
 impl Machine {
     pub(super) fn publish(&mut self, publish: Publish<'_>, unix: u64) -> Result<Publishing, Fault> {
-        let Publish { topic, payload: bytes, is_cut, is_repeated, qos, retain, packet_id, properties } =
-            publish;
+        let Publish { topic, payload: bytes, is_cut, dup, qos, retain, packet_id, properties } = publish;
         let topic = self.aliases.resolve(topic, properties.topic_alias)?;
         let to = match destination(topic) {
             Ok(_) if is_cut || bytes.len() > self.payload_bytes_max => Err(Reason::QuotaExceeded),
@@ -87,7 +86,7 @@ impl Machine {
                 Err(error) => Err(refused(Reason::QuotaExceeded, &error)),
             }
         });
-        Ok(Publishing { message, qos, packet_id, is_repeated })
+        Ok(Publishing { message, qos, packet_id, dup })
     }
 }
 

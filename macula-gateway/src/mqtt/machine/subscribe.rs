@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use macula::Name;
 use macula::pubsub::Pattern;
+use macula_mqtt::QoS;
+use macula_mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, SubscriptionRequest, Version};
+use macula_mqtt::topics::{self, TopicError};
 
 use super::Machine;
-use crate::mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, SubscriptionRequest, Version};
-use crate::mqtt::topics::{self, TopicError};
-use crate::session::{Quality, RetainedWanted, Wanted};
+use crate::session::{RetainedWanted, Wanted};
 
 /// The subscriptions of one SUBSCRIBE, in packet order.
 #[derive(Debug)]
@@ -22,12 +23,12 @@ pub(crate) struct Subscriptions {
 pub(crate) enum Subscription {
     Topics {
         wanted: Wanted,
-        granted: Quality,
+        granted: QoS,
     },
     /// `$serve/…`: the client serves this procedure.
     Calls {
         procedure: Name,
-        granted: Quality,
+        granted: QoS,
     },
 }
 

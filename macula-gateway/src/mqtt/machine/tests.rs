@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use macula::NodeId;
 use macula::pubsub::Payload;
+use macula_mqtt::codec::Framer;
 use tokio::time::Instant;
 
 use super::*;
-use crate::mqtt::codec::Framer;
 use crate::router::{Origin, Routed};
 
 /// Unix time in seconds.
@@ -60,8 +60,8 @@ impl Client {
     }
 }
 
-fn delivery(topic: &str, payload: Payload, quality: Quality) -> Delivery {
-    let number = if quality == Quality::AtMostOnce { 0 } else { 1 };
+fn delivery(topic: &str, payload: Payload, quality: QoS) -> Delivery {
+    let number = if quality == QoS::AtMostOnce { 0 } else { 1 };
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 0, sequence: 0 };
     let message = Arc::new(Routed::new(topic.parse().unwrap(), payload, origin));
     Delivery { number, message, quality, retain: false, repeated: false, identifiers: Arc::default() }
@@ -138,7 +138,7 @@ fn topic_aliases_work_in_both_directions() {
         ("a.b", b"\x30\x06\0\0\x03\x23\0\x01"),
         ("c", b"\x30\x04\0\x01c\0"),
     ] {
-        assert!(client.gets(&delivery(topic, Payload::default(), Quality::AtMostOnce)));
+        assert!(client.gets(&delivery(topic, Payload::default(), QoS::AtMostOnce)));
         assert_eq!(&client.reads()[..], expected);
     }
 }
@@ -146,7 +146,7 @@ fn topic_aliases_work_in_both_directions() {
 #[test]
 fn delivery_acknowledgements_must_follow_the_qos_flow() {
     let mut client = Client::new(CONNECT_311, &[]);
-    assert!(client.gets(&delivery("a", Payload::new("x"), Quality::ExactlyOnce)));
+    assert!(client.gets(&delivery("a", Payload::new("x"), QoS::ExactlyOnce)));
     assert_eq!(&client.reads()[..], b"\x34\x06\0\x01a\0\x01x");
     assert_eq!(client.breaks(0x40, b"\0\x01"), Reason::Protocol);
     assert_eq!(client.breaks(0x70, b"\0\x01"), Reason::Protocol);
@@ -156,7 +156,7 @@ fn delivery_acknowledgements_must_follow_the_qos_flow() {
     assert!(matches!(client.sends(0x70, b"\0\x01"), Ok(Some(Request::Taken(1)))));
     assert!(matches!(client.sends(0x70, b"\0\x01"), Ok(None)), "the packet identifier was released");
 
-    assert!(client.gets(&delivery("a", Payload::new("x"), Quality::AtLeastOnce)));
+    assert!(client.gets(&delivery("a", Payload::new("x"), QoS::AtLeastOnce)));
     assert_eq!(client.breaks(0x50, b"\0\x01"), Reason::Protocol);
     assert!(matches!(client.sends(0x40, b"\0\x01"), Ok(Some(Request::Taken(1)))));
 }
@@ -184,10 +184,10 @@ fn pubrel_is_resent_after_reconnect() {
 fn expired_and_oversized_messages_are_not_delivered() {
     let mut client = Client::new(b"\0\x04MQTT\x05\x02\0\x0A\x05\x27\0\0\0\x14\0\x01c", &[]);
     let expiring = |at: u64| Payload::new("x").header("mqtt-expires", at.to_string());
-    assert!(!client.gets(&delivery("a", expiring(NOW - 1), Quality::AtMostOnce)));
-    assert!(client.gets(&delivery("a", expiring(NOW + 5), Quality::AtMostOnce)));
+    assert!(!client.gets(&delivery("a", expiring(NOW - 1), QoS::AtMostOnce)));
+    assert!(client.gets(&delivery("a", expiring(NOW + 5), QoS::AtMostOnce)));
     assert_eq!(&client.reads()[..], b"\x30\x0A\0\x01a\x05\x02\0\0\0\x05x");
-    assert!(!client.gets(&delivery("a", Payload::new("0123456789abcdef"), Quality::AtLeastOnce)));
+    assert!(!client.gets(&delivery("a", Payload::new("0123456789abcdef"), QoS::AtLeastOnce)));
     assert!(client.out.is_empty());
 }
 
@@ -198,7 +198,7 @@ fn message_properties_round_trip() {
     let body = [&b"\0\x01a"[..], &[u8::try_from(properties.len()).unwrap()], properties, b"x"].concat();
     let payload = client.publishes(0x30, &body).message.unwrap().payload;
     assert_eq!((&*payload.content_type, payload.headers.get("k").unwrap()), ("text", &"v".into()));
-    assert!(client.gets(&delivery("a", payload, Quality::AtMostOnce)));
+    assert!(client.gets(&delivery("a", payload, QoS::AtMostOnce)));
     let read = client.reads();
     let again = client.publishes(read[0], &read[2..]).message.unwrap().payload;
     assert_eq!(again.headers.iter().count(), 4);
@@ -245,7 +245,7 @@ fn filters_are_validated_individually() {
     else {
         panic!("{subscriptions:?}")
     };
-    assert_eq!((*granted, wanted.identifier, wanted.no_local), (Quality::AtLeastOnce, Some(5), true));
+    assert_eq!((*granted, wanted.identifier, wanted.no_local), (QoS::AtLeastOnce, Some(5), true));
     assert!(wanted.keeps_retain_flag);
     let shared = b"\0\x01\0\0\x0A$share/g/a\x04";
     assert_eq!(client.breaks(0x82, shared), Reason::Protocol, "no local");

@@ -18,10 +18,12 @@ use tokio::time::{Instant, Sleep, sleep};
 
 pub(crate) use sample::Statistics;
 
+use macula_mqtt::QoS;
+
 use crate::client::Client;
 use crate::hub::Hub;
 use crate::router::{Origin, Routed};
-use crate::session::{Delivery, Quality, Wanted};
+use crate::session::{Delivery, Wanted};
 
 /// Interval between updates. Matches mosquitto's default.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -95,5 +97,5 @@ fn may_read(client: &Client, topic: &Name) -> bool {
 fn delivery(hub: &Hub, topic: &Name, value: &str, retain: bool, identifiers: Arc<[u32]>) -> Delivery {
     let origin = Origin { publisher: hub.node.node_id(), epoch: 0, sequence: 0 };
     let message = Arc::new(Routed::new(topic.clone(), Payload::new(value.to_owned()), origin));
-    Delivery { number: 0, message, quality: Quality::AtMostOnce, retain, repeated: false, identifiers }
+    Delivery { number: 0, message, quality: QoS::AtMostOnce, retain, repeated: false, identifiers }
 }

@@ -1,16 +1,16 @@
-//! Encoding of the packets that the gateway sends.
+//! Encoding of the packets that a server sends.
 
 use bytes::Bytes;
 
 use super::properties::id;
 use super::{Outbox, Reason, Version};
-use crate::mqtt::topics::is_portable;
-use crate::session::Quality;
+use crate::QoS;
+use crate::topics::is_portable;
 
 /// An acknowledgement type whose packet has only a Packet Identifier and a Reason Code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Answer {
+pub enum Answer {
     Puback = 0x40,
     Pubrec = 0x50,
     Pubrel = 0x62,
@@ -19,40 +19,40 @@ pub(crate) enum Answer {
 
 /// The contents of a successful CONNACK (section 3.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Accepted<'a> {
-    pub(crate) session_present: bool,
-    pub(crate) topic_alias_maximum: u16,
+pub struct Accepted<'a> {
+    pub session_present: bool,
+    pub topic_alias_maximum: u16,
     /// Assigned Client Identifier, for a client that sent none.
-    pub(crate) client_id: Option<&'a str>,
+    pub client_id: Option<&'a str>,
     /// Session Expiry Interval in seconds, if it differs from the requested one.
-    pub(crate) session_expiry: Option<u32>,
-    pub(crate) receive_maximum: u16,
+    pub session_expiry: Option<u32>,
+    pub receive_maximum: u16,
 }
 
 /// An outgoing PUBLISH. The parts that are the same for all clients are pre-encoded.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Message<'a> {
+pub struct Message<'a> {
     /// Length-prefixed Topic Name; empty if `topic_alias` is already established.
-    pub(crate) topic: &'a [u8],
+    pub topic: &'a [u8],
     /// Encoded properties that are the same for all clients.
-    pub(crate) properties: &'a [u8],
-    pub(crate) payload: &'a Bytes,
-    pub(crate) qos: Quality,
-    pub(crate) retain: bool,
-    pub(crate) is_repeated: bool,
+    pub properties: &'a [u8],
+    pub payload: &'a Bytes,
+    pub qos: QoS,
+    pub retain: bool,
+    pub dup: bool,
     /// Omitted at QoS 0.
-    pub(crate) packet_id: u16,
-    pub(crate) topic_alias: Option<u16>,
+    pub packet_id: u16,
+    pub topic_alias: Option<u16>,
     /// Message Expiry Interval in seconds.
-    pub(crate) expiry: Option<u32>,
-    pub(crate) subscription_ids: &'a [u32],
+    pub expiry: Option<u32>,
+    pub subscription_ids: &'a [u32],
 }
 
 const NO_TOPIC: &[u8] = &[0, 0];
 
 impl Outbox {
     /// Writes a successful CONNACK.
-    pub(crate) fn accept(&mut self, version: Version, accepted: Accepted<'_>) {
+    pub fn accept(&mut self, version: Version, accepted: Accepted<'_>) {
         let mut body = vec![accepted.session_present.into(), 0];
         if version == Version::V5 {
             let mut properties = Vec::new();
@@ -72,7 +72,7 @@ impl Outbox {
     ///
     /// Writes nothing for a Malformed Packet or Protocol Error, or if `version` has no return code for
     /// `reason`.
-    pub(crate) fn refuse(&mut self, version: Version, reason: Reason, why: &str) {
+    pub fn refuse(&mut self, version: Version, reason: Reason, why: &str) {
         match (version, reason.connect_return_code()) {
             (_, None) if matches!(reason, Reason::Malformed | Reason::Protocol) => {}
             (Version::V5, _) => {
@@ -90,7 +90,7 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn answer(&mut self, version: Version, answer: Answer, packet_id: u16, reason: Reason) {
+    pub fn answer(&mut self, version: Version, answer: Answer, packet_id: u16, reason: Reason) {
         let [high, low] = packet_id.to_be_bytes();
         let body = [high, low, reason as u8];
         let has_reason = version == Version::V5 && reason != Reason::Success;
@@ -98,13 +98,8 @@ impl Outbox {
     }
 
     /// Writes a SUBACK with the granted QoS or a Reason Code for each filter.
-    pub(crate) fn subscribed(
-        &mut self,
-        version: Version,
-        packet_id: u16,
-        results: &[Result<Quality, Reason>],
-    ) {
-        let code = |result: &Result<Quality, Reason>| match (result, version) {
+    pub fn subscribed(&mut self, version: Version, packet_id: u16, results: &[Result<QoS, Reason>]) {
+        let code = |result: &Result<QoS, Reason>| match (result, version) {
             (Ok(qos), _) => qos.number(),
             (Err(reason), Version::V5) => *reason as u8,
             (Err(_), _) => 0x80,
@@ -113,26 +108,26 @@ impl Outbox {
     }
 
     /// Writes an UNSUBACK. Only MQTT 5 includes a Reason Code for each filter.
-    pub(crate) fn unsubscribed(&mut self, version: Version, packet_id: u16, results: &[Reason]) {
+    pub fn unsubscribed(&mut self, version: Version, packet_id: u16, results: &[Reason]) {
         let results = if version == Version::V5 { results } else { &[] };
         self.results(0xB0, version, packet_id, results.iter().map(|reason| *reason as u8));
     }
 
-    pub(crate) fn pong(&mut self) {
+    pub fn pong(&mut self) {
         self.packet(0xD0, &[]);
     }
 
     /// Writes a DISCONNECT. Does nothing before MQTT 5, where servers do not send one.
-    pub(crate) fn disconnect(&mut self, version: Version, reason: Reason) {
+    pub fn disconnect(&mut self, version: Version, reason: Reason) {
         if version == Version::V5 {
             self.packet(0xE0, &[reason as u8]);
         }
     }
 
     /// Writes a PUBLISH. Returns `false` and writes nothing if the packet would exceed `bytes_max`.
-    pub(crate) fn publish(&mut self, version: Version, message: &Message<'_>, bytes_max: usize) -> bool {
+    pub fn publish(&mut self, version: Version, message: &Message<'_>, bytes_max: usize) -> bool {
         let packet_id = message.packet_id.to_be_bytes();
-        let packet_id = if message.qos == Quality::AtMostOnce { &[][..] } else { &packet_id };
+        let packet_id = if message.qos == QoS::AtMostOnce { &[][..] } else { &packet_id };
         let topic = if message.topic.is_empty() { NO_TOPIC } else { message.topic };
         let (own, shared) = match version {
             Version::V5 => (message.own_properties(), message.properties),
@@ -145,8 +140,7 @@ impl Outbox {
         if 1 + variable(length).1 + length > bytes_max {
             return false;
         }
-        let flags =
-            (u8::from(message.is_repeated) << 3) | (message.qos.number() << 1) | u8::from(message.retain);
+        let flags = (u8::from(message.dup) << 3) | (message.qos.number() << 1) | u8::from(message.retain);
         self.head(0x30 | flags, length);
         for part in parts {
             self.put(part);
@@ -191,21 +185,21 @@ impl Message<'_> {
 }
 
 /// Appends a length-prefixed field. Fields over 65,535 bytes would be truncated, but no caller passes one.
-pub(crate) fn put_field(into: &mut Vec<u8>, field: &[u8]) {
+pub fn put_field(into: &mut Vec<u8>, field: &[u8]) {
     let length = u16::try_from(field.len()).unwrap_or(u16::MAX);
     into.extend(length.to_be_bytes());
     into.extend(&field[..length.into()]);
 }
 
 /// Appends a string property. See [`put_string`].
-pub(crate) fn put_text(into: &mut Vec<u8>, id: u8, text: &str) {
+pub fn put_text(into: &mut Vec<u8>, id: u8, text: &str) {
     into.push(id);
     put_string(into, text);
 }
 
 /// Appends a string that every receiver accepts (section 1.5.4). Tabs and line breaks become spaces, and other
 /// control characters and noncharacters become U+FFFD. Text beyond 65,535 bytes is cut off.
-pub(crate) fn put_string(into: &mut Vec<u8>, text: &str) {
+pub fn put_string(into: &mut Vec<u8>, text: &str) {
     let bytes_max = usize::from(u16::MAX);
     if text.len() <= bytes_max && is_portable(text) {
         return put_field(into, text.as_bytes());

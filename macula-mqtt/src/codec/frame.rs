@@ -6,7 +6,7 @@ use super::{Fault, Reason};
 
 /// An undecoded packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Frame {
+pub struct Frame {
     /// First byte of the fixed header: packet type and flags.
     pub(super) first: u8,
     /// Variable header and payload.
@@ -17,7 +17,7 @@ pub(crate) struct Frame {
 
 impl Frame {
     /// Returns the size without the fixed header and any truncated bytes.
-    pub(crate) const fn bytes(&self) -> usize {
+    pub const fn bytes(&self) -> usize {
         self.body.len()
     }
 }
@@ -25,7 +25,7 @@ impl Frame {
 /// Finds packet boundaries. An oversized PUBLISH is truncated, so that it can be rejected without closing the
 /// connection.
 #[derive(Debug, Default)]
-pub(crate) struct Framer {
+pub struct Framer {
     /// Number of bytes of an oversized PUBLISH that remain to be discarded.
     skipped: usize,
 }
@@ -39,7 +39,7 @@ impl Framer {
     /// # Errors
     /// Fails if the packet type is reserved, or if the Remaining Length is malformed or exceeds `bytes_max` in a
     /// packet other than PUBLISH.
-    pub(crate) fn next(&mut self, pending: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, Fault> {
+    pub fn next(&mut self, pending: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, Fault> {
         self.skip(pending);
         if pending.first().is_some_and(|first| *first >> 4 == RESERVED) {
             return Err(Fault::protocol("packet type 0 is reserved"));

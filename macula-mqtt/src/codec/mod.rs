@@ -3,7 +3,9 @@
 //!
 //! Section numbers refer to the MQTT 5 specification.
 
-pub(crate) mod client;
+#![allow(missing_docs, reason = "packets, fields and codes have their names from the specification")]
+
+pub mod client;
 mod fields;
 mod frame;
 mod incoming;
@@ -15,21 +17,21 @@ mod reason;
 mod tests;
 
 use fields::Fields;
-pub(crate) use frame::{Frame, Framer};
-pub(crate) use incoming::{
+pub use frame::{Frame, Framer};
+pub use incoming::{
     Acknowledgement, Connect, Disconnect, Incoming, Publish, RetainHandling, Subscribe, SubscriptionRequest,
-    Will,
+    Unsubscribe, Will,
 };
-pub(crate) use outbox::Outbox;
-pub(crate) use outgoing::{Accepted, Answer, Message, put_field, put_string, put_text};
-pub(crate) use properties::{Properties, id};
-pub(crate) use reason::{Fault, Reason};
+pub use outbox::Outbox;
+pub use outgoing::{Accepted, Answer, Message, put_field, put_string, put_text};
+pub use properties::{Properties, id};
+pub use reason::{Fault, Reason};
 
-use crate::session::Quality;
+use crate::QoS;
 
 /// An MQTT protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Version {
+pub enum Version {
     V31,
     V311,
     V5,
@@ -37,7 +39,7 @@ pub(crate) enum Version {
 
 impl Version {
     /// Returns the version number as the specifications write it.
-    pub(crate) const fn label(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::V31 => "3.1",
             Self::V311 => "3.1.1",
@@ -52,6 +54,6 @@ impl Version {
 }
 
 /// Decodes the QoS from the two lowest bits (section 4.3).
-fn qos_of(bits: u8) -> Result<Quality, Fault> {
-    Quality::of_number(bits & 0b11).ok_or(Fault::malformed("invalid QoS 3"))
+fn qos_of(bits: u8) -> Result<QoS, Fault> {
+    QoS::of_number(bits & 0b11).ok_or(Fault::malformed("invalid QoS 3"))
 }

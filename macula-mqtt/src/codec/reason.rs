@@ -3,7 +3,7 @@
 /// A Reason Code (section 2.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Reason {
+pub enum Reason {
     Success = 0x00,
     NoMatchingSubscribers = 0x10,
     NoSubscriptionExisted = 0x11,
@@ -31,7 +31,7 @@ pub(crate) enum Reason {
 
 impl Reason {
     /// Returns whether the code indicates failure.
-    pub(crate) fn is_error(self) -> bool {
+    pub fn is_error(self) -> bool {
         self as u8 >= 0x80
     }
 
@@ -51,19 +51,19 @@ impl Reason {
 
 /// An error that closes the connection, with its Reason Code and a description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) reason: Reason,
-    pub(crate) why: &'static str,
+pub struct Fault {
+    pub reason: Reason,
+    pub why: &'static str,
 }
 
 impl Fault {
     /// Creates a Malformed Packet error.
-    pub(crate) const fn malformed(why: &'static str) -> Self {
+    pub const fn malformed(why: &'static str) -> Self {
         Self { reason: Reason::Malformed, why }
     }
 
     /// Creates a Protocol Error, for a packet that parses but violates the specification.
-    pub(crate) const fn protocol(why: &'static str) -> Self {
+    pub const fn protocol(why: &'static str) -> Self {
         Self { reason: Reason::Protocol, why }
     }
 

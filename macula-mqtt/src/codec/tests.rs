@@ -5,7 +5,7 @@ use mqtt5_protocol::packet::publish::PublishPacket;
 use mqtt5_protocol::packet::subscribe::SubscribePacket;
 use mqtt5_protocol::packet::{FixedHeader, MqttPacket, Packet};
 use mqtt5_protocol::protocol::v5::properties::{PropertyId, PropertyValue};
-use mqtt5_protocol::{ConnectOptions, QoS, WillMessage};
+use mqtt5_protocol::{ConnectOptions, QoS as TheirQoS, WillMessage};
 use proptest::prelude::*;
 
 use super::*;
@@ -78,7 +78,8 @@ fn only_mqtt_31_ignores_the_fixed_header_flags_of_connect() {
 
 #[test]
 fn connect_with_all_fields_is_decoded() {
-    let mut will = WillMessage::new("gone", b"bye".to_vec()).with_qos(QoS::AtLeastOnce).with_retain(true);
+    let mut will =
+        WillMessage::new("gone", b"bye".to_vec()).with_qos(TheirQoS::AtLeastOnce).with_retain(true);
     will.properties.will_delay_interval = Some(7);
     let mut options = ConnectOptions::new("me").with_credentials("anna", b"secret").with_will(will);
     options.properties.session_expiry_interval = Some(60);
@@ -94,7 +95,7 @@ fn connect_with_all_fields_is_decoded() {
     let will = connect.will.unwrap();
     assert_eq!(
         (will.topic, will.payload, will.qos, will.retain),
-        ("gone", &b"bye"[..], Quality::AtLeastOnce, true)
+        ("gone", &b"bye"[..], QoS::AtLeastOnce, true)
     );
     assert_eq!(will.properties.will_delay, 7);
 }
@@ -160,7 +161,8 @@ fn acknowledgements_accept_only_their_own_reason_codes() {
 
 #[test]
 fn oversized_publish_is_truncated_and_next_packet_is_decoded() {
-    let long = written(&PublishPacket::new_v311("a", vec![7; 5_000], QoS::AtLeastOnce).with_packet_id(9));
+    let long =
+        written(&PublishPacket::new_v311("a", vec![7; 5_000], TheirQoS::AtLeastOnce).with_packet_id(9));
     let mut framer = Framer::default();
     let mut pending = BytesMut::new();
     let mut frames = Vec::new();
@@ -199,9 +201,9 @@ fn message<'a>(topic: &'a [u8], payload: &'a Bytes) -> Message<'a> {
         topic,
         properties: &[],
         payload,
-        qos: Quality::AtMostOnce,
+        qos: QoS::AtMostOnce,
         retain: false,
-        is_repeated: false,
+        dup: false,
         packet_id: 0,
         topic_alias: None,
         expiry: None,
@@ -223,10 +225,10 @@ fn responses_decode_with_reference_codec() {
         Some(&PropertyValue::Utf8String("auto".into()))
     );
 
-    outbox.subscribed(Version::V5, 7, &[Ok(Quality::AtLeastOnce), Err(Reason::NotAuthorized)]);
+    outbox.subscribed(Version::V5, 7, &[Ok(QoS::AtLeastOnce), Err(Reason::NotAuthorized)]);
     let Packet::SubAck(read) = decode_with_reference(&mut outbox, 5) else { panic!("no SUBACK") };
     assert_eq!(read.reason_codes.iter().map(|code| *code as u8).collect::<Vec<_>>(), [1, 0x87]);
-    outbox.subscribed(Version::V311, 7, &[Ok(Quality::AtLeastOnce), Err(Reason::NotAuthorized)]);
+    outbox.subscribed(Version::V311, 7, &[Ok(QoS::AtLeastOnce), Err(Reason::NotAuthorized)]);
     assert_eq!(&outbox.take()[..], [0x90, 4, 0, 7, 1, 0x80]);
 
     outbox.answer(Version::V311, Answer::Puback, 258, Reason::NotAuthorized);
@@ -243,11 +245,11 @@ fn responses_decode_with_reference_codec() {
     assert_eq!(&outbox.take()[..], [0x20, 8, 0, 0x87, 5, 0x1F, 0, 2, b'n', b'o']);
 }
 
-fn qos() -> impl Strategy<Value = (Quality, QoS)> {
+fn qos() -> impl Strategy<Value = (QoS, TheirQoS)> {
     prop_oneof![
-        Just((Quality::AtMostOnce, QoS::AtMostOnce)),
-        Just((Quality::AtLeastOnce, QoS::AtLeastOnce)),
-        Just((Quality::ExactlyOnce, QoS::ExactlyOnce)),
+        Just((QoS::AtMostOnce, TheirQoS::AtMostOnce)),
+        Just((QoS::AtLeastOnce, TheirQoS::AtLeastOnce)),
+        Just((QoS::ExactlyOnce, TheirQoS::ExactlyOnce)),
     ]
 }
 
@@ -269,7 +271,7 @@ proptest! {
         let Ok(Incoming::Publish(read)) = Incoming::read(&frame, version) else { panic!("decoding failed") };
         prop_assert_eq!((read.topic, &read.payload[..]), (&*topic, &payload[..]));
         prop_assert_eq!((read.qos, read.retain, read.is_cut), (qos.0, retain, false));
-        prop_assert_eq!(read.packet_id, if qos.0 == Quality::AtMostOnce { 0 } else { packet_id });
+        prop_assert_eq!(read.packet_id, if qos.0 == QoS::AtMostOnce { 0 } else { packet_id });
         prop_assert_eq!(read.properties.message_expiry, is_5.then_some(expiry));
         prop_assert_eq!(read.properties.user, if is_5 { vec![("k", &*topic)] } else { vec![] });
     }
@@ -299,7 +301,7 @@ proptest! {
         prop_assert!(outbox.publish(version, &written, ANY));
         let Packet::Publish(read) = decode_with_reference(&mut outbox, if is_5 { 5 } else { 4 }) else { panic!("no PUBLISH") };
         prop_assert_eq!((read.topic_name, read.payload, read.qos, read.retain), (topic, payload, qos.1, retain));
-        prop_assert_eq!(read.packet_id, (qos.0 != Quality::AtMostOnce).then_some(packet_id));
+        prop_assert_eq!(read.packet_id, (qos.0 != QoS::AtMostOnce).then_some(packet_id));
         prop_assert_eq!(read.properties.get_message_expiry_interval(), expiry.filter(|_| is_5));
         prop_assert_eq!(read.properties.subscription_identifiers(), if is_5 { ids } else { vec![] });
     }

@@ -1,23 +1,24 @@
 //! Mapping between MQTT topics and mesh topics: `home/light` becomes `home.light`, and `+` becomes `*`.
 
-use macula::Name;
-use macula::pubsub::Pattern;
+use macula_proto::Name;
 use macula_proto::spelling::push_level;
-pub(crate) use macula_proto::spelling::to_mqtt as topic;
+pub use macula_proto::spelling::to_mqtt as topic;
+use macula_pubsub::Pattern;
 
 use super::codec::Fault;
 
 /// A parsed Topic Filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Filter<'a> {
-    pub(crate) pattern: Pattern,
+pub struct Filter<'a> {
+    /// The mesh topics that the filter matches.
+    pub pattern: Pattern,
     /// The share name of `$share/GROUP/FILTER`.
-    pub(crate) group: Option<&'a str>,
+    pub group: Option<&'a str>,
 }
 
 /// The reason a Topic Name or Topic Filter is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TopicError {
+pub enum TopicError {
     /// It violates the specification, which closes the connection.
     Malformed(Fault),
     /// It exceeds the mesh's limits on names. The connection stays open.
@@ -33,7 +34,7 @@ impl TopicError {
 }
 
 /// Converts a Topic Name to a mesh name.
-pub(crate) fn name(topic: &str) -> Result<Name, TopicError> {
+pub fn name(topic: &str) -> Result<Name, TopicError> {
     if topic.is_empty() {
         return Err(TopicError::Malformed(Fault::protocol("topic name is empty")));
     }
@@ -51,13 +52,13 @@ pub(crate) fn name(topic: &str) -> Result<Name, TopicError> {
 
 /// Returns whether `text` lacks control characters and noncharacters, on which its receiver may close the
 /// connection (section 1.5.4 of MQTT 5).
-pub(crate) fn is_portable(text: &str) -> bool {
+pub fn is_portable(text: &str) -> bool {
     let is_noncharacter = |c: char| matches!(c, '\u{FDD0}'..='\u{FDEF}') || u32::from(c) & 0xFFFE == 0xFFFE;
     !text.chars().any(|c| c.is_control() || is_noncharacter(c))
 }
 
 /// Converts a Topic Filter to a mesh pattern.
-pub(crate) fn filter(filter: &str) -> Result<Filter<'_>, TopicError> {
+pub fn filter(filter: &str) -> Result<Filter<'_>, TopicError> {
     let (group, filter) = match filter.strip_prefix("$share/") {
         Some(shared) => match shared.split_once('/') {
             Some((group, _)) if group.contains(['+', '#']) => {

@@ -14,7 +14,7 @@ const SHARED_BYTES_MIN: usize = 8 * 1024;
 
 /// Encoded packets that await writing. Holds no allocation while empty.
 #[derive(Debug, Default)]
-pub(crate) struct Outbox {
+pub struct Outbox {
     /// Shared payloads, each preceded by the bytes that were buffered before it.
     ready: VecDeque<Bytes>,
     last: BytesMut,
@@ -23,11 +23,11 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// Returns the number of buffered bytes.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.bytes
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
@@ -46,7 +46,7 @@ impl Outbox {
     }
 
     /// Writes as much as the stream accepts. Returns `Ready` once everything is flushed.
-    pub(crate) fn poll_write(
+    pub fn poll_write(
         &mut self,
         context: &mut Context<'_>,
         stream: &mut (impl AsyncWrite + Unpin + ?Sized),
@@ -76,8 +76,7 @@ impl Outbox {
     }
 
     /// Removes and returns all buffered bytes.
-    #[cfg(test)]
-    pub(crate) fn take(&mut self) -> BytesMut {
+    pub fn take(&mut self) -> BytesMut {
         let mut all = BytesMut::new();
         for chunk in std::mem::take(&mut self.ready) {
             all.extend_from_slice(&chunk);

@@ -5,49 +5,50 @@ use super::fields::Fields;
 
 /// The properties of one packet. Those that were not sent have their default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Properties<'a> {
-    pub(crate) payload_is_text: bool,
+pub struct Properties<'a> {
+    pub payload_is_text: bool,
     /// Message Expiry Interval in seconds.
-    pub(crate) message_expiry: Option<u32>,
-    pub(crate) content_type: Option<&'a str>,
-    pub(crate) response_topic: Option<&'a str>,
-    pub(crate) correlation_data: Option<&'a [u8]>,
-    pub(crate) subscription_id: Option<u32>,
+    pub message_expiry: Option<u32>,
+    pub content_type: Option<&'a str>,
+    pub response_topic: Option<&'a str>,
+    pub correlation_data: Option<&'a [u8]>,
+    pub subscription_id: Option<u32>,
     /// Session Expiry Interval in seconds; `u32::MAX` means that the session never expires.
-    pub(crate) session_expiry: Option<u32>,
-    pub(crate) authentication_method: Option<&'a str>,
+    pub session_expiry: Option<u32>,
+    pub authentication_method: Option<&'a str>,
     /// Whether the client set Request Problem Information to 0.
-    pub(crate) rejects_problem_information: bool,
+    pub rejects_problem_information: bool,
     /// Will Delay Interval in seconds.
-    pub(crate) will_delay: u32,
-    pub(crate) receive_maximum: Option<u16>,
-    pub(crate) topic_alias_maximum: u16,
-    pub(crate) topic_alias: Option<u16>,
-    pub(crate) maximum_packet_size: Option<u32>,
-    pub(crate) user: Vec<(&'a str, &'a str)>,
+    pub will_delay: u32,
+    pub receive_maximum: Option<u16>,
+    pub topic_alias_maximum: u16,
+    pub topic_alias: Option<u16>,
+    pub maximum_packet_size: Option<u32>,
+    pub user: Vec<(&'a str, &'a str)>,
 }
 
-pub(crate) mod id {
-    pub(crate) const PAYLOAD_FORMAT: u8 = 0x01;
-    pub(crate) const MESSAGE_EXPIRY: u8 = 0x02;
-    pub(crate) const CONTENT_TYPE: u8 = 0x03;
-    pub(crate) const RESPONSE_TOPIC: u8 = 0x08;
-    pub(crate) const CORRELATION_DATA: u8 = 0x09;
-    pub(crate) const SUBSCRIPTION_ID: u8 = 0x0B;
-    pub(crate) const SESSION_EXPIRY: u8 = 0x11;
-    pub(crate) const ASSIGNED_CLIENT_ID: u8 = 0x12;
-    pub(crate) const AUTHENTICATION_METHOD: u8 = 0x15;
-    pub(crate) const AUTHENTICATION_DATA: u8 = 0x16;
-    pub(crate) const REQUEST_PROBLEM_INFORMATION: u8 = 0x17;
-    pub(crate) const WILL_DELAY: u8 = 0x18;
-    pub(crate) const REQUEST_RESPONSE_INFORMATION: u8 = 0x19;
-    pub(crate) const SERVER_REFERENCE: u8 = 0x1C;
-    pub(crate) const REASON_STRING: u8 = 0x1F;
-    pub(crate) const RECEIVE_MAXIMUM: u8 = 0x21;
-    pub(crate) const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
-    pub(crate) const TOPIC_ALIAS: u8 = 0x23;
-    pub(crate) const USER: u8 = 0x26;
-    pub(crate) const MAXIMUM_PACKET_SIZE: u8 = 0x27;
+/// Property identifiers (section 2.2.2.2).
+pub mod id {
+    pub const PAYLOAD_FORMAT: u8 = 0x01;
+    pub const MESSAGE_EXPIRY: u8 = 0x02;
+    pub const CONTENT_TYPE: u8 = 0x03;
+    pub const RESPONSE_TOPIC: u8 = 0x08;
+    pub const CORRELATION_DATA: u8 = 0x09;
+    pub const SUBSCRIPTION_ID: u8 = 0x0B;
+    pub const SESSION_EXPIRY: u8 = 0x11;
+    pub const ASSIGNED_CLIENT_ID: u8 = 0x12;
+    pub const AUTHENTICATION_METHOD: u8 = 0x15;
+    pub const AUTHENTICATION_DATA: u8 = 0x16;
+    pub const REQUEST_PROBLEM_INFORMATION: u8 = 0x17;
+    pub const WILL_DELAY: u8 = 0x18;
+    pub const REQUEST_RESPONSE_INFORMATION: u8 = 0x19;
+    pub const SERVER_REFERENCE: u8 = 0x1C;
+    pub const REASON_STRING: u8 = 0x1F;
+    pub const RECEIVE_MAXIMUM: u8 = 0x21;
+    pub const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
+    pub const TOPIC_ALIAS: u8 = 0x23;
+    pub const USER: u8 = 0x26;
+    pub const MAXIMUM_PACKET_SIZE: u8 = 0x27;
 }
 
 /// The properties allowed in each packet type. User Properties are always allowed.

@@ -4,7 +4,7 @@ use super::fields::Fields;
 use super::outgoing::{put_u16, put_u32, put_variable};
 use super::properties::allowed;
 use super::{Fault, Frame, Outbox, Properties, Publish, Version, id, put_field, qos_of};
-use crate::session::Quality;
+use crate::QoS;
 
 /// Identifiers of the properties that only servers send (section 3.2.2.3).
 const SERVER_KEEP_ALIVE: u8 = 0x13;
@@ -17,46 +17,46 @@ const SHARING_AVAILABLE: u8 = 0x2A;
 
 /// The contents of a CONNECT (section 3.1).
 #[derive(Clone, Copy)]
-pub(crate) struct ConnectRequest<'a> {
-    pub(crate) version: Version,
+pub struct ConnectRequest<'a> {
+    pub version: Version,
     /// Whether to set the highest bit of the protocol level, as bridges do before MQTT 5.
-    pub(crate) is_bridge: bool,
-    pub(crate) is_clean: bool,
-    pub(crate) keep_alive_secs: u16,
-    pub(crate) receive_maximum: u16,
-    pub(crate) client_id: &'a str,
+    pub is_bridge: bool,
+    pub is_clean: bool,
+    pub keep_alive_secs: u16,
+    pub receive_maximum: u16,
+    pub client_id: &'a str,
     /// Topic and payload of a will, which has QoS 1.
-    pub(crate) will: Option<(&'a str, &'a str)>,
-    pub(crate) is_will_retained: bool,
-    pub(crate) user: Option<&'a str>,
-    pub(crate) password: Option<&'a str>,
+    pub will: Option<(&'a str, &'a str)>,
+    pub is_will_retained: bool,
+    pub user: Option<&'a str>,
+    pub password: Option<&'a str>,
 }
 
 /// A filter to subscribe to. MQTT 5 also requests No Local and Retain As Published.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BridgedFilter<'a> {
-    pub(crate) filter: &'a str,
-    pub(crate) qos: Quality,
+pub struct BridgedFilter<'a> {
+    pub filter: &'a str,
+    pub qos: QoS,
     /// Whether an MQTT 5 broker omits the retained messages if the subscription already exists.
-    pub(crate) is_resumed: bool,
+    pub is_resumed: bool,
 }
 
 /// A CONNACK (section 3.2). Absent properties have their default value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Connack {
+pub struct Connack {
     /// The Reason Code, or the return code of MQTT 3.1.1.
-    pub(crate) code: u8,
-    pub(crate) has_session: bool,
-    pub(crate) receive_maximum: u16,
-    pub(crate) qos_max: Quality,
-    pub(crate) can_retain: bool,
-    pub(crate) packet_bytes_max: usize,
-    pub(crate) keep_alive_secs: Option<u16>,
+    pub code: u8,
+    pub has_session: bool,
+    pub receive_maximum: u16,
+    pub qos_max: QoS,
+    pub can_retain: bool,
+    pub packet_bytes_max: usize,
+    pub keep_alive_secs: Option<u16>,
 }
 
 /// A packet from a broker.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum BrokerPacket<'a> {
+pub enum BrokerPacket<'a> {
     Connack(Connack),
     Publish(Box<Publish<'a>>),
     Puback { packet_id: u16, code: u8 },
@@ -74,7 +74,7 @@ impl<'a> BrokerPacket<'a> {
     ///
     /// # Errors
     /// Fails if the packet is malformed, or is not one that a broker sends to a bridge.
-    pub(crate) fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
+    pub fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
         let mut fields = Fields(&frame.body);
         // A missing Reason Code means success.
         let code = |fields: &Fields<'_>| fields.0.first().copied().unwrap_or(0);
@@ -105,7 +105,7 @@ impl Default for Connack {
             code: 0,
             has_session: false,
             receive_maximum: u16::MAX,
-            qos_max: Quality::ExactlyOnce,
+            qos_max: QoS::ExactlyOnce,
             can_retain: true,
             packet_bytes_max: usize::MAX,
             keep_alive_secs: None,
@@ -142,7 +142,7 @@ fn read_publish(frame: &Frame, version: Version) -> Result<Publish<'_>, Fault> {
     let mut fields = Fields(&frame.body);
     let qos = qos_of(frame.first >> 1)?;
     let topic = fields.text()?;
-    let packet_id = if qos == Quality::AtMostOnce { 0 } else { fields.packet_id()? };
+    let packet_id = if qos == QoS::AtMostOnce { 0 } else { fields.packet_id()? };
     let mut properties = Properties::default();
     if version == Version::V5 {
         match Properties::read(&mut Fields(fields.0), allowed::PUBLISH) {
@@ -157,7 +157,7 @@ fn read_publish(frame: &Frame, version: Version) -> Result<Publish<'_>, Fault> {
         topic,
         payload: frame.body.slice_ref(fields.0),
         is_cut: frame.is_cut,
-        is_repeated: frame.first & 0b1000 != 0,
+        dup: frame.first & 0b1000 != 0,
         qos,
         retain: frame.first & 1 != 0,
         packet_id,
@@ -189,7 +189,7 @@ fn skip_property(property: u8, block: &mut Fields<'_>) -> Result<(), Fault> {
 }
 
 /// Describes a Reason Code that indicates failure (section 2.4), or a return code of MQTT 3.1.1.
-pub(crate) fn describe(code: u8) -> String {
+pub fn describe(code: u8) -> String {
     let meaning = match code {
         1 | 0x84 => "unsupported protocol version",
         2 | 0x85 => "invalid client id",
@@ -215,7 +215,7 @@ pub(crate) fn describe(code: u8) -> String {
 
 impl Outbox {
     /// Writes a CONNECT. A session that is not clean never expires.
-    pub(crate) fn request_connection(&mut self, request: &ConnectRequest<'_>) {
+    pub fn request_connection(&mut self, request: &ConnectRequest<'_>) {
         let is_v5 = request.version == Version::V5;
         let flag = |is_set: bool, bits: u8| if is_set { bits } else { 0 };
         let level = if is_v5 { 5 } else { 4 | flag(request.is_bridge, 0x80) };
@@ -250,12 +250,7 @@ impl Outbox {
     }
 
     /// Writes a SUBSCRIBE with one filter, since some brokers limit the number of filters in a packet.
-    pub(crate) fn request_subscription(
-        &mut self,
-        version: Version,
-        packet_id: u16,
-        wanted: BridgedFilter<'_>,
-    ) {
+    pub fn request_subscription(&mut self, version: Version, packet_id: u16, wanted: BridgedFilter<'_>) {
         const NO_LOCAL: u8 = 0b0000_0100;
         const RETAIN_AS_PUBLISHED: u8 = 0b0000_1000;
         let mut body = packet_id.to_be_bytes().to_vec();
@@ -269,7 +264,7 @@ impl Outbox {
         self.packet(0x82, &body);
     }
 
-    pub(crate) fn request_pong(&mut self) {
+    pub fn request_pong(&mut self) {
         self.packet(0xC0, &[]);
     }
 }
@@ -307,7 +302,7 @@ mod tests {
             assert_eq!((connect.client_id, connect.keep_alive, connect.starts_clean), ("house", 7, false));
             assert_eq!((connect.user, connect.password), (Some("ann"), Some(&b"secret"[..])));
             let will = connect.will.unwrap();
-            assert_eq!((will.topic, will.retain, will.qos), ("state", true, Quality::AtLeastOnce));
+            assert_eq!((will.topic, will.retain, will.qos), ("state", true, QoS::AtLeastOnce));
         }
     }
 
@@ -335,7 +330,7 @@ mod tests {
             code: 0,
             has_session: true,
             receive_maximum: 5,
-            qos_max: Quality::AtLeastOnce,
+            qos_max: QoS::AtLeastOnce,
             can_retain: false,
             packet_bytes_max: 256,
             keep_alive_secs: Some(30),

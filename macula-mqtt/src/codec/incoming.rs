@@ -5,11 +5,11 @@ use bytes::Bytes;
 use super::fields::Fields;
 use super::properties::{Properties, allowed};
 use super::{Fault, Frame, Reason, Version, qos_of};
-use crate::session::Quality;
+use crate::QoS;
 
 /// A decoded packet. Strings borrow from the frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Incoming<'a> {
+pub enum Incoming<'a> {
     Connect(Box<Connect<'a>>),
     Publish(Box<Publish<'a>>),
     Puback(Acknowledgement),
@@ -26,76 +26,76 @@ pub(crate) enum Incoming<'a> {
 
 /// A CONNECT packet (section 3.1).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Connect<'a> {
-    pub(crate) version: Version,
+pub struct Connect<'a> {
+    pub version: Version,
     /// Whether the client is a bridging broker, which implies Retain As Published and No Local.
-    pub(crate) is_bridge: bool,
-    pub(crate) starts_clean: bool,
+    pub is_bridge: bool,
+    pub starts_clean: bool,
     /// Keep Alive in seconds; 0 disables it.
-    pub(crate) keep_alive: u16,
-    pub(crate) client_id: &'a str,
-    pub(crate) will: Option<Will<'a>>,
-    pub(crate) user: Option<&'a str>,
-    pub(crate) password: Option<&'a [u8]>,
-    pub(crate) properties: Properties<'a>,
+    pub keep_alive: u16,
+    pub client_id: &'a str,
+    pub will: Option<Will<'a>>,
+    pub user: Option<&'a str>,
+    pub password: Option<&'a [u8]>,
+    pub properties: Properties<'a>,
 }
 
 /// A Will Message, which is published if the connection closes abnormally.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Will<'a> {
-    pub(crate) topic: &'a str,
-    pub(crate) payload: &'a [u8],
-    pub(crate) qos: Quality,
-    pub(crate) retain: bool,
-    pub(crate) properties: Properties<'a>,
+pub struct Will<'a> {
+    pub topic: &'a str,
+    pub payload: &'a [u8],
+    pub qos: QoS,
+    pub retain: bool,
+    pub properties: Properties<'a>,
 }
 
 /// A PUBLISH packet (section 3.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Publish<'a> {
-    pub(crate) topic: &'a str,
-    pub(crate) payload: Bytes,
+pub struct Publish<'a> {
+    pub topic: &'a str,
+    pub payload: Bytes,
     /// Whether the payload was truncated because the packet is too large.
-    pub(crate) is_cut: bool,
+    pub is_cut: bool,
     /// The DUP flag.
-    pub(crate) is_repeated: bool,
-    pub(crate) qos: Quality,
-    pub(crate) retain: bool,
+    pub dup: bool,
+    pub qos: QoS,
+    pub retain: bool,
     /// Packet Identifier; 0 at QoS 0.
-    pub(crate) packet_id: u16,
-    pub(crate) properties: Properties<'a>,
+    pub packet_id: u16,
+    pub properties: Properties<'a>,
 }
 
 /// PUBACK, PUBREC, PUBREL or PUBCOMP (sections 3.4 to 3.7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Acknowledgement {
-    pub(crate) packet_id: u16,
+pub struct Acknowledgement {
+    pub packet_id: u16,
     /// Whether the Reason Code indicates failure.
-    pub(crate) is_refusal: bool,
+    pub is_refusal: bool,
 }
 
 /// A SUBSCRIBE packet (section 3.8).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Subscribe<'a> {
-    pub(crate) packet_id: u16,
-    pub(crate) identifier: Option<u32>,
-    pub(crate) filters: Vec<SubscriptionRequest<'a>>,
+pub struct Subscribe<'a> {
+    pub packet_id: u16,
+    pub identifier: Option<u32>,
+    pub filters: Vec<SubscriptionRequest<'a>>,
 }
 
 /// A Topic Filter and its Subscription Options (section 3.8.3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SubscriptionRequest<'a> {
-    pub(crate) filter: &'a str,
-    pub(crate) qos: Quality,
-    pub(crate) no_local: bool,
+pub struct SubscriptionRequest<'a> {
+    pub filter: &'a str,
+    pub qos: QoS,
+    pub no_local: bool,
     /// Whether forwarded messages keep their RETAIN flag.
-    pub(crate) retain_as_published: bool,
-    pub(crate) retained: RetainHandling,
+    pub retain_as_published: bool,
+    pub retained: RetainHandling,
 }
 
 /// Controls whether retained messages are sent when a subscription is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RetainHandling {
+pub enum RetainHandling {
     Always,
     IfNew,
     Never,
@@ -103,17 +103,17 @@ pub(crate) enum RetainHandling {
 
 /// An UNSUBSCRIBE packet (section 3.10).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Unsubscribe<'a> {
-    pub(crate) packet_id: u16,
-    pub(crate) filters: Vec<&'a str>,
+pub struct Unsubscribe<'a> {
+    pub packet_id: u16,
+    pub filters: Vec<&'a str>,
 }
 
 /// A DISCONNECT packet (section 3.14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Disconnect {
+pub struct Disconnect {
     /// Whether the Will Message must still be published.
-    pub(crate) with_will: bool,
-    pub(crate) session_expiry: Option<u32>,
+    pub with_will: bool,
+    pub session_expiry: Option<u32>,
 }
 
 impl<'a> Incoming<'a> {
@@ -121,7 +121,7 @@ impl<'a> Incoming<'a> {
     ///
     /// # Errors
     /// Fails on a Malformed Packet or Protocol Error, including packet types that only servers send.
-    pub(crate) fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
+    pub fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
         let kind = frame.first >> 4;
         let flags = frame.first & 0x0F;
         // MQTT 3.1 allows the DUP flag on any packet.
@@ -162,7 +162,7 @@ impl<'a> Connect<'a> {
     ///
     /// # Errors
     /// Fails if it is not a valid CONNECT of a supported protocol version.
-    pub(crate) fn read(frame: &'a Frame) -> Result<Self, Fault> {
+    pub fn read(frame: &'a Frame) -> Result<Self, Fault> {
         // MQTT 3.1 ignores the flags.
         let ignored = if Self::version(frame) == Version::V31 { 0x0F } else { 0 };
         if frame.first & !ignored != 0x10 {
@@ -199,7 +199,7 @@ impl<'a> Connect<'a> {
 
 impl Connect<'_> {
     /// Returns the version in which to reject an invalid CONNECT.
-    pub(crate) fn version(frame: &Frame) -> Version {
+    pub fn version(frame: &Frame) -> Version {
         version(&mut Fields(&frame.body)).map_or(Version::V311, |(version, _)| version)
     }
 }
@@ -236,20 +236,20 @@ impl<'a> Will<'a> {
 impl<'a> Publish<'a> {
     fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
         let qos = qos_of(frame.first >> 1)?;
-        let is_repeated = frame.first & 0b1000 != 0;
-        if qos == Quality::AtMostOnce && is_repeated && version != Version::V31 {
+        let dup = frame.first & 0b1000 != 0;
+        if qos == QoS::AtMostOnce && dup && version != Version::V31 {
             return Err(Fault::malformed("DUP flag is set at QoS 0"));
         }
         let mut fields = Fields(&frame.body);
         let topic = fields.text()?;
-        let packet_id = if qos == Quality::AtMostOnce { 0 } else { fields.packet_id()? };
+        let packet_id = if qos == QoS::AtMostOnce { 0 } else { fields.packet_id()? };
         let properties = version.properties(&mut fields, allowed::PUBLISH)?;
         if properties.subscription_id.is_some() {
             return Err(Fault::protocol("PUBLISH from a client has a subscription identifier"));
         }
         let payload = frame.body.slice_ref(fields.0);
         let retain = frame.first & 1 != 0;
-        Ok(Self { topic, payload, is_cut: frame.is_cut, is_repeated, qos, retain, packet_id, properties })
+        Ok(Self { topic, payload, is_cut: frame.is_cut, dup, qos, retain, packet_id, properties })
     }
 }
 
