@@ -7,6 +7,9 @@
 //! | `$plugins.status.NODE` | register | the node's status of each plugin, as JSON |
 //!
 //! Nothing here is trusted: readers check signatures and hashes.
+//!
+//! Modules travel through shared state rather than a call to the deploying node. Its replicas are public
+//! nodes that stay online, so a site can fetch a module days after the operator's laptop has left.
 
 use std::collections::BTreeMap;
 

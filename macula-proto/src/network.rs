@@ -1,4 +1,6 @@
 //! A member's position in the network, which it publishes in a reserved tag.
+//!
+//! It is a tag rather than a field of the member, because nodes of every release forward tags unchanged.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,4 +1,7 @@
 //! Rate limiting with the generic cell rate algorithm (GCRA), which is equivalent to a token bucket.
+//!
+//! Limits that block or mute until the end of a period count in fixed windows instead: wrong passwords at the
+//! gateway, invalid certificate gossip and the membership log.
 
 use std::time::Duration;
 

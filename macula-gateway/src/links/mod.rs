@@ -11,6 +11,10 @@
 //! local messages in a durable subscription, `outbox` sends them until they are confirmed, `inbox` publishes
 //! remote ones, and `calls` forwards calls. `path` records the nodes that a message has passed, to prevent
 //! loops. `bridges` connects the same queues to an MQTT broker instead.
+//!
+//! Because a link is a client and not a member of both meshes, neither has to trust the other's authority or
+//! reveal its members, and the policy governs the link like any client. Both ends speak the protocol in
+//! `frame`, so realms, headers and calls pass unchanged.
 
 mod accept;
 mod bridges;

@@ -2,6 +2,9 @@
 //!
 //! They are sent as live messages: MQTT reserves the retain flag for new subscriptions, and clients may ignore it
 //! otherwise.
+//!
+//! When any member returns, the gateway compares the stored values and tombstones with those that its
+//! subscribers have. It reads the store instead of observing repairs, because it may not be a replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

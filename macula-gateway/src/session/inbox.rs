@@ -5,6 +5,10 @@
 //!
 //! The subscription also announces the sessions' shared subscriptions. Their messages do not pass through it:
 //! publishers store those that no member acknowledges, and retry the live delivery.
+//!
+//! Replicas learn which messages are completed from ranges of outbox positions, which needs each publisher's
+//! order. A gateway's own messages therefore also take this path if another gateway gets them, and while it
+//! restores its sessions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

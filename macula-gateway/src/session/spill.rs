@@ -10,6 +10,10 @@
 //! [copies](super::spill_copy) the spill. Duplicates are detected when a message moves to the queue.
 //!
 //! When the spill has used up its quota, or the disk is nearly full, the oldest messages of the queue make room.
+//!
+//! By default, a full session loses messages instead of refusing their publishers. Any client can leave a
+//! session on `#` behind, which would otherwise stop all QoS 1 traffic until it expires. A durable
+//! subscription is created on purpose and needs a right, so it does refuse them.
 
 use std::ops::Range;
 use std::time::Duration;

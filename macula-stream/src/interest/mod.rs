@@ -6,6 +6,9 @@
 //!                                                   ▼
 //!                                one reader per subscription ─▶ matcher
 //! ```
+//!
+//! Subscriptions are gossiped instead of being looked up in the directory, because a site must know them when
+//! it publishes on a new topic while offline.
 
 mod gossip;
 mod matcher;

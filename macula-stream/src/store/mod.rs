@@ -12,6 +12,13 @@
 //!
 //! The log also records subscriptions and cursors, so a single sync covers both a message and its deduplication
 //! state. Changes made while a sync is in progress are batched into the next one (group commit).
+//!
+//! Every message is written, but the log is synced only when a publisher or a peer waits for that, or when a
+//! backlog is a second old. If the subscribers answer promptly, the kernel decides when a write reaches the
+//! disk.
+//!
+//! The log is not a redb table, because a B-tree rewrites several pages per commit, which wears out an SD
+//! card. Here a message costs its own size in writes.
 
 mod buffer;
 mod commit;

@@ -12,6 +12,9 @@
 //!
 //! The whole exchange must complete within the handshake timeout. It counts towards the limits on half-open
 //! handshakes and on connections per source.
+//!
+//! Tickets have no field for relays. An applicant that finds another member at an issuer's address asks it
+//! for an introduction, so a ticket also works through seeds.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

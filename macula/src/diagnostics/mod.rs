@@ -2,6 +2,10 @@
 //!
 //! A running node provides them through [`Operator`]. A [`MeshInspector`] examines a mesh
 //! without joining it, and [`trace`](crate::trace) follows a single message or call.
+//!
+//! Health is evaluated on request: this module collects facts about tasks, threads, the mesh, groups and the
+//! disk, and `macula-diagnostics` turns them into findings. Layers update their counters as they work,
+//! whereas the gauges for health, groups and queues are computed when metrics are scraped.
 
 mod checkup;
 mod health;

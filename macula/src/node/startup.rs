@@ -1,4 +1,25 @@
 //! Starts a node, by default on a dedicated thread with a current-thread runtime.
+//!
+//! Handlers and subscribers run on the application's runtime. The node's own tasks are supervised:
+//!
+//! | Task | Work | Effect of a restart |
+//! |---|---|---|
+//! | `transport` | accepts and serves connections | redials; the port stays bound |
+//! | `membership` | SWIM | state is preserved |
+//! | `directory` | Kademlia | state is preserved; subscriptions and procedures are announced again |
+//! | `pubsub`, `rpc` | withdrawals, idle routes, acknowledgements | none; data does not pass through them |
+//! | `durable` | writes and forwards the outbox, gossips subscriptions | forwarders resume at their cursors |
+//! | `coordination` | session, Raft replicas, captures | reopens groups; campaigns and captures resume |
+//! | `state` | sends, compares and persists shared state; reviews the replica role | state is preserved |
+//! | `bridge` | feeds membership events to the address book and routing table | reads a new snapshot |
+//! | `network` | publishes the node's reachability and relays in its tags | publishes them again |
+//! | `advertise`, `port_mapping` | resolve advertised names; renew the router's mapping | start again |
+//! | `tunnel` | accepts tunnels over TCP | open tunnels are redialled |
+//! | `bootstrap` | dials seeds and saved peers | starts a new plan |
+//! | `policy`, `certificates` | reload their files when they change | reload them |
+//! | `multicast` | sends and receives beacons | reopens its sockets |
+//! | `notices` | gossips certificates and revocations | compares tables with its peers again |
+//! | `renewal` | renews the node's certificate and maintains the mesh files | checks them again |
 
 use std::io;
 use std::net::SocketAddr;

@@ -3,6 +3,8 @@
 //! Every partner queues all outgoing messages, and offers a procedure that is named after the broker's session.
 //! Once per round, it calls the others for their claims (see `election`) and their progress. A standby deletes the
 //! messages that have been forwarded, so it can resume where the active node stopped.
+//!
+//! The partners do not share a queue group, because that would not keep the order of messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

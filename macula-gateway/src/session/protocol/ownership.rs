@@ -10,6 +10,10 @@
 //!
 //! Both sides of a partition may have an owner, so that each can serve its clients. The higher epoch wins when
 //! they meet.
+//!
+//! A replica reports "session present" even if it cannot reach the owner. It cannot tell a dead owner from a
+//! partition, and a client that is told otherwise discards its QoS 2 state, so every failover would duplicate
+//! messages.
 
 use std::time::Duration;
 
