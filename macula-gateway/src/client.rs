@@ -1,5 +1,7 @@
 //! Authenticated clients and the registry of all connected clients.
 
+pub(crate) mod throttle;
+
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,15 +15,12 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use self::throttle::{Rate, Requesters};
 use crate::clock;
 use crate::error::{Forbidden, Revocation};
 use crate::metrics::{Protocol, Traffic};
 use crate::quota::Charge;
-use crate::throttle::{Rate, Requesters};
 use crate::users::{ClientChain, Credential, PasswordHash, Rights};
-
-/// User name of clients without credentials. Policies refer to it as `user:anonymous`.
-pub(crate) const ANONYMOUS: &str = "anonymous";
 
 /// The method by which a client authenticated.
 pub(crate) enum Authentication {

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::client_admin;
 use crate::clock;
 use crate::hub::Hub;
+use crate::links::Links;
 use crate::listen::Ports;
 use crate::quota::REFUSAL_REPORTED_FOR;
 use crate::users::{UsersError, UsersFile};
@@ -57,7 +58,7 @@ impl GatewayHooks for GatewayControl {
     }
 
     fn links(&self) -> Vec<MeshLink> {
-        self.hub.upgrade().map(|hub| hub.links.all(&hub.node)).unwrap_or_default()
+        self.hub.upgrade().map(|hub| hub.service::<Links>().all(&hub.node)).unwrap_or_default()
     }
 
     fn disconnect(&self, user: &str, client: Option<&str>, forgets: bool) -> usize {
@@ -82,7 +83,7 @@ impl GatewayHooks for GatewayControl {
 
     fn troubles(&self) -> Vec<(String, String)> {
         let Some((hub, ports)) = self.hub.upgrade().zip(self.ports.upgrade()) else { return Vec::new() };
-        let of_links = hub.links.troubles(&hub.node).into_iter().chain(hub.users.failure());
+        let of_links = hub.service::<Links>().troubles(&hub.node).into_iter().chain(hub.users.failure());
         if ports.open().is_empty() {
             return ports.troubles().into_iter().chain(of_links).collect();
         }
@@ -103,7 +104,7 @@ impl GatewayHooks for GatewayControl {
 
     fn register(&self, registry: &mut Registry) {
         let Some((hub, ports)) = self.hub.upgrade().zip(self.ports.upgrade()) else { return };
-        hub.links.register(&hub.node, registry);
+        hub.service::<Links>().register(&hub.node, registry);
         if !ports.open().is_empty() {
             hub.metrics.register(registry, |protocol| hub.clients.count(protocol), hub.sessions.dropped());
             hub.quotas.register(registry);

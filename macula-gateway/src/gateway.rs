@@ -11,8 +11,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::GatewayError;
 use crate::control::GatewayControl;
-use crate::hub::Hub;
+use crate::hub::{Hub, Service};
+use crate::links::Links;
 use crate::listen::Ports;
+use crate::mqtt::Statistics;
 
 /// Time allowed for clients to disconnect during shutdown.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -90,7 +92,13 @@ pub(crate) struct Gateway {
 impl Gateway {
     /// Restores the stored sessions and opens the listeners on the current runtime.
     pub(crate) async fn start(node: Node) -> Result<Self, GatewayError> {
-        let hub = Hub::new(node);
+        let services: Vec<Box<dyn Service>> = vec![
+            Box::<Links>::default(),
+            Box::<Statistics>::default(),
+            #[cfg(feature = "graphql")]
+            Box::<crate::http::DurableWindows>::default(),
+        ];
+        let hub = Hub::new(node, services);
         let ports = Arc::new(Ports::new(hub.clone()));
         let over = CancellationToken::new();
         hub.users.check_configured()?;

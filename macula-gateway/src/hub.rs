@@ -1,5 +1,9 @@
 //! State shared by all listeners, and client authentication.
 
+pub(crate) mod durable;
+mod publish;
+
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,19 +16,17 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::client::{ANONYMOUS, Authentication, Client, Clients, NewClient};
+use self::durable::Reservations;
+use crate::client::throttle::Rate;
+use crate::client::{Authentication, Client, Clients, NewClient};
 use crate::client_log::{Claimed, ClientLog};
-use crate::durable::Reservations;
+use crate::connection::Peer;
 use crate::error::{CertificateRejection, Revocation, SignInError};
-use crate::links::Links;
-use crate::listen::Peer;
 use crate::metrics::{Metrics, Protocol};
-use crate::mqtt::Statistics;
 use crate::offers::Offers;
 use crate::quota::Quotas;
 use crate::session::Sessions;
-use crate::throttle::Rate;
-use crate::users::{Access, ClientChain, Users};
+use crate::users::{ANONYMOUS, Access, ClientChain, Users};
 
 /// How long a sign-in waits for stored sessions to be restored. Many clients time out after 15 s.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,15 +39,13 @@ pub(crate) struct Hub {
     pub(crate) clients: Arc<Clients>,
     pub(crate) sessions: Sessions,
     pub(crate) offers: Offers,
-    pub(crate) links: Links,
+    /// The state of the protocols and links that are built on the hub.
+    services: Vec<Box<dyn Service>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Events,
     pub(crate) client_log: ClientLog,
-    pub(crate) statistics: Statistics,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) durable_reservations: Reservations,
-    #[cfg(feature = "graphql")]
-    pub(crate) graphql_windows: crate::http::DurableWindows,
     /// Wakes the consumers of durable subscriptions and shared state when the policy changes.
     pub(crate) policy_changed: Notify,
     /// Locked during [`refresh`](Self::refresh), so that no caller returns while another is still applying a
@@ -56,6 +56,12 @@ pub(crate) struct Hub {
     pub(crate) stop: CancellationToken,
     /// The open tunnels, which last until the node has closed.
     pub(crate) tunnels: TaskTracker,
+}
+
+/// State that a higher module keeps in the hub, so that all its connections can reach it.
+pub(crate) trait Service: Any + Send + Sync {
+    /// Ends all activities of a user that has lost its access.
+    fn end_user(&self, _user: &str) {}
 }
 
 /// The users and the policy that were last applied to the sessions.
@@ -85,7 +91,7 @@ struct Identity {
 }
 
 impl Hub {
-    pub(crate) fn new(node: Node) -> Arc<Self> {
+    pub(crate) fn new(node: Node, services: Vec<Box<dyn Service>>) -> Arc<Self> {
         let metrics = Arc::<Metrics>::default();
         let events = node.operator().gateway_events();
         let clients = Clients::new(Rate::of(&node.operator().config().gateway));
@@ -98,15 +104,12 @@ impl Hub {
             users,
             clients,
             offers: Offers::default(),
-            links: Links::default(),
+            services,
             metrics,
-            statistics: Statistics::default(),
             client_log: ClientLog::new(events.clone()),
             events,
             quotas,
             durable_reservations: Reservations::default(),
-            #[cfg(feature = "graphql")]
-            graphql_windows: crate::http::DurableWindows::default(),
             policy_changed: Notify::new(),
             enforced: Mutex::default(),
             started: Instant::now(),
@@ -117,6 +120,12 @@ impl Hub {
         // the restored sessions first run.
         hub.refresh();
         hub
+    }
+
+    /// Returns one of the services with which the hub was created.
+    pub(crate) fn service<S: Service>(&self) -> &S {
+        let found = self.services.iter().find_map(|service| (&**service as &dyn Any).downcast_ref());
+        found.expect("the gateway creates all services")
     }
 
     /// Authenticates a client and registers its connection.
@@ -322,7 +331,7 @@ impl Hub {
             self.delete_revoked_durables(enforced.access.as_ref(), &access);
             for user in enforced.access.iter().flat_map(Access::users) {
                 if !access.admits(user) {
-                    self.links.end(user);
+                    self.services.iter().for_each(|service| service.end_user(user));
                 }
             }
             enforced.access = Some(access);

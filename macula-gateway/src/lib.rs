@@ -17,32 +17,41 @@ mod check;
 mod client;
 mod client_admin;
 mod client_log;
+mod client_requests;
 mod clock;
+mod connection;
 mod control;
-mod durable;
+mod delivery;
 mod error;
+mod exchanges;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
+mod hash;
 mod http;
 mod hub;
 mod lazy_box;
 mod links;
 mod listen;
+mod message;
 mod metrics;
 mod mqtt;
 mod offers;
 mod progress;
+#[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "exported for the simulator"))]
+#[allow(missing_docs, reason = "hidden, and only exported for the simulator")]
+mod protocol;
 mod publish;
 mod quota;
 mod router;
 mod session;
+mod spans;
 mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod throttle;
 mod users;
+mod websocket;
 
 pub use check::check_files;
 pub use error::GatewayError;

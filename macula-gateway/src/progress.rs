@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use macula_http::Stream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, timeout_at};
-
-use crate::listen::Stream;
 
 /// The time at which bytes last arrived on a connection. Clones share it.
 #[derive(Clone, Debug)]

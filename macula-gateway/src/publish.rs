@@ -3,7 +3,8 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, OptionFuture};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use macula::authorization::Right;
 use macula::directory::DirectoryError;
 use macula::plugin::Rejection;
@@ -14,14 +15,10 @@ use macula::pubsub::{
 use macula::{Error, Name, Node, Publish};
 use macula_http::retained::CLEARED;
 use macula_mqtt::QoS;
-use tokio::task::unconstrained;
 
-use crate::client::Client;
 use crate::clock;
 use crate::error::Forbidden;
-use crate::hub::Hub;
-use crate::router::QUALITY;
-use crate::session::Session;
+use crate::message::QUALITY;
 use crate::users::Rights;
 
 /// How long a QoS 1 or 2 publish waits for subscribers to acknowledge.
@@ -29,6 +26,12 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Header that holds a message's expiry as Unix time in seconds.
 pub(crate) const EXPIRES: &str = "mqtt-expires";
+
+/// The session from which a message comes.
+pub(crate) trait Publisher: Send + Sync {
+    /// Records a message that the session publishes, if a `no_local` subscription has to filter it out.
+    fn publishes(&self, topic: &Name, payload: &Bytes);
+}
 
 /// A client's message, ready to publish.
 #[derive(Debug, Clone)]
@@ -42,7 +45,7 @@ pub(crate) struct Outgoing {
     /// Above QoS 0, publishing waits up to [`ACK_TIMEOUT`] for all subscribers to acknowledge.
     pub(crate) quality: QoS,
     /// The publishing session, whose `no_local` subscriptions skip the message.
-    pub(crate) session: Option<Weak<Session>>,
+    pub(crate) session: Option<Weak<dyn Publisher>>,
     /// The message's slot in its client's publish order.
     pub(crate) turn: Turn,
 }
@@ -67,6 +70,24 @@ impl Outgoing {
         let verdict =
             node.operator().plugins()?.validate(rights.user(), &self.topic, &self.payload, self.retain)?;
         rights.allows(Right::Publish, self.topic.as_str()).then_some(verdict)
+    }
+}
+
+/// A message that is published when a client disconnects unexpectedly.
+#[derive(Debug, Clone)]
+pub(crate) struct Will {
+    pub(crate) message: Outgoing,
+    /// Delay after the connection ends, capped by the session's expiry. Reconnecting in time cancels the will.
+    pub(crate) delay: Duration,
+    /// Whether the will was read from disk or from another gateway, and so is only due after a gateway has failed.
+    pub(crate) is_inherited: bool,
+}
+
+impl Will {
+    /// Assigns a unique id, so that the will is delivered once even if several gateways publish it.
+    pub(crate) fn named(mut self) -> Self {
+        self.message.payload = self.message.payload.id(&format!("will-{:x}", rand::random::<u128>()));
+        self
     }
 }
 
@@ -152,47 +173,6 @@ impl PublishFailure {
                 )
         )
     }
-}
-
-impl Hub {
-    /// Publishes a client's message.
-    pub(crate) async fn publish(
-        &self,
-        client: &Client,
-        message: Outgoing,
-    ) -> Result<Reached, PublishFailure> {
-        admit(&self.node, client, &message).await.inspect_err(|_| client.count_refusal())?;
-        publish(&self.node, client.rights(), message, None).await.inspect_err(|_| client.count_refusal())
-    }
-
-    /// Like [`publish`](Self::publish), but does not wait for unreachable nodes; see [`Sessions::publish`].
-    ///
-    /// [`Sessions::publish`]: crate::session::Sessions::publish
-    pub(crate) async fn publish_local_first(
-        &self,
-        client: &Client,
-        message: Outgoing,
-    ) -> Result<Reached, PublishFailure> {
-        admit(&self.node, client, &message).await.inspect_err(|_| client.count_refusal())?;
-        self.sessions.publish(client.rights(), message).await.inspect_err(|_| client.count_refusal())
-    }
-}
-
-/// Checks a message against its client's access and the plugins. Messages pass in the order of their first poll.
-async fn admit(node: &Node, client: &Client, message: &Outgoing) -> Result<(), PublishFailure> {
-    client.count_in(message.payload.bytes.len());
-    client.check_access(Right::Publish, message.topic.as_str())?;
-    let validation = message.validation(node, client.rights());
-    if validation.is_none() && client.validating.try_lock().is_ok() {
-        return Ok(());
-    }
-    // Boxed, since few messages get here.
-    Box::pin(async move {
-        // A yield for fairness would cost the message its place in the queue.
-        let _in_order = unconstrained(client.validating.lock()).await;
-        Ok(OptionFuture::from(validation).await.unwrap_or(Ok(()))?)
-    })
-    .await
 }
 
 /// Publishes a message with a user's rights. With `on_miss`, this is [local first](Publish::local_first).

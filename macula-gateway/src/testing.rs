@@ -28,24 +28,28 @@
 
 pub mod probe;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use macula::testing::MemoryNetwork;
 use macula::{Node, NodeBuilder, NodeId, WeakNode};
 use macula_proto::erase::boxed;
 use tokio::io::{DuplexStream, duplex};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+use crate::connection::Peer;
 use crate::gateway::Gateway;
 use crate::hub::Hub;
-use crate::listen::Peer;
 use crate::mqtt;
 use crate::progress::Progress;
+
+/// The state machines of replication, for the simulator.
 #[doc(hidden)]
-pub use crate::session::protocol;
+pub mod protocol {
+    pub use crate::protocol::*;
+}
 
 /// Capacity of a client's connection in each direction.
 const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;
@@ -53,16 +57,6 @@ const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;
 /// Time allowed for gateways to discover each other, and the interval at which that is checked.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const DISCOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-thread_local! {
-    /// The readings of both clocks when this thread created its first [`TestMesh`].
-    static START: OnceCell<(SystemTime, Instant)> = const { OnceCell::new() };
-}
-
-/// Returns the wall-clock time according to tokio's clock, if this thread has created a [`TestMesh`].
-pub(crate) fn simulated_time() -> Option<SystemTime> {
-    START.with(|start| start.get().map(|(wall, instant)| *wall + instant.elapsed()))
-}
 
 /// A mesh on an in-memory network. Its methods panic if a node or gateway fails to start.
 #[derive(Debug)]
@@ -80,7 +74,7 @@ impl Default for TestMesh {
 impl TestMesh {
     /// Creates an empty mesh. `seed` determines the network's random delays and losses.
     pub fn new(seed: u64) -> Self {
-        START.with(|start| _ = start.set((SystemTime::now(), Instant::now())));
+        crate::clock::simulate();
         Self { network: MemoryNetwork::new(seed), nodes: RefCell::default() }
     }
 

@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 
 use crate::client::Client;
-use crate::durable::{check_rights, may_read};
 use crate::hub::Hub;
+use crate::hub::durable::{check_rights, may_read};
 
 /// Number and total size of one subscription's unacknowledged messages at which delivery pauses.
 const WINDOW_MESSAGES: usize = 1_000;

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::content::JsonPayload;
 use super::request::{Request, pattern};
-use crate::durable::{check_rights, may_read};
-use crate::router::is_shown;
+use crate::hub::durable::{check_rights, may_read};
+use crate::message::is_shown;
 
 /// Options for pulling messages.
 #[derive(Debug, Deserialize, JsonSchema)]

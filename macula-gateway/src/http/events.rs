@@ -24,7 +24,8 @@ use super::request::Request;
 use super::session::{self, ResumePoint, SESSION_EXPIRY, Session};
 use super::topics::TopicValue;
 use crate::client::Client;
-use crate::session::{Attached, Promise, RetainedWanted};
+use crate::delivery::RetainedWanted;
+use crate::session::{Attached, Promise};
 
 /// Idle time after which a comment is sent, so that both sides detect a broken connection.
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);

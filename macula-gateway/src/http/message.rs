@@ -7,8 +7,8 @@ use macula::pubsub::spelling::{Spelling, readable};
 
 use super::content::JsonPayload;
 use super::topics::TopicValue;
-use crate::router::{Form, Routed};
-use crate::session::Delivery;
+use crate::delivery::Delivery;
+use crate::message::{Form, Routed};
 
 /// Returns the JSON fields of the topic and payload, without braces. With the readable topic, they are encoded
 /// once per message.

@@ -29,13 +29,12 @@ use std::sync::Arc;
 use axum::{Extension, Router};
 use macula_http::serve_http;
 
+use crate::connection::Connection;
 use crate::hub::Hub;
-use crate::listen::Connection;
 use upgraded::Upgrades;
 
 #[cfg(feature = "graphql")]
 pub(crate) use graphql::DurableWindows;
-pub(crate) use socket::{WebSocket, link_config};
 
 /// Serves a connection on the `gateway.http` listener until it closes.
 pub(crate) async fn serve(hub: Arc<Hub>, connection: Connection) {

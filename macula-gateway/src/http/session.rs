@@ -10,8 +10,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::request;
 use crate::client::Client;
+use crate::delivery::{RetainedWanted, SessionName, Wanted};
 use crate::hub::Hub;
-use crate::session::{Attached, Promise, RetainedWanted, SessionName, SessionOptions, Wanted};
+use crate::session::{Attached, Promise, SessionOptions};
 
 /// How long a session is kept after its client disconnects.
 pub(super) const SESSION_EXPIRY: Duration = Duration::from_secs(60);

@@ -23,9 +23,9 @@ use super::events::{self, Subscribe};
 use super::request::{Request, pattern};
 use crate::client::Client;
 use crate::hub::Hub;
+use crate::message::is_shown;
 use crate::mqtt::is_reserved;
 use crate::publish::{Outgoing, Reached};
-use crate::router::is_shown;
 
 /// Options for publishing a message.
 #[derive(Debug, Default, Deserialize, JsonSchema)]

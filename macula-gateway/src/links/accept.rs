@@ -23,11 +23,12 @@ use super::permit::Permit;
 use super::status::Status;
 use super::subscriptions;
 use super::wire::Wire;
-use crate::client::{ANONYMOUS, Client};
-use crate::http::WebSocket;
+use crate::client::Client;
 use crate::hub::Hub;
+use crate::links::Links;
 use crate::progress::Progress;
-use crate::users::Credential;
+use crate::users::{ANONYMOUS, Credential};
+use crate::websocket::WebSocket;
 
 /// Time allowed for the dialling side to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
@@ -92,7 +93,7 @@ pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket
         return;
     };
     if hello.is_removed {
-        hub.links.accepted.remove(&hub, &subscription_name(&client, &hello)).await;
+        hub.service::<Links>().accepted.remove(&hub, &subscription_name(&client, &hello)).await;
         wire.writer.refuse("the link was removed".into()).await;
         return;
     }
@@ -108,7 +109,7 @@ pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket
     };
     let (over, is_over) = oneshot::channel();
     let arrival = IncomingConnection { client, hello, wire, over };
-    if let Err((mut wire, why)) = hub.links.accepted.attach(&hub, request, arrival).await {
+    if let Err((mut wire, why)) = hub.service::<Links>().accepted.attach(&hub, request, arrival).await {
         wire.writer.refuse(why).await;
     }
     // Completes when the link drops the sender.
@@ -381,7 +382,7 @@ async fn expire(
     link: &LinkContext,
     arriving: &mut mpsc::Receiver<IncomingConnection>,
 ) -> Option<IncomingConnection> {
-    let _changing = link.hub.links.accepted.changing.lock().await;
+    let _changing = link.hub.service::<Links>().accepted.changing.lock().await;
     let arrival = arriving.try_recv().ok();
     if arrival.is_none() && !arriving.is_closed() {
         arriving.close();

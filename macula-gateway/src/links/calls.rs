@@ -10,9 +10,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::frame::{Frame, LinkCall, LinkFailure, LinkReply};
-use super::path::{self, LocalMarks, Mark, Path};
+use super::path::{LocalMarks, Mark, Path};
 use super::status::Status;
 use crate::hub::Hub;
+use crate::message::LINK_HEADER;
 use crate::offers::{IncomingCall, Offer};
 
 /// Maximum number of concurrent calls from the peer. Further ones are refused.
@@ -101,7 +102,7 @@ impl Calls {
     /// Converts a local call for forwarding, or fails it if it has crossed too many links.
     fn forward(&mut self, IncomingCall { call, mut answer }: IncomingCall) -> Option<LinkCall> {
         let path =
-            call.headers.get(path::HEADER).map(|header| Path::read(header.as_bytes())).unwrap_or_default();
+            call.headers.get(LINK_HEADER).map(|header| Path::read(header.as_bytes())).unwrap_or_default();
         let path = path.and(Mark::of(&call.caller, &self.realm));
         let Some((procedure, path)) = self.procedures.used.get(&call.procedure).zip(path) else {
             let _ = answer.send(Err(HandlerError::new("the call crossed too many links")));
@@ -126,7 +127,7 @@ impl Calls {
         }));
         let timeout_ms = u64::try_from(call.remaining().as_millis()).unwrap_or(u64::MAX);
         let Call { payload, content_type, mut headers, .. } = call;
-        headers.insert(path::HEADER.into(), path.header());
+        headers.insert(LINK_HEADER.into(), path.header());
         Some(LinkCall { number, procedure: procedure.clone(), payload, content_type, headers, timeout_ms })
     }
 
@@ -159,7 +160,7 @@ impl Calls {
             return refused("too many calls are in flight on the link");
         }
         let path =
-            called.headers.get(path::HEADER).map(|header| Path::read(header.as_bytes())).unwrap_or_default();
+            called.headers.get(LINK_HEADER).map(|header| Path::read(header.as_bytes())).unwrap_or_default();
         if self.home.has_seen(&path) {
             return refused(
                 "the call looped back to its own mesh because no other mesh provides the procedure",

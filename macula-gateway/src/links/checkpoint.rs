@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::endpoint::LinkContext;
-use crate::router::hash;
+use crate::hash::hash;
 
 /// A position in the peer's message sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,10 +26,10 @@ use super::permit::Permit;
 use super::status::Status;
 use super::wire::Wire;
 use super::{subscriptions, tls};
-use crate::http::link_config;
+use crate::hash::hash;
 use crate::hub::Hub;
 use crate::progress::Progress;
-use crate::router::hash;
+use crate::websocket::link_config;
 
 /// Timeout for connecting and exchanging hellos.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(15);

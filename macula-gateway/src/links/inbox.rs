@@ -26,8 +26,9 @@ use tokio::time::{Instant, sleep_until};
 use super::checkpoint::{Checkpoint, CheckpointFile};
 use super::endpoint::LinkContext;
 use super::frame::LinkMessage;
-use super::path::{self, LocalMarks, Path, Stamp};
+use super::path::{LocalMarks, Path, Stamp};
 use super::subscriptions;
+use crate::message::LINK_HEADER;
 use crate::publish::{PublishFailure, send};
 
 /// Delay before publishing resumes after a temporary failure.
@@ -174,7 +175,7 @@ impl Inbox {
             return (!self.unfinished.contains(&number)).then_some((number, true));
         }
         self.last_number = number;
-        let path = message.headers.iter().find(|header| header.name == path::HEADER);
+        let path = message.headers.iter().find(|header| header.name == LINK_HEADER);
         let path = path.map(|header| Path::read(&header.value)).unwrap_or_default();
         on_path(&path);
         let Some(topic) = self.local_topic(&message.topic) else {
@@ -434,7 +435,7 @@ impl Importer {
         let mut payload =
             Payload::new(Bytes::copy_from_slice(&message.payload)).content_type(&message.content_type);
         for header in &message.headers {
-            let is_path = header.name == path::HEADER;
+            let is_path = header.name == LINK_HEADER;
             let value = if is_path { self.stamp.append_to(&header.value) } else { header.value.clone() };
             payload = payload.header(&header.name, value);
         }
@@ -449,7 +450,7 @@ impl Importer {
     /// there is no local value, or if the local value has crossed at least as many links.
     async fn is_better_value(&self, topic: &Name, payload: &Payload) -> Result<bool, Error> {
         let links = |payload: &Payload| {
-            payload.headers.get(path::HEADER).map_or(0, |path| Path::read(path).marks().len())
+            payload.headers.get(LINK_HEADER).map_or(0, |path| Path::read(path).marks().len())
         };
         let current = self.retained(topic).await?;
         Ok(current.is_none_or(|current| current.bytes != payload.bytes && links(&current) >= links(payload)))

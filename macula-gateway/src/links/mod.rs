@@ -54,13 +54,12 @@ use tokio::task::JoinSet;
 pub(crate) use accept::accept;
 pub use bridges::download::{RetainedMessage, RetainedMessages, download_retained};
 pub(crate) use file::warnings;
-pub(crate) use path::HEADER;
 
 use self::accept::Accepted;
 use self::bridges::RunningBridge;
 use self::file::{Link, LinksFile};
 use self::status::Status;
-use crate::hub::Hub;
+use crate::hub::{Hub, Service};
 use crate::users::FileStamp;
 
 /// All links of a gateway.
@@ -111,17 +110,18 @@ impl Dialled {
     }
 }
 
+impl Service for Links {
+    fn end_user(&self, user: &str) {
+        self.accepted.end(user);
+    }
+}
+
 impl Links {
     /// Returns the status of all dialled links, bridges and accepted links.
     pub(crate) fn all(&self, node: &Node) -> Vec<MeshLink> {
         let dialled = self.dialled.lock();
         let dialled = dialled.statuses().map(|status| status.info());
         dialled.chain(self.accepted.all(node)).collect()
-    }
-
-    /// Closes the accepted links of a removed user.
-    pub(crate) fn end(&self, user: &str) {
-        self.accepted.end(user);
     }
 
     /// Registers the metrics of all links.
@@ -189,8 +189,8 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
     let own = || Some(hub.node.operator().data_dir()?.join("links.toml")).filter(|path| path.exists());
     let file = configured.or_else(own);
     let cleaning = hub.clone();
-    tokio::spawn(boxed(async move { cleaning.links.accepted.delete_obsolete(&cleaning).await }));
-    let mut dialled = hub.links.dialled.lock();
+    tokio::spawn(boxed(async move { cleaning.service::<Links>().accepted.delete_obsolete(&cleaning).await }));
+    let mut dialled = hub.service::<Links>().dialled.lock();
     let needed = dialled.links.values().flat_map(|entry| &entry.link.files);
     let needed = needed.chain(dialled.bridges.iter().flat_map(|entry| &entry.bridge.files));
     let stamps: Vec<FileStamp> = file.iter().chain(needed).map(|path| FileStamp::of(path)).collect();

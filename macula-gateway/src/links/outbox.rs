@@ -25,11 +25,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::endpoint::LinkContext;
 use super::frame::{Header, Hello, LinkMessage};
-use super::path::{self, Mark, Path, Stamp};
+use super::path::{Mark, Path, Stamp};
 use super::progress::SharedProgress;
 use super::snapshot::Snapshot;
 use super::source::{BATCH, Source, Unconfirmed};
 use super::subscriptions;
+use crate::message::LINK_HEADER;
 
 /// Maximum number of unconfirmed messages in flight. The last batch may exceed it.
 pub(super) const SENT_MAX: usize = 4_096;
@@ -535,7 +536,7 @@ async fn is_without_value(link: Arc<LinkContext>, topic: Name) -> bool {
 
 /// Returns a message's path including its local publisher, or `None` if that is too long.
 fn path_of(message: &Message, realm: &Realm) -> Option<Path> {
-    let path = message.headers.get(path::HEADER).map(|header| Path::read(header)).unwrap_or_default();
+    let path = message.headers.get(LINK_HEADER).map(|header| Path::read(header)).unwrap_or_default();
     path.and(Mark::of(&message.publisher, realm))
 }
 
@@ -544,11 +545,11 @@ fn headers(held: &Unconfirmed, path: &Path, is_echo: bool) -> Vec<Header> {
     let message = &held.message;
     // Give echoes a new id. The remote mesh has already seen the original id and would drop them as duplicates.
     let keeps_id = message.id().is_some() && !is_echo;
-    let is_copied = |name: &str| name != path::HEADER && (keeps_id || name != MESSAGE_ID);
+    let is_copied = |name: &str| name != LINK_HEADER && (keeps_id || name != MESSAGE_ID);
     let copied = message.headers.iter().filter(|(name, _)| is_copied(name));
     let mut headers: Vec<Header> =
         copied.map(|(name, value)| Header { name: name.into(), value: value.clone() }).collect();
-    headers.push(Header { name: path::HEADER.into(), value: path.header().into() });
+    headers.push(Header { name: LINK_HEADER.into(), value: path.header().into() });
     if !keeps_id {
         headers.push(Header { name: MESSAGE_ID.into(), value: message_id(held).into() });
     }

@@ -12,10 +12,8 @@ use macula::{Member, Node, NodeId, Realm};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
-use crate::router::hash;
-
-/// The header that carries the path.
-pub(crate) const HEADER: &str = "macula-link";
+use crate::hash::hash;
+use crate::message::LINK_HEADER;
 
 /// Maximum number of links that a message may cross.
 const LINKS_MAX: usize = 8;
@@ -85,7 +83,7 @@ impl Stamp {
 
     /// Returns whether a message with these headers entered through this link.
     pub(super) fn is_on(&self, headers: &Headers) -> bool {
-        headers.get(HEADER).is_some_and(|header| header.ends_with(self.0.as_bytes()))
+        headers.get(LINK_HEADER).is_some_and(|header| header.ends_with(self.0.as_bytes()))
     }
 }
 

@@ -12,8 +12,8 @@ use macula::pubsub::durable::OutboxPosition;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::router::hash;
-use crate::session::{Span, Spans};
+use crate::hash::hash;
+use crate::spans::{Span, Spans};
 
 /// Number of sources at which a [`SpanTracker`] starts over.
 const SOURCES_MAX: usize = 4_096;

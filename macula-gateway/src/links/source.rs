@@ -18,7 +18,7 @@ use super::path::Stamp;
 use super::progress::SpanTracker;
 use super::status::SubscriptionRef;
 use super::{older, subscriptions};
-use crate::session::Span;
+use crate::spans::Span;
 
 /// Maximum number of messages fetched at a time.
 pub(super) const BATCH: usize = 256;

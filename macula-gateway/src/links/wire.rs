@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::frame::{Frame, LinkMessage};
-use crate::http::WebSocket;
 use crate::progress::Progress;
+use crate::websocket::WebSocket;
 
 /// Interval at which both ends send a heartbeat.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -156,11 +156,10 @@ fn first<T>(all: &mut Vec<T>, room: &mut usize, bytes: fn(&T) -> usize) -> Vec<T
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use futures_util::FutureExt as _;
     use tokio::io::{AsyncWriteExt as _, duplex};
     use tokio_tungstenite::tungstenite::protocol::Role;
-
-    use bytes::Bytes;
 
     use super::*;
     use crate::links::frame::Hello;

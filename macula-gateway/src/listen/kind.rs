@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use macula::config::ListenerKind;
 
-use super::Connection;
+use crate::connection::Connection;
 use crate::hub::Hub;
 use crate::{http, mqtt};
 

@@ -20,8 +20,9 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Connection, kind};
+use super::kind;
 use crate::GatewayError;
+use crate::connection::Connection;
 use crate::hub::Hub;
 use crate::links;
 

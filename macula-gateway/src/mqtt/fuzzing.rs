@@ -15,9 +15,9 @@ use macula_mqtt::topics;
 use tokio::time::Instant;
 
 use super::machine::{ConnectOptions, Destination, Machine, Message, Request};
+use crate::delivery::Delivery;
 use crate::fuzzing::Decoders;
-use crate::router::{Origin, Routed};
-use crate::session::Delivery;
+use crate::message::{Origin, Routed};
 
 /// Kept small so that the fuzzer reaches the oversized-packet paths.
 const PACKET_BYTES_MAX: usize = 300;

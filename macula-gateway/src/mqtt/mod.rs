@@ -22,14 +22,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use machine::is_reserved;
+use macula_http::Stream;
 use macula_mqtt::codec::{Fault, Reason};
+
 use serve::ClientConnection;
 pub(crate) use statistics::Statistics;
 use tokio::time::timeout;
 
 use crate::client_log::Claimed;
+use crate::connection::{Connection, Peer};
 use crate::hub::Hub;
-use crate::listen::{Connection, Peer, Stream};
 use crate::progress::Progress;
 use transport::Transport;
 
@@ -105,7 +107,7 @@ pub(crate) fn serve_peer(
     async move {
         let ended = match opening.await {
             Ok(served) => {
-                let _connected = hub.statistics.connect();
+                let _connected = hub.service::<Statistics>().connect();
                 served.run().await
             }
             Err(ended) => ended,

@@ -11,11 +11,12 @@ use super::serve::ClientConnection;
 use super::transport::Transport;
 use crate::client::Client;
 use crate::client_log::Claimed;
+use crate::connection::Peer;
+use crate::delivery::SessionName;
 use crate::error::SignInError;
 use crate::hub::{Hub, Login};
-use crate::listen::Peer;
 use crate::metrics::Protocol;
-use crate::session::{AttachError, Promise, SessionName, SessionOptions};
+use crate::session::{AttachError, Promise, SessionOptions};
 
 /// The packet type of CONNECT.
 const CONNECT: u8 = 1;

@@ -7,8 +7,8 @@ use macula::pubsub::Payload;
 use macula_mqtt::codec::{Properties, Version, id, put_field, put_string, put_text};
 use macula_mqtt::topics::{self, is_portable};
 
+use crate::message::{Form, Routed};
 use crate::publish::EXPIRES;
-use crate::router::{Form, Routed};
 
 /// Header for the Response Topic, in MQTT syntax.
 pub(crate) const RESPONSE_TOPIC: &str = "mqtt-response-topic";

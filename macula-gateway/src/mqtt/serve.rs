@@ -26,15 +26,16 @@ use super::machine::{
 use super::statistics::{self, Updates};
 use super::transport::{PACKET_OVERHEAD_BYTES, Transport};
 use crate::client::Client;
+use crate::client::throttle::Throttle;
 use crate::clock;
+use crate::delivery::{Delivery, RetainedWanted, Wanted};
 use crate::error::is_forbidden;
+use crate::exchanges::{Begun, Exchange};
+use crate::hash::hash;
 use crate::hub::Hub;
+use crate::message::{Origin, Routed};
 use crate::publish::{Outgoing, PublishFailure};
-use crate::router::{Origin, Routed, hash};
-use crate::session::{
-    Attached, Begun, Delivery, Exchange, Next, RetainedWanted, Session, SubscribeError, Wanted,
-};
-use crate::throttle::Throttle;
+use crate::session::{Attached, Next, Session, SubscribeError};
 
 /// Maximum number of a client's messages being published concurrently. Reading pauses at this limit.
 const WORK_MAX: usize = 64;

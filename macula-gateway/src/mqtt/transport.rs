@@ -7,11 +7,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use macula_http::Stream;
 use macula_mqtt::codec::{Fault, Frame, Framer, Outbox};
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
-use crate::listen::Stream;
 use crate::progress::Progress;
 
 /// Room for the topic and properties. A packet is truncated if it exceeds the largest payload by more than this.

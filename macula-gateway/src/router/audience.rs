@@ -7,9 +7,9 @@ use macula::pubsub::{Pattern, Trie};
 use macula::{Message, Name};
 use macula_mqtt::QoS;
 
-use super::Routed;
-use super::routed::has_retain_flag;
-use crate::session::{Incoming, Session, SessionId, Wanted};
+use super::Subscriber;
+use crate::delivery::{Incoming, SessionId, Wanted};
+use crate::message::{Routed, has_retain_flag};
 
 /// Maximum number of topics whose recipients are cached.
 const TOPICS_MAX: usize = 10_000;
@@ -20,7 +20,7 @@ const DOLLAR: &str = "-_24";
 /// The subscriptions of all sessions.
 #[derive(Default)]
 pub(super) struct Audiences {
-    trie: Trie<SessionId, (Arc<Session>, Arc<Wanted>)>,
+    trie: Trie<SessionId, (Arc<dyn Subscriber>, Arc<Wanted>)>,
     /// Recipients by topic, cleared whenever a subscription changes.
     known: HashMap<Name, Arc<[Recipient]>>,
 }
@@ -28,7 +28,7 @@ pub(super) struct Audiences {
 /// A session that receives a topic, with the merged options of its matching subscriptions.
 #[derive(Clone)]
 pub(crate) struct Recipient {
-    pub(crate) session: Arc<Session>,
+    pub(crate) session: Arc<dyn Subscriber>,
     /// Whether the session's own messages are skipped.
     pub(crate) no_local: bool,
     quality: QoS,
@@ -38,8 +38,8 @@ pub(crate) struct Recipient {
 }
 
 impl Audiences {
-    pub(super) fn add(&mut self, session: &Arc<Session>, wanted: &Arc<Wanted>) {
-        self.trie.insert(&wanted.pattern, session.id, (session.clone(), wanted.clone()));
+    pub(super) fn add(&mut self, session: &Arc<dyn Subscriber>, wanted: &Arc<Wanted>) {
+        self.trie.insert(&wanted.pattern, session.id(), (session.clone(), wanted.clone()));
         self.known.clear();
     }
 
@@ -87,7 +87,7 @@ pub(super) fn is_hidden(topic: &Name, pattern: &Pattern) -> bool {
 }
 
 impl Recipient {
-    pub(super) fn new(session: Arc<Session>, wanted: &Wanted) -> Self {
+    pub(super) fn new(session: Arc<dyn Subscriber>, wanted: &Wanted) -> Self {
         Self {
             session,
             no_local: wanted.no_local,

@@ -8,24 +8,24 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
-use data_encoding::BASE32_NOPAD;
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::{self, Pattern, SubscribeOptions};
 use macula::{Message, Name, Node, Subscription};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::Recipient;
+use super::Subscriber;
 use super::audience::is_hidden;
-use super::routed::{hash, is_for_connected};
 use super::unreadable::Offers;
-use super::{Recipient, Routed};
-use crate::session::{Delivery, GROUPS_BYTES_MAX, Incoming, Session, SessionId, Wanted};
+use crate::delivery::{Delivery, Incoming, SessionId, Wanted, mesh_group};
+use crate::hash::hash;
+use crate::message::{Routed, Share, is_for_connected};
 
-/// Number of hash bytes in the name of a queue group.
-const HASH_BYTES: usize = 20;
+/// Space for queue groups in the node's list of durable subscriptions, which must also hold the patterns.
+pub(crate) const GROUPS_BYTES_MAX: usize = 900 * 1024;
 
 /// A share name and a pattern. Groups with the same name but different patterns are independent.
 type Key = (Arc<str>, Pattern);
@@ -53,13 +53,6 @@ pub(super) struct Group {
     reservation: Mutex<Weak<Reservation>>,
     /// The task that distributes the mesh subscription's messages.
     task: OnceCell<AbortOnDropHandle<()>>,
-}
-
-/// The shared subscription through which a message was received.
-#[derive(Debug)]
-pub(super) struct Share {
-    pub(super) mesh_group: pubsub::Group,
-    local: Weak<Group>,
 }
 
 #[derive(Default)]
@@ -94,19 +87,19 @@ impl Groups {
     pub(super) async fn join(
         &self,
         name: &Arc<str>,
-        session: &Arc<Session>,
+        session: &Arc<dyn Subscriber>,
         wanted: &Wanted,
     ) -> Result<Membership, macula::Error> {
         let group = self.group((name.clone(), wanted.pattern.clone()));
-        let reservation = self.reserve(&group, session, wanted)?;
+        let reservation = self.reserve(&group, &**session, wanted)?;
         let number = group.members.lock().add(Recipient::new(session.clone(), wanted));
         let membership =
-            Membership { group: group.clone(), session: session.id, number, _reservation: reservation };
+            Membership { group: group.clone(), session: session.id(), number, _reservation: reservation };
         let begin = || async {
             let mesh_group: pubsub::Group = mesh_group(name, &wanted.pattern).parse()?;
             let options = SubscribeOptions { group: Some(mesh_group.clone()), ..SubscribeOptions::default() };
             let offers = Offers::new(self.node.clone(), mesh_group.clone());
-            let share = Arc::new(Share { mesh_group, local: Arc::downgrade(&group) });
+            let share = Arc::new(Share { mesh_group, local: Arc::<Group>::downgrade(&group) });
             let subscription =
                 self.node.operator().subscribe_partly(self.node.realm(), wanted.pattern.as_str(), options);
             let serving = serve(share, subscription.await?, offers);
@@ -121,7 +114,7 @@ impl Groups {
     fn reserve(
         &self,
         group: &Group,
-        session: &Session,
+        session: &dyn Subscriber,
         wanted: &Wanted,
     ) -> Result<Option<Arc<Reservation>>, DurableError> {
         let is_stored = self.node.operator().is_outbox_persistent();
@@ -162,19 +155,12 @@ pub(crate) fn group_key(name: &str, pattern: &Pattern) -> u64 {
     hash(&[name.as_bytes(), &[0], pattern.as_str().as_bytes()])
 }
 
-/// Returns the name of the mesh queue group for a shared subscription.
-pub(crate) fn mesh_group(name: &str, pattern: &Pattern) -> String {
-    let digest =
-        Sha256::new().chain_update(name).chain_update([0_u8]).chain_update(pattern.as_str()).finalize();
-    format!("shared.{}", BASE32_NOPAD.encode(&digest[..HASH_BYTES]).to_lowercase())
-}
-
 async fn serve(share: Arc<Share>, mut subscription: Subscription, offers: Offers) {
     while let Some(mut message) = subscription.recv().await {
         if is_hidden(&message.topic, &message.pattern) {
             continue;
         }
-        let Some(group) = share.local.upgrade() else { return message.decline() };
+        let Some(group) = local_group(&share) else { return message.decline() };
         let mut members = group.members.lock();
         if members.is_hidden_from_all(&message.topic) {
             drop(members);
@@ -185,10 +171,14 @@ async fn serve(share: Arc<Share>, mut subscription: Subscription, offers: Offers
     }
 }
 
+fn local_group(share: &Share) -> Option<Arc<Group>> {
+    share.local.upgrade()?.downcast().ok()
+}
+
 /// Redelivers an unacknowledged message to another local member. Returns `false` if none has room for it.
 pub(crate) fn redeliver(delivery: &Delivery) -> bool {
     let Delivery { message, retain, .. } = delivery;
-    let Some(group) = message.share.as_ref().and_then(|share| share.local.upgrade()) else { return false };
+    let Some(group) = message.share.as_deref().and_then(local_group) else { return false };
     let mut members = group.members.lock();
     let bytes = message.payload.bytes.len();
     let Some(recipient) = members.choose(&message.topic).filter(|it| it.session.has_room(bytes)) else {
@@ -206,7 +196,7 @@ pub(crate) fn redeliver(delivery: &Delivery) -> bool {
 impl Members {
     fn add(&mut self, recipient: Recipient) -> u64 {
         self.last_number += 1;
-        self.recipients.insert(recipient.session.id, (self.last_number, recipient));
+        self.recipients.insert(recipient.session.id(), (self.last_number, recipient));
         self.last_number
     }
 

@@ -14,7 +14,7 @@ use macula_mqtt::QoS;
 use macula_proto::UnixMillis;
 use tokio::time::Instant;
 
-use super::routed::quality_header;
+use crate::message::quality_header;
 
 /// Maximum number of topics. Further ones are not tracked until the next [reset](KnownValues::reset_if_full).
 const TOPICS_MAX: usize = 200_000;

@@ -17,8 +17,8 @@ mod groups;
 mod known_values;
 mod refresh;
 mod retained;
-mod routed;
 mod similar;
+mod subscriber;
 mod unreadable;
 
 use std::collections::BTreeMap;
@@ -40,18 +40,18 @@ use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use audience::Recipient;
-pub(crate) use groups::{group_key, mesh_group, redeliver};
+pub(crate) use groups::{GROUPS_BYTES_MAX, group_key, redeliver};
 pub(crate) use retained::RetainedValues;
-pub(crate) use routed::{CONNECTED_ONLY, Form, Origin, Position, QUALITY, Routed, hash, is_shown};
+pub(crate) use subscriber::Subscriber;
 
 use self::audience::Audiences;
 use self::cursors::Cursors;
 use self::groups::{Groups, Membership};
 use self::known_values::{KnownValues, Subscribers};
 use self::retained::LookUps;
-use self::routed::has_retain_flag;
 use self::similar::SimilarPatterns;
-use crate::session::{Session, Wanted};
+use crate::delivery::{SessionId, Wanted};
+use crate::message::{Routed, has_retain_flag};
 
 /// Number of messages routed before yielding to the connections.
 const BATCH: usize = 256;
@@ -245,11 +245,11 @@ impl Router {
     /// subscription is active.
     pub(crate) async fn subscribe(
         &self,
-        session: &Arc<Session>,
+        session: Arc<dyn Subscriber>,
         wanted: &Arc<Wanted>,
     ) -> Result<Interest, Error> {
         if let Some(group) = &wanted.group {
-            let membership = self.groups.join(group, session, wanted).await?;
+            let membership = self.groups.join(group, &session, wanted).await?;
             return Ok(Interest::Group { _membership: membership });
         }
         let wider = self.similar.lock().wider(&wanted.pattern);
@@ -290,9 +290,9 @@ impl Router {
     }
 
     /// Routes the feed's matching messages to a session, without subscribing in the mesh.
-    pub(crate) fn put(&self, session: &Arc<Session>, wanted: &Arc<Wanted>) {
+    pub(crate) fn put(&self, session: Arc<dyn Subscriber>, wanted: &Arc<Wanted>) {
         if wanted.group.is_none() {
-            self.audiences.lock().add(session, wanted);
+            self.audiences.lock().add(&session, wanted);
         }
     }
 
@@ -312,12 +312,12 @@ impl Router {
     }
 
     /// Removes a session's subscription.
-    pub(crate) fn unsubscribe(&self, session: &Session, wanted: &Wanted, interest: Option<Interest>) {
+    pub(crate) fn unsubscribe(&self, session: SessionId, wanted: &Wanted, interest: Option<Interest>) {
         if wanted.group.is_some() {
             self.group_left.notify_one();
             return;
         }
-        self.audiences.lock().remove(session.id, &wanted.pattern);
+        self.audiences.lock().remove(session, &wanted.pattern);
         if let Some(Interest::Plain { pattern, cell }) = interest {
             drop(cell);
             self.forget(&pattern);
@@ -341,7 +341,7 @@ impl Router {
 }
 
 /// Returns a congested session, if any. The message stays in the durable subscription until that session has room.
-fn congested<'a>(audience: &'a [Recipient], message: &Message) -> Option<&'a Session> {
+fn congested<'a>(audience: &'a [Recipient], message: &Message) -> Option<&'a dyn Subscriber> {
     let mut sessions = audience.iter().filter(|it| it.is_reliable()).map(|recipient| &*recipient.session);
     sessions.find(|session| session.is_congested(message.payload.len()) && session.may_read(&message.topic))
 }

@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::Routed;
 use super::audience::is_hidden;
 use super::known_values::KnownValues;
+use crate::message::Routed;
 
 /// Retained values, sorted by topic.
 #[derive(Debug, Default)]

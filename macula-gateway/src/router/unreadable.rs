@@ -8,7 +8,7 @@ use macula::{Message, Node, Publish};
 use macula_proto::erase::boxed;
 use tokio::sync::Semaphore;
 
-use super::{QUALITY, Routed};
+use crate::message::{QUALITY, Routed};
 
 /// Maximum number of one group's messages that are offered concurrently.
 const OFFERS_MAX: usize = 4_096;

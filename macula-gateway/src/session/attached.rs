@@ -13,8 +13,10 @@ use tokio::task::JoinHandle;
 
 use super::sessions::Sessions;
 use super::state::{Attachment, Session, State};
-use super::subscriptions::{Place, Subscribed};
-use super::{Begun, Delivery, Exchange, Promise, RetainedWanted, SubscribeError, Wanted, Withdrawn};
+use super::subscriptions::Subscribed;
+use super::{Promise, SubscribeError, Withdrawn};
+use crate::delivery::{Delivery, Place, RetainedWanted, Wanted};
+use crate::exchanges::{Begun, Exchange};
 use crate::router::Interest;
 
 /// Maximum number of subscriptions per session.
@@ -103,7 +105,7 @@ impl Attached {
     pub(crate) async fn subscribe(&self, wanted: Wanted) -> Result<(), SubscribeError> {
         let wanted = Arc::new(wanted);
         self.may_subscribe(&wanted.place())?;
-        let interest = self.sessions.router().subscribe(&self.session, &wanted).await?;
+        let interest = self.sessions.router().subscribe(self.session.clone(), &wanted).await?;
         let start = self.subscribed(wanted.clone(), interest)?;
         let retained = async {
             if let Some(start) = start {
@@ -157,7 +159,7 @@ impl Attached {
         let mut state = match allowed.and_then(|()| self.state().ok_or(SubscribeError::Displaced)) {
             Ok(state) => state,
             Err(error) => {
-                self.sessions.router().unsubscribe(&self.session, &wanted, Some(interest));
+                self.sessions.router().unsubscribe(self.session.id, &wanted, Some(interest));
                 return Err(error);
             }
         };
@@ -198,7 +200,7 @@ impl Attached {
         let Some(Subscribed { wanted, interest, .. }) = state.unsubscribe(&place) else { return false };
         state.notify_subscription(&wanted, true);
         drop(state);
-        self.sessions.router().unsubscribe(&self.session, &wanted, interest);
+        self.sessions.router().unsubscribe(self.session.id, &wanted, interest);
         true
     }
 

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use macula_mqtt::QoS;
 
-use super::{Delivery, Spans};
-use crate::router::Routed;
+use crate::delivery::Delivery;
+use crate::message::Routed;
 use crate::session::replication::Snapshot;
+use crate::spans::Spans;
 use crate::store::SavedDelivery;
 
 /// The result of merging snapshots.
@@ -144,8 +145,8 @@ mod tests {
     use macula::pubsub::Payload;
 
     use super::*;
-    use crate::router::{Origin, Position};
-    use crate::session::Span;
+    use crate::message::{Origin, Position};
+    use crate::spans::Span;
     use crate::store::SavedSession;
 
     fn delivery(topic: &str, sequence: u64) -> Delivery {

@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use macula::pubsub::{Group, Pattern};
 
+use crate::router::GROUPS_BYTES_MAX;
+
 /// Number of patterns above which similar ones are merged.
 const PATTERNS_MAX: usize = 128;
-
-/// Space for queue groups in the node's list of durable subscriptions, which must also hold the patterns.
-pub(crate) const GROUPS_BYTES_MAX: usize = 900 * 1024;
 
 /// Upper bound on the encoded size of a queue group, without its name and pattern.
 const GROUP_OVERHEAD_BYTES: usize = 8;

@@ -18,10 +18,10 @@ use macula_proto::erase::boxed;
 use super::sessions::Sessions;
 use super::start::{Held, StartId};
 use super::state::{Session, State};
-use super::subscriptions::Place;
-use super::{RetainedWanted, Wanted};
+use crate::delivery::{Place, RetainedWanted, Wanted};
 use crate::lazy_box::Empty;
-use crate::router::{RetainedValues, Routed};
+use crate::message::Routed;
+use crate::router::RetainedValues;
 
 /// Size of the unacknowledged retained values at which no further one is loaded.
 const UNACKNOWLEDGED_BYTES_MAX: usize = 4 << 20;
@@ -54,12 +54,6 @@ impl DeferredValues {
     /// Removes a value, and returns whether it was still pending.
     fn remove(&mut self, pattern: &Pattern, topic: &Name) -> bool {
         self.by_pattern.get_mut(pattern).is_some_and(|values| values.remove(topic).is_some())
-    }
-}
-
-impl Wanted {
-    pub(crate) fn is_unfinished(&self) -> bool {
-        self.retained == RetainedWanted::Unfinished
     }
 }
 

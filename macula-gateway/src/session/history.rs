@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::spans::{Span, Spans};
-use crate::router::Position;
+use crate::message::Position;
+use crate::spans::{Span, Spans};
 use crate::store::{DONE_MAX, Done};
 
 /// Maximum number of sources with an open span. Exceeding it closes all of them.
@@ -15,7 +15,7 @@ const OPEN_MAX: usize = 4_096;
 /// The messages of one session.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// [Keys](crate::router::Routed::key) of the queued and unacknowledged messages.
+    /// [Keys](crate::message::Routed::key) of the queued and unacknowledged messages.
     present: BTreeSet<u64>,
     /// Keys of the last [`DONE_MAX`] completed messages.
     done: VecDeque<u64>,

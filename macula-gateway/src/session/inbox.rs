@@ -22,10 +22,10 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use super::Wanted;
 use super::cover::{cover, fit_groups, group_bytes, includes};
 use super::sessions::Sessions;
 use super::state::{Session, State};
+use crate::delivery::Wanted;
 
 /// Interval at which unused patterns are removed and the sessions' progress is written to disk.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use super::replication::Snapshot;
 use super::state::State;
 use super::subscriptions::Changes;
 use super::unreleased::unreleased;
-use super::{Delivery, Incoming};
+use crate::delivery::{Delivery, Incoming};
 use crate::store::{DONE_MAX, SavedDelivery};
 
 impl State {

@@ -18,14 +18,15 @@
 //!     ├ Wills               wills.rs          wills that are being published
 //!     ├ Sequences           sequences.rs      publishing order across connections
 //!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
-//!     ├ Replication         replication/      requests between gateways; protocol/ has the state machines
+//!     ├ Replication         replication/      requests between gateways; ../protocol has the state machines
 //!     └ Session             state.rs          one session and its incoming messages
 //!         │                 subscriptions.rs  its subscriptions
+//!         │                 roles.rs          its interfaces to the router, the store and publishers
 //!         ├ Queue           queue.rs          pending and unacknowledged deliveries
-//!         │   ├ History     history.rs        duplicate detection; spans.rs stores ranges of positions
+//!         │   ├ History     history.rs        duplicate detection
 //!         │   └ Occupancy   occupancy.rs      memory accounting
 //!         ├ Spill           spill.rs          the rest of a long queue, on disk
-//!         ├ Exchanges       exchanges.rs      QoS 2 messages from the client
+//!         ├ Exchanges       ../exchanges.rs   QoS 2 messages from the client
 //!         ├ Starts          start.rs          subscriptions that wait for retained values
 //!         ├ DeferredValues  deferred.rs       large retained values that remain to be loaded
 //!         ├ Ownership       takeover.rs       changes of owner
@@ -46,26 +47,22 @@ mod attached;
 mod combine;
 mod cover;
 mod deferred;
-mod exchanges;
 mod history;
 mod inbox;
 mod merge;
 mod occupancy;
 mod overflow;
-#[doc(hidden)]
-#[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "exported for the simulator"))]
-pub mod protocol;
 mod queue;
 mod refresh;
 mod replica;
 mod replication;
 mod restore;
 mod revocation;
+mod roles;
 mod sequences;
 mod sessions;
 mod shared;
 mod shortfall;
-mod spans;
 mod spill;
 mod spill_copy;
 mod start;
@@ -76,50 +73,16 @@ mod unreleased;
 mod warnings;
 mod wills;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use macula::pubsub::Pattern;
-use macula_mqtt::QoS;
-
 pub(crate) use attached::{Attached, Next};
-pub(crate) use cover::GROUPS_BYTES_MAX;
-pub(crate) use exchanges::{Begun, Ends, Exchange};
-pub(crate) use protocol::Epoch;
 pub(crate) use revocation::Withdrawn;
 pub(crate) use sessions::{SessionInfo, Sessions};
-pub(crate) use spans::{Span, Spans};
 pub(crate) use state::Session;
-pub(crate) use subscriptions::Place;
 
 use crate::error::Forbidden;
-use crate::publish::Outgoing;
+use crate::publish::Will;
 use crate::quota::Exceeded;
-use crate::router::{Routed, hash};
-
-/// A session's identifier, unique until the gateway restarts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct SessionId(pub(crate) u64);
-
-/// A session's name. Each user has a separate namespace.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct SessionName {
-    pub(crate) user: Arc<str>,
-    /// The MQTT client id, or the token of a WebSocket session.
-    pub(crate) id: Arc<str>,
-}
-
-impl SessionName {
-    /// Returns the name under which operators see the session's backlog.
-    pub(crate) fn label(&self) -> String {
-        format!("client {} of {}", self.id.escape_debug(), self.user.escape_debug())
-    }
-
-    /// Returns a hash that is the same on all gateways.
-    fn digest(&self) -> u64 {
-        hash(&[self.user.as_bytes(), &[0], self.id.as_bytes()])
-    }
-}
 
 /// Options that a client sets when attaching. Queue limits come from the configuration.
 #[derive(Debug, Clone)]
@@ -147,24 +110,6 @@ pub(crate) enum Promise {
     Confirmed,
 }
 
-/// A message that is published when a client disconnects unexpectedly.
-#[derive(Debug, Clone)]
-pub(crate) struct Will {
-    pub(crate) message: Outgoing,
-    /// Delay after the connection ends, capped by the session's expiry. Reconnecting in time cancels the will.
-    pub(crate) delay: Duration,
-    /// Whether the will was read from disk or from another gateway, and so is only due after a gateway has failed.
-    pub(crate) is_inherited: bool,
-}
-
-impl Will {
-    /// Assigns a unique id, so that the will is delivered once even if several gateways publish it.
-    fn named(mut self) -> Self {
-        self.message.payload = self.message.payload.id(&format!("will-{:x}", rand::random::<u128>()));
-        self
-    }
-}
-
 /// The session state reported to a newly attached connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Resumed {
@@ -173,79 +118,6 @@ pub(crate) struct Resumed {
     /// QoS 2 deliveries that the client has [received](Attached::received) but not [completed](Attached::taken), in
     /// order.
     pub(crate) received: Vec<u64>,
-}
-
-/// Whether a subscription begins with retained values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum RetainedWanted {
-    #[default]
-    No,
-    /// Only if the session does not have this subscription yet.
-    IfNew,
-    Always,
-    /// The subscription has begun with large values, and the client has not acknowledged them all. Only the session
-    /// sets this.
-    Unfinished,
-}
-
-/// A subscription of a session.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
-    pub(crate) pattern: Pattern,
-    /// The shared subscription group. Each message goes to one subscriber of this pattern and group in the mesh.
-    pub(crate) group: Option<Arc<str>>,
-    /// Maximum QoS of deliveries.
-    pub(crate) quality: QoS,
-    /// Whether messages published with a lower QoS are upgraded to `quality`.
-    pub(crate) raises_quality: bool,
-    /// Whether to skip the session's own messages.
-    pub(crate) no_local: bool,
-    pub(crate) retained: RetainedWanted,
-    /// Whether live messages keep their publisher's flag in [`Delivery::retain`].
-    pub(crate) keeps_retain_flag: bool,
-    /// The subscription identifier, which is included in each delivery.
-    pub(crate) identifier: Option<u32>,
-}
-
-/// A message for a client.
-#[derive(Debug, Clone)]
-pub(crate) struct Delivery {
-    /// A number that increases from 1 within the session, or 0 for [`QoS::AtMostOnce`], which is not acknowledged.
-    /// Deliveries in flight never share a [`packet`](Self::packet).
-    pub(crate) number: u64,
-    pub(crate) message: Arc<Routed>,
-    pub(crate) quality: QoS,
-    /// Whether it is a retained value, or was published as one and the subscription [keeps the
-    /// flag](Wanted::keeps_retain_flag).
-    pub(crate) retain: bool,
-    /// Whether an earlier connection may have delivered it.
-    pub(crate) repeated: bool,
-    /// Identifiers of all matching subscriptions.
-    pub(crate) identifiers: Arc<[u32]>,
-}
-
-impl Delivery {
-    /// Returns the MQTT packet identifier, which stays the same on redelivery.
-    pub(crate) const fn packet(&self) -> u16 {
-        packet_of(self.number)
-    }
-}
-
-/// Returns the packet identifier for a delivery number.
-pub(crate) const fn packet_of(number: u64) -> u16 {
-    (number.wrapping_sub(1) % PACKETS) as u16 + 1
-}
-
-/// Number of valid packet identifiers.
-const PACKETS: u64 = 65_535;
-
-/// A message for a session, before it is assigned a delivery number.
-#[derive(Debug, Clone)]
-pub(crate) struct Incoming {
-    pub(crate) message: Arc<Routed>,
-    pub(crate) quality: QoS,
-    pub(crate) retain: bool,
-    pub(crate) identifiers: Arc<[u32]>,
 }
 
 /// An error from attaching to a session.

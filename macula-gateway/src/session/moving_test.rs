@@ -3,8 +3,8 @@
 use macula_testkit::wait_until;
 
 use super::*;
-use crate::router::{Origin, Routed};
-use crate::session::Incoming;
+use crate::delivery::Incoming;
+use crate::message::{Origin, Routed};
 use crate::testing::TestMesh;
 
 impl Gateway {

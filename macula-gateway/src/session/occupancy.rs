@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::Delivery;
+use crate::delivery::Delivery;
+use crate::message::Routed;
 use crate::quota::{Charge, Quota};
-use crate::router::Routed;
 
 /// Approximate memory for one queue entry, in bytes.
 const ENTRY_BYTES: u64 = 96;

@@ -15,9 +15,9 @@ use macula_mqtt::QoS;
 
 use super::history::History;
 use super::occupancy::Occupancy;
-use super::{Delivery, Incoming, PACKETS};
+use crate::delivery::{Delivery, Incoming, PACKETS};
 use crate::lazy_box::{Empty, LazyBox};
-use crate::router::{Position, Routed};
+use crate::message::{Position, Routed};
 use crate::store::{Done, SavedDelivery};
 
 /// Limit on the delivery numbers from other gateways, which leaves room to keep counting.

@@ -8,8 +8,8 @@ use macula::pubsub::Payload;
 use proptest::prelude::*;
 
 use super::*;
+use crate::message::{Origin, Routed};
 use crate::quota::{Quota, Resource};
-use crate::router::{Origin, Routed};
 use crate::store::DONE_MAX;
 
 const LIMITS: Limits = Limits { messages: 1_000, bytes: 1_000_000, in_flight: 3 };
@@ -86,7 +86,7 @@ impl Client {
             *is_received = true;
             return;
         }
-        self.packets.remove(&super::super::packet_of(*number));
+        self.packets.remove(&crate::delivery::packet_of(*number));
         assert!(queue.taken(*number).is_some());
         self.open.remove(at);
     }

@@ -8,7 +8,7 @@ use macula::NodeId;
 use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
-use super::protocol::{Decision, Ownership};
+use super::Promise;
 use super::queue::Pushed;
 use super::replication::{Note, Of, Snapshot};
 use super::sessions::Sessions;
@@ -16,7 +16,9 @@ use super::shortfall::Shortfall;
 use super::state::{Session, State};
 use super::subscriptions::{Changes, Subscribed};
 use super::takeover::leave_groups;
-use super::{Delivery, Epoch, Incoming, Promise, SessionName, Span, Wanted};
+use crate::delivery::{Delivery, Incoming, SessionName, Wanted};
+use crate::protocol::{Decision, Epoch, Ownership};
+use crate::spans::Span;
 use crate::store::{SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
 
@@ -316,9 +318,9 @@ impl Sessions {
 
     /// Updates the router after a session has [adopted](State::subscribe_as) another gateway's subscriptions.
     pub(super) fn subscriptions_changed(&self, session: &Arc<Session>, changes: Changes) {
-        changes.other.iter().for_each(|wanted| self.router().put(session, wanted));
+        changes.other.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
         for Subscribed { wanted, interest, .. } in changes.gone {
-            self.router().unsubscribe(session, &wanted, interest);
+            self.router().unsubscribe(session.id, &wanted, interest);
         }
     }
 

@@ -12,12 +12,13 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::protocol::{Claim, Decision, Ownership};
+use super::Promise;
 use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::Subscribed;
-use super::{Promise, SessionId, Wanted};
 use crate::clock::unix_millis;
+use crate::delivery::{SessionId, Wanted};
+use crate::protocol::{Claim, Decision, Ownership};
 use crate::store::{LoadedSession, SavedSession, SavedWill};
 use crate::users::Rights;
 
@@ -113,7 +114,7 @@ impl Sessions {
         drop(state);
         // Add routes now, because the durable subscription delivers its backlog before live subscriptions are
         // announced.
-        wanted.iter().for_each(|wanted| self.router().put(&session, wanted));
+        wanted.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
         self.add(session)
     }
 
@@ -203,9 +204,9 @@ impl Sessions {
             return;
         }
         // Add the route first, so that the earliest messages have a recipient.
-        self.router().put(session, &wanted);
+        self.router().put(session.clone(), &wanted);
         let interest = loop {
-            match self.router().subscribe(session, &wanted).await {
+            match self.router().subscribe(session.clone(), &wanted).await {
                 Ok(interest) => break interest,
                 // Retry, since unreachable nodes eventually recover or are declared dead.
                 Err(Error::Subscribe(SubscribeError::Directory(DirectoryError::Unreachable { .. }))) => {
@@ -228,11 +229,11 @@ impl Sessions {
                 if subscribed.interest.is_none() && wanted.group.is_none() {
                     subscribed.interest = Some(interest);
                 }
-                self.router().put(session, &subscribed.wanted);
+                self.router().put(session.clone(), &subscribed.wanted);
             }
             None => {
                 drop(state);
-                self.router().unsubscribe(session, &wanted, Some(interest));
+                self.router().unsubscribe(session.id, &wanted, Some(interest));
             }
         }
     }

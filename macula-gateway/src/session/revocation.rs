@@ -9,10 +9,11 @@ use macula::pubsub::Pattern;
 use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 
+use super::Promise;
 use super::sessions::Sessions;
 use super::state::{Session, State};
 use super::subscriptions::Subscribed;
-use super::{Delivery, Promise};
+use crate::delivery::Delivery;
 use crate::error::{Forbidden, Revocation};
 use crate::users::Access;
 
@@ -100,7 +101,7 @@ impl Sessions {
         let user = session.name.user.escape_debug();
         for Subscribed { wanted, interest, .. } in ended {
             tracing::warn!(%user, pattern = %wanted.pattern, "ended a client's subscription that the policy forbids");
-            self.router().unsubscribe(session, &wanted, interest);
+            self.router().unsubscribe(session.id, &wanted, interest);
         }
         if !discarded.is_empty() {
             tracing::warn!(%user, messages = discarded.len(), "discarded queued messages that the policy forbids");

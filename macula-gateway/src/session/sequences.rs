@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use macula::pubsub::Sequence;
 
-use super::SessionName;
+use crate::delivery::SessionName;
 
 /// The sequence of each client that has published in its current session, or has unsent messages.
 ///

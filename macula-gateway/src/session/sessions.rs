@@ -26,9 +26,11 @@ use super::start::StartId;
 use super::state::{Attachment, Session, State};
 use super::subscriptions::Subscribed;
 use super::wills::Wills;
-use super::{AttachError, Epoch, Promise, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will};
+use super::{AttachError, Promise, Resumed, SessionOptions};
 use crate::client::Client;
-use crate::publish::{self, Outgoing, PublishFailure, Reached};
+use crate::delivery::{SessionId, SessionName, Wanted};
+use crate::protocol::Epoch;
+use crate::publish::{self, Outgoing, PublishFailure, Reached, Will};
 use crate::quota::{Charge, Quotas};
 use crate::router::{RetainedValues, Router};
 use crate::session::replication::{Note, Replication};
@@ -561,7 +563,7 @@ impl Sessions {
         let timer = state.timer.take();
         drop(state);
         for Subscribed { wanted, interest, .. } in subscriptions.into_values() {
-            self.router().unsubscribe(session, &wanted, interest);
+            self.router().unsubscribe(session.id, &wanted, interest);
         }
         self.pass_on(unconfirmed);
         drop(timer);

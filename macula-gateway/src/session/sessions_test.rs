@@ -8,8 +8,10 @@ use macula::pubsub::{Payload, Turn};
 use macula_mqtt::QoS;
 
 use super::*;
+use crate::delivery::{Delivery, RetainedWanted};
+use crate::exchanges::{Begun, Exchange};
 use crate::publish::{Outgoing, PublishFailure, Reached, publish};
-use crate::session::{Begun, Delivery, Exchange, Next, RetainedWanted, SubscribeError};
+use crate::session::{Next, SubscribeError};
 
 #[path = "moving_test.rs"]
 mod moving;
@@ -117,7 +119,7 @@ async fn a_persistent_group_that_cannot_be_announced_is_refused() {
         ..wanted(&vec![format!("{number:0124}"); 40].join("."), QoS::AtLeastOnce)
     };
     let (first, _) = gateway.attach("first", persistent()).await;
-    let fitting = crate::session::GROUPS_BYTES_MAX / first.session.announced_bytes(&shared(0)).unwrap();
+    let fitting = crate::router::GROUPS_BYTES_MAX / first.session.announced_bytes(&shared(0)).unwrap();
     futures_util::future::try_join_all((0..fitting).map(|number| first.subscribe(shared(number))))
         .await
         .unwrap();
@@ -366,7 +368,7 @@ async fn no_local_filters_out_the_sessions_own_messages() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;
     anna.subscribe(Wanted { no_local: true, ..wanted("home.#", QoS::AtMostOnce) }).await.unwrap();
-    for (text, session) in [("own", Some(anna.session())), ("of others", None)] {
+    for (text, session) in [("own", Some(anna.session() as _)), ("of others", None)] {
         let message = Outgoing { session, ..outgoing("home.door", text, QoS::AtMostOnce) };
         publish(&gateway.node, &gateway.rights(), message, None).await.unwrap();
     }

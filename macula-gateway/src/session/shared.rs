@@ -14,10 +14,12 @@ use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::Promise;
 use super::sessions::Sessions;
 use super::state::{Session, State};
-use super::{Delivery, Promise, SessionName, Wanted};
-use crate::router::{CONNECTED_ONLY, QUALITY, Routed, group_key, redeliver};
+use crate::delivery::{Delivery, SessionName, Wanted};
+use crate::message::{CONNECTED_ONLY, QUALITY, Routed};
+use crate::router::{group_key, redeliver};
 
 /// Interval between offers that no member has taken.
 const OFFER_INTERVAL: Duration = Duration::from_secs(2);

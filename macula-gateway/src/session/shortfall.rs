@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::spill_copy::BacklogSize;
 use super::state::State;
-use crate::router::{Position, Routed};
+use crate::message::{Position, Routed};
 
 /// Maximum number of dropped messages that a replica remembers individually.
 const KEYS_MAX: usize = 4_096;

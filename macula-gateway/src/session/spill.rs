@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::queue::{Admission, Pushed};
 use super::state::{Session, State};
-use super::{Delivery, Incoming};
+use crate::delivery::Incoming;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
 use crate::store::{SessionWriter, SpillEntry, SpillOffset, SpillPage};
@@ -337,12 +337,6 @@ impl State {
     /// Returns the number of messages in the queue and the spill.
     pub(super) fn backlog(&self) -> u64 {
         self.queue.len() as u64 + self.spill.messages()
-    }
-}
-
-impl From<Delivery> for Incoming {
-    fn from(Delivery { message, quality, retain, identifiers, .. }: Delivery) -> Self {
-        Self { message, quality, retain, identifiers }
     }
 }
 

@@ -22,7 +22,7 @@ use super::replication::Snapshot;
 use super::sessions::Sessions;
 use super::spill::Copying;
 use super::state::{Session, State};
-use super::{Delivery, Incoming, SessionName};
+use crate::delivery::{Delivery, Incoming, SessionName};
 use crate::store::{SavedDelivery, SpillOffset};
 
 /// Number of consecutive failed requests after which a copy ends.

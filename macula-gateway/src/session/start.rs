@@ -14,7 +14,7 @@ use macula::pubsub::Pattern;
 use macula::{Message, Name};
 use tokio::time::Instant;
 
-use super::Incoming;
+use crate::delivery::Incoming;
 use crate::lazy_box::Empty;
 
 /// How long a live message can lag behind its retained value. Publishers store the value before sending the message.

@@ -17,21 +17,23 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::deferred::DeferredValues;
-use super::exchanges::{Exchange, Exchanges};
-use super::protocol::{Claim, Ownership};
 use super::queue::{Admission, Pushed, Queue};
 use super::replica::Replica;
 use super::spill::Spill;
 use super::start::{Held, StartId, Starts};
-use super::subscriptions::{Place, Subscribed};
-use super::{
-    Delivery, Incoming, Promise, SessionId, SessionInfo, SessionName, Span, Wanted, Will, Withdrawn,
-};
+use super::subscriptions::Subscribed;
+use super::{Promise, SessionInfo, Withdrawn};
 use crate::clock::unix_millis;
+use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Wanted};
+use crate::exchanges::{Exchange, Exchanges};
 use crate::lazy_box::{Empty, LazyBox};
+use crate::message::Routed;
+use crate::protocol::{Claim, Ownership};
+use crate::publish::Will;
 use crate::quota::Charge;
-use crate::router::{Recipient, RetainedValues, Routed};
+use crate::router::{Recipient, RetainedValues};
 use crate::session::replication::{Note, Of, Replication};
+use crate::spans::Span;
 use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
 
@@ -397,7 +399,7 @@ impl State {
         }
     }
 
-    /// Removes the message's position if this gateway [forwards](super::protocol::Leftover::Forward) its messages.
+    /// Removes the message's position if this gateway [forwards](crate::protocol::Leftover::Forward) its messages.
     pub(super) fn adapted(&self, mut incoming: Incoming) -> Incoming {
         if self.ownership.is_predecessor() && incoming.message.position.is_some() {
             incoming.message = Arc::new(incoming.message.without_position());
@@ -542,7 +544,7 @@ impl State {
             if is_held {
                 self.queue.hold(number);
             }
-            writer.queued(delivery, promised, is_held.then(|| self.me.clone()));
+            writer.queued(delivery, promised, is_held.then(|| self.me.clone() as _));
         }
     }
 
@@ -564,7 +566,7 @@ impl State {
     pub(super) fn persist_with(&mut self, writer: Option<SessionWriter>) {
         self.writer = writer;
         let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) else { return };
-        writer.changed(&me);
+        writer.changed(Arc::<Session>::downgrade(&me));
         self.store_queue();
     }
 
@@ -592,7 +594,7 @@ impl State {
             self.delete_stored_will();
         }
         if let Some((writer, me)) = self.record_writer().zip(self.me.upgrade()) {
-            writer.changed(&me);
+            writer.changed(Arc::<Session>::downgrade(&me));
         }
         self.replicate_record();
     }
@@ -645,7 +647,7 @@ impl State {
     fn persist_end(&self, packet: u16) {
         if let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) {
             writer.seen(packet, false);
-            writer.changed(&me);
+            writer.changed(Arc::<Session>::downgrade(&me));
         }
     }
 
@@ -755,7 +757,7 @@ impl State {
         if std::mem::replace(&mut self.credential, credential) != credential
             && let Some((writer, me)) = self.record_writer().zip(self.me.upgrade())
         {
-            writer.changed(&me);
+            writer.changed(Arc::<Session>::downgrade(&me));
         }
     }
 
@@ -798,13 +800,6 @@ impl Attachment {
     /// Signals that the session has ended or was taken over.
     pub(super) fn displace(&self) {
         self.filled.notify_one();
-    }
-}
-
-impl Wanted {
-    /// Returns the QoS with which this subscription delivers a message that was published with `published`.
-    pub(crate) fn quality_of(&self, published: QoS) -> QoS {
-        if self.raises_quality { self.quality } else { self.quality.min(published) }
     }
 }
 

@@ -5,17 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use macula::gateway::ClientSubscription;
-use macula::pubsub::{Group, Pattern};
 use macula_mqtt::QoS;
 use tokio::time::Instant;
 
+use super::Sessions;
 use super::replication::{Note, Of};
 use super::state::State;
-use super::{SessionName, Sessions, Wanted};
-use crate::router::{Interest, mesh_group};
-
-/// Pattern and group of a subscription.
-pub(crate) type Place = (Pattern, Option<Arc<str>>);
+use crate::delivery::{Place, SessionName, Wanted};
+use crate::router::Interest;
 
 pub(super) struct Subscribed {
     pub(super) wanted: Arc<Wanted>,
@@ -39,28 +36,6 @@ pub(super) struct Changes {
     /// Established subscriptions whose options have changed.
     pub(super) other: Vec<Arc<Wanted>>,
     pub(super) gone: Vec<Subscribed>,
-}
-
-impl Wanted {
-    pub(crate) fn place(&self) -> Place {
-        (self.pattern.clone(), self.group.clone())
-    }
-
-    /// Returns whether a persistent session gets these messages through the gateway's durable subscription.
-    pub(super) fn is_durable(&self) -> bool {
-        self.group.is_none() && self.quality > QoS::AtMostOnce
-    }
-
-    /// Returns the queue group for which publishers have to store messages if the session is persistent.
-    pub(super) fn durable_group(&self) -> Option<(Group, Pattern)> {
-        let name = self.group.as_deref().filter(|_| self.quality > QoS::AtMostOnce)?;
-        Some((mesh_group(name, &self.pattern).parse().ok()?, self.pattern.clone()))
-    }
-
-    /// Returns whether two subscriptions are equal, ignoring how they handle retained values.
-    fn is_like(&self, other: &Self) -> bool {
-        Self { retained: other.retained, ..self.clone() } == *other
-    }
 }
 
 impl Sessions {

@@ -1,4 +1,4 @@
-//! Carries out changes of a session's owner, which [`Ownership`](super::protocol::Ownership) decides.
+//! Carries out changes of a session's owner, which [`Ownership`](crate::protocol::Ownership) decides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,13 +10,14 @@ use parking_lot::MutexGuard;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::protocol::{Claim, Decision, Duty, Leftover};
+use super::Promise;
 use super::replication::{NamedClaim, Note, Of, Snapshot};
 use super::sessions::Sessions;
 use super::shortfall::Shortfall;
 use super::spill_copy::SpillCopy;
 use super::state::{Session, State};
-use super::{Promise, SessionName};
+use crate::delivery::SessionName;
+use crate::protocol::{Claim, Decision, Duty, Leftover};
 
 /// How long a client waits for this gateway to re-establish a transferred session's subscriptions. Other
 /// gateways receive its messages in the meantime.
@@ -153,7 +154,7 @@ impl Sessions {
     }
 
     /// Takes over the sessions whose owner has failed, and drops the replicas that other gateways now hold
-    /// instead. See [`Ownership::review`](super::protocol::Ownership::review).
+    /// instead. See [`Ownership::review`](crate::protocol::Ownership::review).
     pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty, has_newcomer: bool) {
         let mut taken = Vec::new();
         let mut departed = BTreeSet::new();

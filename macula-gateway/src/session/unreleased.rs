@@ -10,7 +10,7 @@ use macula_mqtt::QoS;
 
 use super::sessions::Sessions;
 use super::state::State;
-use super::{Delivery, SessionName, packet_of};
+use crate::delivery::{Delivery, SessionName, packet_of};
 
 /// Range of the distance from the previous owner's last known delivery number.
 const DISTANCE: Range<u64> = 16_384..49_152;

@@ -14,8 +14,10 @@ use tokio_util::task::TaskTracker;
 
 use super::sessions::Sessions;
 use super::state::State;
-use super::{SessionName, Will};
-use crate::router::{QUALITY, hash};
+use crate::delivery::SessionName;
+use crate::hash::hash;
+use crate::message::QUALITY;
+use crate::publish::Will;
 
 /// How long a session takeover waits for the previous connection's will message to be published.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);

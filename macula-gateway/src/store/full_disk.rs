@@ -142,8 +142,8 @@ mod tests {
 
     use super::super::Queued;
     use super::*;
-    use crate::router::{Origin, Routed};
-    use crate::session::{Delivery, Incoming};
+    use crate::delivery::{Delivery, Incoming};
+    use crate::message::{Origin, Routed};
     use crate::store::SpillEntry;
 
     const ANNA: SessionId = SessionId(1);
@@ -186,7 +186,7 @@ mod tests {
         append(&mut batch, ANNA, 2..5);
         let changes = batch.spills.get_mut(&ANNA).unwrap();
         changes.consumed = offset(1);
-        changes.reader = Some(Weak::new());
+        changes.reader = Some(Weak::<crate::session::Session>::new());
         let pages = writer.drain(&mut batch);
         let numbers: Vec<u64> = pages[0].1.iter().map(|(span, _)| span.start.messages).collect();
         assert_eq!(numbers, [1, 2, 3, 4]);

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use macula::Message;
 
+use crate::delivery::{Delivery, Place, SessionId, Wanted};
+use crate::spans::Span;
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
 pub(crate) use tables::{
@@ -22,13 +24,26 @@ pub(crate) use tables::{
 };
 use writer::{Queued, Shared};
 
-use crate::session::{Delivery, Place, Session, SessionId, Span, Wanted};
-
 /// Number of completed messages that are remembered per session, to suppress duplicates.
 pub(crate) const DONE_MAX: u64 = 1_024;
 
 /// Name of the file in the data directory.
 const FILE: &str = "gateway.redb";
+
+/// A session as the store's writer sees it.
+pub(crate) trait StoredSession: Send + Sync {
+    /// Returns the record to store, or `None` if neither the session nor its will is persisted.
+    fn record(&self) -> Option<SavedSession>;
+
+    /// Returns the subscriptions to store.
+    fn subscriptions(&self) -> Vec<SavedSubscription>;
+
+    /// Releases a delivery that is now on disk.
+    fn written(&self, number: u64);
+
+    /// Takes a page that was read from the spill.
+    fn unspill(&self, page: SpillPage);
+}
 
 /// The session database. The file is closed on drop, or earlier by [`close`](Self::close).
 pub(crate) struct Store(Arc<Shared>);
@@ -102,8 +117,8 @@ impl Drop for Store {
 
 impl SessionWriter {
     /// Schedules the session's record to be written.
-    pub(crate) fn changed(&self, session: &Arc<Session>) {
-        let session = Some(Arc::downgrade(session));
+    pub(crate) fn changed(&self, session: Weak<dyn StoredSession>) {
+        let session = Some(session);
         self.shared.change(|pending| pending.sessions.insert(self.session, session));
     }
 
@@ -124,7 +139,12 @@ impl SessionWriter {
 
     /// Stores a queued delivery. Once it is on disk, `promised` is acknowledged to its publisher and the
     /// session `then` is notified.
-    pub(crate) fn queued(&self, delivery: Delivery, promised: Option<Message>, then: Option<Weak<Session>>) {
+    pub(crate) fn queued(
+        &self,
+        delivery: Delivery,
+        promised: Option<Message>,
+        then: Option<Weak<dyn StoredSession>>,
+    ) {
         let place = (self.session, delivery.number);
         let queued = Queued { delivery, is_received: false, may_be_stored: false, promised, then };
         self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
@@ -151,8 +171,8 @@ impl SessionWriter {
         self.shared.change(|pending| pending.spills.entry(self.session).or_default().consumed = offset);
     }
 
-    /// Passes the spill's first entries to [`Session::unspill`], also while the disk is full.
-    pub(crate) fn read_spill(&self, session: Weak<Session>) {
+    /// Passes the spill's first entries to [`StoredSession::unspill`], also while the disk is full.
+    pub(crate) fn read_spill(&self, session: Weak<dyn StoredSession>) {
         self.shared.change(|pending| pending.spills.entry(self.session).or_default().reader = Some(session));
     }
 

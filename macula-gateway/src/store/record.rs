@@ -8,9 +8,10 @@ use macula::pubsub::{Pattern, Payload, Turn};
 use macula_mqtt::QoS;
 use serde::{Deserialize, Serialize};
 
-use crate::publish::Outgoing;
-use crate::session::protocol::Claim;
-use crate::session::{Ends, Epoch, RetainedWanted, SessionName, Wanted, Will};
+use crate::delivery::{RetainedWanted, SessionName, Wanted};
+use crate::exchanges::Ends;
+use crate::protocol::{Claim, Epoch};
+use crate::publish::{Outgoing, Will};
 use crate::users::Credential;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,9 @@ use redb::{Error, ReadableTable, ReadableTableMetadata as _, TableDefinition, Wr
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::StoredSession;
 use super::tables::{LoadedSession, read_message, read_queued, write_message, write_queued};
-use crate::session::{Delivery, Incoming, Session, SessionId};
+use crate::delivery::{Delivery, Incoming, SessionId};
 
 /// Keyed by session and by the [`SpillOffset`] at which the entry starts.
 pub(super) const SPILL: TableDefinition<'static, Key, &[u8]> = TableDefinition::new("spill");
@@ -33,6 +34,9 @@ pub(crate) struct SpillEntry(Vec<u8>);
 /// Consecutive entries, each with its offsets. An unreadable entry is `None`.
 pub(crate) type SpillPage = Vec<(Range<SpillOffset>, Option<Incoming>)>;
 
+/// A page, and the session that is waiting for it.
+pub(super) type RequestedPage = (Weak<dyn StoredSession>, SpillPage);
+
 /// One session's pending operations, which are applied in the order of the fields.
 #[derive(Default)]
 pub(super) struct SpillChanges {
@@ -40,7 +44,7 @@ pub(super) struct SpillChanges {
     /// The offset before which all entries are deleted.
     pub(super) consumed: SpillOffset,
     /// The session that is waiting for its next page.
-    pub(super) reader: Option<Weak<Session>>,
+    pub(super) reader: Option<Weak<dyn StoredSession>>,
     /// Requests of other gateways for the entries that precede an offset.
     pub(super) copiers: Vec<(SpillOffset, mpsc::Sender<SpillPage>)>,
 }
@@ -113,7 +117,7 @@ impl SpillChanges {
         &self,
         transaction: &WriteTransaction,
         SessionId(session): SessionId,
-    ) -> Result<Option<(Weak<Session>, SpillPage)>, Error> {
+    ) -> Result<Option<RequestedPage>, Error> {
         let mut table = transaction.open_table(SPILL)?;
         for (offset, SpillEntry(bytes)) in &self.appended {
             table.insert(offset.key(session), bytes.as_slice())?;

@@ -34,8 +34,9 @@ use redb::{
 
 use super::record::{SavedSession, SavedSubscription};
 use super::spill::{self, SPILL, SpillOffset};
-use crate::router::{Origin, Position, Routed};
-use crate::session::{Delivery, Span, Spans};
+use crate::delivery::Delivery;
+use crate::message::{Origin, Position, Routed};
+use crate::spans::{Span, Spans};
 
 pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
 pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =

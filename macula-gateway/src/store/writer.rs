@@ -15,13 +15,14 @@ use parking_lot::{Condvar, Mutex};
 use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
 
+use super::StoredSession;
 use super::spill::{SpillChanges, SpillOffset, SpillPage};
 use super::tables::{
     COMPLETED, DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
     SUBSCRIPTIONS, guard_access, message_of, open as open_tables, put_subscription, write_message,
     write_queued,
 };
-use crate::session::{self, Delivery, Session, SessionId, Wanted};
+use crate::delivery::{Delivery, Place, SessionId, Wanted};
 
 #[path = "full_disk.rs"]
 mod full_disk;
@@ -49,7 +50,7 @@ const CLOSED: u64 = u64::MAX;
 type DeliveryKey = (SessionId, u64);
 
 /// Pages of spills, each with the session that has requested it.
-type Pages = Vec<(Weak<Session>, SpillPage)>;
+type Pages = Vec<(Weak<dyn StoredSession>, SpillPage)>;
 
 /// State shared between the sessions and the writer thread.
 #[derive(Default)]
@@ -75,9 +76,9 @@ pub(super) struct Pending {
     /// Sequence number of this batch.
     number: u64,
     /// Changed sessions, with `None` for those that have ended.
-    pub(super) sessions: BTreeMap<SessionId, Option<Weak<Session>>>,
+    pub(super) sessions: BTreeMap<SessionId, Option<Weak<dyn StoredSession>>>,
     /// Changed subscriptions, with `None` for removed ones.
-    pub(super) subscriptions: BTreeMap<SessionId, BTreeMap<session::Place, Option<Arc<Wanted>>>>,
+    pub(super) subscriptions: BTreeMap<SessionId, BTreeMap<Place, Option<Arc<Wanted>>>>,
     /// Changed deliveries, with `None` for completed ones.
     pub(super) queues: BTreeMap<DeliveryKey, Option<Queued>>,
     received: BTreeSet<DeliveryKey>,
@@ -106,7 +107,7 @@ pub(super) struct Queued {
     /// Acknowledged to its publisher when it is dropped.
     pub(super) promised: Option<Message>,
     /// The session to notify after the write.
-    pub(super) then: Option<Weak<Session>>,
+    pub(super) then: Option<Weak<dyn StoredSession>>,
 }
 
 struct Writer {
@@ -154,7 +155,7 @@ impl Shared {
         let shared =
             Arc::new(Self { pending, headroom_bytes: writer.headroom_bytes().into(), ..Self::default() });
         #[cfg(feature = "testing")]
-        if crate::testing::simulated_time().is_some() {
+        if crate::clock::simulated_time().is_some() {
             tokio::spawn(boxed(simulated::write_batches(shared.clone(), writer)));
             return Ok(shared);
         }
@@ -327,7 +328,7 @@ impl Pending {
     }
 
     /// Removes and returns the sessions to notify after the write, each with its delivery number.
-    fn take_waiters(&mut self) -> Vec<(u64, Weak<Session>)> {
+    fn take_waiters(&mut self) -> Vec<(u64, Weak<dyn StoredSession>)> {
         let queued =
             self.queues.iter_mut().filter_map(|((_, number), queued)| Some((*number, queued.as_mut()?)));
         queued.filter_map(|(number, queued)| Some((number, queued.then.take()?))).collect()

@@ -10,7 +10,7 @@ use macula::config::decoded;
 use macula::data_dir::file::{lock_directory, replace};
 
 use super::password::PasswordHash;
-use crate::client::ANONYMOUS;
+use crate::users::ANONYMOUS;
 
 /// Maximum length of a user name, which is the limit in policies.
 const NAME_BYTES_MAX: usize = 255;

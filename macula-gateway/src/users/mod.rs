@@ -36,6 +36,9 @@ pub(crate) use rights::Rights;
 use rights::UserRights;
 use verifier::Verifier;
 
+/// User name of clients without credentials. Policies refer to it as `user:anonymous`.
+pub(crate) const ANONYMOUS: &str = "anonymous";
+
 /// Maximum number of invalid lines listed in a warning.
 const FAULTS_SHOWN: usize = 5;
 

@@ -15,7 +15,7 @@ use aws_lc_rs::digest::{Context, SHA512, SHA512_OUTPUT_LEN};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA512};
 use data_encoding::{BASE64, BASE64_NOPAD, Encoding};
 
-use crate::router::hash;
+use crate::hash::hash;
 
 /// PBKDF2 iterations for new passwords, which take about 50 ms of CPU time.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");

@@ -1,5 +1,5 @@
-//! Rule `layers`: dependencies between the crates, and between the facade's modules, point downwards only.
-//! See ARCHITECTURE.md.
+//! Rule `layers`: dependencies between the crates, and between the modules of the facade and of the gateway,
+//! point downwards only. See ARCHITECTURE.md.
 
 use std::fs;
 
@@ -85,13 +85,55 @@ const FACADE: [&str; 26] = [
     "deprecated",
 ];
 
+/// The modules of `macula-gateway/src`, in the form of [`FACADE`].
+const GATEWAY: [&str; 34] = [
+    "clock",
+    "lazy_box",
+    "hash",
+    "fuzzing",
+    "quota",
+    "error GatewayError",
+    "metrics",
+    "users UsersError UsersFile",
+    "client",
+    "client_log",
+    "client_requests",
+    "connection",
+    "progress",
+    "websocket",
+    "offers",
+    "protocol",
+    "exchanges",
+    "message",
+    "spans",
+    "delivery",
+    "publish",
+    "store",
+    "router",
+    "session",
+    "hub",
+    "client_admin",
+    "mqtt",
+    "links",
+    "http",
+    "listen",
+    "control",
+    "check",
+    "gateway",
+    "testing",
+];
+
+/// The source directories whose modules are ordered.
+const ORDERED: [(&str, &[&str]); 2] = [("macula/src/", &FACADE), ("macula-gateway/src/", &GATEWAY)];
+
 pub(crate) fn check(packages: &[Package]) -> Vec<Finding> {
     let root = workspace_root();
     // The caller has already listed these files, and fails if it cannot.
     let files = super::tracked(&root).unwrap_or_default();
-    let sources = files.iter().filter(|path| path.starts_with("macula/src/"));
+    let sources =
+        files.iter().filter(|path| ORDERED.iter().any(|(directory, _)| path.starts_with(directory)));
     let modules =
-        sources.filter_map(|path| Some(check_facade(path, &fs::read_to_string(root.join(path)).ok()?)));
+        sources.filter_map(|path| Some(check_module(path, &fs::read_to_string(root.join(path)).ok()?)));
     packages.iter().map(check_package).chain(modules).flatten().collect()
 }
 
@@ -119,12 +161,14 @@ fn check_package(package: &Package) -> Vec<Finding> {
     wrong.map(|dep| Finding::new(&manifest, 1, RULE, advice(dep))).collect()
 }
 
-/// Checks the `crate::` paths in a file of the facade, except those in comments and tests.
-fn check_facade(path: &str, text: &str) -> Vec<Finding> {
-    let file =
-        path.strip_prefix("macula/src/").filter(|file| *file != "lib.rs" && !file.ends_with("_test.rs"));
-    let Some(module) = file.and_then(|file| file.split(['/', '.']).next()) else { return Vec::new() };
-    let level = |name: &str| FACADE.iter().position(|names| names.split(' ').any(|listed| listed == name));
+/// Checks the `crate::` paths in a file of an [ordered](ORDERED) crate, except those in comments and tests.
+fn check_module(path: &str, text: &str) -> Vec<Finding> {
+    let found = ORDERED.iter().find_map(|(directory, order)| Some((path.strip_prefix(directory)?, order)));
+    let is_checked =
+        |file: &str| file != "lib.rs" && !file.ends_with("_test.rs") && !file.ends_with("tests.rs");
+    let Some((file, order)) = found.filter(|(file, _)| is_checked(file)) else { return Vec::new() };
+    let module = file.split(['/', '.']).next().unwrap_or(file);
+    let level = |name: &str| order.iter().position(|names| names.split(' ').any(|listed| listed == name));
     let Some(own) = level(module) else {
         let advice = "this module has no layer: add it to xtask/src/tidy/layers.rs and ARCHITECTURE.md";
         return vec![Finding::new(path, 1, RULE, advice)];
@@ -177,18 +221,19 @@ mod tests {
     }
 
     #[test]
-    fn facade_has_no_upward_imports() {
+    fn modules_have_no_upward_imports() {
         assert_eq!(check(&[]), []);
     }
 
     #[test]
     fn facade_modules_import_only_lower_ones() {
-        let count = |file: &str, text| check_facade(&format!("macula/src/{file}"), text).len();
+        let count = |file: &str, text| check_module(&format!("macula/src/{file}"), text).len();
         assert_eq!(count("rpc.rs", "use crate::{Answer, Error, Node};"), 0);
         assert_eq!(count("layers/mod.rs", "use crate::{Config, Node};"), 1);
         assert_eq!(count("node/core.rs", "use crate::mesh::Ticket;\n/// See [`crate::mesh`]."), 1);
         assert_eq!(count("error.rs", "mod tests {\n    use crate::Node;"), 0);
         assert_eq!(count("unlisted.rs", ""), 1);
+        assert_eq!(check_module("macula-gateway/src/store.rs", "use crate::session::Session;").len(), 1);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::http::consumer::Window;
+use crate::hub::Service;
 
 /// The windows of the GraphQL consumers on this gateway.
 #[derive(Default)]
@@ -19,6 +20,8 @@ struct SubscriptionKey {
     user: Arc<str>,
     name: String,
 }
+
+impl Service for DurableWindows {}
 
 impl DurableWindows {
     /// Registers the window of the client's subscription `name`, replacing that of an earlier consumer.

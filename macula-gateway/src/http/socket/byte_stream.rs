@@ -9,8 +9,8 @@ use futures_util::{Sink, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::WebSocket;
 use crate::progress::Progress;
+use crate::websocket::WebSocket;
 
 /// Maximum size of an outgoing message.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;

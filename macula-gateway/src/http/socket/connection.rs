@@ -18,12 +18,12 @@ use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message, Utf8Bytes};
 
-use super::WebSocket;
 use super::command::Command;
 use super::output::{Framing, Output, Sink};
 use super::requests::Requests;
 use super::writer::{Responses, answer, write};
 use crate::client::Client;
+use crate::client::throttle::Throttle;
 use crate::error::Revocation;
 use crate::http::request::{Credentials, sign_in};
 use crate::http::session::{self, ResumePoint, SESSION_EXPIRY, Session};
@@ -33,7 +33,7 @@ use crate::metrics::Protocol;
 use crate::offers::IncomingCall;
 use crate::progress::Progress;
 use crate::session::Promise;
-use crate::throttle::Throttle;
+use crate::websocket::WebSocket;
 
 /// Time allowed for the client to send `hello`.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
@@ -240,7 +240,7 @@ async fn hello(
         resumed: session.is_resumed,
         stays_ms: millis(SESSION_EXPIRY),
         call_timeout_ms: millis(hub.node.operator().config().rpc.default_timeout),
-        message_bytes_max: super::handshake::message_bytes_max(&hub.node),
+        message_bytes_max: crate::websocket::message_bytes_max(&hub.node),
         lost_total: session.attached.dropped(),
     };
     let missed = session.attached.last_taken().saturating_sub(after);

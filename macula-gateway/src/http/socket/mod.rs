@@ -15,7 +15,6 @@ mod durable;
 mod fuzzing;
 #[cfg(feature = "graphql")]
 mod graphql;
-mod handshake;
 mod output;
 mod requests;
 mod served;
@@ -29,16 +28,14 @@ use macula_http::{ConnectionInfo, ErrorCode, Failure};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub(crate) use self::handshake::{WebSocket, link_config};
-
 use self::byte_stream::ByteStream;
-use self::handshake::{Handshake, LINK_MESSAGE_BYTES_MAX, message_bytes_max};
 use self::output::Framing;
 use super::request::{Credentials, Request, sign_in};
 use super::routes::UpgradeResponse;
 use super::upgraded::{Upgraded, Upgrades};
-use crate::listen::Connection;
+use crate::connection::Connection;
 use crate::metrics::Protocol;
+use crate::websocket::{Handshake, LINK_MESSAGE_BYTES_MAX, message_bytes_max};
 use crate::{links, mqtt};
 
 /// Parameters of `GET /v1/socket`.

@@ -12,7 +12,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::WebSocket;
+use crate::websocket::WebSocket;
 
 /// Maximum size of one part of a message, and the number of bytes between interleaved pings.
 const PART_BYTES: usize = 32 * 1024;

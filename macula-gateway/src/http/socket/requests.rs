@@ -20,6 +20,7 @@ use super::durable::Consumers;
 use super::served::{ServedProcedures, reply};
 use super::writer::Responses;
 use crate::client::Client;
+use crate::delivery::{RetainedWanted, Wanted};
 use crate::http::content::JsonPayload;
 use crate::http::request::pattern;
 use crate::http::session::subscription;
@@ -27,7 +28,7 @@ use crate::http::topics::PublishResult;
 use crate::http::{procedures, topics};
 use crate::hub::Hub;
 use crate::offers::IncomingCall;
-use crate::session::{Attached, RetainedWanted, Wanted};
+use crate::session::Attached;
 
 /// Maximum number of requests and incoming calls in flight per client. Further ones are refused.
 const IN_FLIGHT_MAX: usize = 256;

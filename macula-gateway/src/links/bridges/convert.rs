@@ -9,9 +9,8 @@ use macula_mqtt::topics;
 use super::mapping::{Mappings, mesh_name};
 use super::sender::Publication;
 use crate::links::frame::{Header, LinkMessage};
-use crate::links::path;
+use crate::message::{LINK_HEADER, QUALITY, is_shown};
 use crate::mqtt::payload::{expires, payload, put_properties};
-use crate::router::{QUALITY, is_shown};
 
 /// Converts a local message. Returns `None` if no mapping sends its topic.
 pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<Publication> {
@@ -73,9 +72,9 @@ pub(super) fn incoming(
 /// which the inbox stamps so that the message is not sent back. `run` distinguishes the ids of each process.
 pub(super) fn numbered(mut message: LinkMessage, run: u64, number: u64) -> LinkMessage {
     message.number = number;
-    message.headers.retain(|header| header.name != MESSAGE_ID && header.name != path::HEADER);
+    message.headers.retain(|header| header.name != MESSAGE_ID && header.name != LINK_HEADER);
     message.headers.push(header(MESSAGE_ID, format!("{run:x}.{number:x}")));
-    message.headers.push(header(path::HEADER, Bytes::new()));
+    message.headers.push(header(LINK_HEADER, Bytes::new()));
     message
 }
 

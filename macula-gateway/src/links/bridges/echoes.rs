@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::router::hash;
+use crate::hash::hash;
 
 /// How long an echo is expected. If it never arrives, an equal message from another client is mistaken for it.
 const ECHO_TIMEOUT: Duration = Duration::from_secs(30);

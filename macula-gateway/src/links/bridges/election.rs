@@ -7,7 +7,7 @@
 use macula::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::session::Span;
+use crate::spans::Span;
 
 /// Number of rounds after which a standby takes over to send a message that the active node does not have.
 const STRANDED_ROUNDS: u32 = 15;

@@ -30,11 +30,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::config::Bridge;
 use super::election::{Activity, Claim, Election, Role, Round};
+use crate::hash::hash;
 use crate::links::endpoint::LinkContext;
 use crate::links::progress::SharedProgress;
 use crate::links::subscriptions;
-use crate::router::hash;
-use crate::session::{Span, Spans};
+use crate::spans::{Span, Spans};
 
 /// Pause between rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);

@@ -47,8 +47,8 @@ use super::permit::Permit;
 use super::progress::SharedProgress;
 use super::status::Status;
 use super::subscriptions;
+use crate::hash::hash;
 use crate::hub::Hub;
-use crate::router::hash;
 
 /// Handle to a bridge. Dropping it disconnects the bridge.
 pub(super) struct RunningBridge {

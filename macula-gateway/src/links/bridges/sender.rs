@@ -12,8 +12,8 @@ use macula_mqtt::QoS;
 use macula_mqtt::codec::client::{Connack, describe};
 use macula_mqtt::codec::{Answer, Message, Outbox, Reason, Version, put_field};
 
+use crate::hash::hash;
 use crate::links::frame::LinkMessage;
-use crate::router::hash;
 
 /// Maximum number of unacknowledged messages, and their highest Packet Identifier. MQTT 3.1.1 cannot negotiate
 /// this limit, so it is the default of mosquitto.

@@ -9,7 +9,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::links::endpoint::LinkContext;
-use crate::links::path::{self, Stamp};
+use crate::links::path::Stamp;
+use crate::message::LINK_HEADER;
 use crate::publish::send;
 
 /// The payloads of a state topic.
@@ -42,7 +43,7 @@ pub(super) async fn publish_changes(link: Arc<LinkContext>, topic: Name, mut is_
 /// Returns `false` after a temporary failure.
 async fn retain(link: &LinkContext, topic: &Name, state: &'static str) -> bool {
     // The stamp keeps the bridge from forwarding its own state.
-    let payload = Payload::new(state).header(path::HEADER, Stamp::of(&link.name).append_to(&[]));
+    let payload = Payload::new(state).header(LINK_HEADER, Stamp::of(&link.name).append_to(&[]));
     let publish = Publish::to(topic.clone(), payload).realm(link.realm.clone()).skip_durable(&link.name);
     let Err(error) = send(&link.hub.node, publish, false, true).await else { return true };
     if !error.is_temporary() {

@@ -31,7 +31,7 @@ use macula_mqtt::codec::{
 };
 
 use super::payload;
-use crate::session::{Delivery, packet_of};
+use crate::delivery::{Delivery, packet_of};
 
 /// Receive Maximum announced to MQTT 5 clients. Matches mosquitto's default.
 ///

@@ -9,8 +9,7 @@ use macula_mqtt::topics::{TopicError, is_portable};
 
 use super::publish::{Destination, destination};
 use crate::mqtt::payload::without_expiry;
-use crate::publish::Outgoing;
-use crate::session;
+use crate::publish::{self, Outgoing};
 
 /// Maximum number of unacknowledged QoS 1 and 2 deliveries, regardless of the client's Receive Maximum.
 const IN_FLIGHT_MAX: u16 = 64;
@@ -23,7 +22,7 @@ const IN_FLIGHT_V3: u16 = 20;
 pub(crate) struct ConnectOptions {
     pub(crate) expires_after: Duration,
     pub(crate) in_flight_max: u16,
-    pub(crate) will: Option<session::Will>,
+    pub(crate) will: Option<publish::Will>,
 }
 
 impl ConnectOptions {
@@ -60,7 +59,7 @@ impl ConnectOptions {
 ///
 /// A topic that is too long or has control characters is an error only in MQTT 5. Earlier clients cannot be
 /// told the reason and would reconnect forever, so their will is dropped instead.
-fn last_will(will: &Will<'_>, version: Version) -> Result<Option<session::Will>, Fault> {
+fn last_will(will: &Will<'_>, version: Version) -> Result<Option<publish::Will>, Fault> {
     let topic = match destination(will.topic) {
         Ok(Destination::Topic(topic)) if is_portable(will.topic) => topic,
         Err(TopicError::Malformed(fault)) => return Err(fault),
@@ -83,7 +82,7 @@ fn last_will(will: &Will<'_>, version: Version) -> Result<Option<session::Will>,
         turn: Turn::default(),
     };
     let delay = Duration::from_secs(will.properties.will_delay.into());
-    Ok(Some(session::Will { message, delay, is_inherited: false }))
+    Ok(Some(publish::Will { message, delay, is_inherited: false }))
 }
 
 /// Returns how long the session outlives its connection.

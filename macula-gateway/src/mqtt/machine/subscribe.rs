@@ -9,7 +9,7 @@ use macula_mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, SubscriptionR
 use macula_mqtt::topics::{self, TopicError};
 
 use super::Machine;
-use crate::session::{RetainedWanted, Wanted};
+use crate::delivery::{RetainedWanted, Wanted};
 
 /// The subscriptions of one SUBSCRIBE, in packet order.
 #[derive(Debug)]

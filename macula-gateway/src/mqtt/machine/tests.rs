@@ -10,7 +10,7 @@ use macula_mqtt::codec::Framer;
 use tokio::time::Instant;
 
 use super::*;
-use crate::router::{Origin, Routed};
+use crate::message::{Origin, Routed};
 
 /// Unix time in seconds.
 const NOW: u64 = 1_800_000_000;

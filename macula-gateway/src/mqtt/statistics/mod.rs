@@ -21,9 +21,9 @@ pub(crate) use sample::Statistics;
 use macula_mqtt::QoS;
 
 use crate::client::Client;
+use crate::delivery::{Delivery, Wanted};
 use crate::hub::Hub;
-use crate::router::{Origin, Routed};
-use crate::session::{Delivery, Wanted};
+use crate::message::{Origin, Routed};
 
 /// Interval between updates. Matches mosquitto's default.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ impl Updates {
     /// Returns the current values for a new subscription, as retained messages.
     pub(super) fn retained(&mut self, hub: &Hub, client: &Client, wanted: &Wanted) -> Vec<Delivery> {
         let mut deliveries = Vec::new();
-        for (topic, value) in hub.statistics.sample(hub).iter() {
+        for (topic, value) in hub.service::<Statistics>().sample(hub).iter() {
             if wanted.pattern.matches(topic) && may_read(client, topic) {
                 // An earlier subscription may not have this value yet, in which case the next update sends it.
                 self.sent.entry(topic.clone()).or_insert_with(|| value.clone());
@@ -75,7 +75,7 @@ impl Updates {
         subscriptions: &[Arc<Wanted>],
     ) -> Vec<Delivery> {
         let mut deliveries = Vec::new();
-        for (topic, value) in hub.statistics.sample(hub).iter() {
+        for (topic, value) in hub.service::<Statistics>().sample(hub).iter() {
             let matching = || subscriptions.iter().filter(|wanted| wanted.pattern.matches(topic));
             if self.sent.get(topic) == Some(value) || matching().next().is_none() || !may_read(client, topic)
             {

@@ -10,7 +10,7 @@ use macula_mqtt::topics;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::hub::Hub;
+use crate::hub::{Hub, Service};
 use crate::metrics::Protocol;
 
 /// How long a sample is shared between subscribers. Taking one visits every session.
@@ -52,6 +52,8 @@ impl Drop for Connected<'_> {
         self.0.connected.fetch_sub(1, Relaxed);
     }
 }
+
+impl Service for Statistics {}
 
 impl Statistics {
     /// Counts an accepted connection.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::note::{Of, Request};
 use super::{PEER_TIMEOUT, Replication, Snapshot, peer};
-use crate::session::SessionName;
+use crate::delivery::SessionName;
 use crate::store::SpillOffset;
 
 /// How long a client waits for gateways that may hold part of its session. Many clients time out after 15 s.

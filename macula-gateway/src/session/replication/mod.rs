@@ -53,10 +53,11 @@ use self::peer::{EncodedNote, Peer};
 use self::ranking::Ranking;
 use self::stored_lapses::StoredLapses;
 use self::trust::Gateway;
-use super::protocol::{Duty, Epoch, EpochClock};
-use crate::client_admin;
+use crate::client_requests;
 use crate::clock;
-use crate::session::{SessionName, Sessions};
+use crate::delivery::SessionName;
+use crate::protocol::{Duty, Epoch, EpochClock};
+use crate::session::Sessions;
 use crate::store::SavedDelivery;
 
 /// Number of other gateways that replicate a gateway's sessions.
@@ -443,8 +444,8 @@ impl Replication {
 
 /// Handles a request from another gateway.
 async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, HandlerError> {
-    if let Some(request) = client_admin::decode(&call.payload) {
-        return client_admin::answer(&node, &call, request).await;
+    if let Some(request) = client_requests::decode(&call.payload) {
+        return client_requests::answer(&node, &call, request).await;
     }
     let replication = &sessions.replication().0;
     if !replication.gateways.borrow().contains(&call.caller) {

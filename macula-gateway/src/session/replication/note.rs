@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::reconcile::Report;
-use crate::session::{Epoch, Exchange, SessionName, Span};
+use crate::delivery::SessionName;
+use crate::exchanges::Exchange;
+use crate::protocol::Epoch;
+use crate::spans::Span;
 use crate::store::{SavedSession, SavedSubscription, SpillOffset};
 
 /// A session's name on the wire.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::Replication;
 use super::note::{Of, Request};
 use super::trust::Gateway;
-use crate::session::protocol::{Claim, Due, Excerpt, Processed};
+use crate::protocol::{Claim, Due, Excerpt, Processed};
 use crate::session::{Session, Sessions};
 
 /// Maximum number of connections per request.
@@ -161,7 +161,9 @@ fn disconnect_subscribers(sessions: &Sessions, sender: &Gateway, topics: &Excerp
         if sender.is_trusted_with(Right::Publish, topic) {
             let audience = sessions.router().audience(&name);
             let reliable = audience.iter().filter(|recipient| recipient.is_reliable());
-            reliable.for_each(|recipient| disconnect(&recipient.session, *age_ms));
+            for session in reliable.filter_map(Session::of) {
+                disconnect(session, *age_ms);
+            }
         }
     }
     let Some(age_ms) = topics.any else { return };

@@ -3,8 +3,8 @@
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::session::Spans;
 use crate::session::shortfall::Shortfall;
+use crate::spans::Spans;
 use crate::store::{
     SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
 };

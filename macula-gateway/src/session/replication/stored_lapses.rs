@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::session::protocol::{Lapses, Unreported};
+use crate::protocol::{Lapses, Unreported};
 
 /// Name of the file in the data directory. It maps gateway ids to their [`Unreported`] events.
 const FILE: &str = "gateway-lapses.json";

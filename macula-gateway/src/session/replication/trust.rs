@@ -11,7 +11,8 @@ use macula::pubsub::Pattern;
 use macula::{Node, NodeId};
 
 use super::note::{Note, Of};
-use crate::session::{Session, SessionName, Sessions, Wanted};
+use crate::delivery::{SessionName, Wanted};
+use crate::session::{Session, Sessions};
 use crate::store::{SavedSession, SavedSubscription, SavedWill};
 
 /// Another gateway, as the subject of policy checks.

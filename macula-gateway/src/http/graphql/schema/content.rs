@@ -12,7 +12,7 @@ use macula_http::{Encoding, Failure, written_json};
 
 use crate::http::graphql::context::Context;
 use crate::http::graphql::scalars::{Json, Scalar, int};
-use crate::router::is_shown;
+use crate::message::is_shown;
 
 /// A payload to send. Set at most one of `text`, `json` and `base64`. With none, the payload is empty.
 #[derive(GraphQLInputObject)]

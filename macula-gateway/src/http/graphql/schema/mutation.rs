@@ -8,6 +8,7 @@ use macula_http::{ErrorCode, Failure, state};
 use super::content::{Content, ContentInput};
 use super::state::{StateChange, StateChangeResult, StateKind};
 use super::{RootResult, log, unsigned};
+use crate::http::DurableWindows;
 use crate::http::graphql::context::{Caller, Context};
 use crate::http::graphql::scalars::{Long, Scalar, int};
 use crate::http::procedures::CallOptions;
@@ -133,7 +134,7 @@ impl Mutation {
         let Caller { hub, client, .. } = &*context.caller;
         client.check_access(Right::Durable, &name)?;
         let sequence = unsigned("sequence", sequence)?;
-        let Some(window) = hub.graphql_windows.get(client, &name) else { return Ok(Some(false)) };
+        let Some(window) = hub.service::<DurableWindows>().get(client, &name) else { return Ok(Some(false)) };
         window.acknowledge(sequence);
         Ok(Some(true))
     }

@@ -17,6 +17,8 @@ use tokio::task::coop::consume_budget;
 use super::message::{Delivery, DurableDelivery, Message};
 use super::state::{Lookup, Snapshot, State, StateKind};
 use super::unsigned;
+use crate::delivery::RetainedWanted;
+use crate::http::DurableWindows;
 use crate::http::consumer::{Consumed, Consumer, Window};
 use crate::http::graphql::context::{Caller, Context};
 use crate::http::graphql::errors::ResolverError;
@@ -24,7 +26,7 @@ use crate::http::graphql::scalars::{Long, Scalar};
 use crate::http::request::pattern;
 use crate::http::session::{self, subscription};
 use crate::http::state::location;
-use crate::session::{Attached, Promise, RetainedWanted};
+use crate::session::{Attached, Promise};
 
 pub(in crate::http::graphql) struct Subscription;
 
@@ -177,7 +179,7 @@ impl DurableMessages {
         let window = Arc::<Window>::default();
         let consumer =
             Consumer::attach(hub, client.clone(), name, pattern.clone(), after, window.clone()).await?;
-        hub.graphql_windows.insert(client, name, &window);
+        hub.service::<DurableWindows>().insert(client, name, &window);
         Ok(Self { consumer, pattern, spelling: hub.node.operator().spelling_for(wanted) })
     }
 }

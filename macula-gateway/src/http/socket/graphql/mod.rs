@@ -19,17 +19,17 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use self::operations::Operations;
 use self::outbox::{Outbox, Queued};
-use super::WebSocket;
 use super::connection::{CloseReason, Reader, close};
 use super::output::{Framing, Output};
 use crate::client::Client;
+use crate::client::throttle::Throttle;
 use crate::http::graphql::{Caller, Errors, Operation, Params};
 use crate::http::request::{Credentials, sign_in};
 use crate::http::upgraded::Allowance;
 use crate::hub::Hub;
 use crate::metrics::Protocol;
 use crate::progress::Progress;
-use crate::throttle::Throttle;
+use crate::websocket::WebSocket;
 
 pub(super) const SUBPROTOCOL: &str = "graphql-transport-ws";
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::router::Position;
+use crate::message::Position;
 
 /// Maximum number of sources. The least recently changed one is evicted.
 const SOURCES_MAX: usize = 4_096;

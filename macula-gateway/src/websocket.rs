@@ -21,7 +21,7 @@ use crate::progress::Progress;
 
 /// Maximum size of a link's WebSocket messages. It does not depend on the configuration, because the two meshes may
 /// have different limits, and an oversized message would close the connection each time that it is resent.
-pub(super) const LINK_MESSAGE_BYTES_MAX: usize = 2 * LARGE_PAYLOAD_BYTES_MAX;
+pub(crate) const LINK_MESSAGE_BYTES_MAX: usize = 2 * LARGE_PAYLOAD_BYTES_MAX;
 
 /// Size of the read buffer and of the write buffer. Both stay allocated while a client is idle.
 const BUFFER_BYTES: usize = 4 * 1024;
@@ -30,7 +30,7 @@ const BUFFER_BYTES: usize = 4 * 1024;
 pub(crate) type WebSocket = WebSocketStream<Box<dyn Stream>>;
 
 /// Returns the maximum size of a client's WebSocket messages. JSON escaping can expand a payload sixfold.
-pub(super) fn message_bytes_max(node: &Node) -> usize {
+pub(crate) fn message_bytes_max(node: &Node) -> usize {
     8 * node.operator().config().pubsub.payload_bytes_max
 }
 
@@ -48,7 +48,7 @@ fn limited_to(bytes_max: usize) -> WebSocketConfig {
 }
 
 /// A validated WebSocket upgrade request.
-pub(super) struct Handshake {
+pub(crate) struct Handshake {
     on_upgrade: OnUpgrade,
     response: Response<()>,
     /// The subprotocols that the client offers.
@@ -56,7 +56,7 @@ pub(super) struct Handshake {
 }
 
 impl Handshake {
-    pub(super) fn read(head: &mut Parts) -> Result<Self, Failure> {
+    pub(crate) fn read(head: &mut Parts) -> Result<Self, Failure> {
         let refused = || {
             Failure::invalid("this route requires a WebSocket upgrade").status(StatusCode::UPGRADE_REQUIRED)
         };
@@ -68,12 +68,12 @@ impl Handshake {
     }
 
     /// Returns whether the client offers the subprotocol `name`.
-    pub(super) fn offers(&self, name: &str) -> bool {
+    pub(crate) fn offers(&self, name: &str) -> bool {
         self.offered.iter().any(|offer| offer == name)
     }
 
     /// Selects the first of these subprotocols that the client offers, if any.
-    pub(super) fn protocols(mut self, supported: &[&'static str]) -> Self {
+    pub(crate) fn protocols(mut self, supported: &[&'static str]) -> Self {
         if let Some(name) = supported.iter().copied().find(|name| self.offers(name)) {
             self.response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
         }
@@ -82,7 +82,7 @@ impl Handshake {
 
     /// Returns the response. Once that is sent, `serve` gets the socket and the progress of its reads. A message of
     /// more than `bytes_max` bytes closes the socket.
-    pub(super) fn on_upgrade<F>(
+    pub(crate) fn on_upgrade<F>(
         self,
         bytes_max: usize,
         serve: impl FnOnce(WebSocket, Progress) -> F + Send + 'static,
@@ -100,7 +100,7 @@ impl Handshake {
     }
 
     /// Like [`Self::on_upgrade`], but leaves the WebSocket framing to `serve`.
-    pub(super) fn on_raw_upgrade<F>(
+    pub(crate) fn on_raw_upgrade<F>(
         self,
         serve: impl FnOnce(Box<dyn Stream>) -> F + Send + 'static,
     ) -> Response

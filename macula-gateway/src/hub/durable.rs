@@ -11,10 +11,10 @@ use macula_http::{ErrorCode, Failure, messaging};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 
-use crate::client::{ANONYMOUS, Client};
+use crate::client::Client;
 use crate::error::Forbidden;
 use crate::hub::Hub;
-use crate::users::Access;
+use crate::users::{ANONYMOUS, Access};
 
 /// The names of subscriptions that are being created, which already count towards the quota.
 #[derive(Default)]

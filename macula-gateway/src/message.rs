@@ -1,7 +1,8 @@
 //! The representation of a message that all its recipients share.
 
+use std::any::Any;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
@@ -9,11 +10,12 @@ use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload};
 use macula::{Message, Name, NodeId};
 use macula_http::retained::{QUALITY_HEADER, is_clearing};
 use macula_mqtt::QoS;
-use sha2::{Digest as _, Sha256};
 
-use super::groups::Share;
-use crate::links;
+use crate::hash::hash;
 use crate::quota::{Account, Charge};
+
+/// Internal header that lists the nodes at which a message has crossed a link, to prevent loops.
+pub(crate) const LINK_HEADER: &str = "macula-link";
 
 /// Internal header that records the publish QoS where it cannot be inferred.
 pub(crate) const QUALITY: &str = QUALITY_HEADER;
@@ -31,7 +33,7 @@ pub(crate) struct Routed {
     /// The message's position in its publisher's outbox. Only set if it arrived in outbox order.
     pub(crate) position: Option<Position>,
     /// The shared subscription through which the message was received, if any.
-    pub(super) share: Option<Arc<Share>>,
+    pub(crate) share: Option<Arc<Share>>,
     key: OnceLock<u64>,
     /// The message's id in the store, or 0 if it is not stored.
     pub(crate) stored: AtomicU64,
@@ -48,6 +50,15 @@ pub(crate) struct Origin {
     pub(crate) epoch: u64,
     /// Sequence number among the publisher's messages on this topic.
     pub(crate) sequence: u64,
+}
+
+/// The shared subscription through which a message has arrived.
+#[derive(Debug)]
+pub(crate) struct Share {
+    /// Its queue group in the mesh.
+    pub(crate) mesh_group: Group,
+    /// The router's list of its members on this gateway.
+    pub(crate) local: Weak<dyn Any + Send + Sync>,
 }
 
 /// A message's position in its publisher's outbox, which is the same for all gateways.
@@ -115,7 +126,7 @@ impl Routed {
     }
 
     /// Identifies the message by its position, which its live and durable copies have in common.
-    pub(super) fn at(mut self, position: OutboxPosition, me: &NodeId) -> Self {
+    pub(crate) fn at(mut self, position: OutboxPosition, me: &NodeId) -> Self {
         let publisher = &self.origin.publisher;
         let source = hash(&[publisher.as_bytes(), &position.run.to_le_bytes()]);
         let is_local = publisher == me;
@@ -129,7 +140,7 @@ impl Routed {
 
     /// Gives a shared subscription's copy a distinct key, since a session may also receive the message
     /// through another subscription.
-    pub(super) fn shared(mut self, group: u64) -> Self {
+    pub(crate) fn shared(mut self, group: u64) -> Self {
         self.key = OnceLock::from(self.key() ^ group);
         self
     }
@@ -190,26 +201,20 @@ impl Routed {
 
 /// Returns whether a header is visible to clients.
 pub(crate) fn is_shown(header: &str) -> bool {
-    ![QUALITY, MESSAGE_ID, links::HEADER].contains(&header)
-}
-
-/// Returns the first 8 bytes of the SHA-256 of `parts`.
-pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
-    let digest = parts.iter().fold(Sha256::new(), Sha256::chain_update).finalize();
-    digest[..8].iter().fold(0, |key, byte| key << 8 | u64::from(*byte))
+    ![QUALITY, MESSAGE_ID, LINK_HEADER].contains(&header)
 }
 
 /// Returns whether `message` is marked as [`CONNECTED_ONLY`].
-pub(super) fn is_for_connected(message: &Message) -> bool {
+pub(crate) fn is_for_connected(message: &Message) -> bool {
     message.headers.get(QUALITY).is_some_and(|value| value[..] == *CONNECTED_ONLY.as_bytes())
 }
 
 /// Returns whether `message` was published with the retain flag, either to set a value or to clear it.
-pub(super) fn has_retain_flag(message: &Message) -> bool {
+pub(crate) fn has_retain_flag(message: &Message) -> bool {
     message.is_last_value() || is_clearing(message)
 }
 
-pub(super) fn quality_header(headers: &Headers) -> Option<QoS> {
+pub(crate) fn quality_header(headers: &Headers) -> Option<QoS> {
     match headers.get(QUALITY)?.as_ref() {
         b"0" => Some(QoS::AtMostOnce),
         b"1" => Some(QoS::AtLeastOnce),
