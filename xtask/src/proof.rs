@@ -1,4 +1,4 @@
-//! `cargo xtask proof`: fault and load scenarios with measured targets. The results are in docs/PROOF.md.
+//! `cargo xtask proof`: fault and load scenarios with measured targets. docs/PROOF.md describes them.
 //!
 //! ```text
 //!   proof ──┬─► crashes ────────────────────► chaos            node processes are killed

@@ -26,7 +26,7 @@ pub fn reference_page() -> String {
 }
 
 const PREFACE: &str = "\
-<!-- Generated from macula-config/src/schema/mod.rs. To update: MACULA_UPDATE_DOCS=1 cargo nextest run -p macula-config reference -->
+<!-- Generated from macula-config/src/schema.rs. To update: MACULA_UPDATE_DOCS=1 cargo nextest run -p macula-config reference -->
 
 # Configuration
 

@@ -1,4 +1,4 @@
-//! Maintains this gateway's replicas of other gateways' sessions. See `replication/mod.rs` for an overview.
+//! Maintains this gateway's replicas of other gateways' sessions. See `replication.rs` for an overview.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

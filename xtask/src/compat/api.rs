@@ -205,7 +205,7 @@ mod tests {
         let grown =
             read(&[added, "", "Failed in:", "  field Hello.age in target/out/macula.v1.rs:59", "", "done"]);
         assert_eq!((grown.findings, grown.breaks.len()), (1, 0));
-        let broken = read(&[added, "Failed in:", "  field Config.age in macula/src/config/mod.rs:59"]);
+        let broken = read(&[added, "Failed in:", "  field Config.age in macula/src/config.rs:59"]);
         assert_eq!(broken.breaks.len(), 1);
         let lost = read(&[
             "--- failure struct_missing: gone ---",

@@ -229,7 +229,7 @@ mod tests {
     fn facade_modules_import_only_lower_ones() {
         let count = |file: &str, text| check_module(&format!("macula/src/{file}"), text).len();
         assert_eq!(count("rpc.rs", "use crate::{Answer, Error, Node};"), 0);
-        assert_eq!(count("layers/mod.rs", "use crate::{Config, Node};"), 1);
+        assert_eq!(count("layers.rs", "use crate::{Config, Node};"), 1);
         assert_eq!(count("node/core.rs", "use crate::mesh::Ticket;\n/// See [`crate::mesh`]."), 1);
         assert_eq!(count("error.rs", "mod tests {\n    use crate::Node;"), 0);
         assert_eq!(count("unlisted.rs", ""), 1);

@@ -455,5 +455,5 @@ impl Grant {
 }
 
 #[cfg(test)]
-#[path = "policy_test.rs"]
+#[path = "policy/policy_test.rs"]
 mod tests;

@@ -18,7 +18,7 @@
 //!     ├ Wills               wills.rs          wills that are being published
 //!     ├ Sequences           sequences.rs      publishing order across connections
 //!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
-//!     ├ Replication         replication/      requests between gateways; ../protocol has the state machines
+//!     ├ Replication         replication.rs    requests between gateways; ../protocol has the state machines
 //!     └ Session             state.rs          one session and its incoming messages
 //!         │                 subscriptions.rs  its subscriptions
 //!         │                 roles.rs          its interfaces to the router, the store and publishers

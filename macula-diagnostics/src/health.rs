@@ -145,5 +145,5 @@ fn not_in_mesh(facts: &HealthFacts) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "health_test.rs"]
+#[path = "health/health_test.rs"]
 mod tests;

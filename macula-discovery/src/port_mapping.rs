@@ -175,5 +175,5 @@ async fn remove(lease: Lease) -> Result<(), String> {
 #[cfg(test)]
 mod mock;
 #[cfg(test)]
-#[path = "port_mapping_test.rs"]
+#[path = "port_mapping/port_mapping_test.rs"]
 mod tests;

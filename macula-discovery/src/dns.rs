@@ -198,5 +198,5 @@ fn server(addr: &SocketAddr) -> NameServerConfig {
 }
 
 #[cfg(test)]
-#[path = "dns_test.rs"]
+#[path = "dns/dns_test.rs"]
 mod tests;

@@ -128,5 +128,5 @@ impl Paths {
 }
 
 #[cfg(test)]
-#[path = "path_test.rs"]
+#[path = "path/path_test.rs"]
 mod tests;

@@ -176,5 +176,5 @@ fn other_kind(wanted: &'static str, found: &[documents::Document]) -> Credential
 }
 
 #[cfg(test)]
-#[path = "credential_test.rs"]
+#[path = "credential/credential_test.rs"]
 mod tests;

@@ -214,5 +214,5 @@ pub fn config_errors(errors: PolicyErrors) -> ConfigErrors {
 }
 
 #[cfg(test)]
-#[path = "policy_test.rs"]
+#[path = "policy/policy_test.rs"]
 mod tests;

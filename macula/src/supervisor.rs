@@ -415,5 +415,5 @@ impl fmt::Debug for Shared {
 }
 
 #[cfg(test)]
-#[path = "supervisor_test.rs"]
+#[path = "supervisor/supervisor_test.rs"]
 mod tests;

@@ -656,5 +656,5 @@ impl CertificateManager {
 }
 
 #[cfg(test)]
-#[path = "introduction_test.rs"]
+#[path = "certificates/introduction_test.rs"]
 mod introduction_tests;

@@ -338,5 +338,5 @@ fn is_out_of_space(error: &io::Error) -> bool {
 }
 
 #[cfg(test)]
-#[path = "store_test.rs"]
+#[path = "store/store_test.rs"]
 mod tests;

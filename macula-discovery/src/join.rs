@@ -559,5 +559,5 @@ async fn until_cancelled<F: Future>(cancel: &CancellationToken, future: F) -> Op
 }
 
 #[cfg(test)]
-#[path = "join_test.rs"]
+#[path = "join/join_test.rs"]
 mod tests;

@@ -26,5 +26,5 @@ pub use self::pump::serve_upgraded;
 pub const TUNNEL_PATH: &str = "/v1/tunnel";
 
 #[cfg(test)]
-#[path = "websocket_test.rs"]
+#[path = "websocket/websocket_test.rs"]
 mod tests;
