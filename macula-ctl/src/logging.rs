@@ -70,11 +70,23 @@ fn with_traces(level: &str) -> Result<EnvFilter, ParseError> {
 
 /// Builds a filter that silences libraries unless `level` names them. Later directives override earlier ones.
 fn filter(level: &str) -> Result<EnvFilter, ParseError> {
+    let level = level.split(',').flat_map(with_current_targets).collect::<Vec<_>>().join(",");
     let mut levels = level.split(',').filter_map(|part| part.trim().parse::<LevelFilter>().ok());
     // Leave a general level of `error` or `off` as it is.
     match levels.next_back() {
         Some(general) if general > LevelFilter::ERROR => EnvFilter::try_new(format!("{QUIET},{level}")),
         _ => EnvFilter::try_new(level),
+    }
+}
+
+/// Rewrites a directive for `macula_platform`, whose modules have become crates.
+fn with_current_targets(directive: &str) -> Vec<String> {
+    match directive.trim().strip_prefix("macula_platform") {
+        None => vec![directive.to_owned()],
+        Some(rest) => match rest.strip_prefix("::") {
+            Some(module) => vec![format!("macula_{module}")],
+            None => ["consensus", "state", "storage"].map(|name| format!("macula_{name}{rest}")).into(),
+        },
     }
 }
 
@@ -93,6 +105,15 @@ mod tests {
             filter(level).unwrap().to_string().split(',').map(ToOwned::to_owned).collect();
         directives.sort();
         directives
+    }
+
+    #[test]
+    fn old_targets_select_the_crates_that_replace_them() {
+        assert_eq!(directives("macula_platform::state::store=debug"), ["macula_state::store=debug"]);
+        assert_eq!(
+            directives("macula_platform=debug"),
+            ["macula_consensus=debug", "macula_state=debug", "macula_storage=debug"]
+        );
     }
 
     #[test]

@@ -52,17 +52,13 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
 }
 
 fn whole_file(path: &str, lines: &[&str]) -> impl Iterator<Item = Violation> {
-    if path.contains("/src/") && path.ends_with("/mod.rs") {
-        return Some((
-            "names",
-            "put the module in `NAME.rs`, beside the directory of its submodules".to_owned(),
-        ));
-    }
     let has_docs = is_test_file(path) || lines.first().is_some_and(|line| line.starts_with("//!"));
     let docs = (!has_docs)
         .then(|| ("docs", "start the file with a `//!` comment that describes the module".to_owned()));
     let name = path.trim_end_matches(".rs").split('/').find_map(generic_name);
-    docs.into_iter().chain(name)
+    let style = (path.contains("/src/") && path.ends_with("/mod.rs"))
+        .then(|| ("names", "put the module in `NAME.rs`, beside the directory of its submodules".to_owned()));
+    docs.into_iter().chain(name).chain(style)
 }
 
 fn generic_name(name: &str) -> Option<Violation> {
