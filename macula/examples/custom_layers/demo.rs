@@ -2,13 +2,25 @@
 
 use std::time::Duration;
 
-use macula::layers::{BoxError, MemoryDirectoryNetwork, Transport as _};
-use macula::{Call, Decode, Json, Node, NodeBuilder};
+use macula::layers::{BoxError, MembershipLayer, MemoryDirectoryNetwork, Transport};
+use macula::{Call, Decode, Json, Node, NodeBuilder, NodeId};
+use macula_proto::Frame;
 use macula_transport::memory::{MemoryConfig, MemoryNetwork};
+use tokio_util::sync::CancellationToken;
 
 use super::foca_membership::{self, FocaMembership};
 
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl<T: Transport> MembershipLayer for FocaMembership<T> {
+    async fn run(&self, stop: CancellationToken) {
+        self.run_timers(stop).await;
+    }
+
+    fn on_datagram(&self, from: NodeId, frame: Frame) {
+        self.receive(from, &frame);
+    }
+}
 
 /// Returns a builder for a node that uses none of the default layers.
 ///

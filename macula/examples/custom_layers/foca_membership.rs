@@ -1,7 +1,8 @@
 //! A [`Membership`] backed by the `foca` crate, over any [`Transport`].
 //!
 //! Foca sends to arbitrary members, so the adapter dials on demand. Foca has no tags and does not distinguish
-//! leaving from failure, so those capabilities are missing.
+//! leaving from failure, so those capabilities are missing. The tests of `macula-membership` run its conformance
+//! suite against this file.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU8, NonZeroUsize};
@@ -11,7 +12,6 @@ use std::time::Duration;
 use foca::{
     AccumulatingRuntime, Codec as _, Config, Foca, Message, NoCustomBroadcast, PeriodicParams, State, Timer,
 };
-use macula::layers::MembershipLayer;
 use macula_membership::{
     Event, EventReceiver, Incarnation, Joined, Member, MemberState, Membership, MembershipError, SeedFailure,
     SyncError, Tags,
@@ -293,9 +293,9 @@ fn member(peer: &Peer, incarnation: foca::Incarnation, state: MemberState, since
     }
 }
 
-impl<T: Transport> MembershipLayer for FocaMembership<T> {
+impl<T: Transport> FocaMembership<T> {
     /// Runs foca's timers until `stop` is cancelled.
-    async fn run(&self, stop: CancellationToken) {
+    pub(crate) async fn run_timers(&self, stop: CancellationToken) {
         loop {
             let next = self.shared.core.lock().timers.first_key_value().map(|((at, _), _)| *at);
             let due = async {
@@ -313,7 +313,8 @@ impl<T: Transport> MembershipLayer for FocaMembership<T> {
         }
     }
 
-    fn on_datagram(&self, from: NodeId, frame: Frame) {
+    /// Handles an inbound datagram, dropping it if foca cannot decode it.
+    pub(crate) fn receive(&self, from: NodeId, frame: &Frame) {
         let payload = frame.payload();
         let header = PeerCodec.decode_header(payload.as_ref());
         self.with_foca(|foca, runtime| {

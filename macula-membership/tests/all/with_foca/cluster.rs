@@ -1,5 +1,6 @@
 //! A test cluster of foca nodes on the in-memory network.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Frame, NodeId};
@@ -7,7 +8,7 @@ use macula_testkit::RunningNode;
 use macula_transport::memory::{MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, PeerEvent, TokioClock, Transport};
 
-use super::adapter::{FocaMembership, config};
+use super::foca_membership::{FocaMembership, config};
 use crate::cluster::{Cluster, Protocol, Running};
 
 pub(crate) type FocaCluster = Cluster<FocaConfig>;
@@ -19,7 +20,7 @@ impl Inbound<MemoryTransport> for Route {
     fn on_peer(&self, _: PeerEvent) {}
 
     fn on_datagram(&self, from: NodeId, frame: Frame) {
-        self.0.on_datagram(from, &frame);
+        self.0.receive(from, &frame);
     }
 
     async fn on_lane(&self, _: NodeId, _: LaneId, _: Frame) {}
@@ -41,10 +42,11 @@ impl Protocol for FocaConfig {
     type Node = Node;
 
     fn spawn(&self, n: u8, transport: MemoryTransport, clock: TokioClock) -> (Node, Running) {
-        let node = FocaMembership::new(transport.clone(), config(self.suspect_timeout), clock, n.into());
+        let node =
+            FocaMembership::new(transport.clone(), config(self.suspect_timeout), Arc::new(clock), n.into());
         let route = Route(node.clone());
         let serving = transport.clone();
         let serve = |stop| async move { serving.serve(route, stop).await };
-        (node.clone(), RunningNode::spawn(transport, serve, |stop| node.run(stop)))
+        (node.clone(), RunningNode::spawn(transport, serve, async move |stop| node.run_timers(stop).await))
     }
 }
