@@ -28,6 +28,7 @@ pub use macula_pubsub::{DeferredValue, PayloadError, RetainedEntries, RetainedEn
 use macula_pubsub::{PubSub, SendContext, Sending};
 use macula_stream::Recorded;
 use macula_transport::AnyTransport;
+use tokio_util::either::Either;
 
 use self::durable::GroupFallback;
 pub use self::message::{Publish, Publisher};
@@ -101,6 +102,46 @@ async fn join_and_record(
         on_miss.report(&message.topic, None);
     }
     if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
+}
+
+/// Sends a message to the live subscribers, and waits up to `within` for them and for its stored copies.
+async fn send_acknowledged(
+    inner: &Inner,
+    message: Publish,
+    mode: Mode,
+    recorded: Option<Recorded>,
+    fallback: Option<GroupFallback<'_>>,
+    within: Duration,
+) -> Result<Acknowledged, Error> {
+    let Publish { topic, realm, payload, options, lifetime, all_or_none, context, .. } = message;
+    let realm = realm.as_ref().unwrap_or(&inner.realm);
+    let topic = &topic;
+    let pubsub = &inner.core.pubsub.with_context(with_storage(context, recorded.as_ref(), fallback.as_ref()));
+    // A message that is stored for some destinations can no longer be withheld from all.
+    let all_or_none = all_or_none && recorded.is_none() && fallback.is_none();
+    let send = |payload| async move {
+        Ok(match (mode.is_retained, all_or_none) {
+            (false, false) => pubsub.publish_acknowledged(realm, topic, payload, options, within).await?,
+            (false, true) => pubsub.publish_to_all(realm, topic, payload, options, within).await?,
+            // Boxed to keep this future small for other messages.
+            (true, false) => {
+                Box::pin(
+                    pubsub.publish_retained_acknowledged(realm, topic, payload, options, lifetime, within),
+                )
+                .await?
+            }
+            (true, true) => {
+                Box::pin(pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within))
+                    .await?
+            }
+        })
+    };
+    // A retained value must not keep the context of a trace.
+    let live = pin!(match mode.is_retained {
+        true => Either::Left(send(payload)),
+        false => Either::Right(spans::publish(topic.as_str(), payload, send)),
+    });
+    durable::acknowledge(live, recorded, fallback, within).await
 }
 
 /// Adds the position of a message's durable copy to its context, and the groups that it can be stored for.
@@ -372,25 +413,12 @@ impl Node {
         let was_recorded = recorded.is_some();
         let recorded = join_and_record(inner, &message, mode, recorded, joined).await?;
         let fallback = GroupFallback::of(inner, &message, false);
-        let is_recorded = recorded.is_some() || fallback.is_some();
         let left = if was_recorded || fallback.is_some() {
             within
         } else {
             within.saturating_sub(started.elapsed())
         };
-        let realm = message.realm.unwrap_or_else(|| self.realm());
-        let Publish { topic, payload, options, all_or_none, context, .. } = message;
-        let pubsub =
-            &inner.core.pubsub.with_context(with_storage(context, recorded.as_ref(), fallback.as_ref()));
-        let realm = &realm;
-        let topic = &topic;
-        let sending = pin!(spans::publish(topic.as_str(), payload, |payload| async move {
-            Ok(match all_or_none && !is_recorded {
-                true => pubsub.publish_to_all(realm, topic, payload, options, left).await?,
-                false => pubsub.publish_acknowledged(realm, topic, payload, options, left).await?,
-            })
-        }));
-        durable::acknowledge(sending, recorded, fallback, left).await
+        send_acknowledged(inner, message, mode, recorded, fallback, left).await
     }
 
     /// Publishes a message and retains it as the topic's last value, replacing that of any
@@ -470,22 +498,7 @@ impl Node {
         let mode = Mode { is_retained: true, is_acknowledged: true };
         self.retain(message, mode, move |inner, message, recorded| async move {
             let fallback = GroupFallback::of(&inner, &message, true);
-            let Publish { topic, realm, payload, options, lifetime, all_or_none, context, .. } = message;
-            let realm = realm.as_ref().unwrap_or(&inner.realm);
-            let topic = &topic;
-            let pubsub =
-                inner.core.pubsub.with_context(with_storage(context, recorded.as_ref(), fallback.as_ref()));
-            let all_or_none = all_or_none && recorded.is_none() && fallback.is_none();
-            let live = pin!(async {
-                Ok(if all_or_none {
-                    pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
-                } else {
-                    pubsub
-                        .publish_retained_acknowledged(realm, topic, payload, options, lifetime, within)
-                        .await?
-                })
-            });
-            durable::acknowledge(live, recorded, fallback, within).await
+            send_acknowledged(&inner, message, mode, recorded, fallback, within).await
         })
     }
 
