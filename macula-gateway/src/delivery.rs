@@ -52,7 +52,7 @@ pub(crate) enum RetainedWanted {
 
 /// A subscription of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct Subscription {
     pub(crate) pattern: Pattern,
     /// The shared subscription group. Each message goes to one subscriber of this pattern and group in the mesh.
     pub(crate) group: Option<Arc<str>>,
@@ -72,7 +72,7 @@ pub(crate) struct Wanted {
 /// Pattern and group of a subscription.
 pub(crate) type Place = (Pattern, Option<Arc<str>>);
 
-impl Wanted {
+impl Subscription {
     pub(crate) fn place(&self) -> Place {
         (self.pattern.clone(), self.group.clone())
     }
@@ -119,7 +119,7 @@ pub(crate) struct Delivery {
     pub(crate) message: Arc<Routed>,
     pub(crate) quality: QoS,
     /// Whether it is a retained value, or was published as one and the subscription [keeps the
-    /// flag](Wanted::keeps_retain_flag).
+    /// flag](Subscription::keeps_retain_flag).
     pub(crate) retain: bool,
     /// Whether an earlier connection may have delivered it.
     pub(crate) repeated: bool,

@@ -86,13 +86,13 @@ impl Exchanges {
         self.under_way.values_mut().for_each(|stage| stage.is_current = false);
     }
 
-    /// Handles a PUBLISH, where `is_repeated` is the DUP flag. Some clients omit the flag when resending, while others
+    /// Handles a PUBLISH, where `dup` is the DUP flag. Some clients omit the flag when resending, while others
     /// lose their state and reuse the identifier for a new message. Subscribers tell these apart by content.
-    pub(super) fn begin(&mut self, packet: u16, is_repeated: bool) -> Begun {
+    pub(super) fn begin(&mut self, packet: u16, dup: bool) -> Begun {
         let found = self.under_way.get(&packet).copied();
         let is_published = match found {
             Some(Stage { is_current: true, .. }) => return Begun::Known,
-            Some(Stage { is_published, .. }) => is_published && is_repeated,
+            Some(Stage { is_published, .. }) => is_published && dup,
             None => false,
         };
         self.under_way.insert(packet, Stage { is_published, is_current: true });

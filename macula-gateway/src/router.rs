@@ -50,7 +50,7 @@ use self::groups::{Groups, Membership};
 use self::known_values::{KnownValues, Subscribers};
 use self::retained::LookUps;
 use self::similar::SimilarPatterns;
-use crate::delivery::{SessionId, Wanted};
+use crate::delivery::{SessionId, Subscription};
 use crate::message::{Routed, has_retain_flag};
 
 /// Number of messages routed before yielding to the connections.
@@ -246,7 +246,7 @@ impl Router {
     pub(crate) async fn subscribe(
         &self,
         session: Arc<dyn Subscriber>,
-        wanted: &Arc<Wanted>,
+        wanted: &Arc<Subscription>,
     ) -> Result<Interest, Error> {
         if let Some(group) = &wanted.group {
             let membership = self.groups.join(group, &session, wanted).await?;
@@ -290,7 +290,7 @@ impl Router {
     }
 
     /// Routes the feed's matching messages to a session, without subscribing in the mesh.
-    pub(crate) fn put(&self, session: Arc<dyn Subscriber>, wanted: &Arc<Wanted>) {
+    pub(crate) fn put(&self, session: Arc<dyn Subscriber>, wanted: &Arc<Subscription>) {
         if wanted.group.is_none() {
             self.audiences.lock().add(&session, wanted);
         }
@@ -312,7 +312,7 @@ impl Router {
     }
 
     /// Removes a session's subscription.
-    pub(crate) fn unsubscribe(&self, session: SessionId, wanted: &Wanted, interest: Option<Interest>) {
+    pub(crate) fn unsubscribe(&self, session: SessionId, wanted: &Subscription, interest: Option<Interest>) {
         if wanted.group.is_some() {
             self.group_left.notify_one();
             return;

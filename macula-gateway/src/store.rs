@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use macula::Message;
 
-use crate::delivery::{Delivery, Place, SessionId, Wanted};
+use crate::delivery::{Delivery, Place, SessionId, Subscription};
 use crate::spans::Span;
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
@@ -123,7 +123,7 @@ impl SessionWriter {
     }
 
     /// Stores a new or changed subscription.
-    pub(crate) fn subscribed(&self, wanted: &Arc<Wanted>) {
+    pub(crate) fn subscribed(&self, wanted: &Arc<Subscription>) {
         self.subscription(wanted.place(), Some(wanted.clone()));
     }
 
@@ -132,7 +132,7 @@ impl SessionWriter {
         self.subscription(place.clone(), None);
     }
 
-    fn subscription(&self, place: Place, wanted: Option<Arc<Wanted>>) {
+    fn subscription(&self, place: Place, wanted: Option<Arc<Subscription>>) {
         self.shared
             .change(|pending| pending.subscriptions.entry(self.session).or_default().insert(place, wanted));
     }

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::request;
 use crate::client::Client;
-use crate::delivery::{RetainedWanted, SessionName, Wanted};
+use crate::delivery::{RetainedWanted, SessionName, Subscription};
 use crate::hub::Hub;
 use crate::session::{Attached, Promise, SessionOptions};
 
@@ -78,11 +78,11 @@ pub(super) fn subscription(
     pattern: &str,
     group: Option<String>,
     retained: RetainedWanted,
-) -> Result<Wanted, Failure> {
+) -> Result<Subscription, Failure> {
     if group.is_some() && retained != RetainedWanted::No {
         return Err(macula::Error::Subscribe(macula::pubsub::SubscribeError::RetainedInGroup).into());
     }
-    Ok(Wanted {
+    Ok(Subscription {
         pattern: request::pattern(pattern)?,
         group: group.map(Into::into),
         quality: QoS::AtLeastOnce,

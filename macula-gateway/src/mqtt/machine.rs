@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use aliases::Aliases;
 pub(crate) use open::ConnectOptions;
 pub(crate) use publish::{Destination, Message, Publishing, Refused, is_reserved};
-pub(crate) use subscribe::{Subscription, Subscriptions, Unsubscription};
+pub(crate) use subscribe::{SubscribeTarget, Subscriptions, Unsubscription};
 
 use macula_mqtt::QoS;
 use macula_mqtt::codec;

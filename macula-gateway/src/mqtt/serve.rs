@@ -21,14 +21,15 @@ use super::CloseReason;
 use super::calls::{Calls, DirectMessage};
 use super::in_order::InOrder;
 use super::machine::{
-    Destination, Machine, Message, Publishing, Refused, Request, Subscription, Subscriptions, Unsubscription,
+    Destination, Machine, Message, Publishing, Refused, Request, SubscribeTarget, Subscriptions,
+    Unsubscription,
 };
 use super::statistics::{self, Updates};
 use super::transport::{PACKET_OVERHEAD_BYTES, Transport};
 use crate::client::Client;
 use crate::client::throttle::Throttle;
 use crate::clock;
-use crate::delivery::{Delivery, RetainedWanted, Wanted};
+use crate::delivery::{Delivery, RetainedWanted, Subscription};
 use crate::error::is_forbidden;
 use crate::exchanges::{Begun, Exchange};
 use crate::hash::hash;
@@ -427,7 +428,7 @@ impl ClientConnection {
                 results.push(work.next().await);
             }
             results.extend(match wanted {
-                Ok(Subscription::Topics { wanted, granted }) => {
+                Ok(SubscribeTarget::Topics { wanted, granted }) => {
                     if statistics::is_wanted(&wanted) {
                         for_statistics.push((index, self.wants_retained(&wanted).then(|| wanted.clone())));
                     }
@@ -438,7 +439,7 @@ impl ClientConnection {
                         async move { subscribe(&hub, &client, &attached, wanted).await.map(|()| granted) },
                     )
                 }
-                Ok(Subscription::Calls { procedure, granted }) => {
+                Ok(SubscribeTarget::Calls { procedure, granted }) => {
                     let calls = self.calls.get_or_insert_default();
                     let served = Box::pin(calls.serve(&self.hub, &self.client, procedure)).await;
                     work.begin(async move { served.map(|()| granted) })
@@ -461,7 +462,7 @@ impl ClientConnection {
     }
 
     /// Returns whether a subscription that is about to be made begins with retained values.
-    fn wants_retained(&self, wanted: &Wanted) -> bool {
+    fn wants_retained(&self, wanted: &Subscription) -> bool {
         match wanted.retained {
             RetainedWanted::No | RetainedWanted::Unfinished => false,
             RetainedWanted::Always => true,
@@ -550,7 +551,12 @@ fn statistics_due(mut updates: Option<&mut Updates>) -> impl Future<Output = ()>
     poll_fn(move |context| updates.as_mut().map_or(Poll::Pending, |updates| updates.poll_due(context)))
 }
 
-async fn subscribe(hub: &Hub, client: &Client, attached: &Attached, wanted: Wanted) -> Result<(), Reason> {
+async fn subscribe(
+    hub: &Hub,
+    client: &Client,
+    attached: &Attached,
+    wanted: Subscription,
+) -> Result<(), Reason> {
     let pattern = wanted.pattern.clone();
     let Err(error) = attached.subscribe(wanted).await else { return Ok(()) };
     hub.client_log.refused_subscription(client, pattern.as_str(), &error);

@@ -21,7 +21,7 @@ pub(crate) use sample::Statistics;
 use macula_mqtt::QoS;
 
 use crate::client::Client;
-use crate::delivery::{Delivery, Wanted};
+use crate::delivery::{Delivery, Subscription};
 use crate::hub::Hub;
 use crate::message::{Origin, Routed};
 
@@ -29,7 +29,7 @@ use crate::message::{Origin, Routed};
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns whether a subscription may match statistics. A leading wildcard matches none.
-pub(super) fn is_wanted(wanted: &Wanted) -> bool {
+pub(super) fn is_wanted(wanted: &Subscription) -> bool {
     wanted.pattern.as_str().starts_with("-_24SYS.")
 }
 
@@ -55,7 +55,7 @@ impl Updates {
     }
 
     /// Returns the current values for a new subscription, as retained messages.
-    pub(super) fn retained(&mut self, hub: &Hub, client: &Client, wanted: &Wanted) -> Vec<Delivery> {
+    pub(super) fn retained(&mut self, hub: &Hub, client: &Client, wanted: &Subscription) -> Vec<Delivery> {
         let mut deliveries = Vec::new();
         for (topic, value) in hub.service::<Statistics>().sample(hub).iter() {
             if wanted.pattern.matches(topic) && may_read(client, topic) {
@@ -72,7 +72,7 @@ impl Updates {
         &mut self,
         hub: &Hub,
         client: &Client,
-        subscriptions: &[Arc<Wanted>],
+        subscriptions: &[Arc<Subscription>],
     ) -> Vec<Delivery> {
         let mut deliveries = Vec::new();
         for (topic, value) in hub.service::<Statistics>().sample(hub).iter() {

@@ -8,7 +8,7 @@ use macula::{Message, Name};
 use macula_mqtt::QoS;
 
 use super::Subscriber;
-use crate::delivery::{Incoming, SessionId, Wanted};
+use crate::delivery::{Incoming, SessionId, Subscription};
 use crate::message::{Routed, has_retain_flag};
 
 /// Maximum number of topics whose recipients are cached.
@@ -20,7 +20,7 @@ const DOLLAR: &str = "-_24";
 /// The subscriptions of all sessions.
 #[derive(Default)]
 pub(super) struct Audiences {
-    trie: Trie<SessionId, (Arc<dyn Subscriber>, Arc<Wanted>)>,
+    trie: Trie<SessionId, (Arc<dyn Subscriber>, Arc<Subscription>)>,
     /// Recipients by topic, cleared whenever a subscription changes.
     known: HashMap<Name, Arc<[Recipient]>>,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Recipient {
 }
 
 impl Audiences {
-    pub(super) fn add(&mut self, session: &Arc<dyn Subscriber>, wanted: &Arc<Wanted>) {
+    pub(super) fn add(&mut self, session: &Arc<dyn Subscriber>, wanted: &Arc<Subscription>) {
         self.trie.insert(&wanted.pattern, session.id(), (session.clone(), wanted.clone()));
         self.known.clear();
     }
@@ -87,7 +87,7 @@ pub(super) fn is_hidden(topic: &Name, pattern: &Pattern) -> bool {
 }
 
 impl Recipient {
-    pub(super) fn new(session: Arc<dyn Subscriber>, wanted: &Wanted) -> Self {
+    pub(super) fn new(session: Arc<dyn Subscriber>, wanted: &Subscription) -> Self {
         Self {
             session,
             no_local: wanted.no_local,
@@ -99,7 +99,7 @@ impl Recipient {
     }
 
     /// Merges in another matching subscription of the same session.
-    fn add(&mut self, wanted: &Wanted) {
+    fn add(&mut self, wanted: &Subscription) {
         self.no_local &= wanted.no_local;
         self.quality = self.quality.max(wanted.quality);
         self.raises_quality |= wanted.raises_quality;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::{self, Pattern, SubscribeOptions};
-use macula::{Message, Name, Node, Subscription};
+use macula::{Message, Name, Node};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -20,7 +20,7 @@ use super::Recipient;
 use super::Subscriber;
 use super::audience::is_hidden;
 use super::unreadable::Offers;
-use crate::delivery::{Delivery, Incoming, SessionId, Wanted, mesh_group};
+use crate::delivery::{Delivery, Incoming, SessionId, Subscription, mesh_group};
 use crate::hash::hash;
 use crate::message::{Routed, Share, is_for_connected};
 
@@ -88,7 +88,7 @@ impl Groups {
         &self,
         name: &Arc<str>,
         session: &Arc<dyn Subscriber>,
-        wanted: &Wanted,
+        wanted: &Subscription,
     ) -> Result<Membership, macula::Error> {
         let group = self.group((name.clone(), wanted.pattern.clone()));
         let reservation = self.reserve(&group, &**session, wanted)?;
@@ -115,7 +115,7 @@ impl Groups {
         &self,
         group: &Group,
         session: &dyn Subscriber,
-        wanted: &Wanted,
+        wanted: &Subscription,
     ) -> Result<Option<Arc<Reservation>>, DurableError> {
         let is_stored = self.node.operator().is_outbox_persistent();
         let Some(bytes) = session.announced_bytes(wanted).filter(|_| is_stored) else { return Ok(None) };
@@ -155,7 +155,7 @@ pub(crate) fn group_key(name: &str, pattern: &Pattern) -> u64 {
     hash(&[name.as_bytes(), &[0], pattern.as_str().as_bytes()])
 }
 
-async fn serve(share: Arc<Share>, mut subscription: Subscription, offers: Offers) {
+async fn serve(share: Arc<Share>, mut subscription: macula::Subscription, offers: Offers) {
     while let Some(mut message) = subscription.recv().await {
         if is_hidden(&message.topic, &message.pattern) {
             continue;

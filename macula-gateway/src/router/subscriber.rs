@@ -9,7 +9,7 @@ use macula::{Message, Name};
 use tokio::time::Instant;
 
 use super::Recipient;
-use crate::delivery::{Incoming, SessionId, Wanted};
+use crate::delivery::{Incoming, SessionId, Subscription};
 
 /// A session to which the router passes messages.
 pub(crate) trait Subscriber: Any + Send + Sync {
@@ -44,10 +44,10 @@ pub(crate) trait Subscriber: Any + Send + Sync {
     fn load(&self) -> (bool, bool, usize);
 
     /// Returns the space that a shared subscription needs in the announcement, if it has to be announced.
-    fn announced_bytes(&self, wanted: &Wanted) -> Option<usize>;
+    fn announced_bytes(&self, wanted: &Subscription) -> Option<usize>;
 
     /// Returns whether the session already has this shared subscription at QoS 1 or 2.
-    fn has_durable_group(&self, wanted: &Wanted) -> bool;
+    fn has_durable_group(&self, wanted: &Subscription) -> bool;
 
     /// Returns the time of the latest lookup of retained values for one of `patterns`, if it can be repeated.
     fn last_lookup(&self, patterns: &BTreeSet<Pattern>) -> Option<Instant>;

@@ -15,7 +15,7 @@ use super::sessions::Sessions;
 use super::state::{Attachment, Session, State};
 use super::subscriptions::Subscribed;
 use super::{Promise, SubscribeError, Withdrawn};
-use crate::delivery::{Delivery, Place, RetainedWanted, Wanted};
+use crate::delivery::{Delivery, Place, RetainedWanted, Subscription};
 use crate::exchanges::{Begun, Exchange};
 use crate::router::Interest;
 
@@ -102,7 +102,7 @@ impl Attached {
     ///
     /// Messages published after this returns are not missed. Retained values are delivered as soon as they are found,
     /// ahead of other matching messages.
-    pub(crate) async fn subscribe(&self, wanted: Wanted) -> Result<(), SubscribeError> {
+    pub(crate) async fn subscribe(&self, wanted: Subscription) -> Result<(), SubscribeError> {
         let wanted = Arc::new(wanted);
         self.may_subscribe(&wanted.place())?;
         let interest = self.sessions.router().subscribe(self.session.clone(), &wanted).await?;
@@ -151,7 +151,7 @@ impl Attached {
     /// Records a subscription that the mesh has accepted. Returns the task that looks up its retained values, if any.
     fn subscribed(
         &self,
-        wanted: Arc<Wanted>,
+        wanted: Arc<Subscription>,
         interest: Interest,
     ) -> Result<Option<JoinHandle<()>>, SubscribeError> {
         // Check again: the policy may have changed or the quota run out while the mesh request was in flight.
@@ -165,7 +165,10 @@ impl Attached {
         };
         // The values that remain from a replaced subscription are still delivered.
         let recorded = match state.is_unfinished(&wanted.place()) {
-            true => Arc::new(Wanted { retained: RetainedWanted::Unfinished, ..Wanted::clone(&wanted) }),
+            true => Arc::new(Subscription {
+                retained: RetainedWanted::Unfinished,
+                ..Subscription::clone(&wanted)
+            }),
             false => wanted.clone(),
         };
         let subscribed = Subscribed::new(recorded.clone(), Some(interest));
@@ -186,7 +189,7 @@ impl Attached {
     }
 
     /// Returns the subscriptions that satisfy `condition`.
-    pub(crate) fn subscriptions(&self, condition: impl Fn(&Wanted) -> bool) -> Vec<Arc<Wanted>> {
+    pub(crate) fn subscriptions(&self, condition: impl Fn(&Subscription) -> bool) -> Vec<Arc<Subscription>> {
         let Some(state) = self.checked_state() else { return Vec::new() };
         let matching = state.subscriptions.values().filter(|subscribed| condition(&subscribed.wanted));
         matching.map(|subscribed| subscribed.wanted.clone()).collect()
@@ -287,10 +290,10 @@ impl Attached {
         is_known
     }
 
-    /// Begins a QoS 2 exchange for a message from the client, where `is_repeated` is the DUP flag. Returns `None` if
+    /// Begins a QoS 2 exchange for a message from the client, where `dup` is the DUP flag. Returns `None` if
     /// the session was taken over.
-    pub(crate) fn begin(&self, packet: u16, is_repeated: bool) -> Option<Begun> {
-        self.state().map(|mut state| state.exchanges.begin(packet, is_repeated))
+    pub(crate) fn begin(&self, packet: u16, dup: bool) -> Option<Begun> {
+        self.state().map(|mut state| state.exchanges.begin(packet, dup))
     }
 
     /// Records that a message was published, so that it need not be republished even if this gateway fails.

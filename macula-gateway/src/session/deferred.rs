@@ -18,7 +18,7 @@ use macula_proto::erase::boxed;
 use super::sessions::Sessions;
 use super::start::{Held, StartId};
 use super::state::{Session, State};
-use crate::delivery::{Place, RetainedWanted, Wanted};
+use crate::delivery::{Place, RetainedWanted, Subscription};
 use crate::lazy_box::Empty;
 use crate::message::Routed;
 use crate::router::RetainedValues;
@@ -87,7 +87,7 @@ impl State {
             return;
         }
         let retained = if is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No };
-        let wanted = Arc::new(Wanted { retained, ..Wanted::clone(&subscribed.wanted) });
+        let wanted = Arc::new(Subscription { retained, ..Subscription::clone(&subscribed.wanted) });
         subscribed.wanted = wanted.clone();
         if let Some(writer) = &self.writer {
             writer.subscribed(&wanted);
@@ -96,7 +96,7 @@ impl State {
     }
 
     /// Returns the subscription to `pattern` that is not shared, if there is one.
-    fn wanted(&self, pattern: &Pattern) -> Option<Arc<Wanted>> {
+    fn wanted(&self, pattern: &Pattern) -> Option<Arc<Subscription>> {
         self.subscriptions.get(&(pattern.clone(), None)).map(|subscribed| subscribed.wanted.clone())
     }
 
@@ -110,7 +110,7 @@ impl State {
 
     /// Queues the values of a repeated lookup, except those that the client is known to have, and those whose topic
     /// has a queued message.
-    fn queue_missing(&mut self, wanted: &Wanted, found: &RetainedValues) {
+    fn queue_missing(&mut self, wanted: &Subscription, found: &RetainedValues) {
         let queued: BTreeSet<&Name> =
             self.queue.to_confirm().map(|(delivery, _)| &delivery.message.topic).collect();
         let is_missing = |value: &Routed| !queued.contains(&value.topic) && !self.queue.has_had(value.key());
@@ -125,7 +125,7 @@ impl State {
     }
 
     /// Returns whether `wanted` is unfinished, and this gateway does not know which of its values remain.
-    fn needs_lookup(&self, wanted: &Wanted) -> bool {
+    fn needs_lookup(&self, wanted: &Subscription) -> bool {
         wanted.is_unfinished() && !self.deferred.by_pattern.contains_key(&wanted.pattern)
     }
 }

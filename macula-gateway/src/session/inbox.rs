@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 use super::cover::{cover, fit_groups, group_bytes, includes};
 use super::sessions::Sessions;
 use super::state::{Session, State};
-use crate::delivery::Wanted;
+use crate::delivery::Subscription;
 
 /// Interval at which unused patterns are removed and the sessions' progress is written to disk.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -371,12 +371,12 @@ impl Sessions {
 
 impl Session {
     /// Returns the space that a shared subscription needs in the announcement, if it has to be announced.
-    pub(crate) fn announced_bytes(&self, wanted: &Wanted) -> Option<usize> {
+    pub(crate) fn announced_bytes(&self, wanted: &Subscription) -> Option<usize> {
         wanted.durable_group().filter(|_| self.is_persistent()).map(|group| group_bytes(&group))
     }
 
     /// Returns whether the session already has this shared subscription at QoS 1 or 2.
-    pub(crate) fn has_durable_group(&self, wanted: &Wanted) -> bool {
+    pub(crate) fn has_durable_group(&self, wanted: &Subscription) -> bool {
         let state = self.state.lock();
         state.subscriptions.get(&wanted.place()).is_some_and(|known| known.wanted.durable_group().is_some())
     }

@@ -115,7 +115,7 @@ async fn a_session_that_moves_leaves_its_groups_behind() {
     let gateways = Gateway::many(2).await;
     let [here, there] = &gateways[..] else { unreachable!("two") };
     let (anna, _) = here.attach("a", persistent()).await;
-    let shared = Wanted { group: Some("workers".into()), ..wanted("jobs.#", QoS::AtLeastOnce) };
+    let shared = Subscription { group: Some("workers".into()), ..wanted("jobs.#", QoS::AtLeastOnce) };
     anna.subscribe(shared).await.unwrap();
     wait_until("the replica", || there.replica_len("a") == Some(0)).await;
     let (anna, _) = there.attach("a", persistent()).await;

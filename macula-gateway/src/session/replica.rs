@@ -16,7 +16,7 @@ use super::shortfall::Shortfall;
 use super::state::{Session, State};
 use super::subscriptions::{Changes, Subscribed};
 use super::takeover::leave_groups;
-use crate::delivery::{Delivery, Incoming, SessionName, Wanted};
+use crate::delivery::{Delivery, Incoming, SessionName, Subscription};
 use crate::protocol::{Decision, Epoch, Ownership};
 use crate::spans::Span;
 use crate::store::{SavedDelivery, SavedSession, SavedWill};
@@ -166,7 +166,13 @@ impl Sessions {
     }
 
     /// Adds or removes one subscription of a replica.
-    fn replicate_subscription(&self, from: NodeId, session: Arc<Session>, wanted: Wanted, has_ended: bool) {
+    fn replicate_subscription(
+        &self,
+        from: NodeId,
+        session: Arc<Session>,
+        wanted: Subscription,
+        has_ended: bool,
+    ) {
         let mut state = session.state.lock();
         let mut changes = Changes::default();
         if state.ownership.follows() != Some(from) {

@@ -17,7 +17,7 @@ use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::Subscribed;
 use crate::clock::unix_millis;
-use crate::delivery::{SessionId, Wanted};
+use crate::delivery::{SessionId, Subscription};
 use crate::protocol::{Claim, Decision, Ownership};
 use crate::store::{LoadedSession, SavedSession, SavedWill};
 use crate::users::Rights;
@@ -110,7 +110,8 @@ impl Sessions {
         self.wait_for_client(&session, &mut state, away);
         state.refill_from_spill();
         state.changed();
-        let wanted: Vec<Arc<Wanted>> = state.subscriptions.values().map(|it| it.wanted.clone()).collect();
+        let wanted: Vec<Arc<Subscription>> =
+            state.subscriptions.values().map(|it| it.wanted.clone()).collect();
         drop(state);
         // Add routes now, because the durable subscription delivers its backlog before live subscriptions are
         // announced.
@@ -171,7 +172,7 @@ impl Sessions {
         let mut tasks = JoinSet::new();
         let mut durable = Vec::new();
         for session in sessions {
-            let wanted: Vec<Arc<Wanted>> = {
+            let wanted: Vec<Arc<Subscription>> = {
                 let state = session.state.lock();
                 let missing = state.subscriptions.values().filter(|subscribed| subscribed.interest.is_none());
                 missing.map(|subscribed| subscribed.wanted.clone()).collect()
@@ -193,7 +194,7 @@ impl Sessions {
         tokio::join!(tasks.join_all(), self.inbox().include(&durable));
     }
 
-    pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Wanted>) {
+    pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Subscription>) {
         let rights = session.state.lock().rights.clone();
         if rights.check_subscription(wanted.pattern.as_str()).is_err() {
             // Skip the forbidden subscription. `enforce_policy` will remove it.

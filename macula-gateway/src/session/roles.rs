@@ -10,7 +10,7 @@ use macula::{Message, Name};
 use tokio::time::Instant;
 
 use super::Session;
-use crate::delivery::{Incoming, SessionId, Wanted};
+use crate::delivery::{Incoming, SessionId, Subscription};
 use crate::publish::Publisher;
 use crate::router::{Recipient, Subscriber};
 use crate::store::{SavedSession, SavedSubscription, SpillPage, StoredSession};
@@ -63,11 +63,11 @@ impl Subscriber for Session {
         self.load()
     }
 
-    fn announced_bytes(&self, wanted: &Wanted) -> Option<usize> {
+    fn announced_bytes(&self, wanted: &Subscription) -> Option<usize> {
         self.announced_bytes(wanted)
     }
 
-    fn has_durable_group(&self, wanted: &Wanted) -> bool {
+    fn has_durable_group(&self, wanted: &Subscription) -> bool {
         self.has_durable_group(wanted)
     }
 

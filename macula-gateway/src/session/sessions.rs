@@ -28,7 +28,7 @@ use super::subscriptions::Subscribed;
 use super::wills::Wills;
 use super::{AttachError, Promise, Resumed, SessionOptions};
 use crate::client::Client;
-use crate::delivery::{SessionId, SessionName, Wanted};
+use crate::delivery::{SessionId, SessionName, Subscription};
 use crate::protocol::Epoch;
 use crate::publish::{self, Outgoing, PublishFailure, Reached, Will};
 use crate::quota::{Charge, Quotas};
@@ -570,7 +570,7 @@ impl Sessions {
     }
 
     /// Looks up the retained values for an established subscription, and queues them.
-    pub(super) async fn start(self, session: Arc<Session>, start: StartId, wanted: Arc<Wanted>) {
+    pub(super) async fn start(self, session: Arc<Session>, start: StartId, wanted: Arc<Subscription>) {
         let found = self.look_up_retained(&wanted.pattern).await;
         session.start(start, &wanted, &found);
     }

@@ -76,8 +76,8 @@ fn persistent() -> SessionOptions {
     SessionOptions { expires_after: Duration::from_secs(3_600), promise: Promise::Written, ..brief() }
 }
 
-fn wanted(pattern: &str, quality: QoS) -> Wanted {
-    Wanted {
+fn wanted(pattern: &str, quality: QoS) -> Subscription {
+    Subscription {
         pattern: pattern.parse().unwrap(),
         group: None,
         quality,
@@ -114,7 +114,7 @@ fn texts(deliveries: &[Delivery]) -> Vec<&str> {
 async fn a_persistent_group_that_cannot_be_announced_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(directory.path()).await;
-    let shared = |number: usize| Wanted {
+    let shared = |number: usize| Subscription {
         group: Some("workers".into()),
         ..wanted(&vec![format!("{number:0124}"); 40].join("."), QoS::AtLeastOnce)
     };
@@ -172,7 +172,9 @@ async fn a_message_comes_once_with_the_highest_quality_and_all_identifiers() {
     for (pattern, quality, identifier) in
         [("home.#", QoS::AtMostOnce, 1), ("home.*.light", QoS::AtLeastOnce, 2), ("#", QoS::AtMostOnce, 3)]
     {
-        anna.subscribe(Wanted { identifier: Some(identifier), ..wanted(pattern, quality) }).await.unwrap();
+        anna.subscribe(Subscription { identifier: Some(identifier), ..wanted(pattern, quality) })
+            .await
+            .unwrap();
     }
     gateway.publish("-_24SYS.load", "hidden", QoS::AtMostOnce).await;
     let reached = gateway.publish("home.kitchen.light", "on", QoS::AtLeastOnce).await;
@@ -324,7 +326,7 @@ async fn a_shared_subscription_gives_each_message_to_one_member() {
     let mut members = Vec::new();
     for id in ["a", "b"] {
         let (member, _) = gateway.attach(id, brief()).await;
-        let shared = Wanted { group: Some("workers".into()), ..wanted("jobs.#", QoS::AtLeastOnce) };
+        let shared = Subscription { group: Some("workers".into()), ..wanted("jobs.#", QoS::AtLeastOnce) };
         member.subscribe(shared).await.unwrap();
         members.push(member);
     }
@@ -367,7 +369,7 @@ async fn a_will_is_published_only_after_an_unexpected_disconnect() {
 async fn no_local_filters_out_the_sessions_own_messages() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;
-    anna.subscribe(Wanted { no_local: true, ..wanted("home.#", QoS::AtMostOnce) }).await.unwrap();
+    anna.subscribe(Subscription { no_local: true, ..wanted("home.#", QoS::AtMostOnce) }).await.unwrap();
     for (text, session) in [("own", Some(anna.session() as _)), ("of others", None)] {
         let message = Outgoing { session, ..outgoing("home.door", text, QoS::AtMostOnce) };
         publish(&gateway.node, &gateway.rights(), message, None).await.unwrap();

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::Promise;
 use super::sessions::Sessions;
 use super::state::{Session, State};
-use crate::delivery::{Delivery, SessionName, Wanted};
+use crate::delivery::{Delivery, SessionName, Subscription};
 use crate::message::{CONNECTED_ONLY, QUALITY, Routed};
 use crate::router::{group_key, redeliver};
 
@@ -272,7 +272,8 @@ impl State {
         // Neither the store nor a snapshot records the group. The key reveals it, unless the message had an id.
         let difference = message.key() ^ message.origin_key();
         let subscriptions = self.subscriptions.values().map(|subscribed| &*subscribed.wanted);
-        let matching: Vec<&Wanted> = subscriptions.filter(|it| it.pattern.matches(&message.topic)).collect();
+        let matching: Vec<&Subscription> =
+            subscriptions.filter(|it| it.pattern.matches(&message.topic)).collect();
         let wanted = matching.iter().find(|wanted| {
             let has_key = |name: &str| group_key(name, &wanted.pattern) == difference;
             matching.len() == 1 || wanted.group.as_deref().is_some_and(has_key)

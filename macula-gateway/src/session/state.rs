@@ -24,7 +24,7 @@ use super::start::{Held, StartId, Starts};
 use super::subscriptions::Subscribed;
 use super::{Promise, SessionInfo, Withdrawn};
 use crate::clock::unix_millis;
-use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Wanted};
+use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
 use crate::exchanges::{Exchange, Exchanges};
 use crate::lazy_box::{Empty, LazyBox};
 use crate::message::Routed;
@@ -284,7 +284,7 @@ impl Session {
     }
 
     /// Queues a subscription's retained values, followed by the messages that were held during the lookup.
-    pub(super) fn start(&self, start: StartId, wanted: &Wanted, found: &RetainedValues) {
+    pub(super) fn start(&self, start: StartId, wanted: &Subscription, found: &RetainedValues) {
         let mut state = self.state.lock();
         let (given, held) = state.end_lookup(start, &found.marks);
         state.set_looked_up(&wanted.pattern, found.looked_up_at);
@@ -446,7 +446,7 @@ impl State {
     }
 
     /// Queues a retained value that was published at `quality`.
-    pub(super) fn queue_retained(&mut self, wanted: &Wanted, message: Arc<Routed>, quality: QoS) {
+    pub(super) fn queue_retained(&mut self, wanted: &Subscription, message: Arc<Routed>, quality: QoS) {
         if !self.may_read(&message.topic) {
             return;
         }

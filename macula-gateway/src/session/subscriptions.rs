@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use super::Sessions;
 use super::replication::{Note, Of};
 use super::state::State;
-use crate::delivery::{Place, SessionName, Wanted};
+use crate::delivery::{Place, SessionName, Subscription};
 use crate::router::Interest;
 
 pub(super) struct Subscribed {
-    pub(super) wanted: Arc<Wanted>,
+    pub(super) wanted: Arc<Subscription>,
     /// The registration with the mesh, or `None` until it is established.
     pub(super) interest: Option<Interest>,
     /// When this gateway read the subscription's retained values. A refresh only sends later changes.
@@ -23,7 +23,7 @@ pub(super) struct Subscribed {
 }
 
 impl Subscribed {
-    pub(super) const fn new(wanted: Arc<Wanted>, interest: Option<Interest>) -> Self {
+    pub(super) const fn new(wanted: Arc<Subscription>, interest: Option<Interest>) -> Self {
         Self { wanted, interest, looked_up_at: None }
     }
 }
@@ -34,7 +34,7 @@ pub(super) struct Changes {
     /// Whether some subscriptions still have to be announced to the mesh.
     pub(super) are_new: bool,
     /// Established subscriptions whose options have changed.
-    pub(super) other: Vec<Arc<Wanted>>,
+    pub(super) other: Vec<Arc<Subscription>>,
     pub(super) gone: Vec<Subscribed>,
 }
 
@@ -85,7 +85,7 @@ impl State {
     }
 
     /// Notifies the replicas that a subscription was added or removed.
-    pub(super) fn notify_subscription(&self, wanted: &Wanted, has_ended: bool) {
+    pub(super) fn notify_subscription(&self, wanted: &Subscription, has_ended: bool) {
         if self.needs_replication() {
             let of = || Of::from(&self.name);
             self.replication.notify(|| Note::Subscription {
@@ -97,7 +97,7 @@ impl State {
     }
 
     /// Replaces all subscriptions, without looking up retained values.
-    pub(super) fn subscribe_as(&mut self, wanted: impl Iterator<Item = Wanted>) -> Changes {
+    pub(super) fn subscribe_as(&mut self, wanted: impl Iterator<Item = Subscription>) -> Changes {
         let mut unwanted: BTreeSet<Place> = self.subscriptions.keys().cloned().collect();
         let mut changes = Changes::default();
         for wanted in wanted {
@@ -109,7 +109,7 @@ impl State {
     }
 
     /// Adds or updates a subscription on behalf of another gateway.
-    pub(super) fn subscribe_too(&mut self, wanted: Wanted, changes: &mut Changes) {
+    pub(super) fn subscribe_too(&mut self, wanted: Subscription, changes: &mut Changes) {
         let place = wanted.place();
         let wanted = Arc::new(wanted);
         let is_plain = wanted.group.is_none();

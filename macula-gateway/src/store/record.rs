@@ -8,7 +8,7 @@ use macula::pubsub::{Pattern, Payload, Turn};
 use macula_mqtt::QoS;
 use serde::{Deserialize, Serialize};
 
-use crate::delivery::{RetainedWanted, SessionName, Wanted};
+use crate::delivery::{RetainedWanted, SessionName, Subscription};
 use crate::exchanges::Ends;
 use crate::protocol::{Claim, Epoch};
 use crate::publish::{Outgoing, Will};
@@ -127,13 +127,13 @@ impl SavedSession {
     }
 
     /// Returns the session's subscriptions, skipping invalid ones, which a later version may have written.
-    pub(crate) fn subscriptions(&self) -> impl Iterator<Item = Wanted> {
+    pub(crate) fn subscriptions(&self) -> impl Iterator<Item = Subscription> {
         self.subscriptions.iter().filter_map(SavedSubscription::read)
     }
 }
 
-impl From<&Wanted> for SavedSubscription {
-    fn from(wanted: &Wanted) -> Self {
+impl From<&Subscription> for SavedSubscription {
+    fn from(wanted: &Subscription) -> Self {
         Self {
             pattern: wanted.pattern.to_string(),
             group: wanted.group.as_deref().map(str::to_owned),
@@ -154,8 +154,8 @@ impl SavedSubscription {
     }
 
     /// Parses the subscription. Returns `None` if it is invalid.
-    pub(crate) fn read(&self) -> Option<Wanted> {
-        Some(Wanted {
+    pub(crate) fn read(&self) -> Option<Subscription> {
+        Some(Subscription {
             pattern: self.pattern.parse::<Pattern>().ok()?,
             group: self.group.as_deref().map(Into::into),
             quality: QoS::of_number(self.quality)?,

@@ -22,7 +22,7 @@ use super::tables::{
     SUBSCRIPTIONS, guard_access, message_of, open as open_tables, put_subscription, write_message,
     write_queued,
 };
-use crate::delivery::{Delivery, Place, SessionId, Wanted};
+use crate::delivery::{Delivery, Place, SessionId, Subscription};
 
 #[path = "full_disk.rs"]
 mod full_disk;
@@ -78,7 +78,7 @@ pub(super) struct Pending {
     /// Changed sessions, with `None` for those that have ended.
     pub(super) sessions: BTreeMap<SessionId, Option<Weak<dyn StoredSession>>>,
     /// Changed subscriptions, with `None` for removed ones.
-    pub(super) subscriptions: BTreeMap<SessionId, BTreeMap<Place, Option<Arc<Wanted>>>>,
+    pub(super) subscriptions: BTreeMap<SessionId, BTreeMap<Place, Option<Arc<Subscription>>>>,
     /// Changed deliveries, with `None` for completed ones.
     pub(super) queues: BTreeMap<DeliveryKey, Option<Queued>>,
     received: BTreeSet<DeliveryKey>,

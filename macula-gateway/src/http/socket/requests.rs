@@ -20,7 +20,7 @@ use super::durable::Consumers;
 use super::served::{ServedProcedures, reply};
 use super::writer::Responses;
 use crate::client::Client;
-use crate::delivery::{RetainedWanted, Wanted};
+use crate::delivery::{RetainedWanted, Subscription};
 use crate::http::content::JsonPayload;
 use crate::http::request::pattern;
 use crate::http::session::subscription;
@@ -228,7 +228,7 @@ impl Requests {
         let id = needed(command.id)?;
         let Subscribe { pattern: text, group, retained } = command.rest()?;
         let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
-        let wanted = Wanted { identifier: Some(id), ..subscription(&text, group, retained)? };
+        let wanted = Subscription { identifier: Some(id), ..subscription(&text, group, retained)? };
         self.session.adopt_spelling(self.hub.node.operator().spelling_for(&text));
         let session = self.session.clone();
         let subscribing =

@@ -9,20 +9,20 @@ use macula_mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, SubscriptionR
 use macula_mqtt::topics::{self, TopicError};
 
 use super::Machine;
-use crate::delivery::{RetainedWanted, Wanted};
+use crate::delivery::{RetainedWanted, Subscription};
 
 /// The subscriptions of one SUBSCRIBE, in packet order.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
     pub(crate) packet_id: u16,
-    pub(crate) wanted: Vec<Result<Subscription, Reason>>,
+    pub(crate) wanted: Vec<Result<SubscribeTarget, Reason>>,
 }
 
 /// A validated subscription request.
 #[derive(Debug)]
-pub(crate) enum Subscription {
+pub(crate) enum SubscribeTarget {
     Topics {
-        wanted: Wanted,
+        wanted: Subscription,
         granted: QoS,
     },
     /// `$serve/…`: the client serves this procedure.
@@ -57,12 +57,12 @@ impl Machine {
         &self,
         request: &SubscriptionRequest<'_>,
         identifier: Option<u32>,
-    ) -> Result<Subscription, TopicError> {
+    ) -> Result<SubscribeTarget, TopicError> {
         if let Some(procedure) = request.filter.strip_prefix(SERVE) {
             // Serving calls needs the Response Topic of MQTT 5.
             return match self.version {
                 Version::V5 => {
-                    Ok(Subscription::Calls { procedure: topics::name(procedure)?, granted: request.qos })
+                    Ok(SubscribeTarget::Calls { procedure: topics::name(procedure)?, granted: request.qos })
                 }
                 _ => Err(TopicError::Reserved),
             };
@@ -79,7 +79,7 @@ impl Machine {
             RetainHandling::IfNew => RetainedWanted::IfNew,
             RetainHandling::Never => RetainedWanted::No,
         };
-        let wanted = Wanted {
+        let wanted = Subscription {
             pattern,
             group: group.map(Into::into),
             quality: request.qos,
@@ -89,7 +89,7 @@ impl Machine {
             keeps_retain_flag: request.retain_as_published || self.is_bridge,
             identifier,
         };
-        Ok(Subscription::Topics { wanted, granted: request.qos })
+        Ok(SubscribeTarget::Topics { wanted, granted: request.qos })
     }
 
     /// Parses a filter of an UNSUBSCRIBE. The inner error is the Reason Code for a filter that no

@@ -238,8 +238,8 @@ fn filters_are_validated_individually() {
         panic!("expected a subscribe request")
     };
     let [
-        Ok(Subscription::Topics { wanted, granted }),
-        Ok(Subscription::Calls { .. }),
+        Ok(SubscribeTarget::Topics { wanted, granted }),
+        Ok(SubscribeTarget::Calls { .. }),
         Err(Reason::FilterInvalid),
     ] = &subscriptions.wanted[..]
     else {

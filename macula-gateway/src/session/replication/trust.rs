@@ -11,7 +11,7 @@ use macula::pubsub::Pattern;
 use macula::{Node, NodeId};
 
 use super::note::{Note, Of};
-use crate::delivery::{SessionName, Wanted};
+use crate::delivery::{SessionName, Subscription};
 use crate::session::{Session, Sessions};
 use crate::store::{SavedSession, SavedSubscription, SavedWill};
 
@@ -67,7 +67,7 @@ impl Gateway {
     }
 
     fn may_have_subscription(&self, of: &Of, subscription: &SavedSubscription) -> bool {
-        let may_have = |wanted: Wanted| self.may_subscribe(&of.name(), &wanted.pattern);
+        let may_have = |wanted: Subscription| self.may_subscribe(&of.name(), &wanted.pattern);
         self.is_trusted() || subscription.read().is_none_or(may_have)
     }
 
