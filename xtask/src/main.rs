@@ -1,23 +1,4 @@
 //! Development tasks, run as `cargo xtask <task>`. Plain `cargo xtask` lists them.
-//!
-//! ```text
-//!   main ──► ci ──► command ──► tally      all checks in sequence, or the quick ones for what has changed
-//!      ├───► alone                         standalone build of each crate
-//!      ├───► installed                     downstream projects
-//!      ├───► tidy ► lines, layers, …       repository-specific lints
-//!      ├───► chaos ──► mesh, admin         nodes are killed, paused and restarted
-//!      ├───► compat ─► mesh, admin         compatibility with all releases
-//!      ├───► web                           browser tests of the console
-//!      ├───► clients ► web                 JavaScript and Python client libraries
-//!      ├───► plugins ► mesh, web           plugin SDKs, examples and project templates
-//!      ├───► house ──► clients             smart home simulation with injected faults
-//!      ├───► proof ──► chaos, mesh         fault, load and scaling scenarios with targets
-//!      ├───► nat ────► mesh, admin         nodes behind NATs and firewalls, in network namespaces
-//!      ├───► coverage, fuzz                line coverage; libFuzzer on the decoders
-//!      ├───► dist, bare, pods              release artifacts, tested on Debian and as pods
-//!      ├───► film                          animation for the guide
-//!      └───► tools                         sim, bench, torture, and wire code generation
-//! ```
 
 mod admin;
 mod alone;
@@ -46,7 +27,16 @@ mod web;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+
+/// The tasks under each heading of the help.
+const GROUPS: [(&str, &[&str]); 5] = [
+    ("Everyday", &["check", "ci", "tidy", "wire"]),
+    ("Parts that are not written in Rust", &["web", "clients", "plugins"]),
+    ("Faults and scale", &["sim", "chaos", "torture", "nat", "house", "proof", "fuzz"]),
+    ("Measurements", &["bench", "coverage"]),
+    ("Releases", &["compat", "alone", "installed", "dist", "bare", "pods", "film"]),
+];
 
 #[derive(Parser)]
 #[command(name = "cargo xtask", about = "Development tasks for Macula", disable_help_subcommand = true)]
@@ -128,7 +118,10 @@ enum Task {
 
 fn main() -> ExitCode {
     let root = command::workspace_root();
-    let outcome = match Arguments::parse().task {
+    let outcome = match Arguments::from_arg_matches(&grouped_command().get_matches())
+        .unwrap_or_else(|error| error.exit())
+        .task
+    {
         None => list_tasks(),
         Some(Task::Check(options)) => ci::changed::run(&root, &options),
         Some(Task::Ci { keep_going }) => ci::run(&root, keep_going),
@@ -163,13 +156,36 @@ fn main() -> ExitCode {
     }
 }
 
+/// Returns the command line, whose help lists the tasks by [group](GROUPS).
+fn grouped_command() -> clap::Command {
+    let command = Arguments::command();
+    let mut help = "{about}\n\nUsage: cargo xtask <TASK> [--help]\n".to_owned();
+    for (heading, names) in GROUPS {
+        help += &format!("\n{heading}:\n");
+        for task in names.iter().filter_map(|name| command.find_subcommand(name)) {
+            help += &format!("  {:10} {}\n", task.get_name(), task.get_about().cloned().unwrap_or_default());
+        }
+    }
+    command.help_template(help)
+}
+
 fn list_tasks() -> Result<(), String> {
-    Arguments::command().print_help().map_err(|cause| format!("cannot print the task list: {cause}"))
+    grouped_command().print_help().map_err(|cause| format!("cannot print the task list: {cause}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_task_is_in_one_group() {
+        let command = Arguments::command();
+        let mut tasks: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
+        let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        tasks.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, tasks);
+    }
 
     #[test]
     fn documented_tasks_exist() {
