@@ -80,6 +80,9 @@ struct Outstanding {
     /// Offset of the preceding entry. The cursor cannot advance past it until this message is acknowledged.
     previous: Offset,
     stored_at: u64,
+    /// Number of corrupt messages that directly precede it. They are counted as lost when it is acknowledged, because
+    /// each new consumer skips them again until then.
+    unreadable: u64,
 }
 
 impl DurableSubscription {
@@ -202,7 +205,6 @@ impl DurableSubscription {
             if missing > 0 {
                 // The gap is acknowledged with this entry, so it is reported again if the consumer crashes now.
                 self.ordinal += missing;
-                self.count_unreadable(offset.messages.saturating_sub(u64::from(entry.has_message())));
                 self.ready.push_front(entry);
                 return Some(Delivery::Gap(Gap { messages: missing }));
             }
@@ -214,16 +216,6 @@ impl DurableSubscription {
             }
         }
         None
-    }
-
-    /// Counts the messages that are still queued before the next entry, but were skipped because they are corrupt.
-    /// `preceding` is the number of all messages that were ever queued before that entry.
-    fn count_unreadable(&self, preceding: u64) {
-        let Acknowledgements { store, reader, window, .. } = &*self.acknowledgements;
-        let handed_out = window.lock().last.messages;
-        let mut ledger = store.ledger();
-        let removed = ledger.reader(*reader).map_or(preceding, |reader| reader.progress.cursor.messages);
-        ledger.count_dropped(*reader, preceding.saturating_sub(handed_out.max(removed)), DropReason::Disk);
     }
 
     /// Replaces a message with a gap if the policy has denied its topic since it was stored.
@@ -275,17 +267,30 @@ impl Acknowledgements {
         let mut window = self.window.lock();
         let previous = std::mem::replace(&mut window.last, offset);
         window.last_stored_at = entry.stored_at;
-        window.outstanding.insert(entry.index, Outstanding { previous, stored_at: entry.stored_at });
+        let preceding = offset.messages.saturating_sub(u64::from(entry.has_message()));
+        let mut unreadable = preceding.saturating_sub(previous.messages);
+        if unreadable > 0 {
+            // Messages that were dropped to make room have been counted, and the cursor has passed them.
+            let cursor =
+                self.store.ledger().reader(self.reader).map(|reader| reader.progress.cursor.messages);
+            unreadable = unreadable.min(preceding.saturating_sub(cursor.unwrap_or(preceding)));
+        }
+        window
+            .outstanding
+            .insert(entry.index, Outstanding { previous, stored_at: entry.stored_at, unreadable });
     }
 
     fn acknowledge(&self, index: u64) {
         let mut window = self.window.lock();
-        window.outstanding.remove(&index);
+        let unreadable = window.outstanding.remove(&index).map_or(0, |acknowledged| acknowledged.unreadable);
         let (cursor, next_stored_at) = match window.outstanding.values().next() {
             Some(oldest) => (oldest.previous, oldest.stored_at),
             None => (window.last, window.last_stored_at),
         };
         drop(window);
+        if unreadable > 0 {
+            self.store.ledger().count_dropped(self.reader, unreadable, DropReason::Disk);
+        }
         self.store.acknowledge(self.reader, cursor, next_stored_at);
     }
 

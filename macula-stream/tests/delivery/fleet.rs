@@ -265,7 +265,9 @@ async fn a_corrupt_message_is_listed_as_lost() {
     assert!(mesh.disks[&1].corrupt(b"damaged"));
     let node = mesh.start(1);
     let mut archive = subscribe(&node, "archive", "#").await;
-    assert_delivers(&mut archive, &["first", "gap of 1", "last"]).await;
+    assert_eq!([next(&mut archive).await, next(&mut archive).await], ["first", "gap of 1"]);
+    let mut archive = subscribe(&node, "archive", "#").await;
+    assert_delivers(&mut archive, &["gap of 1", "last"]).await;
     let losses: Vec<_> = node.losses().iter().map(|loss| (loss.reason, loss.messages)).collect();
     assert_eq!(losses, [(DropReason::Disk, 1)]);
 }
