@@ -127,10 +127,11 @@ fn belongs_to(name: &str, user: &str) -> bool {
 
 /// Returns whether the users file no longer has `user`. Anonymous users and those with a certificate never were in it.
 fn was_removed(hub: &Hub, user: &str) -> bool {
+    let access = hub.users.access();
     user != ANONYMOUS
         && hub.node.operator().config().gateway.client_ca_file.is_none()
-        && hub.users.access().lists_all_users()
-        && hub.users.access().revocation(user, Credential::Listed).is_some()
+        && access.lists_all_users()
+        && access.revocation(user, Credential::Listed).is_some()
 }
 
 /// Returns the per-user link limit: `share_percent` of the capacity not used by other users.

@@ -11,7 +11,7 @@ use super::replication::Snapshot;
 use super::state::State;
 use super::subscriptions::Changes;
 use super::unreleased::unreleased;
-use crate::delivery::{Delivery, Incoming};
+use crate::delivery::Delivery;
 use crate::store::{DONE_MAX, SavedDelivery};
 
 impl State {
@@ -167,10 +167,8 @@ impl State {
         // A replica has no deliveries in flight.
         let first = if self.replica.is_some() { std::mem::take(&mut given) } else { Vec::new() };
         self.queue.restore(given);
-        for Delivery { message, quality, retain, identifiers, .. } in
-            first.into_iter().map(|saved| saved.delivery).chain(waiting)
-        {
-            self.queue.adopt(Incoming { message, quality, retain, identifiers });
+        for delivery in first.into_iter().map(|saved| saved.delivery).chain(waiting) {
+            self.queue.adopt(delivery.into());
         }
         self.store_queue();
         self.queue.merge_done(done);

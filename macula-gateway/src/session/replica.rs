@@ -16,7 +16,7 @@ use super::shortfall::Shortfall;
 use super::state::{Session, State};
 use super::subscriptions::{Changes, Subscribed};
 use super::takeover::leave_groups;
-use crate::delivery::{Delivery, Incoming, SessionName, Subscription};
+use crate::delivery::{SessionName, Subscription};
 use crate::protocol::{Decision, Epoch, Ownership};
 use crate::spans::Span;
 use crate::store::{SavedDelivery, SavedSession, SavedWill};
@@ -265,10 +265,9 @@ impl Sessions {
             history.queued.extend(found.queued.iter());
         }
         for SavedDelivery { delivery, .. } in found.queue {
-            let Delivery { message, quality, retain, identifiers, .. } = delivery;
             // Skip messages that are completed, or that an original owner receives directly from the
             // publisher's outbox.
-            if message.position.is_some_and(|position| {
+            if delivery.message.position.is_some_and(|position| {
                 state.is_original()
                     || state.queue.has_completed(position)
                     || found.completed.contains(position)
@@ -276,9 +275,7 @@ impl Sessions {
                 continue;
             }
             // The queue rejects duplicates.
-            if let Pushed::Queued { .. } =
-                state.queue.adopt(Incoming { message, quality, retain, identifiers })
-            {
+            if let Pushed::Queued { .. } = state.queue.adopt(delivery.into()) {
                 state.store_newest(None);
             }
         }

@@ -28,7 +28,7 @@ impl Sessions {
             let state = session.state.lock();
             state.is_persistent() && !state.ownership.is_copy() && state.backlog() > 0
         });
-        let warning = |(problem, fix): (fn(&State) -> Option<String>, &str)| {
+        let warning = |(problem, fix): (Check, &str)| {
             let mut found = sessions.iter().filter_map(|it| Some((&it.name, problem(&it.state.lock())?)));
             let (name, problem) = found.next()?;
             let mut message = format!("the backlog of `{}` {problem}", name.label());

@@ -16,7 +16,7 @@ use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
 
 use super::StoredSession;
-use super::spill::{SpillChanges, SpillOffset, SpillPage};
+use super::spill::{RequestedPage, SpillChanges, SpillOffset};
 use super::tables::{
     COMPLETED, DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
     SUBSCRIPTIONS, guard_access, message_of, open as open_tables, put_subscription, write_message,
@@ -50,7 +50,7 @@ const CLOSED: u64 = u64::MAX;
 type DeliveryKey = (SessionId, u64);
 
 /// Pages of spills, each with the session that has requested it.
-type Pages = Vec<(Weak<dyn StoredSession>, SpillPage)>;
+type Pages = Vec<RequestedPage>;
 
 /// State shared between the sessions and the writer thread.
 #[derive(Default)]
