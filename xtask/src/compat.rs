@@ -13,7 +13,6 @@ mod devices;
 mod inline;
 mod ledger;
 mod links;
-mod mqtt;
 mod upgrade;
 
 use std::path::{Path, PathBuf};

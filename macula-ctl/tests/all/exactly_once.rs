@@ -1,14 +1,15 @@
 //! QoS 2 messages are delivered exactly once, even if the gateway is killed or not ready.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{ErrorKind, Read as _, Result, Write as _};
-use std::net::{TcpStream, UdpSocket};
+use std::io::{ErrorKind, Result};
+use std::net::UdpSocket;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
 use macula_testkit::blocking::wait_until;
-use macula_testkit::{TIMEOUT, reserve_addr};
+use macula_testkit::mqtt::{Client as Connection, Options};
+use macula_testkit::reserve_addr;
 
 use crate::gateway::{mqtt, start};
 use crate::support::User;
@@ -22,41 +23,24 @@ const PUBREC: u8 = 0x50;
 const PUBREL: u8 = 0x62;
 const PUBCOMP: u8 = 0x70;
 
-/// CONNACK return code for "server unavailable".
-const UNAVAILABLE: u8 = 3;
-
 /// An MQTT 3.1.1 client that resumes its session on the next gateway after a disconnect.
 struct Client<'a> {
     id: &'a str,
     gateways: &'a [String],
-    stream: TcpStream,
+    connection: Connection,
 }
 
 impl<'a> Client<'a> {
     fn connect(id: &'a str, gateways: &'a [String]) -> Self {
-        Self { id, gateways, stream: find(id, gateways) }
+        Self { id, gateways, connection: find(id, gateways) }
     }
 
     fn reconnect(&mut self) {
-        self.stream = find(self.id, self.gateways);
+        self.connection = find(self.id, self.gateways);
     }
 
     fn send(&mut self, first: u8, body: &[u8]) -> Result<()> {
-        self.stream.write_all(&[&[first, body.len() as u8], body].concat())
-    }
-
-    /// Reads the next packet, which must have a one-byte length.
-    fn next(&mut self) -> Result<(u8, Vec<u8>)> {
-        let mut head = [0; 2];
-        self.stream.read_exact(&mut head)?;
-        let mut body = vec![0; head[1].into()];
-        self.stream.read_exact(&mut body)?;
-        Ok((head[0], body))
-    }
-
-    fn subscribe(&mut self, topic: &str) {
-        self.send(0x82, &[&[0, 1, 0, topic.len() as u8], topic.as_bytes(), &[2]].concat()).unwrap();
-        assert_eq!(self.next().unwrap(), (0x90, vec![0, 1, 2]));
+        self.connection.send(first, &[body])
     }
 
     fn publish(&mut self, flags: u8, packet: u16, number: usize) -> Result<()> {
@@ -95,7 +79,7 @@ impl<'a> Client<'a> {
             in_flight.insert(packet, (number, false));
             self.publish(0, packet, number)?;
         }
-        let (first, body) = self.next()?;
+        let (first, body) = self.connection.read()?;
         let packet = u16::from_be_bytes([body[0], body[1]]);
         match first {
             PUBREC => {
@@ -115,7 +99,7 @@ impl<'a> Client<'a> {
         let mut numbers = Vec::new();
         let mut in_flight = BTreeSet::new();
         while !(numbers.contains(&last) && in_flight.is_empty()) {
-            let Ok((first, body)) = self.next() else {
+            let Ok((first, body)) = self.connection.read() else {
                 self.reconnect();
                 continue;
             };
@@ -151,34 +135,25 @@ fn wait_for_both_gateways(gateways: &[String; 2]) {
     for (from, to) in [(0, 1), (1, 0)] {
         wait_until("gateways know each other", || {
             let id = format!("probe{}", PROBES.fetch_add(1, Relaxed));
-            hello(&gateways[from], &id).is_ok() && hello(&gateways[to], &id).is_ok_and(|found| found.1)
+            hello(&gateways[from], &id).is_ok()
+                && hello(&gateways[to], &id).is_ok_and(|found| found.has_session)
         });
     }
 }
 
 /// Connects to the first gateway that answers.
-fn find(id: &str, gateways: &[String]) -> TcpStream {
+fn find(id: &str, gateways: &[String]) -> Connection {
     let mut found = None;
     wait_until("a gateway accepts the client", || {
         found = gateways.iter().find_map(|gateway| hello(gateway, id).ok());
         found.is_some()
     });
-    found.unwrap().0
+    found.unwrap()
 }
 
-/// Connects, and returns whether the session was present.
-fn hello(gateway: &str, id: &str) -> Result<(TcpStream, bool)> {
-    let mut stream = TcpStream::connect(gateway)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    let body = [&b"\0\x04MQTT\x04\0\0\x3C\0"[..], &[id.len() as u8], id.as_bytes()].concat();
-    stream.write_all(&[&[0x10, body.len() as u8], &body[..]].concat())?;
-    let mut answer = [0; 4];
-    stream.read_exact(&mut answer)?;
-    if answer[3] == UNAVAILABLE {
-        return Err(ErrorKind::ConnectionRefused.into());
-    }
-    assert_eq!((answer[0], answer[3]), (0x20, 0), "the connection is accepted");
-    Ok((stream, answer[2] == 1))
+fn hello(gateway: &str, id: &str) -> Result<Connection> {
+    let connected = Connection::connect(gateway, id, Options::PERSISTENT);
+    connected.inspect_err(|error| assert_ne!(error.kind(), ErrorKind::PermissionDenied, "{error}"))
 }
 
 #[test]
@@ -198,7 +173,7 @@ fn killed_gateway_neither_duplicates_nor_loses_messages() {
     wait_for_both_gateways(&gateways);
     let mut program = user.stream(&["--node", "c", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
     let mut subscriber = Client::connect("s", &gateways[1..]);
-    subscriber.subscribe("t");
+    subscriber.connection.subscribe("t", 2).unwrap();
     let mut next = || program.json()["payload"].as_str().unwrap().parse::<usize>().unwrap();
 
     let taken = AtomicUsize::new(0);
@@ -225,7 +200,7 @@ fn restarted_gateway_resumes_both_sessions() {
     let mut node = start(&user, "a", &[("MACULA_GATEWAY_MQTT", &reserve_addr().to_string())]);
     let gateways = [mqtt(&user, "a")];
     let mut subscriber = Client::connect("s", &gateways);
-    subscriber.subscribe("t");
+    subscriber.connection.subscribe("t", 2).unwrap();
     let taken = AtomicUsize::new(0);
     thread::scope(|scope| {
         let subscribing = scope.spawn(|| subscriber.take_all(COUNT, &taken));
@@ -248,7 +223,7 @@ fn restarted_gateway_acknowledges_only_after_resubscribing() {
     let mut subscriber = Client::connect("s", &gateways);
     // Subscriptions are restored in name order, a few at a time.
     (0..500).for_each(|number| subscriber.subscribe(&format!("other{number}")));
-    subscriber.subscribe("t");
+    subscriber.connection.subscribe("t", 2).unwrap();
     node.kill();
     let _node = thread::scope(|scope| {
         scope.spawn(|| publish_up_to(3, &gateways));
@@ -281,7 +256,7 @@ fn replica_that_restarts_first_keeps_acknowledged_messages() {
     );
     let gateways = [mqtt(&user, "a"), mqtt(&user, "b")];
     wait_for_both_gateways(&gateways);
-    Client::connect("s", &gateways[1..]).subscribe("t");
+    Client::connect("s", &gateways[1..]).connection.subscribe("t", 2).unwrap();
     wait_until("the replica subscribes", || {
         user.ctl(&["--node", "a", "subscriptions"]).stdout().contains(" t ")
     });

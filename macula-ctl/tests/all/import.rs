@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use macula_testkit::mqtt::{Client, Options};
 use macula_testkit::process::Process;
-use macula_testkit::{TIMEOUT, reserve_port};
+use macula_testkit::reserve_port;
 use serde_json::Value;
 
 use crate::support::{NodeProcess, Outcome, User};
@@ -32,9 +32,9 @@ fn imported_node_needs_passwords_and_admits_no_other_node() {
     assert_eq!(fs::metadata(house.path("new/users")).unwrap().permissions().mode() & 0o777, 0o600);
 
     let node = house.start_node();
-    assert!(Client::connect(house.port, None, "a").is_none(), "local clients need a password");
-    assert!(Client::connect(house.port, Some("mallory"), "a").is_none());
-    assert!(Client::connect(house.port, Some("anna"), "a").unwrap().publish("home/door", "open", false));
+    assert!(connect(house.port, None, "a").is_none(), "local clients need a password");
+    assert!(connect(house.port, Some("mallory"), "a").is_none());
+    assert!(connect(house.port, Some("anna"), "a").unwrap().publish("home/door", b"open", false).unwrap());
     assert_eq!(house.user.json(&["mesh", "show"])["closed"], true);
 
     node.kill();
@@ -103,9 +103,9 @@ fn retained_messages_survive_the_takeover_of_the_port_needs_mosquitto() {
     // The node keeps its default queue.
     let conf = house.path("mosquitto.conf");
     fs::write(&conf, fs::read_to_string(&conf).unwrap().replace("max_queued_messages 100\n", "")).unwrap();
-    let mut publisher = Client::connect(house.port, Some("anna"), "p").unwrap();
+    let mut publisher = connect(house.port, Some("anna"), "p").unwrap();
     for topic in &topics {
-        assert!(publisher.publish(topic, topic, true));
+        assert!(publisher.publish(topic, topic.as_bytes(), true).unwrap());
     }
     let outcome = house.import(&["--retained", "--user", "ben", "-o", "json"]);
     let report: Value = serde_json::from_str(&outcome.stdout()).unwrap();
@@ -113,10 +113,10 @@ fn retained_messages_survive_the_takeover_of_the_port_needs_mosquitto() {
     drop(mosquitto);
 
     let _node = house.start_node();
-    let mut subscriber = Client::connect(house.port, Some("anna"), "s").unwrap();
-    subscriber.subscribe("#");
+    let mut subscriber = connect(house.port, Some("anna"), "s").unwrap();
+    subscriber.subscribe("#", 0).unwrap();
     while !topics.is_empty() {
-        let (topic, payload) = subscriber.receive();
+        let (topic, payload) = subscriber.receive().unwrap();
         assert!(topic == payload && topics.remove(&topic), "{topic}: {payload}");
     }
 }
@@ -219,7 +219,7 @@ fn logins_of_the_home_assistant_add_on_keep_their_passwords() {
     for (user, is_admitted) in
         [(Some("addons"), true), (Some("anna"), true), (Some("ben"), false), (None, false)]
     {
-        assert_eq!(Client::connect(house.port, user, "a").is_some(), is_admitted, "{user:?}");
+        assert_eq!(connect(house.port, user, "a").is_some(), is_admitted, "{user:?}");
     }
 }
 
@@ -301,22 +301,22 @@ fn permissions(acl: &str, users: &[Option<&str>], ids: &[&str]) -> (BTreeSet<Str
     let house = House::new("allow_anonymous true\n", Some(acl));
     let probe = || {
         let mut allowed = BTreeSet::new();
-        let mut admin = Client::connect(house.port, Some("admin"), "admin").unwrap();
+        let mut admin = connect(house.port, Some("admin"), "admin").unwrap();
         for (user, id) in users.iter().flat_map(|user| ids.iter().map(move |id| (*user, *id))) {
             let round = format!("{user:?} {id}");
-            let mut client = Client::connect(house.port, user, id).unwrap();
+            let mut client = connect(house.port, user, id).unwrap();
             for topic in TOPICS {
-                if client.publish(topic, "own", false) {
+                if client.publish(topic, b"own", false).unwrap() {
                     allowed.insert(format!("{round} writes {topic}"));
                 }
             }
-            client.subscribe("#");
-            client.subscribe("$aws/#");
+            client.subscribe("#", 0).unwrap();
+            client.subscribe("$aws/#", 0).unwrap();
             for topic in TOPICS.into_iter().chain(["end"]) {
-                admin.publish(topic, &round, false);
+                admin.publish(topic, round.as_bytes(), false).unwrap();
             }
             loop {
-                match client.receive() {
+                match client.receive().unwrap() {
                     (_, payload) if payload != round => {}
                     (topic, _) if topic == "end" => break,
                     (topic, _) => _ = allowed.insert(format!("{round} reads {topic}")),
@@ -324,7 +324,7 @@ fn permissions(acl: &str, users: &[Option<&str>], ids: &[&str]) -> (BTreeSet<Str
             }
         }
         // Mosquitto applies no `pattern` to a name with a wildcard.
-        if Client::connect(house.port, Some("a+b"), "lamp").unwrap().publish("cmnd/lamp", "own", false) {
+        if connect(house.port, Some("a+b"), "lamp").unwrap().publish("cmnd/lamp", b"own", false).unwrap() {
             allowed.insert("a+b writes cmnd/lamp".to_owned());
         }
         allowed
@@ -398,77 +398,12 @@ pub(crate) fn start_mosquitto(conf: &Path) -> Process {
     process
 }
 
-/// A minimal MQTT 5 client, which unlike earlier versions learns whether a publish was allowed.
-struct Client(TcpStream);
-
-impl Client {
-    /// Returns `None` if the server refuses the client.
-    fn connect(port: u16, user: Option<&str>, id: &str) -> Option<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        let mut client = Self(stream);
-        let flags = if user.is_some() { 0xC2 } else { 0x02 };
-        let login = user.map(|user| [field(user), field(PASSWORD)].concat()).unwrap_or_default();
-        client.send(0x10, &[field("MQTT"), vec![5, flags, 0, 60, 0], field(id), login].concat());
-        (client.next(0x20)[1] == 0).then_some(client)
+/// Connects with MQTT 5, which unlike earlier versions tells whether a publish was allowed. Returns `None` if the server
+/// refuses the client.
+fn connect(port: u16, user: Option<&str>, id: &str) -> Option<Client> {
+    let options = Options { is_v5: true, login: user.map(|user| (user, PASSWORD)), ..Options::CLEAN };
+    match Client::connect(("127.0.0.1", port), id, options) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
+        connected => Some(connected.unwrap()),
     }
-
-    /// Publishes at QoS 1, and returns whether the message was accepted.
-    fn publish(&mut self, topic: &str, payload: &str, retain: bool) -> bool {
-        self.send(
-            0x32 | u8::from(retain),
-            &[field(topic), vec![0, 1, 0], payload.as_bytes().to_vec()].concat(),
-        );
-        self.next(0x40).get(2).is_none_or(|reason| *reason < 0x80)
-    }
-
-    /// Subscribes at QoS 0, which mosquitto grants whatever its ACL file says.
-    fn subscribe(&mut self, filter: &str) {
-        self.send(0x82, &[vec![0, 1, 0], field(filter), vec![0]].concat());
-        assert_eq!(self.next(0x90).last(), Some(&0), "{filter}");
-    }
-
-    /// Returns the topic and payload of the next message.
-    fn receive(&mut self) -> (String, String) {
-        let body = self.next(0x30);
-        let (topic, rest) = body[2..].split_at(usize::from(body[1]));
-        let payload = &rest[1 + usize::from(rest[0])..];
-        (String::from_utf8_lossy(topic).into(), String::from_utf8_lossy(payload).into())
-    }
-
-    /// Sends a packet of less than 128 bytes.
-    fn send(&mut self, first: u8, body: &[u8]) {
-        self.0.write_all(&[&[first, body.len() as u8][..], body].concat()).unwrap();
-    }
-
-    /// Returns the body of the next packet of this type.
-    fn next(&mut self, kind: u8) -> Vec<u8> {
-        loop {
-            let first = self.byte();
-            let mut length = 0;
-            for shift in [0, 7, 14, 21] {
-                let byte = self.byte();
-                length |= usize::from(byte & 0x7F) << shift;
-                if byte < 0x80 {
-                    break;
-                }
-            }
-            let mut body = vec![0; length];
-            self.0.read_exact(&mut body).unwrap();
-            if first & 0xF0 == kind {
-                return body;
-            }
-        }
-    }
-
-    fn byte(&mut self) -> u8 {
-        let mut byte = [0];
-        self.0.read_exact(&mut byte).unwrap();
-        byte[0]
-    }
-}
-
-fn field(text: &str) -> Vec<u8> {
-    [&[0, text.len() as u8][..], text.as_bytes()].concat()
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::mqtt::{Client, Session};
+use macula_testkit::mqtt::{Client, Options};
 
 /// Topic of the readings, which the links also forward.
 const TOPIC: &str = "home/reading";
@@ -27,8 +27,8 @@ pub(super) struct Devices {
 impl Devices {
     /// Creates the subscriber's session at the first of these MQTT listeners, and starts the sensor.
     pub(super) fn start(gateways: Vec<String>) -> Result<Self, String> {
-        Client::connect(&gateways[0], SUBSCRIBER, Session::Persistent)
-            .and_then(|mut subscriber| subscriber.subscribe(TOPIC))
+        Client::connect(&gateways[0], SUBSCRIBER, Options::PERSISTENT)
+            .and_then(|mut subscriber| subscriber.subscribe(TOPIC, 1))
             .map_err(|error| format!("cannot subscribe by MQTT: {error}"))?;
         let stop = Arc::<AtomicBool>::default();
         let stopped = stop.clone();
@@ -39,9 +39,9 @@ impl Devices {
                     break;
                 }
                 // This fails while the gateway is being replaced.
-                let published = Client::connect(gateway, &format!("sensor-{number}"), Session::Clean)
-                    .and_then(|mut sensor| sensor.publish(TOPIC, &number.to_string()));
-                if published.is_ok() {
+                let published = Client::connect(gateway, &format!("sensor-{number}"), Options::CLEAN)
+                    .and_then(|mut sensor| sensor.publish(TOPIC, number.to_string().as_bytes(), false));
+                if published.is_ok_and(|is_accepted| is_accepted) {
                     acknowledged.insert(number);
                 }
                 thread::sleep(INTERVAL);
@@ -60,13 +60,13 @@ impl Devices {
         if total == 0 {
             return Err("no MQTT reading was acknowledged".into());
         }
-        let mut subscriber = Client::connect(gateway, SUBSCRIBER, Session::Persistent)
+        let mut subscriber = Client::connect(gateway, SUBSCRIBER, Options::PERSISTENT)
             .map_err(|error| format!("cannot resume the MQTT session: {error}"))?;
-        if !subscriber.is_session_present {
+        if !subscriber.has_session {
             return Err("the persistent MQTT session was lost".into());
         }
         while !missing.is_empty() {
-            let payload = subscriber.receive().map_err(|error| {
+            let (_, payload) = subscriber.receive().map_err(|error| {
                 format!("of {total} acknowledged readings, {missing:?} are missing: {error}")
             })?;
             let number = payload.parse().map_err(|_| format!("`{payload}` was never published"))?;

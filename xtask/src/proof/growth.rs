@@ -4,7 +4,6 @@
 
 mod drawing;
 mod jobs;
-mod mqtt;
 
 use std::path::Path;
 use std::time::Duration;

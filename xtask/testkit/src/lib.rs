@@ -1,4 +1,4 @@
-//! Waiting, port reservation, test nodes and child processes for the tests and tools of this workspace.
+//! Waiting, port reservation, test nodes, child processes and an MQTT client for the tests and tools of this workspace.
 //!
 //! Prefer waiting for an event. Poll with [`blocking`] or the async functions only where there is none, as with
 //! another process or a metric.
@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 pub mod blocking;
+pub mod mqtt;
 #[cfg(feature = "tokio")]
 mod node;
 mod ports;

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::{Buf as _, BytesMut};
+use macula_testkit::mqtt::{Options, lengths, packet, text};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -12,13 +13,11 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 const READ_BYTES: usize = 64 * 1024;
 
 // Packet types, including their flags.
-const CONNECT: u8 = 0x10;
 const CONNACK: u8 = 0x20;
 const PUBLISH: u8 = 0x30;
 const PUBACK: u8 = 0x40;
 const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
-const CLEAN_SESSION: u8 = 0b10;
 
 /// An established MQTT connection.
 pub(super) struct Client {
@@ -49,11 +48,7 @@ impl Client {
         stream.set_nodelay(true)?;
         let (stream, writer) = stream.into_split();
         let mut client = Self { reader: Reader { stream, pending: BytesMut::new() }, writer };
-        let mut body = field("MQTT");
-        // Protocol level 4, flags, and no keep-alive.
-        body.extend([4, if persistent { 0 } else { CLEAN_SESSION }, 0, 0]);
-        body.extend(field(id));
-        client.writer.write_all(&packet(CONNECT, &body)).await?;
+        client.writer.write_all(&Options { is_persistent: persistent, ..Options::CLEAN }.connect(id)).await?;
         client.expect(CONNACK, &[0, 0]).await?;
         Ok(client)
     }
@@ -65,10 +60,7 @@ impl Client {
     }
 
     pub(super) async fn send_subscribe(&mut self, filter: &str, qos: u8) -> io::Result<()> {
-        let mut body = vec![0, 1];
-        body.extend(field(filter));
-        body.push(qos);
-        self.writer.write_all(&packet(SUBSCRIBE, &body)).await
+        self.writer.write_all(&packet(SUBSCRIBE, &[&[0, 1], &text(filter), &[qos]])).await
     }
 
     async fn expect(&mut self, kind: u8, body: &[u8]) -> io::Result<()> {
@@ -106,16 +98,7 @@ impl Reader {
 
 /// Splits off the first packet. Returns `None` if it is incomplete.
 fn split(bytes: &[u8]) -> Option<(Packet<'_>, &[u8])> {
-    let mut length = 0;
-    let mut header = 1;
-    loop {
-        let byte = *bytes.get(header)?;
-        length |= usize::from(byte & 0x7F) << (7 * (header - 1));
-        header += 1;
-        if byte & 0x80 == 0 {
-            break;
-        }
-    }
+    let (header, length) = lengths(bytes)?;
     let (body, rest) = bytes.get(header..)?.split_at_checked(length)?;
     let packet = match bytes[0] {
         first if first & 0xF0 == PUBLISH => {
@@ -142,12 +125,8 @@ pub(super) struct Template {
 
 impl Template {
     pub(super) fn new(topic: &str, qos: u8, retain: bool, payload: &[u8]) -> Self {
-        let mut body = field(topic);
-        if qos > 0 {
-            body.extend([0, 0]);
-        }
-        body.extend(payload);
-        let packet = packet(PUBLISH | (qos << 1) | u8::from(retain), &body);
+        let id: &[u8] = if qos > 0 { &[0, 0] } else { &[] };
+        let packet = packet(PUBLISH | (qos << 1) | u8::from(retain), &[&text(topic), id, payload]);
         let id_at = (qos > 0).then(|| packet.len() - payload.len() - 2);
         Self { packet, id_at }
     }
@@ -162,27 +141,6 @@ impl Template {
             into[begin + id_at..][..2].copy_from_slice(&id.to_be_bytes());
         }
     }
-}
-
-fn packet(first: u8, body: &[u8]) -> Vec<u8> {
-    let mut packet = vec![first];
-    let mut length = body.len();
-    loop {
-        let more = if length > 0x7F { 0x80 } else { 0 };
-        packet.push((length & 0x7F) as u8 | more);
-        length >>= 7;
-        if length == 0 {
-            break;
-        }
-    }
-    packet.extend(body);
-    packet
-}
-
-fn field(text: &str) -> Vec<u8> {
-    let mut field = (text.len() as u16).to_be_bytes().to_vec();
-    field.extend(text.as_bytes());
-    field
 }
 
 #[cfg(test)]

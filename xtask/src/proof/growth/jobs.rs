@@ -1,9 +1,11 @@
 //! The workloads of the scaling scenario. Each starts new nodes, verifies its results, and returns the
 //! combined resource usage of the nodes.
 
+use std::io;
 use std::process::Command;
 
-use super::mqtt::{Client, Session};
+use macula_testkit::mqtt::{Client, Options};
+
 use crate::command::output;
 use crate::mesh::Mesh;
 use crate::proof::application::append;
@@ -32,20 +34,20 @@ pub(super) fn members(rig: &Rig, count: usize) -> Result<Usage, String> {
 /// Publishes one message to each of `count` topics, all matched by a single subscription.
 pub(super) fn topics(rig: &Rig, count: usize) -> Result<Usage, String> {
     between_gateways(rig, |publisher, addr| {
-        let mut subscriber = Client::connect(addr, "subscriber", Session::Clean)?;
-        subscriber.subscribe("growth/#")?;
+        let mut subscriber = Client::connect(addr, "subscriber", Options::CLEAN)?;
+        subscriber.subscribe("growth/#", 0)?;
         deliver(publisher, &mut [subscriber], (0..count).map(topic).collect(), MESSAGE_BYTES)
     })
 }
 
 /// Subscribes one client to `count` separate topics and delivers one message on each.
 pub(super) fn subscriptions(rig: &Rig, count: usize) -> Result<Usage, String> {
-    subscribe_to_each(rig, count, Session::Clean)
+    subscribe_to_each(rig, count, Options::CLEAN)
 }
 
 /// Like [`subscriptions`], but with a persistent session.
 pub(super) fn persistent_subscriptions(rig: &Rig, count: usize) -> Result<Usage, String> {
-    subscribe_to_each(rig, count, Session::Persistent)
+    subscribe_to_each(rig, count, Options::PERSISTENT)
 }
 
 /// Appends `count` entries to a log with three voters and reads them through another node.
@@ -71,8 +73,8 @@ pub(super) fn clients(rig: &Rig, count: usize) -> Result<Usage, String> {
     let _ = output(raise);
     between_gateways(rig, |publisher, addr| {
         let connect = |number| {
-            let mut client = Client::connect(addr, &format!("client-{number}"), Session::Clean)?;
-            client.subscribe(&topic(number)).map(|()| client)
+            let mut client = Client::connect(addr, &format!("client-{number}"), Options::CLEAN)?;
+            client.subscribe(&topic(number), 0).map(|()| client)
         };
         let mut clients = (0..count).map(connect).collect::<Result<Vec<_>, _>>()?;
         deliver(publisher, &mut clients, (0..count).map(topic).collect(), MESSAGE_BYTES)
@@ -82,17 +84,17 @@ pub(super) fn clients(rig: &Rig, count: usize) -> Result<Usage, String> {
 /// Delivers [`PAYLOADS`] messages of `bytes` bytes to one subscriber.
 pub(super) fn payload(rig: &Rig, bytes: usize) -> Result<Usage, String> {
     between_gateways(rig, |publisher, addr| {
-        let mut subscriber = Client::connect(addr, "subscriber", Session::Clean)?;
-        subscriber.subscribe(&topic(0))?;
+        let mut subscriber = Client::connect(addr, "subscriber", Options::CLEAN)?;
+        subscriber.subscribe(&topic(0), 0)?;
         deliver(publisher, &mut [subscriber], vec![topic(0); PAYLOADS], bytes)
     })
 }
 
-fn subscribe_to_each(rig: &Rig, count: usize, session: Session) -> Result<Usage, String> {
+fn subscribe_to_each(rig: &Rig, count: usize, options: Options<'_>) -> Result<Usage, String> {
     between_gateways(rig, |publisher, addr| {
-        let mut subscriber = Client::connect(addr, "subscriber", session)?;
+        let mut subscriber = Client::connect(addr, "subscriber", options)?;
         let topics: Vec<_> = (0..count).map(topic).collect();
-        topics.iter().try_for_each(|topic| subscriber.subscribe(topic))?;
+        topics.iter().try_for_each(|topic| subscriber.subscribe(topic, 0))?;
         deliver(publisher, &mut [subscriber], topics, MESSAGE_BYTES)
     })
 }
@@ -100,7 +102,7 @@ fn subscribe_to_each(rig: &Rig, count: usize, session: Session) -> Result<Usage,
 /// Starts two nodes and runs `job` with a client of the first and the MQTT address of the second.
 fn between_gateways(
     rig: &Rig,
-    job: impl FnOnce(&mut Client, &str) -> Result<(), String>,
+    job: impl FnOnce(&mut Client, &str) -> io::Result<()>,
 ) -> Result<Usage, String> {
     let mesh = Mesh::direct(rig, 2, &[("MACULA_GATEWAY_MQTT", "127.0.0.1:0")])?;
     let addr = |at| {
@@ -110,10 +112,11 @@ fn between_gateways(
             .map(str::to_owned)
             .ok_or_else(|| "a node has no MQTT port".to_owned())
     };
-    let mut publisher = Client::connect(&addr(0)?, "publisher", Session::Clean)?;
+    let failed = |error: io::Error| format!("an MQTT client failed: {error}");
+    let mut publisher = Client::connect(&addr(0)?, "publisher", Options::CLEAN).map_err(failed)?;
     let second = addr(1)?;
     let before = mesh.usage()?;
-    job(&mut publisher, &second)?;
+    job(&mut publisher, &second).map_err(failed)?;
     Ok(mesh.usage()?.since(before))
 }
 
@@ -124,17 +127,17 @@ fn deliver(
     subscribers: &mut [Client],
     topics: Vec<String>,
     bytes: usize,
-) -> Result<(), String> {
-    let payload = vec![b'x'; bytes];
+) -> io::Result<()> {
+    let payload = "x".repeat(bytes);
     let mut turns = (0..subscribers.len()).cycle();
     for window in topics.chunks(WINDOW) {
-        window.iter().try_for_each(|topic| publisher.publish(topic, &payload))?;
+        window.iter().try_for_each(|topic| publisher.start_publish(topic, payload.as_bytes(), false))?;
         for at in turns.by_ref().take(window.len()) {
-            if subscribers[at].receive()? != payload {
-                return Err("received a payload that was not published".into());
+            if subscribers[at].receive()?.1 != payload {
+                return Err(io::Error::other("received a payload that was not published"));
             }
         }
-        window.iter().try_for_each(|_| publisher.await_puback())?;
+        window.iter().try_for_each(|_| publisher.finish_publish().map(drop))?;
     }
     Ok(())
 }
