@@ -46,7 +46,6 @@ mod publish;
 mod quota;
 mod router;
 mod session;
-mod spans;
 mod store;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use macula::pubsub::durable::Span;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload};
 use macula::{Message, Name, NodeId};
@@ -70,6 +71,12 @@ pub(crate) struct Position {
     /// Whether this node is the publisher.
     #[serde(skip)]
     pub(crate) is_local: bool,
+}
+
+impl From<Position> for Span {
+    fn from(position: Position) -> Self {
+        Self::at(position.source, position.number)
+    }
 }
 
 /// An encoding of a message that many clients can share.

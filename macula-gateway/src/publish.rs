@@ -207,39 +207,25 @@ pub(crate) async fn publish(
             payload = marked;
         }
     }
-    let mut publish = Publish::to(topic, payload).turn(turn);
+    let mut publish = Publish::to(topic, payload).turn(turn).retained(is_retained);
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {
         publish = publish.retain_for(lifetime);
     }
     let is_awaited = quality != QoS::AtMostOnce;
     match on_miss.filter(|_| is_awaited) {
-        None => send(node, publish, is_awaited, is_retained).await,
+        None => send(node, publish, is_awaited).await,
         Some(on_miss) => {
-            let acknowledged = send_acknowledged(node, publish.local_first(on_miss), is_retained).await?;
+            let acknowledged = node.publish_acknowledged(publish.local_first(on_miss), ACK_TIMEOUT).await?;
             Reached::of(node, Acknowledged { unresolved: 0, ..acknowledged })
         }
     }
 }
 
 /// Hands a message to the mesh. If `is_awaited` is set, it is sent to all subscribers or to none.
-pub(crate) async fn send(
-    node: &Node,
-    publish: Publish,
-    is_awaited: bool,
-    is_retained: bool,
-) -> Result<Reached, PublishFailure> {
-    let publish = publish.all_or_none();
-    Ok(match (is_awaited, is_retained) {
-        (false, false) => node.publish_with(publish).await?.into(),
-        (false, true) => node.publish_retained(publish).await?.published.into(),
-        (true, _) => Reached::of(node, send_acknowledged(node, publish, is_retained).await?)?,
-    })
-}
-
-async fn send_acknowledged(node: &Node, publish: Publish, is_retained: bool) -> Result<Acknowledged, Error> {
-    match is_retained {
-        true => node.publish_retained_acknowledged(publish, ACK_TIMEOUT).await,
-        false => node.publish_acknowledged(publish, ACK_TIMEOUT).await,
+pub(crate) async fn send(node: &Node, publish: Publish, is_awaited: bool) -> Result<Reached, PublishFailure> {
+    match is_awaited {
+        true => Reached::of(node, node.publish_acknowledged(publish.all_or_none(), ACK_TIMEOUT).await?),
+        false => Ok(node.publish_with(publish).await?.into()),
     }
 }
 

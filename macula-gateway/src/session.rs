@@ -34,7 +34,8 @@
 //!         ├ Replica         replica.rs        updates from the owner
 //!         │                 shortfall.rs      messages for which it had no room
 //!         │                 merge.rs          snapshots of the queue; combine.rs merges them
-//!         └ SessionWriter   ../store          persistence
+//!         ├ Permissions     permissions.rs    the user's rights, as applied to the subscriptions
+//!         └ Stored          stored.rs         persistence in ../store
 //! ```
 //!
 //! Queue, History, Exchanges, Starts and Ownership are sans-IO state machines. `state.rs` persists and replicates
@@ -52,6 +53,7 @@ mod inbox;
 mod merge;
 mod occupancy;
 mod overflow;
+mod permissions;
 mod queue;
 mod refresh;
 mod replica;
@@ -67,6 +69,7 @@ mod spill;
 mod spill_copy;
 mod start;
 mod state;
+mod stored;
 mod subscriptions;
 mod takeover;
 mod unreleased;

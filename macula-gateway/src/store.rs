@@ -14,9 +14,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use macula::Message;
+use macula::pubsub::durable::Span;
 
 use crate::delivery::{Delivery, Place, SessionId, Subscription};
-use crate::spans::Span;
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
 pub(crate) use tables::{

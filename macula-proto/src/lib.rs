@@ -57,6 +57,13 @@ mod version;
 #[allow(missing_docs, clippy::all, clippy::use_self, unused_qualifications, unreachable_pub)]
 pub mod wire {
     include!("wire/macula.v1.rs");
+
+    impl DurableDefinition {
+        /// Returns whether the owner subscribes on behalf of clients, as a gateway does.
+        pub const fn is_proxy(&self) -> bool {
+            self.is_gateway
+        }
+    }
 }
 
 pub use clock::{Clock, SystemClock, Timestamp, UnixMillis};

@@ -12,7 +12,7 @@ pub(crate) struct Subscriber<'a> {
     pub(crate) gate: &'a dyn Gate,
     pub(crate) node: NodeId,
     pub(crate) realm: &'a Realm,
-    pub(crate) is_gateway: bool,
+    pub(crate) is_proxy: bool,
     /// The user on whose behalf a local subscription exists, or empty.
     pub(crate) user: &'a str,
 }
@@ -46,8 +46,7 @@ impl Subscriber<'_> {
     /// Checks that messages may be stored for the subscriber.
     pub(crate) fn may_store(&self, pattern: &str, scope: Scope<'_>) -> Result<(), Forbidden> {
         self.may_read(pattern, scope)?;
-        if self.is_gateway && self.gate.allows_part(self.access(Action::SubscribeForSessions(pattern)), None)
-        {
+        if self.is_proxy && self.gate.allows_part(self.access(Action::SubscribeForSessions(pattern)), None) {
             return Ok(());
         }
         self.check(Action::SubscribeDurably(pattern), scope)
@@ -64,7 +63,7 @@ impl Subscriber<'_> {
 
     /// Checks that a subscription may get a new pattern. Allow rules must cover it, but deny rules may overlap it.
     pub(crate) fn may_add(&self, pattern: &str) -> Result<(), Forbidden> {
-        let is_covered = self.is_gateway
+        let is_covered = self.is_proxy
             || self.gate.check_further(self.access(Action::SubscribeWithExceptions(pattern))).is_ok();
         self.may_store(pattern, if is_covered { Scope::Any } else { Scope::All })
     }
@@ -98,7 +97,7 @@ impl Shared {
             gate: &*self.gate,
             node: destination.target().map_or(self.me, |(node, _)| node),
             realm,
-            is_gateway: destination.definition.is_gateway,
+            is_proxy: destination.definition.is_proxy(),
             user: &destination.user,
         }
     }
@@ -110,7 +109,7 @@ impl Shared {
         let mut patterns = destination.definition.patterns.iter();
         match patterns.next() {
             None if destination.is_local() => Ok(()),
-            // A gateway withdraws the patterns that its policy forbids, but their messages are still queued.
+            // A proxy withdraws the patterns that its policy forbids, but their messages are still queued.
             None => subscriber.may_read("#", Scope::Any),
             Some(first) => subscriber.may_store(first, Scope::Any).or_else(|forbidden| {
                 let is_allowed = |pattern: &String| subscriber.may_store(pattern, Scope::Any).is_ok();
@@ -127,8 +126,8 @@ impl ReadRights {
         if std::mem::replace(&mut self.generations, generations) != generations || !shared.gate.is_counting()
         {
             let destination = shared.store.ledger().reader(reader).map(|reader| reader.destination.clone());
-            // A gateway's sessions and the members of a group are checked when they get a message.
-            let destination = destination.filter(|it| !(it.is_local() && it.definition.is_gateway));
+            // A proxy's sessions and the members of a group are checked when they get a message.
+            let destination = destination.filter(|it| !(it.is_local() && it.definition.is_proxy()));
             self.forbidden = destination.as_ref().and_then(|it| shared.check_subscription(it).err());
             self.restriction = destination.and_then(|destination| Restriction::of(shared, destination));
         }

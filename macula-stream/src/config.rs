@@ -51,7 +51,7 @@ pub struct Limits {
     /// Action to take when either limit is reached. [`WhenFull::DropOldest`] applies to all backlogs, and
     /// [`WhenFull::Refuse`] to the subscriptions that have not chosen their own.
     pub when_full: WhenFull,
-    /// The action for gateways, queue groups, links and bridges instead of [`WhenFull::Refuse`]. Defaults to
+    /// The action for proxies, queue groups, links and bridges instead of [`WhenFull::Refuse`]. Defaults to
     /// [`WhenFull::DropOldest`].
     pub when_full_for_gateways: WhenFull,
     /// Default idle expiry for this node's subscriptions. Defaults to 30 days.
@@ -91,7 +91,7 @@ impl Limits {
         match definition.drops_oldest {
             _ if self.when_full == WhenFull::DropOldest => WhenFull::DropOldest,
             Some(true) => WhenFull::DropOldest,
-            None if definition.is_gateway || definition.name.starts_with(LINK_PREFIX) => {
+            None if definition.is_proxy() || definition.name.starts_with(LINK_PREFIX) => {
                 self.when_full_for_gateways
             }
             Some(false) | None => WhenFull::Refuse,

@@ -19,7 +19,7 @@ pub enum DurableError {
     /// A queue group was specified, which durable subscriptions do not support.
     #[error("a durable subscription cannot be in a queue group")]
     Group,
-    /// A gateway's subscription was to be moved.
+    /// A proxy's subscription was to be moved.
     #[error("a gateway's subscription cannot be moved: its sessions take their messages along")]
     NotMovable,
     /// The node has no data directory in which to persist the subscription.

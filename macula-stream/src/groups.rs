@@ -4,7 +4,7 @@
 //!   publish ──▶ any member ──✗──▶ the group's backlog on the publisher ──▶ any member, retried until one acknowledges
 //! ```
 //!
-//! A backlog belongs to the group and not to a gateway, so the first member that becomes reachable gets its messages.
+//! A backlog belongs to the group and not to a proxy, so the first member that becomes reachable gets its messages.
 //! It is created for the first undelivered message, and removed when it has been empty for a while.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -35,8 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// oldest message, which the members may be declining for a reason of its own.
 const PROBES_MAX: u32 = 30;
 
-/// Time after which a backlog is removed if it is empty, or if no gateway announces its group. It covers the
-/// moment in which a session moves between gateways.
+/// Time after which a backlog is removed if it is empty, or if no proxy announces its group. It covers the
+/// moment in which a session moves between proxies.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A stored message that a queue group has yet to take.
@@ -110,8 +110,8 @@ fn is_for_group(reader: &Reader) -> bool {
 }
 
 impl Shared {
-    /// Returns the groups that match `topic`, each with a gateway whose announcement has not expired. With a `gate`,
-    /// only authorised gateways count.
+    /// Returns the groups that match `topic`, each with a proxy whose announcement has not expired. With a `gate`,
+    /// only authorised proxies count.
     pub(crate) fn persistent_groups(
         &self,
         realm: &Realm,
@@ -187,7 +187,7 @@ impl Shared {
     ) -> ReaderId {
         let definition = wire::DurableDefinition {
             name: backlog_name(group).map(|name| name.to_string()).unwrap_or_default(),
-            // The policy applies to the gateways that announce the group, and not to this node.
+            // The policy applies to the proxies that announce the group, and not to this node.
             is_gateway: true,
             ..wire::DurableDefinition::default()
         };
@@ -366,8 +366,8 @@ impl Redelivery {
         }
     }
 
-    /// Returns whether a gateway still announces the group. This ignores the policy, because a node that has just
-    /// started may lack the gateways' certificates.
+    /// Returns whether a proxy still announces the group. This ignores the policy, because a node that has just
+    /// started may lack the proxies' certificates.
     fn is_announced(&self) -> bool {
         self.window.iter().any(|message| {
             self.shared.persistent_groups(&self.realm, &message.0.topic, None).contains_key(&self.group)

@@ -23,6 +23,11 @@
 //! 3. Each [`Loss`] is counted, and stays on record until an operator clears it.
 //! 4. A backlog [follows](Durable::take_over) its subscription to another node.
 //!
+//! # Proxies
+//! A *proxy* is a node that subscribes on behalf of clients, which may move to other proxies. It also has live
+//! subscriptions, so its one [durable subscription](Durable::set_proxy_patterns) gets only acknowledged messages, and
+//! it pairs the two copies by their [`OutboxPosition`]. It checks its clients' rights itself.
+//!
 //! # Usage
 //! 1. Call [`Durable::open`].
 //! 2. Pass the transport's events to [`Durable::on_peer`], and streams of
@@ -36,6 +41,7 @@
 mod access;
 mod backlog;
 mod config;
+mod deprecated;
 mod error;
 mod forward;
 #[cfg(feature = "testing")]
@@ -50,6 +56,7 @@ mod names;
 mod position;
 mod publish;
 mod service;
+mod spans;
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "tests use its in-memory disk"))]
 mod store;
 mod subscription;
@@ -66,6 +73,7 @@ pub use names::{CAPTURE_PREFIX, GATEWAY_SUBSCRIPTION, LINK_PREFIX};
 pub use position::{DurableCopy, OutboxPosition};
 pub use publish::{Placement, Recorded};
 pub use service::{Durable, Environment};
+pub use spans::{Span, SpanSet, SpanTracker};
 #[cfg(feature = "testing")]
 pub use store::MemoryDisk;
 pub use subscription::{Delivery, DurableSubscription, Gap};

@@ -2,7 +2,7 @@
 
 use macula_proto::NodeId;
 
-/// Name of the subscription that holds the messages for a gateway's persistent sessions.
+/// Name of the subscription that holds the messages for a proxy's persistent sessions.
 pub const GATEWAY_SUBSCRIPTION: &str = "gateway-sessions";
 
 /// Prefix of a capture's subscription, which is followed by the name of its log. A log has one capture in the whole

@@ -1,4 +1,4 @@
-//! Outbox positions, which a gateway uses to match the live and durable copies of a message.
+//! Outbox positions, which a proxy uses to match the live and durable copies of a message.
 //!
 //! The encoding is described at `Publish.outbox_position` in the protocol's schema.
 
@@ -6,46 +6,46 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use macula_proto::NodeId;
 use macula_pubsub::Message;
 
-/// Maximum number of gateways that one position lists.
-const GATEWAYS_MAX: usize = 16;
+/// Maximum number of proxies that one position lists.
+const PROXIES_MAX: usize = 16;
 
-/// The position of a message in its publisher's outbox, as seen by one gateway.
+/// The position of a message in its publisher's outbox, as seen by one proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutboxPosition {
     /// Random number that changes whenever the publisher restarts.
     pub run: u64,
     /// Number that increases within a run.
     pub sequence: u64,
-    /// Whether the gateway gets a durable copy.
+    /// Whether the proxy gets a durable copy.
     pub copy: DurableCopy,
 }
 
-/// Whether a message is queued for a gateway's durable subscription.
+/// Whether a message is queued for a proxy's durable subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DurableCopy {
-    /// It is queued with this ordinal, which counts the publisher's messages for the gateway from 1.
+    /// It is queued with this ordinal, which counts the publisher's messages for the proxy from 1.
     ///
-    /// A live copy has 0 if the message must follow another publisher's backlog. For the publisher's own gateway, it
+    /// A live copy has 0 if the message must follow another publisher's backlog. For the publisher's own proxy, it
     /// has the sequence number of the previous message plus one.
     Queued(u64),
-    /// It is queued for too many gateways to list them all.
+    /// It is queued for too many proxies to list them all.
     Unlisted,
-    /// It is queued for other gateways only.
+    /// It is queued for other proxies only.
     None,
 }
 
 impl OutboxPosition {
-    /// Returns the position of `message` for `gateway`. Every durable delivery has one, and a live message has one
-    /// if it is queued for any gateway.
-    pub fn of(message: &Message, gateway: &NodeId) -> Option<Self> {
-        Self::decode(&message.outbox_position, gateway)
+    /// Returns the position of `message` for `proxy`. Every durable delivery has one, and a live message has one
+    /// if it is queued for any proxy.
+    pub fn of(message: &Message, proxy: &NodeId) -> Option<Self> {
+        Self::decode(&message.outbox_position, proxy)
     }
 
-    fn decode(mut encoded: &[u8], gateway: &NodeId) -> Option<Self> {
+    fn decode(mut encoded: &[u8], proxy: &NodeId) -> Option<Self> {
         let run = encoded.try_get_u64().ok()?;
         let sequence = encoded.try_get_u64().ok()?;
         let is_truncated = encoded.try_get_u8().ok()? != 0;
-        let listed = encoded.chunks_exact(16).find_map(|entry| entry.strip_prefix(prefix(gateway)));
+        let listed = encoded.chunks_exact(16).find_map(|entry| entry.strip_prefix(prefix(proxy)));
         let copy = match listed {
             Some(mut ordinal) => DurableCopy::Queued(ordinal.get_u64()),
             None if is_truncated => DurableCopy::Unlisted,
@@ -55,14 +55,14 @@ impl OutboxPosition {
     }
 }
 
-/// Encodes a position with the message's ordinal for each gateway.
+/// Encodes a position with the message's ordinal for each proxy.
 pub(crate) fn encode(run: u64, sequence: u64, ordinals: &[(NodeId, u64)]) -> Bytes {
-    let mut encoded = Vec::with_capacity(17 + 16 * ordinals.len().min(GATEWAYS_MAX));
+    let mut encoded = Vec::with_capacity(17 + 16 * ordinals.len().min(PROXIES_MAX));
     encoded.put_u64(run);
     encoded.put_u64(sequence);
-    encoded.put_u8((ordinals.len() > GATEWAYS_MAX).into());
-    for (gateway, ordinal) in ordinals.iter().take(GATEWAYS_MAX) {
-        encoded.put_slice(prefix(gateway));
+    encoded.put_u8((ordinals.len() > PROXIES_MAX).into());
+    for (proxy, ordinal) in ordinals.iter().take(PROXIES_MAX) {
+        encoded.put_slice(prefix(proxy));
         encoded.put_u64(*ordinal);
     }
     encoded.into()
@@ -81,9 +81,9 @@ mod tests {
     }
 
     #[test]
-    fn each_gateway_finds_its_own_ordinal() {
-        let copy = |gateways: u8, reader: u8| {
-            let ordinals: Vec<_> = (1..=gateways).map(|n| (node(n), u64::from(n) * 10)).collect();
+    fn each_proxy_finds_its_own_ordinal() {
+        let copy = |proxies: u8, reader: u8| {
+            let ordinals: Vec<_> = (1..=proxies).map(|n| (node(n), u64::from(n) * 10)).collect();
             let position = OutboxPosition::decode(&encode(7, 9, &ordinals), &node(reader)).unwrap();
             assert_eq!((position.run, position.sequence), (7, 9));
             position.copy

@@ -27,7 +27,7 @@ pub struct Recorded {
     /// Whether a local subscription already had a message with this id, which may not be on disk yet.
     is_repeated: bool,
     /// The encoded [`OutboxPosition`](crate::OutboxPosition) for the message's live copies, or empty if it was
-    /// not queued for a gateway.
+    /// not queued for a proxy.
     pub position: Bytes,
     /// Number of other nodes for which the message was queued.
     pub peers: usize,
@@ -54,7 +54,7 @@ impl Shared {
         if message.is_acknowledged {
             self.check_group_backlogs(message.realm, message.topic)?;
         }
-        self.update_gateway_liveness();
+        self.update_proxy_liveness();
         let mut readers = self.matcher.readers(&message, self.me, &*self.gate);
         if readers.is_empty() {
             return Ok(None);
@@ -106,15 +106,15 @@ impl Shared {
             match destination.remote_owner() {
                 Some(owner) => {
                     owners.push(owner);
-                    if destination.definition.is_gateway {
-                        // Zero makes the gateway wait for the durable copy.
+                    if destination.definition.is_proxy() {
+                        // Zero makes the proxy wait for the durable copy.
                         let is_next = barriers.is_empty() && destination.prelude.is_none();
                         ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
                     }
                     self.wake_forwarder(tag.reader);
                 }
-                None if destination.definition.is_gateway => {
-                    let previous = self.last_for_own_gateway.swap(tag.offset.index, Relaxed);
+                None if destination.definition.is_proxy() => {
+                    let previous = self.last_for_own_proxy.swap(tag.offset.index, Relaxed);
                     ordinals.insert(0, (self.me, previous + 1));
                     self.store.wake_reader(tag.reader);
                 }
@@ -134,23 +134,23 @@ impl Shared {
         Ok(Some(Recorded { shared: self.clone(), entry, is_repeated, position, peers, local, dropped }))
     }
 
-    /// Stops storing messages for this node's gateway once it has restored its sessions. Waits for its backlog to
+    /// Stops storing messages for this node's proxy once it has restored its sessions. Waits for its backlog to
     /// drain, because a live message would overtake it.
-    pub(crate) fn update_gateway_liveness(&self) {
-        if self.matcher.is_gateway_live.load(Relaxed) || !self.is_gateway_restored.load(Acquire) {
+    pub(crate) fn update_proxy_liveness(&self) {
+        if self.matcher.is_proxy_live.load(Relaxed) || !self.is_proxy_restored.load(Acquire) {
             return;
         }
         let has_backlog = self.store.ledger().readers().any(|(_, reader)| {
             reader.destination.is_local()
-                && reader.destination.definition.is_gateway
+                && reader.destination.definition.is_proxy()
                 && reader.queued_messages() > 0
         });
-        self.matcher.is_gateway_live.fetch_or(!has_backlog, Release);
+        self.matcher.is_proxy_live.fetch_or(!has_backlog, Release);
     }
 
-    /// Returns whether the gateway that owns `reader` is online, or `None` for any other subscription.
-    fn is_gateway_present(&self, reader: &Reader) -> Option<bool> {
-        let owner = reader.destination.remote_owner().filter(|_| reader.destination.definition.is_gateway)?;
+    /// Returns whether the proxy that owns `reader` is online, or `None` for any other subscription.
+    fn is_proxy_present(&self, reader: &Reader) -> Option<bool> {
+        let owner = reader.destination.remote_owner().filter(|_| reader.destination.definition.is_proxy())?;
         Some(self.liveness.is_present(&owner))
     }
 
@@ -233,8 +233,8 @@ impl Recorded {
             let placement = match (is_confirmed, is_on_disk) {
                 (true, _) => Placement::Destination,
                 (false, true) => Placement::Outbox,
-                // Without a disk, a gateway that is down must not stop this node's publishers.
-                (false, false) if *is_volatile && self.shared.is_gateway_present(reader) == Some(false) => {
+                // Without a disk, a proxy that is down must not stop this node's publishers.
+                (false, false) if *is_volatile && self.shared.is_proxy_present(reader) == Some(false) => {
                     continue;
                 }
                 (false, false) => Placement::Memory,
@@ -258,7 +258,7 @@ impl Recorded {
         })
     }
 
-    /// Returns whether a remote node or this node's gateway is likely to acknowledge the message soon.
+    /// Returns whether a remote node or this node's proxy is likely to acknowledge the message soon.
     fn is_prompt(&self, reader: &Reader) -> bool {
         let Shared { liveness, clock, is_volatile, .. } = &*self.shared;
         // A backlog also counts as old if the clock has stepped back since it was stored.

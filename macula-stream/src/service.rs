@@ -66,10 +66,10 @@ pub(crate) struct Shared {
     pub(crate) table: Mutex<Table>,
     pub(crate) store: Arc<Store>,
     pub(crate) matcher: Matcher,
-    /// Index of the last message that this node has queued for its own gateway. Changed while the ledger is locked.
-    pub(crate) last_for_own_gateway: AtomicU64,
-    /// See [`Durable::set_gateway_restored`].
-    pub(crate) is_gateway_restored: AtomicBool,
+    /// Index of the last message that this node has queued for its own proxy. Changed while the ledger is locked.
+    pub(crate) last_for_own_proxy: AtomicU64,
+    /// See [`Durable::set_proxy_restored`].
+    pub(crate) is_proxy_restored: AtomicBool,
     pub(crate) group_backlogs: GroupBacklogs,
     pub(crate) mark_timeouts: MarkTimeouts,
     /// Size of the largest message in the last batch that did not fit, by local reader and publisher. The publisher is
@@ -102,7 +102,7 @@ impl<T: Transport> Durable<T> {
         let store = Arc::new(Store::open(disk, limits, metrics.clone())?);
         let table = Table::load(&store.ledger());
         let group_backlogs = GroupBacklogs::load(&store.ledger());
-        let last_for_own_gateway = AtomicU64::new(store.ledger().synced_index());
+        let last_for_own_proxy = AtomicU64::new(store.ledger().synced_index());
         let shared = Arc::new(Shared {
             me: transport.local().id,
             realms: config.realms,
@@ -116,8 +116,8 @@ impl<T: Transport> Durable<T> {
             table: Mutex::new(table),
             store,
             matcher: Matcher::default(),
-            last_for_own_gateway,
-            is_gateway_restored: AtomicBool::new(false),
+            last_for_own_proxy,
+            is_proxy_restored: AtomicBool::new(false),
             group_backlogs,
             mark_timeouts: MarkTimeouts::default(),
             refused_batches: Mutex::default(),
@@ -200,34 +200,30 @@ impl<T: Transport> Durable<T> {
         Destination { definition, expiry_secs: expiry.as_secs().max(1), ..Destination::default() }
     }
 
-    /// Sets the patterns of the [gateway's subscription](GATEWAY_SUBSCRIPTION), and creates it if necessary. Its
+    /// Sets the patterns of the [proxy's subscription](GATEWAY_SUBSCRIPTION), and creates it if necessary. Its
     /// consumer stays attached.
     ///
-    /// This subscription gets only acknowledged messages, and this node's own only if another gateway gets them too
-    /// or this one is [starting](Self::set_gateway_restored). Their live and durable copies both carry an
+    /// This subscription gets only acknowledged messages, and this node's own only if another proxy gets them too
+    /// or this one is [starting](Self::set_proxy_restored). Their live and durable copies both carry an
     /// [`OutboxPosition`](crate::OutboxPosition).
     ///
     /// # Errors
     /// As for [`subscribe`](Self::subscribe).
-    pub async fn set_gateway_patterns(
-        &self,
-        realm: &Realm,
-        patterns: &[Pattern],
-    ) -> Result<(), DurableError> {
+    pub async fn set_proxy_patterns(&self, realm: &Realm, patterns: &[Pattern]) -> Result<(), DurableError> {
         let definition = wire::DurableDefinition {
             patterns: patterns.iter().map(Pattern::to_string).collect(),
-            ..self.shared.gateway_definition(realm)
+            ..self.shared.proxy_definition(realm)
         };
         let (reader, announcement) = self.shared.define(realm, self.destination(definition, None))?;
         self.publish_definition(reader, announcement).await
     }
 
-    /// Announces the queue groups in which the gateway has a persistent member, as part of the
-    /// [gateway's subscription](Self::set_gateway_patterns). Calls to both methods must not overlap.
+    /// Announces the queue groups in which the proxy has a persistent member, as part of the
+    /// [proxy's subscription](Self::set_proxy_patterns). Calls to both methods must not overlap.
     ///
     /// # Errors
     /// As for [`subscribe`](Self::subscribe).
-    pub async fn set_gateway_groups(
+    pub async fn set_proxy_groups(
         &self,
         realm: &Realm,
         groups: &[(Group, Pattern)],
@@ -237,20 +233,20 @@ impl<T: Transport> Durable<T> {
             pattern: pattern.to_string(),
         });
         let definition =
-            wire::DurableDefinition { groups: groups.collect(), ..self.shared.gateway_definition(realm) };
+            wire::DurableDefinition { groups: groups.collect(), ..self.shared.proxy_definition(realm) };
         let (reader, announcement) = self.shared.define(realm, self.destination(definition, None))?;
         self.publish_definition(reader, announcement).await
     }
 
-    /// Records that the gateway's stored sessions receive live messages. Until then, this node's own messages are stored
-    /// in the [gateway's subscription](Self::set_gateway_patterns) too.
-    pub fn set_gateway_restored(&self) {
-        self.shared.is_gateway_restored.store(true, Release);
-        self.shared.update_gateway_liveness();
+    /// Records that the proxy's stored sessions receive live messages. Until then, this node's own messages are stored
+    /// in the [proxy's subscription](Self::set_proxy_patterns) too.
+    pub fn set_proxy_restored(&self) {
+        self.shared.is_proxy_restored.store(true, Release);
+        self.shared.update_proxy_liveness();
     }
 
-    /// Attaches a consumer to the [gateway's subscription](Self::set_gateway_patterns), if it exists.
-    pub fn attach_gateway(&self, realm: &Realm) -> Option<DurableSubscription> {
+    /// Attaches a consumer to the [proxy's subscription](Self::set_proxy_patterns), if it exists.
+    pub fn attach_proxy(&self, realm: &Realm) -> Option<DurableSubscription> {
         let options = SubscribeOptions::default().durable(GATEWAY_SUBSCRIPTION).ok()?;
         let reader = self.shared.find_local(realm, &options.name)?;
         Some(DurableSubscription::attach(self.shared.clone(), reader, realm, "#".parse().ok()?, options))
@@ -318,10 +314,10 @@ impl<T: Transport> Durable<T> {
         self.sync_and_spread(self.shared.take_over(realm, owner, name)?).await
     }
 
-    /// Announces that this node's gateway has taken over sessions from `gateway`. A publisher that did not know this
-    /// gateway then sends it a copy of its backlog for the other one.
-    pub async fn adopt_sessions(&self, gateway: NodeId) {
-        if let Some(announcement) = self.shared.adopt(&gateway) {
+    /// Announces that this node's proxy has taken over sessions from `proxy`. A publisher that did not know this
+    /// proxy then sends it a copy of its backlog for the other one.
+    pub async fn adopt_clients(&self, proxy: NodeId) {
+        if let Some(announcement) = self.shared.adopt(&proxy) {
             self.gossip.spread(vec![announcement], None).await;
         }
     }
@@ -400,8 +396,8 @@ impl<T: Transport> Durable<T> {
         self.shared.follow_marks(marks);
     }
 
-    /// Returns the queue groups that must get the acknowledged messages on `topic`, each with a gateway that has
-    /// [announced](Self::set_gateway_groups) it.
+    /// Returns the queue groups that must get the acknowledged messages on `topic`, each with a proxy that has
+    /// [announced](Self::set_proxy_groups) it.
     pub fn persistent_groups(&self, realm: &Realm, topic: &Name) -> BTreeMap<Group, NodeId> {
         self.shared.persistent_groups(realm, topic, Some(&*self.shared.gate))
     }

@@ -1,6 +1,7 @@
 //! The paths that earlier releases exported from the crate root.
 
 mod node;
+mod operator;
 
 #[deprecated(since = "0.2.0", note = "moved to `authorization`")]
 #[doc(hidden)]

@@ -4,14 +4,13 @@
 
 pub mod durable;
 pub(crate) mod message;
+pub mod proxy;
+mod send;
 
-use std::pin::pin;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use macula_config::TopicSpelling;
 use macula_diagnostics::spans;
-use macula_proto::erase::Opaque;
 pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use macula_proto::spelling;
 use macula_proto::spelling::Spelling;
@@ -26,11 +25,8 @@ pub use macula_pubsub::{
 };
 pub use macula_pubsub::{DeferredValue, PayloadError, RetainedEntries, RetainedEntry, RetainedLookup};
 use macula_pubsub::{PubSub, SendContext, Sending};
-use macula_stream::Recorded;
 use macula_transport::AnyTransport;
-use tokio_util::either::Either;
 
-use self::durable::GroupFallback;
 pub use self::message::{Publish, Publisher};
 use crate::layers::AnyDirectory;
 use crate::node::Inner;
@@ -64,99 +60,6 @@ fn serves_clients(inner: &Inner) -> bool {
 
 async fn wait_briefly_for_join(inner: &Inner) {
     inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
-}
-
-/// Stores a message for the durable subscriptions that this node knows.
-fn record(inner: &Inner, message: &Publish, mode: Mode) -> Result<Option<Recorded>, Error> {
-    let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-    let Publish { topic, payload, exemption, .. } = message;
-    let store = || inner.core.recorder.record(realm, topic, payload, mode, exemption.as_ref());
-    let Some(recorded) = &message.recorded else { return store() };
-    let mut recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
-    if recorded.is_none() {
-        *recorded = store()?;
-    }
-    Ok(recorded.clone())
-}
-
-/// Waits until a message may go to the live subscribers, and returns its durable copy.
-///
-/// A message that is `recorded` already, may be stored for a queue group or is [local first](Publish::local_first)
-/// must not wait for the uplink. Any other waits for `joined`. While it waits, the node may learn of durable
-/// subscriptions.
-async fn join_and_record(
-    inner: &Inner,
-    message: &Publish,
-    mode: Mode,
-    recorded: Option<Recorded>,
-    joined: impl Future<Output = Result<(), Error>>,
-) -> Result<Option<Recorded>, Error> {
-    let on_miss = message.context.on_miss.as_ref();
-    let has_groups = || mode.is_acknowledged && GroupFallback::of(inner, message, mode.is_retained).is_some();
-    if recorded.is_some() || on_miss.is_some() || has_groups() {
-        wait_briefly_for_join(inner).await;
-    } else {
-        joined.await?;
-    }
-    if let Some(on_miss) = on_miss.filter(|_| !inner.discovery.has_arrived()) {
-        on_miss.report(&message.topic, None);
-    }
-    if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
-}
-
-/// Sends a message to the live subscribers, and waits up to `within` for them and for its stored copies.
-async fn send_acknowledged(
-    inner: &Inner,
-    message: Publish,
-    mode: Mode,
-    recorded: Option<Recorded>,
-    fallback: Option<GroupFallback<'_>>,
-    within: Duration,
-) -> Result<Acknowledged, Error> {
-    let Publish { topic, realm, payload, options, lifetime, all_or_none, context, .. } = message;
-    let realm = realm.as_ref().unwrap_or(&inner.realm);
-    let topic = &topic;
-    let pubsub = &inner.core.pubsub.with_context(with_storage(context, recorded.as_ref(), fallback.as_ref()));
-    // A message that is stored for some destinations can no longer be withheld from all.
-    let all_or_none = all_or_none && recorded.is_none() && fallback.is_none();
-    let send = |payload| async move {
-        Ok(match (mode.is_retained, all_or_none) {
-            (false, false) => pubsub.publish_acknowledged(realm, topic, payload, options, within).await?,
-            (false, true) => pubsub.publish_to_all(realm, topic, payload, options, within).await?,
-            // Boxed to keep this future small for other messages.
-            (true, false) => {
-                Box::pin(
-                    pubsub.publish_retained_acknowledged(realm, topic, payload, options, lifetime, within),
-                )
-                .await?
-            }
-            (true, true) => {
-                Box::pin(pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within))
-                    .await?
-            }
-        })
-    };
-    // A retained value must not keep the context of a trace.
-    let live = pin!(match mode.is_retained {
-        true => Either::Left(send(payload)),
-        false => Either::Right(spans::publish(topic.as_str(), payload, send)),
-    });
-    durable::acknowledge(live, recorded, fallback, within).await
-}
-
-/// Adds the position of a message's durable copy to its context, and the groups that it can be stored for.
-fn with_storage(
-    mut context: SendContext,
-    recorded: Option<&Recorded>,
-    fallback: Option<&GroupFallback<'_>>,
-) -> SendContext {
-    if let Some(fallback) = fallback {
-        context.stored_groups = fallback.groups();
-    }
-    if let Some(recorded) = recorded {
-        context.outbox_position = recorded.position.clone();
-    }
-    context
 }
 
 /// Publish and subscribe.
@@ -314,6 +217,9 @@ impl Node {
     /// # Errors
     /// [`Error::Publish`] as for [`publish`](Self::publish), or if the node is not in the realm.
     pub async fn publish_with(&self, message: Publish) -> Result<Published, Error> {
+        if message.is_retained {
+            return Ok(self.publish_retained(message).await?.published);
+        }
         let pubsub = self.inner.core.pubsub.with_context(SendContext::new(message.context.turn.clone()));
         Ok(self.begin(&pubsub, message)?.end().await?)
     }
@@ -347,7 +253,7 @@ impl Node {
                 Mode::default(),
                 exemption.as_ref(),
             )?;
-            Ok(durable::include(pubsub.begin(&realm, &topic, payload, options)?, recorded))
+            Ok(send::include(pubsub.begin(&realm, &topic, payload, options)?, recorded))
         })
     }
 
@@ -400,25 +306,7 @@ impl Node {
     /// all the time; nothing was sent then. [`Error::Durable`] if the outbox is full or the disk fails. A
     /// missing acknowledgement is not an error: check [`Acknowledged::is_complete`].
     pub fn publish_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
-        let node = self.clone();
-        Answer::new(async move { node.acknowledged(message, within).await })
-    }
-
-    async fn acknowledged(&self, message: Publish, within: Duration) -> Result<Acknowledged, Error> {
-        let inner = &*self.inner;
-        let started = tokio::time::Instant::now();
-        let mode = Mode { is_retained: false, is_acknowledged: true };
-        let joined = async { inner.discovery.arrived_within(within).await.map(drop) };
-        let recorded = record(inner, &message, mode)?;
-        let was_recorded = recorded.is_some();
-        let recorded = join_and_record(inner, &message, mode, recorded, joined).await?;
-        let fallback = GroupFallback::of(inner, &message, false);
-        let left = if was_recorded || fallback.is_some() {
-            within
-        } else {
-            within.saturating_sub(started.elapsed())
-        };
-        send_acknowledged(inner, message, mode, recorded, fallback, left).await
+        send::acknowledged(self, message, within)
     }
 
     /// Publishes a message and retains it as the topic's last value, replacing that of any
@@ -449,44 +337,7 @@ impl Node {
     /// [`Error::Retain`] if the value breaks a limit or is not stored yet; the error says whether it was
     /// published. [`Error::NotJoined`] if joining took more than 10 s; nothing was sent then.
     pub fn publish_retained(&self, message: Publish) -> Answer<Retained> {
-        let mode = Mode { is_retained: true, is_acknowledged: false };
-        self.retain(message, mode, |inner, message, recorded| async move {
-            let Publish { topic, realm, payload, options, lifetime, context, .. } = message;
-            let realm = realm.as_ref().unwrap_or(&inner.realm);
-            let pubsub = inner.core.pubsub.with_context(context);
-            let mut retained = match lifetime {
-                Some(lifetime) => {
-                    pubsub.publish_retained_for(realm, &topic, payload, options, lifetime).await?
-                }
-                None => pubsub.publish_retained(realm, &topic, payload, options).await?,
-            };
-            if let Some(recorded) = recorded {
-                recorded.uncongested().await;
-                retained.published = durable::count(retained.published, &recorded);
-            }
-            Ok(retained)
-        })
-    }
-
-    /// Runs `publish` on the node's thread once the message may be retained.
-    fn retain<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send>(
-        &self,
-        message: Publish,
-        mode: Mode,
-        publish: impl FnOnce(Opaque<Inner>, Publish, Option<Recorded>) -> F + Send + 'static,
-    ) -> Answer<T> {
-        let node = self.clone();
-        Answer::new(async move {
-            let inner = node.inner.clone();
-            // This happens on the caller's task, to keep the order with its other messages.
-            let recorded = record(&inner, &message, mode)?;
-            let publishing = node.on_node(async move {
-                let recorded =
-                    join_and_record(&inner, &message, mode, recorded, wait_for_join(&inner)).await?;
-                publish(inner, message, recorded).await
-            });
-            publishing.await
-        })
+        send::retained(self, message.retained(true))
     }
 
     /// Retains a message as [`publish_retained`](Self::publish_retained) does, then waits, for at most
@@ -495,11 +346,7 @@ impl Node {
     /// # Errors
     /// As for [`publish_retained`](Self::publish_retained). A missing acknowledgement is not an error.
     pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
-        let mode = Mode { is_retained: true, is_acknowledged: true };
-        self.retain(message, mode, move |inner, message, recorded| async move {
-            let fallback = GroupFallback::of(&inner, &message, true);
-            send_acknowledged(&inner, message, mode, recorded, fallback, within).await
-        })
+        self.publish_acknowledged(message.retained(true), within)
     }
 
     /// Removes the retained value of a topic, whichever node published it. Returns whether there was one.

@@ -415,8 +415,8 @@ impl Importer {
     /// waiting for acknowledgements and a subscriber missed the message.
     async fn publish(&self, incoming: &Incoming) -> Result<bool, PublishFailure> {
         let Incoming { message, publish, turn, .. } = incoming;
-        let publish = publish.clone().turn(turn.clone());
-        let reached = send(&self.link.hub.node, publish, message.is_awaited, message.is_retained).await?;
+        let publish = publish.clone().turn(turn.clone()).retained(message.is_retained);
+        let reached = send(&self.link.hub.node, publish, message.is_awaited).await?;
         Ok(!message.is_awaited || reached.missed == 0)
     }
 

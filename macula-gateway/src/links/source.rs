@@ -8,6 +8,8 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::authorization::Right;
+use macula::pubsub::durable::Span;
+use macula::pubsub::durable::SpanTracker;
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
 use macula::pubsub::{Feed, FeedInterest, Pattern, SubscribeOptions};
 use macula::{Error, Message};
@@ -15,10 +17,9 @@ use macula_proto::report;
 
 use super::endpoint::LinkContext;
 use super::path::Stamp;
-use super::progress::SpanTracker;
+use super::progress::spans_of;
 use super::status::SubscriptionRef;
 use super::{older, subscriptions};
-use crate::spans::Span;
 
 /// Maximum number of messages fetched at a time.
 pub(super) const BATCH: usize = 256;
@@ -209,7 +210,8 @@ impl Source {
                     bytes += message.payload.len();
                     let mut held = Unconfirmed::new(message, true);
                     if stamp.as_ref().is_some_and(|stamp| !stamp.is_on(&held.message.headers)) {
-                        held.spans = self.spans.advance(&held.message, &self.link.scope.sent);
+                        let positions = spans_of(&held.message, &self.link.scope.sent);
+                        held.spans = positions.map(|at| self.spans.advance(at.source, at.last)).collect();
                     }
                     fetched.push(held);
                     if fetched.len() < BATCH && bytes < BATCH_BYTES {
@@ -219,7 +221,7 @@ impl Source {
                 Item::Stored(Ok(Delivery::Gap(gap))) => {
                     self.position += gap.messages;
                     self.has_gap = true;
-                    self.spans = SpanTracker::default();
+                    self.spans.reset();
                     self.link.status.missed(gap.messages);
                     report!(
                         self.link.hub.events,

@@ -47,8 +47,11 @@ impl Offers {
         let payload = routed.payload.header(QUALITY, "0");
         let publish = Publish::to(message.topic.clone(), payload);
         let operator = self.node.operator();
-        let offer =
-            operator.publish_to_group(publish, self.group.clone(), message.is_last_value(), OFFER_TIMEOUT);
+        let offer = operator.proxy().publish_to_group(
+            publish.retained(message.is_last_value()),
+            self.group.clone(),
+            OFFER_TIMEOUT,
+        );
         tokio::spawn(boxed(async move {
             if let Err(error) = offer.await {
                 tracing::debug!(%error, "could not pass on a QoS 0 message that no local member may read");

@@ -12,7 +12,7 @@ use parking_lot::MutexGuard;
 use tokio::task::JoinHandle;
 
 use super::sessions::Sessions;
-use super::state::{Attachment, Session, State};
+use super::state::{Attachment, Session, SessionState};
 use super::subscriptions::Subscribed;
 use super::{Promise, SubscribeError, Withdrawn};
 use crate::delivery::{Delivery, Place, RetainedWanted, Subscription};
@@ -87,7 +87,8 @@ impl Attached {
     /// Waits until the disk shows the client as connected, if messages are queued for it. After a crash, they would
     /// otherwise be resent as first deliveries.
     pub(crate) async fn resumed(&self) {
-        let writer = self.state().filter(|state| state.backlog() > 0).and_then(|state| state.writer.clone());
+        let writer =
+            self.state().filter(|state| state.backlog() > 0).and_then(|state| state.stored.writer.clone());
         if let Some(writer) = writer {
             writer.written().await;
         }
@@ -130,19 +131,19 @@ impl Attached {
 
     fn may_subscribe(&self, place: &Place) -> Result<(), SubscribeError> {
         let mut state = self.checked_state().ok_or(SubscribeError::Displaced)?;
-        state.rights.check_subscription(place.0.as_str())?;
-        if !state.rights.is_filtered() {
+        state.permissions.rights.check_subscription(place.0.as_str())?;
+        if !state.permissions.rights.is_filtered() {
             self.sessions.router().check_whole(&place.0).map_err(macula::Error::Subscribe)?;
         }
         // Messages arrive before the subscription is recorded.
-        state.filter_unless_allowed(&place.0);
+        state.permissions.filter_unless_allowed(&place.0);
         if state.subscriptions.contains_key(place) {
             return Ok(());
         }
         if state.subscriptions.len() >= SUBSCRIPTIONS_MAX {
             return Err(SubscribeError::Full(SUBSCRIPTIONS_MAX));
         }
-        match &state.subscription_charge {
+        match &state.charges.subscriptions {
             Some(charge) => charge.account().check(1, 100).map_err(SubscribeError::Quota),
             None => Ok(()),
         }
@@ -242,7 +243,7 @@ impl Attached {
         let before = into.len();
         while into.len() == before && state.queue.next(into, max) > 0 {
             let is_forbidden = |delivery: &mut Delivery| {
-                !state.rights.allows(Right::Subscribe, delivery.message.topic.as_str())
+                !state.permissions.rights.allows(Right::Subscribe, delivery.message.topic.as_str())
             };
             let forbidden: Vec<Delivery> = into.extract_if(before.., is_forbidden).collect();
             for delivery in forbidden {
@@ -316,7 +317,7 @@ impl Attached {
     async fn wait_for_persistence(&self, is_needed: bool) {
         let (writer, is_persistent) = {
             let state = self.session.state.lock();
-            (state.writer.clone(), state.promise == Promise::Written)
+            (state.stored.writer.clone(), state.promise == Promise::Written)
         };
         if let Some(writer) = writer {
             writer.written().await;
@@ -338,12 +339,12 @@ impl Attached {
 
     /// Returns the number of messages that were refused or evicted since the previous call.
     pub(crate) fn lost(&self) -> u64 {
-        self.state().map_or(0, |mut state| std::mem::take(&mut state.lost))
+        self.state().map_or(0, |mut state| std::mem::take(&mut state.losses.unreported))
     }
 
     /// Returns how many messages the session has dropped since it began.
     pub(crate) fn dropped(&self) -> u64 {
-        self.session.state.lock().dropped
+        self.session.state.lock().losses.dropped
     }
 
     /// Returns the highest delivery number that is considered acknowledged and so cannot be resent.
@@ -367,7 +368,7 @@ impl Attached {
         }
     }
 
-    fn confirm(&self, confirm: impl FnOnce(&mut State) -> bool) -> bool {
+    fn confirm(&self, confirm: impl FnOnce(&mut SessionState) -> bool) -> bool {
         let Some(mut state) = self.state() else { return false };
         let is_known = confirm(&mut state);
         // The in-flight window may have room again.
@@ -376,9 +377,9 @@ impl Attached {
     }
 
     /// Like [`state`](Self::state), but first enforces the policy if it has changed since the last check.
-    fn checked_state(&self) -> Option<MutexGuard<'_, State>> {
+    fn checked_state(&self) -> Option<MutexGuard<'_, SessionState>> {
         let state = self.state()?;
-        if state.policy_generation == self.sessions.node().operator().policy_generation() {
+        if state.permissions.is_checked_against(self.sessions.node().operator().policy_generation()) {
             return Some(state);
         }
         drop(state);
@@ -387,7 +388,7 @@ impl Attached {
     }
 
     /// Locks the session. Returns `None` if it has ended or was taken over.
-    fn state(&self) -> Option<MutexGuard<'_, State>> {
+    fn state(&self) -> Option<MutexGuard<'_, SessionState>> {
         Some(self.session.state.lock()).filter(|state| state.is_of(&self.attachment))
     }
 }

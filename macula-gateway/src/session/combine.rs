@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use macula::pubsub::durable::SpanSet;
 use macula_mqtt::QoS;
 
 use crate::delivery::Delivery;
 use crate::message::Routed;
 use crate::session::replication::Snapshot;
-use crate::spans::Spans;
 use crate::store::SavedDelivery;
 
 /// The result of merging snapshots.
@@ -21,8 +21,8 @@ pub(super) struct Combined {
     /// Keys of recently completed messages, ending with those of the first snapshot.
     pub(super) done: Vec<u64>,
     /// The unions of the snapshots' [queued](Snapshot::queued) and [completed](Snapshot::completed) positions.
-    pub(super) queued: Spans,
-    pub(super) completed: Spans,
+    pub(super) queued: SpanSet,
+    pub(super) completed: SpanSet,
 }
 
 /// Sorts snapshots with the most authoritative first: by latest epoch, then current before stale, then owner before
@@ -36,8 +36,8 @@ pub(super) fn sort(snapshots: &mut [Snapshot]) {
 /// Merges [sorted](sort) snapshots, omitting duplicates and completed messages. Messages from a stale
 /// snapshot are kept only if no current snapshot can tell whether they were completed.
 pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
-    let mut queued = Spans::default();
-    let mut completed = Spans::default();
+    let mut queued = <SpanSet>::default();
+    let mut completed = <SpanSet>::default();
     for snapshot in &snapshots {
         queued.extend(snapshot.queued.iter());
         completed.extend(snapshot.completed.iter());
@@ -143,10 +143,10 @@ mod tests {
 
     use macula::NodeId;
     use macula::pubsub::Payload;
+    use macula::pubsub::durable::Span;
 
     use super::*;
     use crate::message::{Origin, Position};
-    use crate::spans::Span;
     use crate::store::SavedSession;
 
     fn delivery(topic: &str, sequence: u64) -> Delivery {

@@ -17,7 +17,7 @@ use macula_proto::erase::boxed;
 
 use super::sessions::Sessions;
 use super::start::{Held, StartId};
-use super::state::{Session, State};
+use super::state::{Session, SessionState};
 use crate::delivery::{Place, RetainedWanted, Subscription};
 use crate::lazy_box::Empty;
 use crate::message::Routed;
@@ -57,11 +57,11 @@ impl DeferredValues {
     }
 }
 
-impl State {
+impl SessionState {
     /// Sets the values of the subscription to `pattern`, in place of those of an earlier one.
     pub(super) fn defer(&mut self, pattern: &Pattern, values: &[DeferredValue]) {
         let Some(wanted) = self.wanted(pattern) else { return };
-        let readable = values.iter().filter(|value| self.may_read(value.topic()));
+        let readable = values.iter().filter(|value| self.permissions.may_read(value.topic()));
         let values: BTreeMap<_, _> = readable.map(|value| (value.topic().clone(), value.clone())).collect();
         if values.is_empty() && !wanted.is_unfinished() {
             if let Some(deferred) = self.deferred.allocated() {
@@ -89,7 +89,7 @@ impl State {
         let retained = if is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No };
         let wanted = Arc::new(Subscription { retained, ..Subscription::clone(&subscribed.wanted) });
         subscribed.wanted = wanted.clone();
-        if let Some(writer) = &self.writer {
+        if let Some(writer) = &self.stored.writer {
             writer.subscribed(&wanted);
         }
         self.notify_subscription(&wanted, false);
@@ -133,7 +133,7 @@ impl State {
 impl Sessions {
     /// Starts loading a session's next deferred value, if it has one and its client is ready. Finishes the
     /// subscriptions once the client has acknowledged all values.
-    pub(super) fn load_deferred(&self, session: &Arc<Session>, state: &mut State) {
+    pub(super) fn load_deferred(&self, session: &Arc<Session>, state: &mut SessionState) {
         if state.deferred.by_pattern.is_empty()
             || state.deferred.is_loading
             || !state.queue.is_ready_for_retained(UNACKNOWLEDGED_BYTES_MAX)
@@ -151,7 +151,7 @@ impl Sessions {
     }
 
     /// Repeats the lookups of the subscriptions that another gateway or an earlier run has left unfinished.
-    pub(super) fn resume_deferred(&self, session: &Arc<Session>, state: &mut State) {
+    pub(super) fn resume_deferred(&self, session: &Arc<Session>, state: &mut SessionState) {
         let all = state.subscriptions.values().map(|subscribed| &*subscribed.wanted);
         let patterns: Vec<Pattern> =
             all.filter(|wanted| state.needs_lookup(wanted)).map(|wanted| wanted.pattern.clone()).collect();
@@ -195,7 +195,7 @@ impl Sessions {
                     state.queue_retained(&wanted, Arc::new(routed), quality);
                 }
                 Ok(None) => {}
-                Err(_) => state.lose(1),
+                Err(_) => state.losses.add(1),
             }
         }
         state.wake();

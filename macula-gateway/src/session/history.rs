@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use macula::pubsub::durable::{Span, SpanSet};
+
 use crate::message::Position;
-use crate::spans::{Span, Spans};
 use crate::store::{DONE_MAX, Done};
 
 /// Maximum number of sources with an open span. Exceeding it closes all of them.
@@ -22,9 +23,9 @@ pub(super) struct History {
     /// Total number of completed messages.
     done_count: u64,
     /// Position ranges in which every message for this session has been queued.
-    pub(super) queued: Spans,
+    pub(super) queued: SpanSet,
     /// Position ranges in which every message is either completed or still queued.
-    pub(super) completed: Spans,
+    pub(super) completed: SpanSet,
     /// The latest position of each source whose messages have arrived without a gap.
     open: BTreeMap<u64, u64>,
     /// Whether this gateway has owned the session from the start, and so cannot be missing earlier messages.

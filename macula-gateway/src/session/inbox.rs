@@ -24,7 +24,7 @@ use tokio_util::task::TaskTracker;
 
 use super::cover::{cover, fit_groups, group_bytes, includes};
 use super::sessions::Sessions;
-use super::state::{Session, State};
+use super::state::{Session, SessionState};
 use crate::delivery::Subscription;
 
 /// Interval at which unused patterns are removed and the sessions' progress is written to disk.
@@ -146,7 +146,7 @@ impl Sessions {
         let exists = Notify::new();
         let consume = async {
             self.restored().await;
-            self.node().operator().set_gateway_restored();
+            self.node().operator().proxy().set_restored();
             self.consume(&exists).await;
         };
         closed.run_until_cancelled(async { tokio::join!(self.announce(&exists), consume) }).await;
@@ -156,7 +156,7 @@ impl Sessions {
     async fn announce(&self, exists: &Notify) {
         let operator = self.node().operator();
         let inbox = self.inbox();
-        let mut was_created = operator.gateway_subscription().is_some();
+        let mut was_created = operator.proxy().subscription().is_some();
         let mut last_problem = None;
         loop {
             inbox.announced.send_modify(|announced| announced.begun += 1);
@@ -173,14 +173,14 @@ impl Sessions {
             }
             let has_groups = !groups.is_empty();
             if was_created || !patterns.is_empty() || has_groups {
-                match operator.set_gateway_patterns(patterns.iter().cloned().collect()).await {
+                match operator.proxy().set_patterns(patterns.iter().cloned().collect()).await {
                     Ok(()) => exists.notify_one(),
                     Err(error) => {
                         patterns.clear();
                         problem = Some(error.to_string());
                     }
                 }
-                if let Err(error) = operator.set_gateway_groups(groups.iter().cloned().collect()).await {
+                if let Err(error) = operator.proxy().set_groups(groups.iter().cloned().collect()).await {
                     groups.clear();
                     lacks_groups = !owned.is_empty();
                     group_problem = Some(error.to_string());
@@ -306,7 +306,7 @@ impl Sessions {
     async fn consume(&self, exists: &Notify) {
         loop {
             exists.notified().await;
-            let Some(subscription) = self.node().operator().gateway_subscription() else { continue };
+            let Some(subscription) = self.node().operator().proxy().subscription() else { continue };
             self.router().reset_cursors();
             let (routed, unwritten) = mpsc::channel(UNWRITTEN_BATCHES_MAX);
             let (error, ()) =
@@ -382,7 +382,7 @@ impl Session {
     }
 }
 
-impl State {
+impl SessionState {
     /// Adds a persistent session's queue groups to `groups`. Returns the reason if a part had to be left out.
     fn add_durable_groups(&self, groups: &mut BTreeSet<(Group, Pattern)>) -> Option<String> {
         if !self.is_persistent() {
@@ -391,13 +391,13 @@ impl State {
         let mut problem = None;
         let shared = self.subscriptions.values().filter_map(|subscribed| subscribed.wanted.durable_group());
         for (group, pattern) in shared {
-            if self.rights.allows(Right::Subscribe, pattern.as_str()) {
+            if self.permissions.rights.allows(Right::Subscribe, pattern.as_str()) {
                 groups.insert((group, pattern));
                 continue;
             }
             // Announce only what the member may read, since a message that nobody takes blocks the backlog.
-            for part in self.rights.readable_parts(pattern.as_str()) {
-                if self.rights.allows(Right::Subscribe, &part) {
+            for part in self.permissions.rights.readable_parts(pattern.as_str()) {
+                if self.permissions.rights.allows(Right::Subscribe, &part) {
                     groups.extend(part.parse::<Pattern>().ok().map(|part| (group.clone(), part)));
                 } else {
                     problem = Some(format!("a deny rule overlaps the shared subscription to `{pattern}`"));

@@ -8,13 +8,13 @@ use macula_mqtt::QoS;
 
 use super::combine::{Combined, combine, sort};
 use super::replication::Snapshot;
-use super::state::State;
+use super::state::SessionState;
 use super::subscriptions::Changes;
 use super::unreleased::unreleased;
 use crate::delivery::Delivery;
 use crate::store::{DONE_MAX, SavedDelivery};
 
-impl State {
+impl SessionState {
     /// Returns a snapshot without subscriptions. Deliveries carry the numbers that the client may have seen.
     pub(super) fn snapshot(&self) -> Snapshot {
         let saved = |(delivery, is_received): (&Delivery, bool)| {
@@ -137,7 +137,7 @@ impl State {
     /// Removes all QoS 1 and 2 messages from the queue and the disk.
     pub(super) fn clear_queue(&mut self) {
         let old = self.queue.take_all();
-        if let Some(writer) = &self.writer {
+        if let Some(writer) = &self.stored.writer {
             old.iter().for_each(|saved| writer.taken(saved.delivery.number));
         }
     }

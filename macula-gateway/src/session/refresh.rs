@@ -11,7 +11,7 @@ use std::time::Duration;
 use macula::pubsub::Pattern;
 use tokio::time::{Instant, sleep};
 
-use super::state::State;
+use super::state::SessionState;
 use super::{Session, Sessions};
 
 /// Interval between checks of the members and subscriptions, and the first delay between refreshes.
@@ -85,7 +85,7 @@ impl Session {
     }
 }
 
-impl State {
+impl SessionState {
     pub(super) fn set_looked_up(&mut self, pattern: &Pattern, at: Option<Instant>) {
         if let Some(subscribed) = self.subscriptions.get_mut(&(pattern.clone(), None)) {
             subscribed.looked_up_at = at;

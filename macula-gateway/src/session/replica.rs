@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
+use macula::pubsub::durable::Span;
 use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
@@ -13,12 +14,11 @@ use super::queue::Pushed;
 use super::replication::{Note, Of, Snapshot};
 use super::sessions::Sessions;
 use super::shortfall::Shortfall;
-use super::state::{Session, State};
+use super::state::{Session, SessionState};
 use super::subscriptions::{Changes, Subscribed};
 use super::takeover::leave_groups;
 use crate::delivery::{SessionName, Subscription};
 use crate::protocol::{Decision, Epoch, Ownership};
-use crate::spans::Span;
 use crate::store::{SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
 
@@ -103,7 +103,7 @@ impl Sessions {
         }
     }
 
-    fn change_replica(&self, from: NodeId, of: &Of, change: impl FnOnce(&mut State)) {
+    fn change_replica(&self, from: NodeId, of: &Of, change: impl FnOnce(&mut SessionState)) {
         if let Some(session) = self.known(&of.name()) {
             let mut state = session.state.lock();
             if state.ownership.follows() == Some(from) {
@@ -136,7 +136,7 @@ impl Sessions {
         state.promise = Promise::Written;
         state.queue.remember();
         state.exchanges.merge_ends(&record.exchanges);
-        if state.writer.is_none() && !state.expires_after.is_zero() {
+        if state.stored.writer.is_none() && !state.expires_after.is_zero() {
             state.persist_with(self.writer(session.id));
         }
         // A session that ends with its connection is only replicated for its will.
@@ -195,7 +195,7 @@ impl Sessions {
         }
     }
 
-    /// Starts merging the owner's queue into a replica. For `has_missed_notes`, see [`State::merge_owner`].
+    /// Starts merging the owner's queue into a replica. For `has_missed_notes`, see [`SessionState::merge_owner`].
     pub(super) fn resynchronize(&self, session: Arc<Session>, has_missed_notes: bool) {
         let mut state = session.state.lock();
         let Some(owner) = state.ownership.follows() else { return };
@@ -319,7 +319,7 @@ impl Sessions {
         Some(self.known(name)?.state.lock().snapshot())
     }
 
-    /// Updates the router after a session has [adopted](State::subscribe_as) another gateway's subscriptions.
+    /// Updates the router after a session has [adopted](SessionState::subscribe_as) another gateway's subscriptions.
     pub(super) fn subscriptions_changed(&self, session: &Arc<Session>, changes: Changes) {
         changes.other.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
         for Subscribed { wanted, interest, .. } in changes.gone {
@@ -338,7 +338,7 @@ impl Sessions {
     }
 }
 
-impl State {
+impl SessionState {
     pub(super) fn replica(&mut self) -> &mut Replica {
         self.replica.get_or_insert_default()
     }
@@ -363,7 +363,7 @@ impl State {
             self.replica().received.remove(&number);
         }
         match self.queue.take_message(message) {
-            Some(delivery) => self.writer.iter().for_each(|writer| writer.taken(delivery.number)),
+            Some(delivery) => self.stored.writer.iter().for_each(|writer| writer.taken(delivery.number)),
             None => self.replica().shortfall.complete(message),
         }
         self.refill_from_spill();

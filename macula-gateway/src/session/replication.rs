@@ -474,7 +474,7 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
             let mut snapshot = is_allowed.then(|| sessions.hand_over(call.caller, &name)).flatten();
             sessions.wills_published(&[name]).await;
             if let Some(snapshot) = snapshot.as_mut().filter(|snapshot| !snapshot.record.is_copy) {
-                let marks = replication.node.operator().outbox_marks(call.caller);
+                let marks = replication.node.operator().proxy().outbox_marks(call.caller);
                 snapshot.outbox_marks = marks.await.unwrap_or_default();
             }
             send(&replication.node, &call, snapshot).await?;

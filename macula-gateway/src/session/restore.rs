@@ -76,8 +76,8 @@ impl Sessions {
         let mut state = session.state.lock();
         state.credential = record.credential;
         if !record.is_copy {
-            state.session_charge = Some(self.quotas().sessions.user(&name.user).charge(1));
-            state.subscription_charge = Some(self.quotas().subscriptions.user(&name.user).charge(0));
+            state.charges.session = Some(self.quotas().sessions.user(&name.user).charge(1));
+            state.charges.subscriptions = Some(self.quotas().subscriptions.user(&name.user).charge(0));
         }
         state.queue.remember();
         if let Some(history) = &mut state.queue.history {
@@ -102,7 +102,7 @@ impl Sessions {
         for wanted in record.subscriptions() {
             state.subscribe(Subscribed::new(Arc::new(wanted), None));
         }
-        state.writer = self.writer(id);
+        state.stored.writer = self.writer(id);
         if let Some(will) = &mut state.will {
             // Give another gateway time to report that it has already published the will.
             will.delay = will.delay.max(away + RESTORED_WILL_DELAY);
@@ -134,7 +134,7 @@ impl Sessions {
         state.credential = record.credential;
         state.ownership = Ownership::unconfirmed(claim, record.is_copy, true);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
-        state.will_writer = self.writer(id);
+        state.stored.will_writer = self.writer(id);
         let waiting = self.clone().publish_restored_will(session.clone());
         state.timer = Some(AbortOnDropHandle::new(tokio::spawn(boxed(waiting))));
         drop(state);
@@ -195,7 +195,7 @@ impl Sessions {
     }
 
     pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Subscription>) {
-        let rights = session.state.lock().rights.clone();
+        let rights = session.state.lock().permissions.rights.clone();
         if rights.check_subscription(wanted.pattern.as_str()).is_err() {
             // Skip the forbidden subscription. `enforce_policy` will remove it.
             return;

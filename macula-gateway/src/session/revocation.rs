@@ -4,14 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use macula::Name;
-use macula::authorization::Right;
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 
 use super::Promise;
 use super::sessions::Sessions;
-use super::state::{Session, State};
+use super::state::{Session, SessionState};
 use super::subscriptions::Subscribed;
 use crate::delivery::Delivery;
 use crate::error::{Forbidden, Revocation};
@@ -72,7 +71,7 @@ impl Sessions {
     pub(crate) fn recheck(&self) {
         let mut unparked = Vec::new();
         for session in self.all() {
-            unparked.extend(session.state.lock().is_parked.then(|| session.clone()));
+            unparked.extend(session.state.lock().permissions.is_parked().then(|| session.clone()));
             self.enforce_policy(&session);
             // Replicate the session again, since the policy also controls which gateways may hold a replica.
             session.state.lock().changed();
@@ -89,12 +88,12 @@ impl Sessions {
     /// It gets no further messages on forbidden topics meanwhile.
     pub(super) fn enforce_policy(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
-        state.is_parked = false;
         if state.attachment.is_none() && state.is_persistent() && !state.has_groups() {
-            state.park_if_forbidden();
+            let SessionState { permissions, subscriptions, .. } = &mut *state;
+            permissions.park_if_forbidden(subscriptions.keys().map(|(pattern, _)| pattern));
             return;
         }
-        state.policy_generation = self.node().operator().policy_generation();
+        state.permissions.check_against(self.node().operator().policy_generation());
         let ended = state.end_forbidden_subscriptions();
         let discarded = state.discard_forbidden_messages(&ended);
         drop(state);
@@ -114,36 +113,17 @@ impl Sessions {
 impl Session {
     /// Returns whether a message that matches one of the session's subscriptions may be queued for it.
     pub(crate) fn may_read(&self, topic: &Name) -> bool {
-        self.state.lock().may_read(topic)
+        self.state.lock().permissions.may_read(topic)
     }
 }
 
-impl State {
-    /// Starts filtering the session's messages unless the policy allows all of `pattern`.
-    pub(super) fn filter_unless_allowed(&mut self, pattern: &Pattern) {
-        self.is_filtered |= !self.rights.allows(Right::Subscribe, pattern.as_str());
-    }
-
-    pub(super) fn may_read(&self, topic: &Name) -> bool {
-        !self.is_filtered || self.rights.allows(Right::Subscribe, topic.as_str())
-    }
-
-    fn park_if_forbidden(&mut self) {
-        let rights = &self.rights;
-        for (pattern, _) in self.subscriptions.keys() {
-            if !rights.allows(Right::Subscribe, pattern.as_str()) {
-                self.is_filtered = true;
-                self.is_parked |= !rights.is_filtered() || rights.readable_parts(pattern.as_str()).is_empty();
-            }
-        }
-    }
-
+impl SessionState {
     fn end_forbidden_subscriptions(&mut self) -> Vec<Subscribed> {
         let mut forbidden = Vec::new();
         for place in self.subscriptions.keys() {
             let pattern = place.0.as_str();
-            match self.rights.check_subscription(pattern) {
-                Ok(()) => self.is_filtered |= !self.rights.allows(Right::Subscribe, pattern),
+            match self.permissions.rights.check_subscription(pattern) {
+                Ok(()) => self.permissions.filter_unless_allowed(&place.0),
                 Err(error) => forbidden.push((place.clone(), error)),
             }
         }
@@ -169,7 +149,7 @@ impl State {
     fn discard_forbidden_messages(&mut self, ended: &[Subscribed]) -> Vec<Delivery> {
         let is_forbidden = |topic: &Name| {
             let matches = |subscribed: &Subscribed| subscribed.wanted.pattern.matches(topic);
-            !self.rights.may_deliver(topic)
+            !self.permissions.rights.may_deliver(topic)
                 || (ended.iter().any(matches) && !self.subscriptions.values().any(matches))
         };
         let mut decided = HashMap::new();

@@ -1,8 +1,8 @@
 //! The registry of a gateway's sessions: creation, attachment and expiry.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula::pubsub::durable::DropReason;
@@ -23,7 +23,8 @@ use super::queue::{Limits, Queue};
 use super::sequences::Sequences;
 use super::spill::Spill;
 use super::start::StartId;
-use super::state::{Attachment, Session, State};
+use super::state::{Attachment, Session, SessionState};
+use super::stored::LazyStore;
 use super::subscriptions::Subscribed;
 use super::wills::Wills;
 use super::{AttachError, Promise, Resumed, SessionOptions};
@@ -46,8 +47,7 @@ pub(crate) struct Sessions(Arc<Inner>);
 
 struct Inner {
     node: Node,
-    /// Opened lazily, when the first session has to be persisted.
-    store: OnceLock<Option<Store>>,
+    store: LazyStore,
     /// Whether the warning about a missing data directory has been logged.
     has_warned: AtomicBool,
     router: Arc<Router>,
@@ -93,7 +93,7 @@ impl Sessions {
         let earlier = node.operator().data_dir().filter(|data_dir| Store::is_in(data_dir));
         let age = earlier.and_then(Store::age).unwrap_or_default();
         let (store, loaded) = earlier.and_then(Store::open).unzip();
-        let store = if earlier.is_some() { OnceLock::from(store) } else { OnceLock::new() };
+        let store = LazyStore::new(node.clone(), earlier.map(|_| store));
         let loaded = loaded.unwrap_or_default();
         let last_id = AtomicU64::new(loaded.iter().map(|loaded| loaded.session).max().unwrap_or(0));
         let router = Router::new(node.clone());
@@ -180,19 +180,9 @@ impl Sessions {
         }
     }
 
-    /// Returns a message and a fix if persistent sessions are not being written to the data directory.
+    /// See [`LazyStore::warning`].
     pub(crate) fn storage_warning(&self) -> Option<(String, String)> {
-        self.node().operator().data_dir()?;
-        let (cause, fix) = match self.0.store.get()? {
-            Some(store) => {
-                (store.failure()?, "free some space or repair the disk; the gateway resumes by itself")
-            }
-            None => (
-                "`gateway.redb` could not be opened".into(),
-                "see the log for the cause, and restart the node",
-            ),
-        };
-        Some((format!("persistent sessions are not being stored: {cause}"), fix.into()))
+        self.0.store.warning()
     }
 
     /// Returns whether other nodes store messages for this gateway's persistent sessions.
@@ -212,7 +202,7 @@ impl Sessions {
             let mut state = session.state.lock();
             // The topics of the lost messages are unknown.
             if state.is_persistent() && state.subscriptions.values().any(|it| it.wanted.is_durable()) {
-                state.missed += messages;
+                state.losses.missed += messages;
             }
             if disconnects && state.is_persistent() {
                 state.missed_message();
@@ -244,7 +234,7 @@ impl Sessions {
     }
 
     pub(super) fn store(&self) -> Option<&Store> {
-        self.0.store.get()?.as_ref()
+        self.0.store.get()
     }
 
     pub(super) fn inbox(&self) -> &Inbox {
@@ -313,14 +303,13 @@ impl Sessions {
     }
 
     /// Reserves the next slot in the publish order of a session's client.
-    pub(super) fn turn(&self, state: &mut State, topic: &Name) -> Turn {
+    pub(super) fn turn(&self, state: &mut SessionState, topic: &Name) -> Turn {
         let name = &state.name;
         state.sequence.get_or_insert_with(|| self.0.sequences.lock().of(name)).turn(topic)
     }
 
     pub(super) fn writer(&self, session: SessionId) -> Option<SessionWriter> {
-        let open = || self.node().operator().data_dir().and_then(Store::open).map(|(store, _)| store);
-        Some(self.0.store.get_or_init(open).as_ref()?.writer(session))
+        self.0.store.writer(session)
     }
 
     /// Registers and returns `session`, or returns the existing session of that name.
@@ -351,7 +340,7 @@ impl Sessions {
         let charge = is_persistent.then(|| self.charge_session(client, &name)).transpose()?;
         let (attached, resumed) = self.attach_with(client.rights(), name, options).await;
         let mut state = attached.session.state.lock();
-        state.session_charge = charge;
+        state.charges.session = charge;
         state.set_credential(Some(client.proof.credential()));
         drop(state);
         Ok((attached, resumed))
@@ -360,7 +349,7 @@ impl Sessions {
     /// Charges a persistent session to the quota. A session that is already charged can always be resumed or replaced.
     fn charge_session(&self, client: &Client, name: &SessionName) -> Result<Charge, AttachError> {
         let account = self.quotas().sessions.address(client.user(), client.from);
-        if self.known(name).is_some_and(|session| session.state.lock().session_charge.is_some()) {
+        if self.known(name).is_some_and(|session| session.state.lock().charges.session.is_some()) {
             return Ok(account.charge(1));
         }
         account.try_charge(1).map_err(AttachError::Full)
@@ -390,11 +379,10 @@ impl Sessions {
             earlier.displace();
             self.connection_ended(&mut state, true);
         }
-        state.rights = rights.clone();
+        state.permissions.replace(rights.clone());
         // Force a policy check, since subscriptions and messages may have come from a gateway with a different policy.
-        state.policy_generation = 0;
         let subscriptions = self.quotas().subscriptions.user(rights.user());
-        state.subscription_charge = Some(subscriptions.charge(state.subscriptions.len() as u64));
+        state.charges.subscriptions = Some(subscriptions.charge(state.subscriptions.len() as u64));
         state.expires_after = self.allowed_expiry(options.expires_after);
         state.promise = options.promise;
         state.will = options.will.map(|will| Box::new(will.named()));
@@ -425,7 +413,7 @@ impl Sessions {
         let epoch = self.replication().next_epoch(previous);
         self.replication().notify_all(|| Note::ended(name, epoch));
         let Some(old) = old else { return epoch };
-        let writer = old.state.lock().writer.clone();
+        let writer = old.state.lock().stored.writer.clone();
         self.forget(&old);
         if let Some(writer) = writer {
             writer.written().await;
@@ -447,26 +435,26 @@ impl Sessions {
     /// Starts or stops persisting a session, depending on its [`Promise`].
     ///
     /// A retained will is persisted in any case, or the client's status would stay wrong after a power cut.
-    fn update_persistence(&self, session: &Session, state: &mut State) {
-        state.delete_stored_will();
+    fn update_persistence(&self, session: &Session, state: &mut SessionState) {
+        state.stored.delete_will();
         if state.promise != Promise::Written {
             // A session that is resumed for one last connection still has to read its spill.
             if !state.spill.is_empty() {
                 return state.changed();
             }
-            if let Some(writer) = state.writer.take() {
+            if let Some(writer) = state.stored.writer.take() {
                 writer.end();
             }
             if state.expires_after.is_zero() && state.will.as_ref().is_some_and(|will| will.message.retain) {
                 // Use a new id, because reusing the session's would cancel the deletion above.
-                state.will_writer = self.writer(self.next_id());
+                state.stored.will_writer = self.writer(self.next_id());
             }
             return state.changed();
         }
         state.queue.remember();
-        if state.writer.is_none() {
+        if state.stored.writer.is_none() {
             state.persist_with(self.writer(session.id));
-            if state.writer.is_none() && !self.0.has_warned.swap(true, Relaxed) {
+            if state.stored.writer.is_none() && !self.0.has_warned.swap(true, Relaxed) {
                 tracing::warn!(
                     "persistent sessions will be lost when this node stops, because it has no data directory"
                 );
@@ -495,7 +483,7 @@ impl Sessions {
     }
 
     /// Starts the will and expiry timer of a session that has been disconnected for `away`.
-    pub(super) fn wait_for_client(&self, session: &Arc<Session>, state: &mut State, away: Duration) {
+    pub(super) fn wait_for_client(&self, session: &Arc<Session>, state: &mut SessionState, away: Duration) {
         let left = state.expires_after.saturating_sub(away);
         let will_after = state.will.as_ref().map(|will| will.delay.saturating_sub(away));
         let waiting = self.clone().wait(session.clone(), will_after, left);
@@ -504,7 +492,7 @@ impl Sessions {
 
     /// Publishes the will of an ended connection, unless it is delayed. `is_followed` means that a new connection
     /// replaces it, which cancels a delayed will.
-    pub(super) fn connection_ended(&self, state: &mut State, is_followed: bool) {
+    pub(super) fn connection_ended(&self, state: &mut SessionState, is_followed: bool) {
         let is_due = |will: &mut Box<Will>| will.delay.is_zero() || state.expires_after.is_zero();
         let due = state.will.take_if(is_due);
         if let Some(will) = due {
@@ -558,7 +546,7 @@ impl Sessions {
         }
         let unconfirmed = state.unconfirmed_shared();
         state.give_up();
-        self.0.dropped.fetch_add(std::mem::take(&mut state.dropped), Relaxed);
+        self.0.dropped.fetch_add(std::mem::take(&mut state.losses.dropped), Relaxed);
         let subscriptions = std::mem::take(&mut state.subscriptions);
         let timer = state.timer.take();
         drop(state);
@@ -590,7 +578,7 @@ impl Sessions {
 
     /// Returns the number of messages that sessions have dropped since the gateway started.
     pub(crate) fn dropped(&self) -> u64 {
-        let dropped = |session: &Arc<Session>| session.state.lock().dropped;
+        let dropped = |session: &Arc<Session>| session.state.lock().losses.dropped;
         let now: u64 = self.0.by_name.lock().values().map(dropped).sum();
         now + self.0.dropped.load(Relaxed) + self.router().lost()
     }

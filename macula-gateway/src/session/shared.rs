@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Promise;
 use super::sessions::Sessions;
-use super::state::{Session, State};
+use super::state::{Session, SessionState};
 use crate::delivery::{Delivery, SessionName, Subscription};
 use crate::message::{CONNECTED_ONLY, QUALITY, Routed};
 use crate::router::{group_key, redeliver};
@@ -156,7 +156,11 @@ impl Sessions {
         for (index, delivery) in batch.iter().enumerate() {
             let message = outgoing(&delivery.message, eligible);
             let operator = self.node().operator();
-            let offer = operator.publish_to_group(message, group.clone(), delivery.retain, OFFER_TIMEOUT);
+            let offer = operator.proxy().publish_to_group(
+                message.retained(delivery.retain),
+                group.clone(),
+                OFFER_TIMEOUT,
+            );
             offers.spawn(boxed(async move { matches!(offer.await, Ok(true)).then_some(index) }));
         }
         let mut taken = Vec::new();
@@ -199,7 +203,7 @@ impl Session {
     }
 }
 
-impl State {
+impl SessionState {
     /// Returns the shared subscriptions' messages that the client has not acknowledged.
     pub(super) fn unconfirmed_shared(&self) -> Undelivered {
         let unconfirmed = self.queue.to_confirm().filter(|(_, is_received)| !is_received);

@@ -6,7 +6,7 @@ use macula::pubsub::durable::DropReason;
 use serde::{Deserialize, Serialize};
 
 use super::spill_copy::BacklogSize;
-use super::state::State;
+use super::state::SessionState;
 use crate::message::{Position, Routed};
 
 /// Maximum number of dropped messages that a replica remembers individually.
@@ -41,7 +41,7 @@ impl Shortfall {
     }
 }
 
-impl State {
+impl SessionState {
     /// Remembers a message for which there was no room, if this is a replica.
     pub(super) fn add_to_shortfall(&mut self, message: &Routed) {
         let Some(replica) = self.replica.as_deref_mut() else { return };

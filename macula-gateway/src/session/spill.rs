@@ -24,7 +24,7 @@ use macula::pubsub::durable::DropReason;
 use tokio::time::{Instant, sleep};
 
 use super::queue::{Admission, Pushed};
-use super::state::{Session, State};
+use super::state::{Session, SessionState};
 use crate::delivery::Incoming;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
@@ -163,10 +163,12 @@ impl Spill {
     }
 }
 
-impl State {
+impl SessionState {
     /// Stores a message for which the queue has no room, and returns whether that was possible.
     pub(super) fn spill(&mut self, incoming: Incoming, message: &Message) -> bool {
-        let Some(writer) = self.writer.clone().filter(SessionWriter::is_writable) else { return false };
+        let Some(writer) = self.stored.writer.clone().filter(SessionWriter::is_writable) else {
+            return false;
+        };
         let routed = incoming.message.clone();
         let is_stored = self.spill_with(&writer, incoming, message);
         if !is_stored {
@@ -219,9 +221,11 @@ impl State {
         let promised = message.is_awaited().then(|| message.clone());
         match self.queue.offer(incoming, Admission::Queue) {
             Pushed::Refused => return false,
-            Pushed::Known => self.writer.iter().zip(promised).for_each(|(writer, it)| writer.promise(it)),
+            Pushed::Known => {
+                self.stored.writer.iter().zip(promised).for_each(|(writer, it)| writer.promise(it))
+            }
             Pushed::Queued { evicted, .. } => {
-                self.lose(evicted);
+                self.losses.add(evicted);
                 self.store_newest(promised);
             }
         }
@@ -231,7 +235,11 @@ impl State {
     /// Returns whether the backlog must not grow, because its client is offline and the disk is nearly full.
     pub(super) fn is_short_of_disk(&self) -> bool {
         self.attachment.is_none()
-            && self.writer.as_ref().is_some_and(|writer| writer.headroom_bytes() == 0 && writer.is_writable())
+            && self
+                .stored
+                .writer
+                .as_ref()
+                .is_some_and(|writer| writer.headroom_bytes() == 0 && writer.is_writable())
             && self.queue.bytes() as u64 + self.spill.bytes() >= PROTECTED_BYTES
             && !self.refuses_when_full()
     }
@@ -254,7 +262,7 @@ impl State {
         let mut bytes = None;
         for delivery in dropped {
             self.add_to_shortfall(&delivery.message);
-            match &self.writer {
+            match &self.stored.writer {
                 // The owner may have more room, so a replica must not count the message as completed.
                 Some(writer) if self.ownership.is_copy() => writer.taken(delivery.number),
                 _ => self.abandon(&delivery),
@@ -272,7 +280,7 @@ impl State {
         let spill = &mut self.spill;
         let has_quota = spill.charge.account().has_room(spill.quota_for(entry.size()));
         let offset = spill.cursor.entries.start.before(entry.size()).filter(|_| has_quota);
-        let Some((offset, writer)) = offset.zip(self.writer.as_ref()) else { return false };
+        let Some((offset, writer)) = offset.zip(self.stored.writer.as_ref()) else { return false };
         spill.cursor.entries.start = offset;
         spill.charge.set(spill.bytes());
         writer.spill(offset, entry, None);
@@ -292,11 +300,11 @@ impl State {
     pub(super) fn refill_from_spill(&mut self) {
         if !self.spill.is_empty()
             && self.spill.cursor.copying.is_none()
-            && let Some(writer) = &self.writer
+            && let Some(writer) = &self.stored.writer
             && self.spill.cursor.refill_at.take_if(|len| self.queue.len() <= *len).is_some()
         {
             self.spill.cursor.requested_end = self.spill.cursor.entries.end;
-            writer.read_spill(self.me.clone());
+            writer.read_spill(self.stored.session.clone());
         }
     }
 
@@ -304,7 +312,7 @@ impl State {
     pub(super) fn clear_spill(&mut self) {
         self.spill.session_ended();
         self.spill.cursor.copying = None;
-        if let Some(writer) = self.writer.as_ref().filter(|_| !self.spill.is_empty()) {
+        if let Some(writer) = self.stored.writer.as_ref().filter(|_| !self.spill.is_empty()) {
             self.spill.consume(self.spill.cursor.entries.end, writer);
         }
     }
@@ -312,7 +320,7 @@ impl State {
     /// Queues a message from the spill, and returns `false` if there is no room.
     fn queue_spilled(&mut self, incoming: Incoming) -> bool {
         // The queue of an offline client is checked when it connects.
-        if self.attachment.is_some() && !self.rights.may_deliver(&incoming.message.topic) {
+        if self.attachment.is_some() && !self.permissions.rights.may_deliver(&incoming.message.topic) {
             self.lose_acknowledged(1, DropReason::Forbidden);
             return true;
         }
@@ -323,7 +331,7 @@ impl State {
             Pushed::Refused => return false,
             Pushed::Known => {}
             Pushed::Queued { evicted, .. } => {
-                self.lose(evicted);
+                self.losses.add(evicted);
                 self.store_newest(None);
             }
         }
@@ -344,7 +352,7 @@ impl Session {
     /// Moves as many messages of a page to the queue as fit.
     pub(crate) fn unspill(&self, page: SpillPage) {
         let mut state = self.state.lock();
-        let Some(writer) = state.writer.clone() else { return };
+        let Some(writer) = state.stored.writer.clone() else { return };
         let first = state.spill.cursor.entries.start;
         // The entries are missing if the file was damaged and replaced.
         let mut consumed = if page.is_empty() { state.spill.cursor.requested_end.max(first) } else { first };
@@ -378,7 +386,7 @@ impl Session {
         if !state.spill.is_in_use() && state.queue.has_room(bytes) {
             return false;
         }
-        let Some(writer) = &state.writer else { return state.is_catching_up() };
+        let Some(writer) = &state.stored.writer else { return state.is_catching_up() };
         let has_quota =
             state.spill.charge.account().has_room(state.spill.quota_for(bytes + ENTRY_MARGIN_BYTES));
         // The oldest messages can make room only once they are in the queue, which a burst would otherwise empty.

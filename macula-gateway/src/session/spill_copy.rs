@@ -21,7 +21,7 @@ use super::queue::Pushed;
 use super::replication::Snapshot;
 use super::sessions::Sessions;
 use super::spill::Copying;
-use super::state::{Session, State};
+use super::state::{Session, SessionState};
 use crate::delivery::{Delivery, Incoming, SessionName};
 use crate::store::{SavedDelivery, SpillOffset};
 
@@ -63,7 +63,7 @@ impl Sessions {
     /// suffices, although the others are then stored twice.
     pub(super) fn plan_copy(
         &self,
-        state: &mut State,
+        state: &mut SessionState,
         source: NodeId,
         size: BacklogSize,
         is_forced: bool,
@@ -71,17 +71,17 @@ impl Sessions {
         let is_lacking = size.spilled > 0
             && state.backlog() < size.messages()
             && (is_forced || state.spill.messages() < size.spilled.div_ceil(2));
-        if !is_lacking || state.spill.copying().is_some() || state.writer.is_none() {
+        if !is_lacking || state.spill.copying().is_some() || state.stored.writer.is_none() {
             return None;
         }
         let id = rand::random();
         state.set_copying(Some(Copying { id, remaining: size.spilled }));
-        Some(SpillCopy { sessions: self.clone(), session: state.me.upgrade()?, source, id })
+        Some(SpillCopy { sessions: self.clone(), session: state.stored.session.upgrade()?, source, id })
     }
 
     /// Returns the entries of a session's spill that precede the offset `before`, newest first.
     pub(super) async fn spill_page(&self, name: &SessionName, before: SpillOffset) -> Option<Snapshot> {
-        let writer = self.known(name)?.state.lock().writer.clone()?;
+        let writer = self.known(name)?.state.lock().stored.writer.clone()?;
         let page = writer.read_spill_before(before).await?;
         let saved = |Incoming { message, quality, retain, identifiers }| SavedDelivery {
             delivery: Delivery { number: 0, message, quality, retain, repeated: false, identifiers },
@@ -106,7 +106,7 @@ impl Sessions {
             // The session has moved on, and this gateway or another one owns it.
             return if state.ownership.is_unconfirmed() { messages } else { 0 };
         }
-        if state.writer.is_none() {
+        if state.stored.writer.is_none() {
             return messages;
         }
         let missing = messages.saturating_sub(state.backlog());
@@ -138,7 +138,7 @@ impl SpillCopy {
     }
 
     /// Returns the session's state, unless the copy has been cancelled.
-    fn state(&self) -> Option<MutexGuard<'_, State>> {
+    fn state(&self) -> Option<MutexGuard<'_, SessionState>> {
         let state = self.session.state.lock();
         state.spill.copying().is_some_and(|copying| copying.id == self.id).then_some(state)
     }
@@ -182,7 +182,7 @@ impl SpillCopy {
     }
 }
 
-impl State {
+impl SessionState {
     /// Moves a replica's messages that are not in the source's queue to the spill, since they are newer than those that
     /// will be copied.
     fn keep_only(&mut self, source: Snapshot) {
@@ -203,7 +203,7 @@ impl State {
             moved.insert(number);
         }
         for delivery in self.queue.discard(|delivery| moved.contains(&delivery.number)) {
-            self.writer.iter().for_each(|writer| writer.taken(delivery.number));
+            self.stored.writer.iter().for_each(|writer| writer.taken(delivery.number));
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula::pubsub::Sequence;
 use macula::pubsub::durable::DropReason;
+use macula::pubsub::durable::Span;
 use macula::pubsub::spelling::Spelling;
 use macula::{Message, Name};
 use macula_mqtt::QoS;
@@ -17,10 +18,12 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::deferred::DeferredValues;
+use super::permissions::Permissions;
 use super::queue::{Admission, Pushed, Queue};
 use super::replica::Replica;
 use super::spill::Spill;
 use super::start::{Held, StartId, Starts};
+use super::stored::Stored;
 use super::subscriptions::Subscribed;
 use super::{Promise, SessionInfo, Withdrawn};
 use crate::clock::unix_millis;
@@ -33,7 +36,6 @@ use crate::publish::Will;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
 use crate::session::replication::{Note, Of, Replication};
-use crate::spans::Span;
 use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
 
@@ -43,35 +45,22 @@ const OWN_MAX: usize = 1_024;
 pub(crate) struct Session {
     pub(crate) id: SessionId,
     pub(super) name: SessionName,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<SessionState>,
 }
 
-pub(super) struct State {
-    pub(super) me: Weak<Session>,
+pub(super) struct SessionState {
     pub(super) name: SessionName,
     pub(super) replication: Replication,
     pub(super) ownership: Ownership,
     pub(super) replica: Option<Box<Replica>>,
-    pub(super) rights: Arc<Rights>,
+    pub(super) permissions: Permissions,
     /// How its client last authenticated; `None` if this gateway does not know its user.
     pub(super) credential: Option<Credential>,
-    /// The policy generation that the subscriptions and queue were last checked against, or 0 if unchecked.
-    pub(super) policy_generation: u64,
-    /// Whether the policy forbids a subscription of the offline client, which keeps its messages until it connects.
-    pub(super) is_parked: bool,
-    /// Whether any subscription has been allowed only in part, so that messages are checked before they are queued.
-    pub(super) is_filtered: bool,
-    /// The charge against the session quota. Only the owner is charged, not the replicas.
-    pub(super) session_charge: Option<Charge>,
-    /// The charge against the subscription quota. Only the owner is charged.
-    pub(super) subscription_charge: Option<Charge>,
+    pub(super) charges: Charges,
     pub(super) queue: Queue,
     pub(super) spill: Spill,
     pub(super) promise: Promise,
-    /// The handle to the store, if the session is persisted.
-    pub(super) writer: Option<SessionWriter>,
-    /// The handle to the store, if only the will is persisted. Never set together with `writer`.
-    pub(super) will_writer: Option<SessionWriter>,
+    pub(super) stored: Stored,
     pub(super) subscriptions: SmallMap<Place, Subscribed>,
     pub(super) starts: LazyBox<Starts>,
     pub(super) deferred: LazyBox<DeferredValues>,
@@ -93,18 +82,38 @@ pub(super) struct State {
     pub(super) attachment: Option<Arc<Attachment>>,
     /// The time at which the client last connected or disconnected.
     pub(super) since: Instant,
-    /// Number of messages that were refused or evicted.
-    pub(super) dropped: u64,
-    /// Number of messages that publishers have dropped for this gateway, any of which may have been for this session.
-    pub(super) missed: u64,
-    /// Number of dropped messages not yet reported to the client.
-    pub(super) lost: u64,
+    pub(super) losses: Losses,
     /// Highest delivery number that is considered acknowledged.
     pub(super) last_taken: u64,
     /// Whether closing the connection is the only way to notify the client of a lost message.
     pub(super) reconnects_on_loss: bool,
     /// Whether the client has been too slow to [make room](Session::make_room), and has not emptied its queue since.
     pub(super) is_slow: bool,
+}
+
+/// A session's charges against the quotas. Only the owner is charged, not the replicas.
+#[derive(Default)]
+pub(super) struct Charges {
+    pub(super) session: Option<Charge>,
+    pub(super) subscriptions: Option<Charge>,
+}
+
+/// The numbers of messages that have not reached a session.
+#[derive(Default)]
+pub(super) struct Losses {
+    /// Messages that were refused or evicted.
+    pub(super) dropped: u64,
+    /// The part of `dropped` that has not been reported to the client.
+    pub(super) unreported: u64,
+    /// Messages that publishers have dropped for this gateway, any of which may have been for this session.
+    pub(super) missed: u64,
+}
+
+impl Losses {
+    pub(super) const fn add(&mut self, count: usize) {
+        self.dropped += count as u64;
+        self.unreported += count as u64;
+    }
 }
 
 /// Items that wait for the client or another gateway. Most sessions never have any.
@@ -152,24 +161,18 @@ impl Session {
         replication: Replication,
     ) -> Arc<Self> {
         let of = name.clone();
-        let state = |me: &Weak<Self>| State {
-            me: me.clone(),
+        let state = |me: &Weak<Self>| SessionState {
             name: of,
             replication,
             ownership: Ownership::default(),
             replica: None,
-            rights,
+            permissions: Permissions::new(rights),
             credential: None,
-            policy_generation: 0,
-            is_parked: false,
-            is_filtered: false,
-            session_charge: None,
-            subscription_charge: None,
+            charges: Charges::default(),
             queue,
             spill,
             promise: Promise::Queued,
-            writer: None,
-            will_writer: None,
+            stored: Stored::new(me.clone()),
             subscriptions: SmallMap::new(),
             starts: LazyBox::new(),
             deferred: LazyBox::new(),
@@ -184,9 +187,7 @@ impl Session {
             timer: None,
             attachment: None,
             since: Instant::now(),
-            dropped: 0,
-            missed: 0,
-            lost: 0,
+            losses: Losses::default(),
             last_taken: 0,
             reconnects_on_loss: false,
             is_slow: false,
@@ -200,7 +201,7 @@ impl Session {
         if !state.pending.own.is_empty() && state.is_own(message, &incoming) && recipient.no_local {
             return;
         }
-        if state.may_read(&message.topic) {
+        if state.permissions.may_read(&message.topic) {
             state.take(incoming, message);
             state.wake();
         }
@@ -214,10 +215,10 @@ impl Session {
     pub(crate) fn inherit(&self, incoming: Incoming) {
         let mut state = self.state.lock();
         match state.queue.push(incoming) {
-            Pushed::Refused => state.lose(1),
+            Pushed::Refused => state.losses.add(1),
             Pushed::Known => {}
             Pushed::Queued { number, evicted } => {
-                state.lose(evicted);
+                state.losses.add(evicted);
                 if number > 0 {
                     state.store_newest(None);
                 }
@@ -229,13 +230,13 @@ impl Session {
     /// Returns the subscriptions to store.
     pub(crate) fn subscriptions(&self) -> Vec<SavedSubscription> {
         let state = self.state.lock();
-        if state.writer.is_some() { state.record().subscriptions } else { Vec::new() }
+        if state.stored.writer.is_some() { state.record().subscriptions } else { Vec::new() }
     }
 
     /// Returns the record to store, or `None` if neither the session nor its will is persisted.
     pub(crate) fn record(&self) -> Option<SavedSession> {
         let state = self.state.lock();
-        state.record_writer().map(|_| SavedSession { credential: state.credential, ..state.head() })
+        state.stored.has_record().then(|| SavedSession { credential: state.credential, ..state.head() })
     }
 
     /// Releases a delivery whose number a replica now knows.
@@ -256,7 +257,7 @@ impl Session {
     pub(crate) fn published(&self, exchange: &Exchange) {
         let mut state = self.state.lock();
         if let Some(packet) = state.exchanges.published(exchange) {
-            if let Some(writer) = &state.writer {
+            if let Some(writer) = &state.stored.writer {
                 writer.seen(packet, true);
             }
             state.notify(|of| Note::Seen { of, packet, may_come_again: true, next: None });
@@ -271,7 +272,7 @@ impl Session {
             since: state.since.elapsed(),
             queued: state.backlog(),
             queued_bytes: state.queue.bytes() as u64 + state.spill.bytes(),
-            dropped: state.dropped + state.missed,
+            dropped: state.losses.dropped + state.losses.missed,
             subscriptions: state.subscriptions.len(),
         }
     }
@@ -291,7 +292,7 @@ impl Session {
         // Drop the previous subscription's pending values, or a client could grow the queue by resubscribing
         // without acknowledging.
         for number in state.queue.drop_retained(&wanted.pattern) {
-            state.writer.iter().for_each(|writer| writer.taken(number));
+            state.stored.writer.iter().for_each(|writer| writer.taken(number));
         }
         for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
             state.queue_retained(wanted, message.clone(), *quality);
@@ -317,7 +318,7 @@ impl Session {
     }
 }
 
-impl State {
+impl SessionState {
     /// Returns whether the session outlives its connection and its gateway.
     pub(super) fn is_persistent(&self) -> bool {
         self.promise == Promise::Written && !self.expires_after.is_zero()
@@ -348,7 +349,7 @@ impl State {
     pub(super) fn complete(&mut self, span: Span) {
         let Some(history) = &mut self.queue.history else { return };
         let evicted = history.completed.insert(span);
-        if let Some(writer) = &self.writer {
+        if let Some(writer) = &self.stored.writer {
             for source in [span.source].into_iter().chain(evicted) {
                 writer.completed(source, history.completed.of(source));
             }
@@ -447,14 +448,14 @@ impl State {
 
     /// Queues a retained value that was published at `quality`.
     pub(super) fn queue_retained(&mut self, wanted: &Subscription, message: Arc<Routed>, quality: QoS) {
-        if !self.may_read(&message.topic) {
+        if !self.permissions.may_read(&message.topic) {
             return;
         }
         let identifiers =
             wanted.identifier.map_or_else(Arc::default, |identifier| Arc::from(vec![identifier]));
         let value = Incoming { message, quality: wanted.quality_of(quality), retain: true, identifiers };
         let delivery = self.queue.push_retained(&wanted.pattern, value).clone();
-        if let Some(writer) = self.writer.as_ref().filter(|_| delivery.number > 0) {
+        if let Some(writer) = self.stored.writer.as_ref().filter(|_| delivery.number > 0) {
             writer.queued(delivery, None, None);
         }
     }
@@ -468,8 +469,9 @@ impl State {
         }
         let quality = incoming.quality;
         // Another member of a shared subscription may take a message that is declined.
-        let may_spill =
-            self.writer.is_some() && quality > QoS::AtMostOnce && incoming.message.mesh_group().is_none();
+        let may_spill = self.stored.writer.is_some()
+            && quality > QoS::AtMostOnce
+            && incoming.message.mesh_group().is_none();
         let position = incoming.message.position.filter(|_| quality > QoS::AtMostOnce);
         let is_shared = incoming.message.mesh_group().is_some();
         let spare = may_spill.then(|| incoming.clone());
@@ -482,7 +484,8 @@ impl State {
                 if !spare.is_some_and(|incoming| self.spill(incoming, message)) {
                     position.into_iter().for_each(|position| self.queue.dropped(position));
                     // While the disk fails, the publisher is told to try again.
-                    let is_final = !is_shared && self.writer.as_ref().is_none_or(SessionWriter::is_writable);
+                    let is_final =
+                        !is_shared && self.stored.writer.as_ref().is_none_or(SessionWriter::is_writable);
                     let mut message = message.clone();
                     if is_final && may_spill && !self.refuses_when_full() {
                         // A session that drops messages when it is full must not fail their publishers.
@@ -494,12 +497,12 @@ impl State {
             }
             // A resent or late duplicate must not be acknowledged before the original is on disk.
             Pushed::Known => {
-                if let Some(writer) = self.writer.as_ref().filter(|_| message.is_awaited()) {
+                if let Some(writer) = self.stored.writer.as_ref().filter(|_| message.is_awaited()) {
                     writer.promise(message.clone());
                 }
             }
             Pushed::Queued { number, evicted } => {
-                self.lose(evicted);
+                self.losses.add(evicted);
                 if number > 0 {
                     self.promise(number, message);
                 }
@@ -540,11 +543,11 @@ impl State {
             let message = delivery.message.key();
             self.replication.notify(|| Note::Numbered { of: Of::from(&self.name), message, number });
         }
-        if let Some(writer) = &self.writer {
+        if let Some(writer) = &self.stored.writer {
             if is_held {
                 self.queue.hold(number);
             }
-            writer.queued(delivery, promised, is_held.then(|| self.me.clone() as _));
+            writer.queued(delivery, promised, is_held.then(|| self.stored.session.clone() as _));
         }
     }
 
@@ -564,38 +567,26 @@ impl State {
 
     /// Starts persisting the session and its queue, if there is a `writer`.
     pub(super) fn persist_with(&mut self, writer: Option<SessionWriter>) {
-        self.writer = writer;
-        let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) else { return };
-        writer.changed(Arc::<Session>::downgrade(&me));
-        self.store_queue();
-    }
-
-    pub(super) fn store_queue(&self) {
-        let Some(writer) = &self.writer else { return };
-        for (delivery, is_received) in self.queue.to_confirm() {
-            writer.moved(SavedDelivery { delivery: delivery.clone(), is_received });
+        self.stored.writer = writer;
+        if self.stored.writer.is_some() {
+            self.stored.changed();
+            self.store_queue();
         }
     }
 
-    fn record_writer(&self) -> Option<&SessionWriter> {
-        self.writer.as_ref().or(self.will_writer.as_ref())
-    }
-
-    /// Deletes the record that was stored only for the will, if there is one.
-    pub(super) fn delete_stored_will(&mut self) {
-        if let Some(writer) = self.will_writer.take() {
-            writer.end();
+    pub(super) fn store_queue(&self) {
+        let Some(writer) = &self.stored.writer else { return };
+        for (delivery, is_received) in self.queue.to_confirm() {
+            writer.moved(SavedDelivery { delivery: delivery.clone(), is_received });
         }
     }
 
     /// Persists and replicates changed options. Replicas also receive all subscriptions.
     pub(super) fn changed(&mut self) {
         if self.will.is_none() {
-            self.delete_stored_will();
+            self.stored.delete_will();
         }
-        if let Some((writer, me)) = self.record_writer().zip(self.me.upgrade()) {
-            writer.changed(Arc::<Session>::downgrade(&me));
-        }
+        self.stored.changed();
         self.replicate_record();
     }
 
@@ -631,7 +622,7 @@ impl State {
     pub(super) fn apply_exchange(&mut self, packet: u16, may_come_again: bool, next: Option<Exchange>) {
         if may_come_again {
             self.exchanges.apply_published(packet);
-            if let Some(writer) = &self.writer {
+            if let Some(writer) = &self.stored.writer {
                 writer.seen(packet, true);
             }
             return;
@@ -645,9 +636,9 @@ impl State {
     }
 
     fn persist_end(&self, packet: u16) {
-        if let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) {
+        if let Some(writer) = &self.stored.writer {
             writer.seen(packet, false);
-            writer.changed(Arc::<Session>::downgrade(&me));
+            self.stored.changed();
         }
     }
 
@@ -655,7 +646,7 @@ impl State {
     pub(super) fn receive(&mut self, number: u64) -> bool {
         let is_known = self.queue.received(number);
         if is_known {
-            if let Some(writer) = &self.writer {
+            if let Some(writer) = &self.stored.writer {
                 writer.received(number);
             }
             self.notify(|of| Note::Received { of, number });
@@ -663,14 +654,9 @@ impl State {
         is_known
     }
 
-    pub(super) const fn lose(&mut self, count: usize) {
-        self.dropped += count as u64;
-        self.lost += count as u64;
-    }
-
     /// Counts messages whose publishers were told that they are stored.
     pub(super) fn lose_acknowledged(&mut self, count: usize, reason: DropReason) {
-        self.lose(count);
+        self.losses.add(count);
         self.record_loss(count as u64, reason);
     }
 
@@ -683,14 +669,14 @@ impl State {
 
     /// Drops a message for which there is no room.
     fn refuse(&mut self, quality: QoS, message: &Message) {
-        if self.dropped == 0 && quality > QoS::AtMostOnce && self.ownership.follows().is_none() {
+        if self.losses.dropped == 0 && quality > QoS::AtMostOnce && self.ownership.follows().is_none() {
             tracing::warn!(
                 user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
                 "dropping messages for a client whose queue is full; see `gateway.queue_messages_max` and, for a persistent session, \
                  `gateway.queue_disk_bytes_max`"
             );
         }
-        self.lose(1);
+        self.losses.add(1);
         if quality > QoS::AtMostOnce {
             self.missed_message();
         }
@@ -740,7 +726,7 @@ impl State {
         if self.promise == Promise::Written {
             let message = taken.message.key();
             let done = self.queue.note_done(message).filter(|_| taken.quality == QoS::ExactlyOnce);
-            match (&self.writer, done) {
+            match (&self.stored.writer, done) {
                 (Some(writer), Some(done)) => writer.done(number, done),
                 (Some(writer), None) => writer.taken(number),
                 (None, _) => {}
@@ -754,26 +740,15 @@ impl State {
     }
 
     pub(super) fn set_credential(&mut self, credential: Option<Credential>) {
-        if std::mem::replace(&mut self.credential, credential) != credential
-            && let Some((writer, me)) = self.record_writer().zip(self.me.upgrade())
-        {
-            writer.changed(Arc::<Session>::downgrade(&me));
+        if std::mem::replace(&mut self.credential, credential) != credential {
+            self.stored.changed();
         }
-    }
-
-    /// Stops counting the session against this gateway's quotas, because it ended or moved to another gateway.
-    pub(super) fn release_quotas(&mut self) {
-        self.session_charge = None;
-        self.subscription_charge = None;
     }
 
     /// Deletes the session from the disk and the replicas, declines the awaited messages and ends the connection.
     pub(super) fn give_up(&mut self) {
-        self.release_quotas();
-        self.delete_stored_will();
-        if let Some(writer) = self.writer.take() {
-            writer.end();
-        }
+        self.charges = Charges::default();
+        self.stored.delete();
         if self.ownership.has_replicas() {
             self.replication.notify(|| Note::ended(&self.name, self.ownership.claim().epoch));
         }

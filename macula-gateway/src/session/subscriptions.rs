@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Sessions;
 use super::replication::{Note, Of};
-use super::state::State;
+use super::state::SessionState;
 use crate::delivery::{Place, SessionName, Subscription};
 use crate::router::Interest;
 
@@ -50,13 +50,13 @@ impl Sessions {
     }
 }
 
-impl State {
+impl SessionState {
     /// Adds and persists a subscription. Returns the one that it replaces.
     pub(super) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
-        self.filter_unless_allowed(&subscribed.wanted.pattern);
+        self.permissions.filter_unless_allowed(&subscribed.wanted.pattern);
         self.has_no_local |= subscribed.wanted.no_local;
         self.has_exactly_once |= subscribed.wanted.quality == QoS::ExactlyOnce;
-        if let Some(writer) = &self.writer {
+        if let Some(writer) = &self.stored.writer {
             writer.subscribed(&subscribed.wanted);
         }
         let place = subscribed.wanted.place();
@@ -71,7 +71,7 @@ impl State {
     /// Removes a subscription from memory and from disk.
     pub(super) fn unsubscribe(&mut self, place: &Place) -> Option<Subscribed> {
         let removed = self.subscriptions.remove(place)?;
-        if let Some(writer) = &self.writer {
+        if let Some(writer) = &self.stored.writer {
             writer.unsubscribed(place);
         }
         self.count_subscriptions();
@@ -79,7 +79,7 @@ impl State {
     }
 
     fn count_subscriptions(&self) {
-        if let Some(charge) = &self.subscription_charge {
+        if let Some(charge) = &self.charges.subscriptions {
             charge.set(self.subscriptions.len() as u64);
         }
     }

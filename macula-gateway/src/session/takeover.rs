@@ -15,7 +15,8 @@ use super::replication::{NamedClaim, Note, Of, Snapshot};
 use super::sessions::Sessions;
 use super::shortfall::Shortfall;
 use super::spill_copy::SpillCopy;
-use super::state::{Session, State};
+use super::state::Charges;
+use super::state::{Session, SessionState};
 use crate::delivery::SessionName;
 use crate::protocol::{Claim, Decision, Duty, Leftover};
 
@@ -50,7 +51,7 @@ impl Sessions {
             known.as_ref().is_some_and(|session| session.state.lock().ownership.is_complete_replica());
         let (found, have_all_answered) = self.replication().find(&name, known.is_some(), is_complete).await;
         for (_, snapshot) in &found {
-            self.node().operator().follow_outbox_marks(&snapshot.outbox_marks);
+            self.node().operator().proxy().follow_outbox_marks(&snapshot.outbox_marks);
         }
         if found.is_empty() && self.known(&name).is_none() {
             return have_all_answered;
@@ -76,7 +77,7 @@ impl Sessions {
                 will.delay = will.delay.max(ATTACH_TIMEOUT);
             }
             self.own_without_client(&session, &mut state);
-            if state.writer.is_none() && largest.is_some_and(|(_, size)| size.spilled > 0) {
+            if state.stored.writer.is_none() && largest.is_some_and(|(_, size)| size.spilled > 0) {
                 state.persist_with(self.writer(session.id));
             }
             (changes, largest.and_then(|(source, size)| self.plan_copy(&mut state, source, size, false)))
@@ -101,7 +102,7 @@ impl Sessions {
     /// Tells publishers that their backlogs for `gateways` may have messages for this gateway's sessions.
     pub(super) fn announce_adoption(&self, gateways: BTreeSet<NodeId>) {
         for gateway in gateways {
-            tokio::spawn(boxed(self.node().operator().adopt_sessions(gateway)));
+            tokio::spawn(boxed(self.node().operator().proxy().adopt_clients(gateway)));
         }
     }
 
@@ -230,7 +231,7 @@ impl Sessions {
     pub(super) fn carry_out(
         &self,
         session: &Arc<Session>,
-        mut state: MutexGuard<'_, State>,
+        mut state: MutexGuard<'_, SessionState>,
         decision: Decision,
     ) {
         match decision {
@@ -262,7 +263,7 @@ impl Sessions {
     }
 
     /// Starts the will and expiry timer of a session that this gateway has just acquired.
-    fn own_without_client(&self, session: &Arc<Session>, state: &mut State) {
+    fn own_without_client(&self, session: &Arc<Session>, state: &mut SessionState) {
         state.since = Instant::now();
         self.wait_for_client(session, state, Duration::ZERO);
         state.changed();
@@ -270,14 +271,14 @@ impl Sessions {
 }
 
 /// Leaves a replica's shared subscriptions, which only the owner joins.
-pub(super) fn leave_groups(mut state: MutexGuard<'_, State>) {
+pub(super) fn leave_groups(mut state: MutexGuard<'_, SessionState>) {
     let memberships = state.leave_groups();
     // A group locks its sessions while it selects a member.
     drop(state);
     drop(memberships);
 }
 
-impl State {
+impl SessionState {
     /// Ends the connection, and returns whether there was one.
     fn disconnect(&mut self) -> bool {
         let Some(attachment) = self.attachment.take() else { return false };
@@ -289,7 +290,7 @@ impl State {
     /// Carries out [`Decision::Follow`].
     pub(super) fn become_replica(&mut self, leftover: Leftover) {
         self.disconnect();
-        self.release_quotas();
+        self.charges = Charges::default();
         self.set_original(false);
         self.will = None;
         self.timer = None;

@@ -9,7 +9,7 @@ use std::ops::Range;
 use macula_mqtt::QoS;
 
 use super::sessions::Sessions;
-use super::state::State;
+use super::state::SessionState;
 use crate::delivery::{Delivery, SessionName, packet_of};
 
 /// Range of the distance from the previous owner's last known delivery number.
@@ -27,7 +27,7 @@ impl Sessions {
     }
 }
 
-impl State {
+impl SessionState {
     /// Moves the next delivery number away from those that the previous owner may have used after `last`.
     pub(super) fn avoid_numbers_after(&mut self, last: u64) {
         self.queue.skip_to(last.saturating_add(rand::random_range(DISTANCE)));

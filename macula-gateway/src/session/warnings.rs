@@ -5,13 +5,13 @@ use std::time::Duration;
 use macula::diagnostics::fill_forecast;
 
 use super::sessions::Sessions;
-use super::state::State;
+use super::state::SessionState;
 
 /// Shortest expiry interval that is announced beforehand. An operator could not react to a shorter one.
 const ANNOUNCED_EXPIRY_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A check of one session, which returns the rest of a sentence about its backlog.
-type Check = fn(&State) -> Option<String>;
+type Check = fn(&SessionState) -> Option<String>;
 
 /// Each check with its fix.
 const PROBLEMS: [(Check, &str); 3] = [
@@ -48,23 +48,23 @@ impl Sessions {
     }
 }
 
-fn parked(state: &State) -> Option<String> {
-    state.is_parked.then(|| "is parked, because the policy forbids a subscription".into())
+fn parked(state: &SessionState) -> Option<String> {
+    state.permissions.is_parked().then(|| "is parked, because the policy forbids a subscription".into())
 }
 
-fn filling(state: &State) -> Option<String> {
+fn filling(state: &SessionState) -> Option<String> {
     let spilled = state.spill.bytes();
     // Count the queue in the same unit as the spill, if there is one.
     let queued = spilled.checked_div(state.spill.messages()).map(|each| each * state.queue.len() as u64);
     let used = queued.unwrap_or(state.queue.bytes() as u64) + spilled;
     // A message takes about twice its size in the file.
-    let headroom = state.writer.as_ref().map_or(u64::MAX, |writer| writer.headroom_bytes() / 2);
+    let headroom = state.stored.writer.as_ref().map_or(u64::MAX, |writer| writer.headroom_bytes() / 2);
     let left = state.spill.bytes_max().saturating_sub(spilled).min(headroom);
     fill_forecast(used, used + left, state.since.elapsed())
         .filter(|_| spilled > 0 || state.attachment.is_none())
 }
 
-fn expiring(state: &State) -> Option<String> {
+fn expiring(state: &SessionState) -> Option<String> {
     let left = state.expires_after.saturating_sub(state.since.elapsed());
     let is_near = state.attachment.is_none() && left < state.expires_after / 4;
     (is_near && state.expires_after >= ANNOUNCED_EXPIRY_MIN)

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::sessions::Sessions;
-use super::state::State;
+use super::state::SessionState;
 use crate::delivery::SessionName;
 use crate::hash::hash;
 use crate::message::QUALITY;
@@ -52,7 +52,7 @@ struct Registration {
 
 impl Wills {
     /// Records the retained will of a client that has connected to this gateway or another one.
-    pub(super) fn register(&self, state: &State) {
+    pub(super) fn register(&self, state: &SessionState) {
         let Some(will) = state.will.as_ref().filter(|will| will.message.retain) else { return };
         let registration = Registration { session: state.name.digest(), at: Instant::now() };
         let mut registrations = self.registrations.lock();
@@ -85,9 +85,9 @@ fn key(will: &Will, name: &SessionName) -> u64 {
 
 impl Sessions {
     /// Publishes a will after the client's earlier messages, and before those of its next connection.
-    pub(super) fn publish_will(&self, will: Will, state: &mut State) {
+    pub(super) fn publish_will(&self, will: Will, state: &mut SessionState) {
         if self.wills().is_superseded(&will, &state.name) {
-            let user = state.rights.user();
+            let user = state.permissions.rights.user();
             tracing::info!(%user, "discarded a will, because a newer connection has set the same one");
             // Report it as published, so that the failed gateway discards its own copy when it returns.
             self.replication().will_published(&state.name);
@@ -101,7 +101,7 @@ impl Sessions {
             message.payload = message.payload.header(QUALITY, "0");
             message.quality = QoS::AtLeastOnce;
         }
-        let rights = state.rights.clone();
+        let rights = state.permissions.rights.clone();
         let name = state.name.clone();
         let published = CancellationToken::new();
         self.wills().latest.lock().insert(name.clone(), published.clone());

@@ -24,6 +24,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use macula::pubsub::Payload;
+use macula::pubsub::durable::{Span, SpanSet};
 use macula::{Name, NodeId};
 use macula_mqtt::QoS;
 use macula_storage as storage;
@@ -36,7 +37,6 @@ use super::record::{SavedSession, SavedSubscription};
 use super::spill::{self, SPILL, SpillOffset};
 use crate::delivery::Delivery;
 use crate::message::{Origin, Position, Routed};
-use crate::spans::{Span, Spans};
 
 pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
 pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =
@@ -71,7 +71,7 @@ pub(crate) struct LoadedSession {
     /// The messages that the client most recently completed at [`QoS::ExactlyOnce`].
     pub(crate) done: Vec<Done>,
     /// The positions of all completed messages.
-    pub(crate) completed: Spans,
+    pub(crate) completed: SpanSet,
 }
 
 /// A message that a client has completed.

@@ -6,7 +6,7 @@ use macula::plugin::{LogLevel, PluginSpec};
 use prost::Message as _;
 
 use super::journal::{FileJournal, ReplicatedJournal};
-use super::progress::{Progress, Span};
+use super::progress::{Progress, SavedSpan};
 use super::{Failure, Plugin, group_object_name};
 use crate::sandbox::{GuestState, StateChange};
 
@@ -18,7 +18,7 @@ pub(super) struct Record {
     #[prost(message, repeated, tag = "2")]
     state: Vec<StateChange>,
     #[prost(message, repeated, tag = "3")]
-    spans: Vec<Span>,
+    spans: Vec<SavedSpan>,
 }
 
 pub(super) struct Checkpoint {

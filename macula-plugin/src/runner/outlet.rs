@@ -153,14 +153,11 @@ impl Outlet {
             turn.wait_for_topic(&output.topic).await;
             classify(node.clear_retained(node.realm(), output.topic.as_str()).await.map(drop))?;
         }
-        let message = output.message.clone().turn(turn);
-        let acknowledged = match (output.is_acknowledged, output.retention == Retention::Retain) {
-            (false, false) => return classify(node.publish_with(message).await.map(drop)),
-            (false, true) => return classify(node.publish_retained(message).await.map(drop)),
-            (true, false) => node.publish_acknowledged(message, ACK_TIMEOUT).await,
-            (true, true) => node.publish_retained_acknowledged(message, ACK_TIMEOUT).await,
-        };
-        match acknowledged {
+        let message = output.message.clone().turn(turn).retained(output.retention == Retention::Retain);
+        if !output.is_acknowledged {
+            return classify(node.publish_with(message).await.map(drop));
+        }
+        match node.publish_acknowledged(message, ACK_TIMEOUT).await {
             Ok(it) if it.missed.iter().any(|missed| missed.reason == MissReason::NotStored) => {
                 Err(SendError::Temporary("the disk has not confirmed the write".into()))
             }

@@ -2,11 +2,11 @@
 //!
 //! Messages are identified by their position in their publisher's outbox, which is the same on all nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use macula::NodeId;
+use macula::pubsub::durable::{Span, SpanSet, SpanTracker};
 
 /// Maximum number of spans. Beyond it, the streams that have been silent longest are forgotten.
 const SPANS_MAX: usize = 8192;
@@ -25,14 +25,11 @@ pub(super) struct Position {
 }
 
 /// A message that has been read but not processed, together with the sequence numbers since the previous one.
-pub(super) struct Claim {
-    first: u64,
-    position: Position,
-}
+pub(super) struct Claim(Span<Stream>);
 
 /// A range of a stream in which every message for the plugin has been processed.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Span {
+pub(super) struct SavedSpan {
     #[prost(bytes = "bytes", tag = "1")]
     publisher: Bytes,
     #[prost(fixed64, tag = "2")]
@@ -45,107 +42,64 @@ pub(super) struct Span {
 
 #[derive(Default)]
 pub(super) struct Progress {
-    streams: BTreeMap<Stream, Spans>,
+    /// Limited by [`snapshot`](Self::snapshot), since each held message leaves a hole.
+    processed: SpanSet<Stream, { usize::MAX }, { usize::MAX }>,
+    tracker: SpanTracker<Stream>,
     /// The start of each span that has changed since it was saved.
     unsaved: BTreeSet<Position>,
-    /// A counter that orders the streams by their last change.
-    clock: u64,
-}
-
-#[derive(Default)]
-struct Spans {
-    /// The last sequence number of each span, by its first. Spans do not overlap.
-    ranges: BTreeMap<u64, u64>,
-    /// The subscription's previous message. It has had none in between, so the next one claims that range.
-    previous: Option<u64>,
-    changed: u64,
 }
 
 impl Progress {
     pub(super) fn contains(&self, position: Position) -> bool {
-        self.span_of(position).is_some()
-    }
-
-    fn span_of(&self, position: Position) -> Option<RangeInclusive<u64>> {
-        let (first, last) =
-            self.streams.get(&position.stream)?.ranges.range(..=position.sequence).next_back()?;
-        (position.sequence <= *last).then_some(*first..=*last)
+        self.processed.contains(position)
     }
 
     /// Records the subscription's next message. Returns `None` if it has been processed already.
     pub(super) fn claim(&mut self, position: Position) -> Option<Claim> {
-        let Position { stream, sequence } = position;
-        let previous = self.streams.entry(stream).or_default().previous.replace(sequence);
-        let first =
-            previous.filter(|previous| *previous < sequence).map_or(sequence, |previous| previous + 1);
-        (!self.contains(position)).then_some(Claim { first, position })
+        let span = self.tracker.advance(position.stream, position.sequence);
+        (!self.contains(position)).then_some(Claim(span))
     }
 
     /// Records that a message has been processed. Claims can be completed in any order.
-    pub(super) fn complete(&mut self, claim: &Claim) {
-        let Position { stream, sequence } = claim.position;
-        let first = self.insert(stream, claim.first, sequence);
-        self.unsaved.insert(Position { stream, sequence: first });
+    pub(super) fn complete(&mut self, Claim(span): &Claim) {
+        self.processed.insert(*span);
+        let merged = self.processed.find(*span).unwrap_or(*span);
+        self.unsaved.insert(Position { stream: merged.source, sequence: merged.first });
     }
 
     /// Records that the subscription may have missed messages, which another node could still process.
     pub(super) fn interrupt(&mut self) {
-        self.streams.values_mut().for_each(|spans| spans.previous = None);
+        self.tracker.reset();
     }
 
     /// Returns the spans that have changed since the last call.
-    pub(super) fn take_changes(&mut self) -> Vec<Span> {
+    pub(super) fn take_changes(&mut self) -> Vec<SavedSpan> {
         let unsaved = std::mem::take(&mut self.unsaved);
-        unsaved.into_iter().filter_map(|start| Some(Span::new(start.stream, self.span_of(start)?))).collect()
+        unsaved.into_iter().filter_map(|start| self.processed.find(start)).map(SavedSpan::from).collect()
     }
 
     /// Forgets the oldest streams if there are too many, and returns all spans with the most recent last.
-    pub(super) fn snapshot(&mut self) -> Vec<Span> {
-        let mut streams: Vec<(Stream, Spans)> = std::mem::take(&mut self.streams).into_iter().collect();
-        streams.sort_unstable_by_key(|(_, spans)| spans.changed);
-        let mut count: usize = streams.iter().map(|(_, spans)| spans.ranges.len()).sum();
-        for (_, spans) in &mut streams {
-            while count > SPANS_MAX && spans.ranges.pop_first().is_some() {
-                count -= 1;
-            }
-        }
-        let mut snapshot = Vec::new();
-        for (stream, spans) in &streams {
-            snapshot.extend(spans.ranges.iter().map(|(first, last)| Span::new(*stream, *first..=*last)));
-        }
-        self.streams = streams.into_iter().filter(|(_, spans)| !spans.ranges.is_empty()).collect();
-        snapshot
+    pub(super) fn snapshot(&mut self) -> Vec<SavedSpan> {
+        self.processed.keep_latest(SPANS_MAX).into_iter().map(SavedSpan::from).collect()
     }
 
-    pub(super) fn restore(&mut self, spans: &[Span]) {
-        for span in spans.iter().filter(|span| span.first <= span.last) {
-            if let Ok(publisher) = NodeId::try_from(span.publisher.as_ref()) {
-                self.insert(Stream { publisher, run: span.run }, span.first, span.last);
-            }
-        }
-    }
-
-    /// Merges a span with those that it overlaps or adjoins, and returns the start of the result.
-    fn insert(&mut self, stream: Stream, mut first: u64, mut last: u64) -> u64 {
-        self.clock += 1;
-        let spans = self.streams.entry(stream).or_default();
-        spans.changed = self.clock;
-        while let Some((&start, &end)) = spans.ranges.range(..=last.saturating_add(1)).next_back()
-            && end.saturating_add(1) >= first
-        {
-            spans.ranges.remove(&start);
-            first = first.min(start);
-            last = last.max(end);
-        }
-        spans.ranges.insert(first, last);
-        first
+    pub(super) fn restore(&mut self, spans: &[SavedSpan]) {
+        self.processed.extend(spans.iter().filter_map(|SavedSpan { publisher, run, first, last }| {
+            let source = Stream { publisher: NodeId::try_from(publisher.as_ref()).ok()?, run: *run };
+            Some(Span { source, first: *first, last: *last })
+        }));
     }
 }
 
-impl Span {
-    fn new(stream: Stream, range: RangeInclusive<u64>) -> Self {
-        let publisher = Bytes::copy_from_slice(stream.publisher.as_bytes());
-        Self { publisher, run: stream.run, first: *range.start(), last: *range.end() }
+impl From<Position> for Span<Stream> {
+    fn from(position: Position) -> Self {
+        Self::at(position.stream, position.sequence)
+    }
+}
+
+impl From<Span<Stream>> for SavedSpan {
+    fn from(Span { source, first, last }: Span<Stream>) -> Self {
+        Self { publisher: Bytes::copy_from_slice(source.publisher.as_bytes()), run: source.run, first, last }
     }
 }
 
@@ -200,7 +154,7 @@ mod tests {
         assert_eq!([1, 4, 9].map(|sequence| restarted.contains(position(7, sequence))), [true, false, true]);
         progress.complete(&held);
         restarted.restore(&progress.take_changes());
-        assert_eq!(restarted.span_of(position(7, 4)), Some(1..=9));
+        assert_eq!(restarted.processed.find(position(7, 4)).map(|span| span.first..=span.last), Some(1..=9));
     }
 
     #[test]

@@ -178,7 +178,20 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         lifetime: Option<Duration>,
         within: Duration,
     ) -> Result<Acknowledged, RetainError> {
-        self.retain_until_taken(realm, topic, payload, options.into(), lifetime, within).await
+        let inner = &self.inner;
+        self.context.turn.wait_for_topic(topic).await;
+        let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
+        let terms = SendOptions { retained_as: number, ..options.into() };
+        let route = inner.route(realm, topic);
+        let acknowledged = inner.publish_until_taken(route, payload, terms, &self.context, within).await;
+        let acknowledged = acknowledged.map_err(PublishError::from)?;
+        match holders {
+            Ok(_) => Ok(acknowledged),
+            Err(error) => {
+                let published = Published { peers: acknowledged.taken.len(), ..Published::default() };
+                Err(RetainError::Directory { error, published })
+            }
+        }
     }
 
     /// Retains a message, then publishes it like [`publish_to_all`](Self::publish_to_all). The value is
@@ -195,8 +208,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         lifetime: Option<Duration>,
         within: Duration,
     ) -> Result<Acknowledged, RetainError> {
-        let terms = SendOptions { is_to_all: true, ..options.into() };
-        self.retain_until_taken(realm, topic, payload, terms, lifetime, within).await
+        self.all_or_none()
+            .publish_retained_acknowledged(realm, topic, payload, options, lifetime, within)
+            .await
     }
 
     async fn retain(
@@ -215,31 +229,6 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         match holders {
             Ok(holders) => Ok(Retained { published, holders }),
             Err(error) => Err(RetainError::Directory { error, published }),
-        }
-    }
-
-    async fn retain_until_taken(
-        &self,
-        realm: &Realm,
-        topic: &Name,
-        payload: Payload,
-        terms: SendOptions,
-        lifetime: Option<Duration>,
-        within: Duration,
-    ) -> Result<Acknowledged, RetainError> {
-        let inner = &self.inner;
-        self.context.turn.wait_for_topic(topic).await;
-        let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
-        let terms = SendOptions { retained_as: number, ..terms };
-        let route = inner.route(realm, topic);
-        let acknowledged = inner.publish_until_taken(route, payload, terms, &self.context, within).await;
-        let acknowledged = acknowledged.map_err(PublishError::from)?;
-        match holders {
-            Ok(_) => Ok(acknowledged),
-            Err(error) => {
-                let published = Published { peers: acknowledged.taken.len(), ..Published::default() };
-                Err(RetainError::Directory { error, published })
-            }
         }
     }
 

@@ -206,9 +206,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         options: PublishOptions,
         within: Duration,
     ) -> Result<Acknowledged, PublishError> {
-        let route = self.inner.route_for(realm, topic, &payload)?;
-        let terms = SendOptions { is_to_all: true, ..options.into() };
-        Ok(self.inner.publish_until_taken(route, payload, terms, &self.context, within).await?)
+        self.all_or_none().publish_acknowledged(realm, topic, payload, options, within).await
+    }
+
+    pub(crate) fn all_or_none(&self) -> Self {
+        Self { inner: self.inner.clone(), context: SendContext { all_or_none: true, ..self.context.clone() } }
     }
 
     /// Delivers a message to one queue group and to no other subscription. Returns whether a member acknowledged it
@@ -253,8 +255,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         within: Duration,
     ) -> Result<Acknowledged, PayloadError> {
         let now = Instant::now();
-        let timeout = if terms.is_to_all { within } else { within.min(self.config.lookup_timeout) };
-        let terms = SendOptions { is_acknowledged: true, skips_silent: context.on_miss.is_some(), ..terms };
+        let is_to_all = context.all_or_none;
+        let timeout = if is_to_all { within } else { within.min(self.config.lookup_timeout) };
+        let skips_silent = context.on_miss.is_some();
+        let terms = SendOptions { is_acknowledged: true, is_to_all, skips_silent, ..terms };
         let misses = context.on_miss.clone().map(|handler| Misses { handler, topic: route.topic().clone() });
         let (progress, unresolved) = self.look_up(route, payload, terms, context, now + timeout).await?;
         if let Some(Misses { handler, topic }) = misses.as_ref().filter(|_| unresolved > 0) {

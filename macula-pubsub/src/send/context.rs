@@ -25,6 +25,9 @@ pub struct SendContext {
     /// [unserved](crate::Acknowledged::unserved). With [`on_miss`](Self::on_miss), their unresponsive members
     /// are skipped, and neither retried in the background nor reported.
     pub stored_groups: Vec<Group>,
+    /// Whether an acknowledged message is sent only once all subscribers have been looked up; see
+    /// [`publish_to_all`](crate::PubSub::publish_to_all).
+    pub all_or_none: bool,
 }
 
 /// Callback for acknowledged messages that may not have reached a subscribing node.
@@ -40,7 +43,10 @@ impl SendContext {
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
-        !self.turn.is_in_sequence() && self.outbox_position.is_empty() && self.on_miss.is_none()
+        !self.turn.is_in_sequence()
+            && self.outbox_position.is_empty()
+            && self.on_miss.is_none()
+            && !self.all_or_none
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Route {
     pub(super) open: wire::DurableOpen,
     /// The reader whose entries are sent.
     pub(super) source: ReaderId,
-    /// Set if they are copied from another gateway's backlog, with the patterns that they must match.
+    /// Set if they are copied from another proxy's backlog, with the patterns that they must match.
     pub(super) prelude: Option<(Prelude, Vec<Pattern>)>,
 }
 
@@ -75,7 +75,7 @@ impl Route {
                 if is_denied || !is_wanted {
                     continue;
                 }
-                // The other gateway's ordinals would make the skipped entries look like gaps.
+                // The other proxy's ordinals would make the skipped entries look like gaps.
                 ordinal = 0;
             } else if is_denied {
                 shared.store.ledger().count_dropped(self.source, 1, DropReason::Forbidden);

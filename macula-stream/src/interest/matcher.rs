@@ -22,10 +22,10 @@ const MISSES: usize = 4_096;
 #[derive(Default)]
 pub(crate) struct Matcher {
     tries: RwLock<BTreeMap<Realm, Trie<TargetKey, Target>>>,
-    /// Whether any gateway has announced a queue group.
+    /// Whether any proxy has announced a queue group.
     has_groups: AtomicBool,
-    /// Whether this node's gateway gets the node's own messages live. It does not while it is starting.
-    pub(crate) is_gateway_live: AtomicBool,
+    /// Whether this node's proxy gets the node's own messages live. It does not while it is starting.
+    pub(crate) is_proxy_live: AtomicBool,
     /// Changes whenever the subscriptions change. Zero if there are no subscriptions.
     generation: AtomicU64,
     rebuilds: AtomicU64,
@@ -44,7 +44,7 @@ struct Target {
     pattern: Pattern,
     filter: Option<Filter>,
     /// Whether only acknowledged messages match.
-    is_gateway: bool,
+    is_proxy: bool,
     user: String,
     permit: Permit,
 }
@@ -59,7 +59,7 @@ impl Matcher {
             let realm = Realm::from_wire(&destination.realm).ok().filter(|realm| realms.contains(realm));
             let Some(realm) = realm else { continue };
             let definition = &destination.definition;
-            let is_gateway = definition.is_gateway;
+            let is_proxy = definition.is_proxy();
             let plain = definition.patterns.iter().map(|pattern| (pattern, None));
             let groups = definition.groups.iter().filter_map(|group| {
                 let name = group.name.parse::<Group>().ok().filter(|name| backlog_name(name).is_some())?;
@@ -73,7 +73,7 @@ impl Matcher {
                     owner: destination.remote_owner(),
                     pattern: pattern.clone(),
                     filter: filter.clone(),
-                    is_gateway,
+                    is_proxy,
                     user: destination.user.clone(),
                     permit: Permit::default(),
                 };
@@ -114,12 +114,12 @@ impl Matcher {
         }
         // The caller is responsible for reporting invalid topics.
         let Ok(topic) = topic.parse::<Name>() else { return false };
-        let is_gateway_live = self.is_gateway_live.load(Acquire);
+        let is_proxy_live = self.is_proxy_live.load(Acquire);
         let mut is_matched = false;
         if let Some(trie) = self.tries.read().get(realm) {
             trie.matching(&topic, |key, target| {
-                let is_live_only = is_gateway_live && target.owner.is_none() && key.1.is_none();
-                is_matched |= !target.is_gateway || (is_acknowledged && !is_live_only);
+                let is_live_only = is_proxy_live && target.owner.is_none() && key.1.is_none();
+                is_matched |= !target.is_proxy || (is_acknowledged && !is_live_only);
             });
         }
         if !is_matched {
@@ -130,36 +130,36 @@ impl Matcher {
 
     /// Returns the readers whose subscriptions match `message` and are authorised to receive it, in sorted order.
     ///
-    /// Once this node's own gateway is live, it is included only together with another one. It then needs the outbox
+    /// Once this node's own proxy is live, it is included only together with another one. It then needs the outbox
     /// order to compare its sessions with their replicas.
     pub(crate) fn readers(&self, message: &Outgoing<'_>, me: NodeId, gate: &dyn Gate) -> Vec<ReaderId> {
         let mut readers = Vec::new();
-        let mut own_gateway = None;
-        let mut has_other_gateway = false;
+        let mut own_proxy = None;
+        let mut has_other_proxy = false;
         if let Some(trie) = self.tries.read().get(message.realm) {
             trie.matching(message.topic, |(id, group), target| {
                 if group.is_none()
-                    && (message.is_acknowledged || !target.is_gateway)
+                    && (message.is_acknowledged || !target.is_proxy)
                     && target.is_allowed(message.realm, message.topic, me, gate)
                     && target.filter.as_ref().is_none_or(|filter| filter.accepts(message.payload))
                 {
-                    if target.is_gateway && target.owner.is_none() {
-                        own_gateway = Some(*id);
+                    if target.is_proxy && target.owner.is_none() {
+                        own_proxy = Some(*id);
                     } else {
-                        has_other_gateway |= target.is_gateway;
+                        has_other_proxy |= target.is_proxy;
                         readers.push(*id);
                     }
                 }
             });
         }
-        readers.extend(own_gateway.filter(|_| has_other_gateway || !self.is_gateway_live.load(Acquire)));
+        readers.extend(own_proxy.filter(|_| has_other_proxy || !self.is_proxy_live.load(Acquire)));
         readers.sort_unstable();
         readers.dedup();
         readers
     }
 
-    /// Returns the queue groups that match `topic`, each with the reader of a gateway that has announced it. With a
-    /// `gate`, only gateways that are authorised to subscribe durably count.
+    /// Returns the queue groups that match `topic`, each with the reader of a proxy that has announced it. With a
+    /// `gate`, only proxies that are authorised to subscribe durably count.
     pub(crate) fn groups(
         &self,
         realm: &Realm,
@@ -187,7 +187,7 @@ impl Matcher {
 impl Target {
     fn is_allowed(&self, realm: &Realm, topic: &Name, me: NodeId, gate: &dyn Gate) -> bool {
         let node = self.owner.unwrap_or(me);
-        let subscriber = Subscriber { gate, node, realm, is_gateway: self.is_gateway, user: &self.user };
+        let subscriber = Subscriber { gate, node, realm, is_proxy: self.is_proxy, user: &self.user };
         let pattern = self.pattern.as_str();
         self.permit.check(gate, || subscriber.may_store(pattern, Scope::All)).is_ok()
             || subscriber.may_store(pattern, Scope::Topic(topic)).is_ok()

@@ -72,11 +72,11 @@ pub(super) fn is_void(shared: &Shared, table: &Table, order: &DurableOrder) -> b
         })
 }
 
-/// Returns the [keys](node_key) of the nodes whose sessions have moved to `gateway`, directly or through others.
+/// Returns the [keys](node_key) of the nodes whose sessions have moved to `proxy`, directly or through others.
 /// The search does not continue beyond the nodes in `ends`.
-pub(super) fn adopted_by(table: &Table, gateway: &NodeId, ends: &BTreeSet<u64>) -> BTreeSet<u64> {
+pub(super) fn adopted_by(table: &Table, proxy: &NodeId, ends: &BTreeSet<u64>) -> BTreeSet<u64> {
     let mut adopted = BTreeSet::new();
-    let mut pending = vec![node_key(gateway.as_bytes())];
+    let mut pending = vec![node_key(proxy.as_bytes())];
     while let Some(node) = pending.pop() {
         let orders = table.by_key(node).into_iter().flat_map(|announcement| &announcement.list.orders);
         let sources = orders.filter(|order| order.action() == DurableAction::Adopt).map(|order| order.owner);

@@ -24,12 +24,12 @@ impl Shared {
     /// Updates the readers for the subscriptions of `owners`, and applies all orders.
     pub(super) fn reconcile(&self, table: &mut Table, ledger: &mut Ledger, owners: &[NodeId]) {
         let orders = Orders::of(self, table);
-        let mut gateways = Vec::new();
+        let mut proxies = Vec::new();
         for announcement in owners.iter().filter(|owner| **owner != self.me).filter_map(|it| table.get(it)) {
-            gateways.extend(self.follow(ledger, announcement, &orders));
+            proxies.extend(self.follow(ledger, announcement, &orders));
         }
-        for gateway in gateways {
-            self.choose_prelude(table, ledger, gateway);
+        for proxy in proxies {
+            self.choose_prelude(table, ledger, proxy);
         }
         let own = self.apply_to_local(ledger, &orders);
         self.apply_to_remote(table, ledger, &orders);
@@ -39,7 +39,7 @@ impl Shared {
         self.needs_forwarder.notify_one();
     }
 
-    /// Adds or updates a reader for each subscription in an announcement. Returns the new readers of gateways.
+    /// Adds or updates a reader for each subscription in an announcement. Returns the new readers of proxies.
     fn follow(&self, ledger: &mut Ledger, announcement: &Announcement, orders: &Orders<'_>) -> Vec<ReaderId> {
         let owner = announcement.owner;
         let readers = ledger.readers().filter(|(_, reader)| reader.destination.owner == owner.as_bytes()[..]);
@@ -47,7 +47,7 @@ impl Shared {
             readers.map(|(id, reader)| (reader.destination.subscription, id)).collect();
         let entries: BTreeMap<u64, _> =
             announcement.list.entries.iter().map(|entry| (entry.id, entry)).collect();
-        let mut gateways = Vec::new();
+        let mut proxies = Vec::new();
         for entry in entries.into_values() {
             // A subscription that cannot be unsealed at the moment keeps its earlier definition.
             let Some(destination) = self.unseal(owner, entry) else { continue };
@@ -63,13 +63,13 @@ impl Shared {
             let is_skipped = ledger.readers().len() >= FORBIDDEN_READERS_MAX
                 && self.check_subscription(&destination).is_err();
             if !is_skipped && !orders.verdict(owner, entry.id, &destination).has_ended() {
-                let is_gateway = destination.definition.is_gateway;
+                let is_proxy = destination.definition.is_proxy();
                 let id = ledger.add_reader(destination);
                 ledger.set_idle(id, announcement.absent_secs);
-                gateways.extend(is_gateway.then_some(id));
+                proxies.extend(is_proxy.then_some(id));
             }
         }
-        gateways
+        proxies
     }
 
     /// Returns the subscription that an entry describes, if it is in one of this node's realms.
@@ -88,21 +88,20 @@ impl Shared {
         })
     }
 
-    /// Starts a new gateway's stream with a copy of the largest backlog among the gateways whose sessions it has
-    /// adopted. They moved while this node was cut off, so nothing was stored for their new gateway.
+    /// Starts a new proxy's stream with a copy of the largest backlog among the proxies whose sessions it has
+    /// adopted. They moved while this node was cut off, so nothing was stored for their new proxy.
     fn choose_prelude(&self, table: &Table, ledger: &mut Ledger, id: ReaderId) {
         let Some(new) = ledger.reader(id).map(|reader| &reader.destination) else { return };
-        // A gateway for which this node has been storing messages has had those of its own predecessors.
+        // A proxy for which this node has been storing messages has had those of its own predecessors.
         let served = ledger.readers().filter(|(_, reader)| {
             let Destination { definition, prelude, .. } = &reader.destination;
-            definition.is_gateway && prelude.is_none() && reader.progress.ordinal > 0
+            definition.is_proxy() && prelude.is_none() && reader.progress.ordinal > 0
         });
         let served = served.map(|(_, reader)| node_key(&reader.destination.owner)).collect();
-        let adopted =
-            new.remote_owner().map(|gateway| adopted_by(table, &gateway, &served)).unwrap_or_default();
+        let adopted = new.remote_owner().map(|proxy| adopted_by(table, &proxy, &served)).unwrap_or_default();
         let sources = ledger.readers().filter(|(_, reader)| {
             let Destination { owner, realm, definition, .. } = &reader.destination;
-            definition.is_gateway
+            definition.is_proxy()
                 && *realm == new.realm
                 && adopted.contains(&node_key(owner))
                 && !reader.is_drained()
@@ -200,7 +199,7 @@ impl Shared {
             let open = &reader.destination;
             let node = open.remote_owner().unwrap_or(self.me);
             let is_candidate = !open.is_closed
-                && !open.definition.is_gateway
+                && !open.definition.is_proxy()
                 && open.definition.name == closed.definition.name
                 && open.realm == closed.realm
                 && (node == last.0 || self.may_capture(node, open))

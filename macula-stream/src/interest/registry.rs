@@ -87,8 +87,8 @@ impl Shared {
         self.check_subscription(wanted)
     }
 
-    /// Returns the current definition of the gateway's subscription, which is empty if it does not exist yet.
-    pub(crate) fn gateway_definition(&self, realm: &Realm) -> wire::DurableDefinition {
+    /// Returns the current definition of the proxy's subscription, which is empty if it does not exist yet.
+    pub(crate) fn proxy_definition(&self, realm: &Realm) -> wire::DurableDefinition {
         let ledger = self.store.ledger();
         let reader = find(&ledger, realm, GATEWAY_SUBSCRIPTION).and_then(|id| ledger.reader(id));
         let current = reader.map(|reader| reader.destination.definition.clone()).unwrap_or_default();
@@ -144,7 +144,7 @@ impl Shared {
             self.named(&ledger, realm, owner, name)?.into_iter().map(|(_, it)| it.clone()).collect()
         };
         let Some(newest) = found.last().filter(|_| owner != self.me) else { return Ok(None) };
-        if newest.definition.is_gateway {
+        if newest.definition.is_proxy() {
             return Err(DurableError::NotMovable);
         }
         let wanted = Destination {
@@ -167,12 +167,12 @@ impl Shared {
         })
     }
 
-    /// Announces that sessions have moved from `gateway` to this node.
-    pub(crate) fn adopt(&self, gateway: &NodeId) -> Option<Announcement> {
-        let order = order(DurableAction::Adopt, gateway, 0);
+    /// Announces that sessions have moved from `proxy` to this node.
+    pub(crate) fn adopt(&self, proxy: &NodeId) -> Option<Announcement> {
+        let order = order(DurableAction::Adopt, proxy, 0);
         self.update(|table, ledger| {
             let is_known = table.get(&self.me).is_some_and(|own| own.list.orders.contains(&order));
-            if is_known || table.get(gateway).is_none() {
+            if is_known || table.get(proxy).is_none() {
                 return None;
             }
             self.issue(table, ledger, &[order]).ok()?

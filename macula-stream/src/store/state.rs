@@ -186,7 +186,7 @@ impl Reader {
     pub(crate) const fn is_obsolete(&self) -> bool {
         let super::Destination { is_closed, is_stopped, is_discarded, successor, definition, .. } =
             &self.destination;
-        let has_vanished = !*is_stopped && !*is_discarded && successor.is_none() && !definition.is_gateway;
+        let has_vanished = !*is_stopped && !*is_discarded && successor.is_none() && !definition.is_proxy();
         *is_closed && self.is_finished() && !(has_vanished && self.progress.ordinal > 0)
     }
 

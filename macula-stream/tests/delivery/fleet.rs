@@ -211,13 +211,13 @@ async fn each_backlog_has_its_own_limit_and_policy_and_its_losses_stay_on_record
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_absent_gateway_and_a_dead_bridge_refuse_nobody_unless_the_node_says_so() {
+async fn an_absent_proxy_and_a_dead_bridge_refuse_nobody_unless_the_node_says_so() {
     for policy in [WhenFull::DropOldest, WhenFull::Refuse] {
         let mut mesh = Mesh::new(1);
         mesh.limits.backlog_bytes_max = 64 * 1024;
         mesh.limits.when_full_for_gateways = policy;
-        let [gateway, publisher, _] = three_nodes(&mut mesh, "macula-link.bridge.cloud").await;
-        gateway.set_gateway_patterns(&Realm::default(), &["#".parse().unwrap()]).await.unwrap();
+        let [proxy, publisher, _] = three_nodes(&mut mesh, "macula-link.bridge.cloud").await;
+        proxy.set_proxy_patterns(&Realm::default(), &["#".parse().unwrap()]).await.unwrap();
         mesh.cut_power(1).await;
         let mut refused = 0;
         for number in 0..100 {

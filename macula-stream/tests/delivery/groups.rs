@@ -14,7 +14,7 @@ use crate::mesh::{Mesh, Node, backlog, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Returns a group for the topics below `prefix`. Its name is as long as those that gateways use.
+/// Returns a group for the topics below `prefix`. Its name is as long as those that proxies use.
 fn group(prefix: &str) -> (Group, Pattern) {
     (format!("{prefix:x<39}").parse().unwrap(), format!("{prefix}.#").parse().unwrap())
 }
@@ -47,11 +47,11 @@ async fn store_payload(node: &Node, topic: &str, payload: &Payload) {
 #[tokio::test(start_paused = true)]
 async fn each_of_many_groups_has_its_own_backlog_which_survives_a_power_cut() {
     let mut mesh = Mesh::new(1);
-    let [gateway, publisher] = [1, 2].map(|n| mesh.start(n));
+    let [proxy, publisher] = [1, 2].map(|n| mesh.start(n));
     mesh.connect(1, 2).await;
     let realm = Realm::default();
     let groups: Vec<_> = (0..2_000).map(|n| group(&format!("g{n}"))).collect();
-    gateway.set_gateway_groups(&realm, &groups).await.unwrap();
+    proxy.set_proxy_groups(&realm, &groups).await.unwrap();
     let matching = publisher.persistent_groups(&realm, &"g7.a".parse().unwrap());
     assert_eq!(Vec::from_iter(matching), [(group("g7").0, id(1))]);
     assert!(!publisher.may_match(&realm, "g7.a", false) && !publisher.may_match(&realm, "other", true));
@@ -77,15 +77,15 @@ async fn each_of_many_groups_has_its_own_backlog_which_survives_a_power_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backlog_is_dropped_when_no_gateway_announces_its_group() {
+async fn a_backlog_is_dropped_when_no_proxy_announces_its_group() {
     let mut mesh = Mesh::new(1);
-    let [gateway, publisher] = [1, 2].map(|n| mesh.start(n));
+    let [proxy, publisher] = [1, 2].map(|n| mesh.start(n));
     mesh.connect(1, 2).await;
-    gateway.set_gateway_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
+    proxy.set_proxy_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
     store(&publisher, "jobs.a").await;
     assert_eq!(queued(&publisher, "jobs"), Some(1));
 
-    gateway.set_gateway_groups(&Realm::default(), &[]).await.unwrap();
+    proxy.set_proxy_groups(&Realm::default(), &[]).await.unwrap();
     let _ = timeout(MINUTE, publisher.redeliver(|_| ready(false))).await;
     assert_eq!(queued(&publisher, "jobs"), None);
 }
@@ -93,9 +93,9 @@ async fn a_backlog_is_dropped_when_no_gateway_announces_its_group() {
 #[tokio::test(start_paused = true)]
 async fn a_declined_message_does_not_block_later_ones_that_are_on_disk() {
     let mut mesh = Mesh::new(1);
-    let [gateway, publisher] = [1, 2].map(|n| mesh.start(n));
+    let [proxy, publisher] = [1, 2].map(|n| mesh.start(n));
     mesh.connect(1, 2).await;
-    gateway.set_gateway_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
+    proxy.set_proxy_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
     // This message fills one read from the disk, so the next one needs another.
     store_payload(&publisher, "jobs.declined", &Payload::new(vec![0_u8; 300 * 1024])).await;
     store(&publisher, "jobs.later").await;
@@ -113,9 +113,9 @@ async fn a_declined_message_does_not_block_later_ones_that_are_on_disk() {
 #[tokio::test(start_paused = true)]
 async fn a_backlog_that_was_idle_survives_a_short_absence_of_its_group() {
     let mut mesh = Mesh::new(1);
-    let [gateway, publisher] = [1, 2].map(|n| mesh.start(n));
+    let [proxy, publisher] = [1, 2].map(|n| mesh.start(n));
     mesh.connect(1, 2).await;
-    gateway.set_gateway_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
+    proxy.set_proxy_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
     store(&publisher, "jobs.taken").await;
 
     let redelivering = publisher.redeliver(|message| async move {
@@ -128,7 +128,7 @@ async fn a_backlog_that_was_idle_survives_a_short_absence_of_its_group() {
     let leaving = async {
         sleep(Duration::from_secs(28)).await;
         store(&publisher, "jobs.waiting").await;
-        gateway.set_gateway_groups(&Realm::default(), &[]).await.unwrap();
+        proxy.set_proxy_groups(&Realm::default(), &[]).await.unwrap();
     };
     let (_, ()) = tokio::join!(timeout(Duration::from_secs(45), redelivering), leaving);
     assert_eq!(queued(&publisher, "jobs"), Some(1));

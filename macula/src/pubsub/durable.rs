@@ -3,24 +3,18 @@
 //! Start with [`Node::subscribe_durable`]. Publishers need no special code: each node stores its messages for
 //! the durable subscriptions that it knows, and forwards them when it can.
 
-use std::collections::BTreeMap;
-use std::pin::Pin;
-use std::time::Duration;
-
 use macula_proto::{Name, NodeId, Realm};
 pub use macula_pubsub::DurableOptions;
-use macula_pubsub::{
-    Acknowledged, Group, MissReason, Missed, Pattern, Payload, PublishError, Published, Sending,
-};
+use macula_pubsub::Pattern;
 pub use macula_stream::{
     Backlog, Delivery, DropReason, DurableCopy, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap,
-    LINK_PREFIX, Loss, OutboxPosition, Parked, SUBSCRIPTIONS_MAX, WhenFull,
+    LINK_PREFIX, Loss, OutboxPosition, Parked, SUBSCRIPTIONS_MAX, Span, SpanSet, SpanTracker, WhenFull,
 };
-use macula_stream::{Outgoing, Placement, Recorded};
 
-use crate::node::Inner;
+#[cfg(doc)]
+use crate::Error;
 pub use crate::node::undelivered::Undelivered;
-use crate::{Answer, Error, Node, Operator, Publish};
+use crate::{Answer, Node, Operator};
 
 /// Durable subscriptions.
 impl Node {
@@ -81,80 +75,6 @@ impl Operator<'_> {
     /// Returns whether this node knows a durable subscription whose pattern matches plain messages on `topic`.
     pub fn has_durable_subscribers(self, realm: &Realm, topic: &Name) -> bool {
         self.node.inner.core.durable.may_match(realm, topic.as_str(), false)
-    }
-
-    /// Sets the patterns of the subscription through which a gateway receives the messages for its persistent
-    /// sessions, and creates it if necessary. It matches only acknowledged messages.
-    ///
-    /// # Errors
-    /// As for [`Node::subscribe_durable`].
-    pub fn set_gateway_patterns(self, patterns: Vec<Pattern>) -> Answer<()> {
-        let durable = self.node.inner.core.durable.clone();
-        let realm = self.node.realm();
-        self.node.on_node(async move { Ok(durable.set_gateway_patterns(&realm, &patterns).await?) })
-    }
-
-    /// Announces the queue groups in which a gateway has a persistent member. Publishers store each acknowledged
-    /// message that no member of such a group takes, and retry it until one does.
-    ///
-    /// Must not overlap with a call to [`set_gateway_patterns`](Self::set_gateway_patterns).
-    ///
-    /// # Errors
-    /// As for [`Node::subscribe_durable`].
-    pub fn set_gateway_groups(self, groups: Vec<(Group, Pattern)>) -> Answer<()> {
-        let durable = self.node.inner.core.durable.clone();
-        let realm = self.node.realm();
-        self.node.on_node(async move { Ok(durable.set_gateway_groups(&realm, &groups).await?) })
-    }
-
-    /// Delivers a message to one queue group and to no other subscription, and returns whether a member acknowledged
-    /// it `within` the timeout. Nothing is stored. Only the realm, topic and payload of `message` are used, and
-    /// `is_last_value` becomes [`Message::is_last_value`](crate::Message::is_last_value).
-    ///
-    /// # Errors
-    /// [`Error::Publish`] if the message exceeds a limit or this node may not publish it.
-    pub fn publish_to_group(
-        self,
-        message: Publish,
-        group: Group,
-        is_last_value: bool,
-        within: Duration,
-    ) -> Answer<bool> {
-        let pubsub = self.node.inner.core.pubsub.clone();
-        let Publish { realm, topic, payload, .. } = message;
-        let realm = realm.unwrap_or_else(|| self.node.realm());
-        self.node.on_node(async move {
-            Ok(pubsub.publish_to_group(&realm, &topic, payload, &group, is_last_value, within).await?)
-        })
-    }
-
-    /// Records that the gateway's stored sessions receive live messages. Until then, this node's own messages are stored
-    /// in the [gateway's subscription](Self::set_gateway_patterns) too.
-    pub fn set_gateway_restored(self) {
-        self.node.inner.core.durable.set_gateway_restored();
-    }
-
-    /// Attaches to the [gateway's subscription](Self::set_gateway_patterns), if it exists.
-    pub fn gateway_subscription(self) -> Option<DurableSubscription> {
-        self.node.inner.core.durable.attach_gateway(&self.node.realm())
-    }
-
-    /// Describes the ends of this node's backlogs for [`follow_outbox_marks`](Self::follow_outbox_marks) on
-    /// `successor`, which takes over one of this node's clients. The result is empty if there is no backlog.
-    ///
-    /// Waits up to a second for the backlog for `successor` itself to be forwarded.
-    ///
-    /// # Errors
-    /// Fails if the node has shut down.
-    pub fn outbox_marks(self, successor: NodeId) -> Answer<Vec<u8>> {
-        let durable = self.node.inner.core.durable.clone();
-        self.node.on_node(async move { Ok(durable.outbox_marks(successor).await) })
-    }
-
-    /// Makes durable subscriptions get this node's later messages after the backlogs that another node has
-    /// [marked](Self::outbox_marks), unless that node fails to forward them.
-    pub fn follow_outbox_marks(self, marks: &[u8]) {
-        self.node.inner.core.durable.follow_marks(marks);
     }
 
     /// Returns whether the outbox survives a restart, which requires a data directory.
@@ -226,19 +146,6 @@ impl Operator<'_> {
         self.node.inner.core.durable.record_loss(name, reason, messages);
     }
 
-    /// Announces that this node's gateway replicates or has taken over sessions of `gateway`. A publisher that has been cut
-    /// off since before this gateway existed then sends it a copy of its backlog for the other one.
-    ///
-    /// # Errors
-    /// Fails if the node has shut down.
-    pub fn adopt_sessions(self, gateway: NodeId) -> Answer<()> {
-        let durable = self.node.inner.core.durable.clone();
-        self.node.on_node(async move {
-            durable.adopt_sessions(gateway).await;
-            Ok(())
-        })
-    }
-
     /// Like [`discard_backlog`](Self::discard_backlog), for all subscriptions of `owner` that have not moved.
     ///
     /// # Errors
@@ -261,144 +168,4 @@ impl Operator<'_> {
             Ok(durable.discard(&realm, owner, &name).await?)
         })
     }
-}
-
-/// Adds the durable subscriptions to the result of `sending`, and slows the publisher down to the disk's pace.
-pub(super) fn include(sending: Sending<'_>, recorded: Option<Recorded>) -> Sending<'_> {
-    let Some(recorded) = recorded else { return sending };
-    match sending {
-        Sending::Done(published) if !recorded.is_congested() => Sending::Done(count(published, &recorded)),
-        sending => Sending::Waits(Box::pin(async move {
-            let published = match sending.end().await {
-                // An error would make the caller publish the message again, and it would be stored twice.
-                Err(PublishError::Unresolved { published, .. }) => Ok(published),
-                result => result,
-            };
-            recorded.uncongested().await;
-            Ok(count(published?, &recorded))
-        })),
-    }
-}
-
-pub(super) fn count(published: Published, recorded: &Recorded) -> Published {
-    Published {
-        // A node may have both kinds of subscription.
-        peers: published.peers.max(recorded.peers),
-        local: published.local + recorded.local,
-        dropped: published.dropped + recorded.dropped,
-        ..published
-    }
-}
-
-/// An acknowledged message that matches queue groups with persistent members.
-pub(super) struct GroupFallback<'a> {
-    inner: &'a Inner,
-    realm: Realm,
-    topic: Name,
-    payload: Payload,
-    is_retained: bool,
-    /// The groups, each with a gateway that has announced it.
-    groups: BTreeMap<Group, NodeId>,
-}
-
-impl<'a> GroupFallback<'a> {
-    /// Returns `None` if no such group matches the message.
-    pub(super) fn of(inner: &'a Inner, message: &Publish, is_retained: bool) -> Option<Self> {
-        let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-        let groups = inner.core.durable.persistent_groups(realm, &message.topic);
-        (!groups.is_empty()).then(|| Self {
-            inner,
-            realm: realm.clone(),
-            topic: message.topic.clone(),
-            payload: message.payload.clone(),
-            is_retained,
-            groups,
-        })
-    }
-
-    pub(super) fn groups(&self) -> Vec<Group> {
-        self.groups.keys().cloned().collect()
-    }
-
-    /// Stores the message for the groups that have not taken it, and updates the result.
-    async fn complete(self, mut acknowledged: Acknowledged, within: Duration) -> Result<Acknowledged, Error> {
-        let Self { inner, realm, topic, payload, is_retained, mut groups } = self;
-        // Failed lookups would make the caller publish the message again, and the groups would get it twice.
-        acknowledged.unresolved = 0;
-        for (group, _) in &acknowledged.groups {
-            groups.remove(group);
-        }
-        if groups.is_empty() {
-            return Ok(acknowledged);
-        }
-        let durable = &inner.core.durable;
-        let unserved: Vec<Group> = groups.keys().cloned().collect();
-        let message = Outgoing {
-            realm: &realm,
-            topic: &topic,
-            payload: &payload,
-            is_retained,
-            is_acknowledged: true,
-            exemption: None,
-        };
-        durable.store_for_groups(message, &unserved, within).await?;
-        acknowledged.unserved.retain(|group| !groups.contains_key(group));
-        if !durable.is_persistent() {
-            // The message is retried from memory, which is no promise that it arrives.
-            acknowledged.unserved.extend(unserved);
-            acknowledged.unserved.sort_unstable();
-            return Ok(acknowledged);
-        }
-        Ok(merge(acknowledged, groups.into_values().map(|gateway| (gateway, Placement::Outbox)).collect()))
-    }
-}
-
-/// Waits until the message has reached, or is stored for, the live subscribers, the durable subscriptions and the
-/// persistent groups.
-pub(super) async fn acknowledge(
-    // A reference, because each nested `async fn` would otherwise hold its own copy of this large future.
-    live: Pin<&mut impl Future<Output = Result<Acknowledged, Error>>>,
-    recorded: Option<Recorded>,
-    fallback: Option<GroupFallback<'_>>,
-    within: Duration,
-) -> Result<Acknowledged, Error> {
-    let acknowledged = wait_for_subscribers(live, recorded, within).await?;
-    match fallback {
-        // Boxed to keep this future small when there are no groups.
-        Some(fallback) => Box::pin(fallback.complete(acknowledged, within)).await,
-        None => Ok(acknowledged),
-    }
-}
-
-/// Waits for the live subscribers and the durable subscriptions together, and merges their results.
-async fn wait_for_subscribers(
-    live: impl Future<Output = Result<Acknowledged, Error>>,
-    recorded: Option<Recorded>,
-    within: Duration,
-) -> Result<Acknowledged, Error> {
-    let Some(recorded) = recorded else { return live.await };
-    let (acknowledged, placements) = tokio::join!(live, recorded.stored(within));
-    // Failed lookups would make the caller publish the message again, and it would be stored twice.
-    Ok(merge(Acknowledged { unresolved: 0, ..acknowledged? }, placements?))
-}
-
-/// Lists each node once, with the worst of its outcomes.
-fn merge(mut acknowledged: Acknowledged, placements: BTreeMap<NodeId, Placement>) -> Acknowledged {
-    for (node, placement) in placements {
-        if let Some(missed) = acknowledged.missed.iter_mut().find(|missed| missed.node == node) {
-            if placement == Placement::Memory {
-                missed.reason = MissReason::NotStored;
-            }
-            continue;
-        }
-        acknowledged.taken.retain(|taken| *taken != node);
-        match placement {
-            Placement::Destination => acknowledged.taken.push(node),
-            Placement::Outbox => acknowledged.missed.push(Missed { node, reason: MissReason::InOutbox }),
-            Placement::Memory => acknowledged.missed.push(Missed { node, reason: MissReason::NotStored }),
-        }
-    }
-    acknowledged.taken.sort_unstable();
-    acknowledged.missed.sort_unstable_by_key(|missed| missed.node);
-    acknowledged
 }

@@ -15,7 +15,7 @@ use macula_transport::AnyTransport;
 use crate::layers::AnyDirectory;
 use crate::node::wiring::durable::{Mode, Recorder};
 use crate::payload::IntoPayload;
-use crate::pubsub::durable;
+use crate::pubsub::send;
 use crate::{BoxFuture, Error};
 
 /// A message with options, for [`Node::publish_with`](crate::Node::publish_with).
@@ -26,7 +26,7 @@ pub struct Publish {
     pub(crate) payload: Payload,
     pub(crate) options: PublishOptions,
     pub(crate) lifetime: Option<Duration>,
-    pub(crate) all_or_none: bool,
+    pub(crate) is_retained: bool,
     pub(crate) context: SendContext,
     pub(crate) exemption: Option<Exemption>,
     /// The stored copy that all clones share, if [`store_once`](Self::store_once) was called.
@@ -62,7 +62,7 @@ impl Publish {
             payload,
             options,
             lifetime: None,
-            all_or_none: false,
+            is_retained: false,
             context: SendContext::default(),
             exemption: None,
             recorded: None,
@@ -113,6 +113,14 @@ impl Publish {
         self
     }
 
+    /// Sets whether the message is also [retained](crate::Node::publish_retained) as its topic's last value, when it is
+    /// passed to [`publish_with`](crate::Node::publish_with) or [`publish_acknowledged`](crate::Node::publish_acknowledged).
+    #[must_use]
+    pub const fn retained(mut self, is_retained: bool) -> Self {
+        self.is_retained = is_retained;
+        self
+    }
+
     /// Makes a [retained](crate::Node::publish_retained) message expire after `lifetime`. By default it stays
     /// until it is replaced or cleared.
     #[must_use]
@@ -130,7 +138,7 @@ impl Publish {
     /// unacknowledged messages.
     #[must_use]
     pub const fn all_or_none(mut self) -> Self {
-        self.all_or_none = true;
+        self.context.all_or_none = true;
         self
     }
 
@@ -283,7 +291,7 @@ impl Publisher {
             } else {
                 None
             };
-            Ok(durable::include(self.inner.begin(payload, self.options)?, recorded))
+            Ok(send::include(self.inner.begin(payload, self.options)?, recorded))
         })
     }
 

@@ -86,7 +86,7 @@ const FACADE: [&str; 26] = [
 ];
 
 /// The modules of `macula-gateway/src`, in the form of [`FACADE`].
-const GATEWAY: [&str; 34] = [
+const GATEWAY: [&str; 33] = [
     "clock",
     "lazy_box",
     "hash",
@@ -105,7 +105,6 @@ const GATEWAY: [&str; 34] = [
     "protocol",
     "exchanges",
     "message",
-    "spans",
     "delivery",
     "publish",
     "store",

@@ -5,9 +5,8 @@
 //! Two nodes therefore run the bridge together only while they cannot reach each other.
 
 use macula::NodeId;
+use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
-
-use crate::spans::Span;
 
 /// Number of rounds after which a standby takes over to send a message that the active node does not have.
 const STRANDED_ROUNDS: u32 = 15;

@@ -20,6 +20,7 @@ use macula::authorization::{Principal, Right};
 use macula::data_dir::file::replace_own;
 use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
 use macula::pubsub::Pattern;
+use macula::pubsub::durable::{Span, SpanSet};
 use macula::rpc::{CallError, RegisterOptions};
 use macula::{Call, CallRequest, Error, HandlerError, Member, Name, NodeId, Registration, Reply};
 use parking_lot::Mutex;
@@ -34,7 +35,6 @@ use crate::hash::hash;
 use crate::links::endpoint::LinkContext;
 use crate::links::progress::SharedProgress;
 use crate::links::subscriptions;
-use crate::spans::{Span, Spans};
 
 /// Pause between rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -130,7 +130,7 @@ struct Report {
 struct SavedProgress {
     procedure: String,
     partners: Vec<[u8; 32]>,
-    forwarded: Spans,
+    forwarded: SpanSet,
 }
 
 impl Failover {

@@ -45,7 +45,7 @@ async fn retain(link: &LinkContext, topic: &Name, state: &'static str) -> bool {
     // The stamp keeps the bridge from forwarding its own state.
     let payload = Payload::new(state).header(LINK_HEADER, Stamp::of(&link.name).append_to(&[]));
     let publish = Publish::to(topic.clone(), payload).realm(link.realm.clone()).skip_durable(&link.name);
-    let Err(error) = send(&link.hub.node, publish, false, true).await else { return true };
+    let Err(error) = send(&link.hub.node, publish.retained(true), false).await else { return true };
     if !error.is_temporary() {
         tracing::warn!(%error, link = link.status.name(), "cannot publish on a bridge's `state_topic`");
     }

@@ -1,12 +1,12 @@
 //! Messages between gateways. They are JSON, so that later releases can add fields.
 
+use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
 
 use super::reconcile::Report;
 use crate::delivery::SessionName;
 use crate::exchanges::Exchange;
 use crate::protocol::Epoch;
-use crate::spans::Span;
 use crate::store::{SavedSession, SavedSubscription, SpillOffset};
 
 /// A session's name on the wire.

@@ -6,7 +6,7 @@
 //! | wills | Disconnects those clients, so that they announce themselves again, and discards their restored wills |
 //! | topics | Disconnects the clients that relied on live delivery of these messages, and refreshes retained values |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -89,11 +89,8 @@ impl Replication {
         if wills.is_empty() {
             return true;
         }
-        discard_restored_wills(sessions, sender, &wills);
         let has_caught_up = has_caught_up(&self.0.node, true, BACKLOG_AGE_MAX);
-        if has_caught_up {
-            disconnect_after_wills(sessions, sender, &wills, self.uptime());
-        }
+        apply_wills(sessions, sender, &wills, has_caught_up.then(|| self.uptime()));
         has_caught_up
     }
 }
@@ -176,27 +173,25 @@ fn disconnect_subscribers(sessions: &Sessions, sender: &Gateway, topics: &Excerp
     }
 }
 
-/// Discards the restored wills that the sender has already published.
-fn discard_restored_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>) {
-    let ages: BTreeMap<u64, u64> = wills.keys.iter().copied().collect();
-    for session in sessions.all() {
-        if let Some(age_ms) = ages.get(&session.name.digest())
-            && sender.may_change(sessions, &session.name)
-        {
-            sessions.on_will_published(&session, *age_ms);
-        }
+/// Discards the restored wills that the sender has already published, and disconnects the clients whose wills it has
+/// published within `period`.
+fn apply_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>, period: Option<Duration>) {
+    let is_recent = |age_ms: u64| Some(Duration::from_millis(age_ms)) <= period;
+    let mut ages: BTreeMap<u64, u64> = BTreeMap::new();
+    for &(name, age_ms) in &wills.keys {
+        ages.entry(name).and_modify(|latest| *latest = age_ms.min(*latest)).or_insert(age_ms);
     }
-}
-
-/// Disconnects the clients whose wills the sender has published since this gateway started.
-fn disconnect_after_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>, uptime: Duration) {
-    let is_recent = |age_ms: u64| Duration::from_millis(age_ms) <= uptime;
-    let names: BTreeSet<u64> =
-        wills.keys.iter().filter(|(_, age)| is_recent(*age)).map(|(name, _)| *name).collect();
     for session in sessions.all() {
-        let is_affected = names.contains(&session.name.digest())
+        let age_ms = ages.get(&session.name.digest()).copied();
+        let is_affected = age_ms.is_some_and(is_recent)
             || (wills.any.is_some_and(is_recent) && session.state.lock().will.is_some());
-        if is_affected && sender.may_change(sessions, &session.name) {
+        if (age_ms.is_none() && !is_affected) || !sender.may_change(sessions, &session.name) {
+            continue;
+        }
+        if let Some(age_ms) = age_ms {
+            sessions.on_will_published(&session, age_ms);
+        }
+        if is_affected {
             session.state.lock().force_reconnect();
         }
     }

@@ -1,10 +1,10 @@
 //! The format in which sessions are transferred between gateways.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use macula::pubsub::durable::SpanSet;
 use serde::{Deserialize, Serialize};
 
 use crate::session::shortfall::Shortfall;
-use crate::spans::Spans;
 use crate::store::{
     SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
 };
@@ -35,10 +35,10 @@ pub(crate) struct Snapshot {
     pub(crate) done: Vec<u64>,
     /// Ranges within which this gateway has queued every message.
     #[serde(default)]
-    pub(crate) queued: Spans,
+    pub(crate) queued: SpanSet,
     /// Ranges within which every message is completed or in `queue`.
     #[serde(default)]
-    pub(crate) completed: Spans,
+    pub(crate) completed: SpanSet,
     /// The ends of the owner's backlogs, which the client's next messages must follow. Only set in a handover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) outbox_marks: Vec<u8>,

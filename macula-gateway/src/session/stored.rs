@@ -1,0 +1,89 @@
+//! The connections of sessions to the store.
+
+use std::sync::{OnceLock, Weak};
+
+use macula::Node;
+
+use super::Session;
+use crate::delivery::SessionId;
+use crate::store::{SessionWriter, Store};
+
+/// The store of all sessions, which is created when the first one has to be persisted.
+pub(super) struct LazyStore {
+    node: Node,
+    /// Holds `None` if there is no data directory, or the store could not be opened.
+    store: OnceLock<Option<Store>>,
+}
+
+impl LazyStore {
+    /// Creates the handle, with the result of opening an earlier run's store if there was one.
+    pub(super) fn new(node: Node, earlier: Option<Option<Store>>) -> Self {
+        Self { node, store: earlier.map_or_else(OnceLock::new, OnceLock::from) }
+    }
+
+    pub(super) fn get(&self) -> Option<&Store> {
+        self.store.get()?.as_ref()
+    }
+
+    pub(super) fn writer(&self, session: SessionId) -> Option<SessionWriter> {
+        let open = || self.node.operator().data_dir().and_then(Store::open).map(|(store, _)| store);
+        Some(self.store.get_or_init(open).as_ref()?.writer(session))
+    }
+
+    /// Returns a message and a fix if persistent sessions are not being written to the data directory.
+    pub(super) fn warning(&self) -> Option<(String, String)> {
+        self.node.operator().data_dir()?;
+        let (cause, fix) = match self.store.get()? {
+            Some(store) => {
+                (store.failure()?, "free some space or repair the disk; the gateway resumes by itself")
+            }
+            None => (
+                "`gateway.redb` could not be opened".into(),
+                "see the log for the cause, and restart the node",
+            ),
+        };
+        Some((format!("persistent sessions are not being stored: {cause}"), fix.into()))
+    }
+}
+
+/// The stored form of one session: all of it, only its will, or nothing.
+pub(super) struct Stored {
+    pub(super) session: Weak<Session>,
+    /// Set if the session is persisted.
+    pub(super) writer: Option<SessionWriter>,
+    /// Set if only the will is persisted. Never set together with `writer`.
+    pub(super) will_writer: Option<SessionWriter>,
+}
+
+impl Stored {
+    pub(super) const fn new(session: Weak<Session>) -> Self {
+        Self { session, writer: None, will_writer: None }
+    }
+
+    pub(super) const fn has_record(&self) -> bool {
+        self.writer.is_some() || self.will_writer.is_some()
+    }
+
+    /// Schedules a write of the session's record, if it has one.
+    pub(super) fn changed(&self) {
+        if let Some(writer) = self.writer.as_ref().or(self.will_writer.as_ref())
+            && self.session.strong_count() > 0
+        {
+            writer.changed(self.session.clone());
+        }
+    }
+
+    /// Deletes the record that was stored only for the will, if there is one.
+    pub(super) fn delete_will(&mut self) {
+        if let Some(writer) = self.will_writer.take() {
+            writer.end();
+        }
+    }
+
+    pub(super) fn delete(&mut self) {
+        self.delete_will();
+        if let Some(writer) = self.writer.take() {
+            writer.end();
+        }
+    }
+}

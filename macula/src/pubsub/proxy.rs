@@ -1,0 +1,107 @@
+//! Durable delivery for a node that serves clients, as a gateway does. Applications do not need this module.
+//!
+//! A *proxy* has one durable subscription on behalf of all its clients, which may move to other proxies.
+
+use std::time::Duration;
+
+use macula_proto::NodeId;
+use macula_pubsub::{Group, Pattern};
+use macula_stream::DurableSubscription;
+
+use crate::{Answer, Node, Operator, Publish};
+
+/// A node in its role as a proxy. Its methods use the node's first realm.
+#[derive(Clone, Copy, Debug)]
+pub struct Proxy<'a> {
+    node: &'a Node,
+}
+
+impl<'a> Operator<'a> {
+    /// Returns the interface for a node that subscribes on behalf of clients.
+    pub const fn proxy(self) -> Proxy<'a> {
+        Proxy { node: self.node }
+    }
+}
+
+impl Proxy<'_> {
+    /// Sets the patterns of the proxy's subscription, and creates it if necessary. It matches only acknowledged
+    /// messages.
+    ///
+    /// # Errors
+    /// As for [`Node::subscribe_durable`].
+    pub fn set_patterns(self, patterns: Vec<Pattern>) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        let realm = self.node.realm();
+        self.node.on_node(async move { Ok(durable.set_proxy_patterns(&realm, &patterns).await?) })
+    }
+
+    /// Announces the queue groups in which the proxy has a persistent member. Publishers store each acknowledged
+    /// message that no member of such a group takes, and retry it until one does.
+    ///
+    /// Must not overlap with a call to [`set_patterns`](Self::set_patterns).
+    ///
+    /// # Errors
+    /// As for [`Node::subscribe_durable`].
+    pub fn set_groups(self, groups: Vec<(Group, Pattern)>) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        let realm = self.node.realm();
+        self.node.on_node(async move { Ok(durable.set_proxy_groups(&realm, &groups).await?) })
+    }
+
+    /// Records that the proxy's stored clients receive live messages. Until then, this node's own messages are stored
+    /// in its subscription too.
+    pub fn set_restored(self) {
+        self.node.inner.core.durable.set_proxy_restored();
+    }
+
+    /// Attaches to the proxy's subscription, if it exists.
+    pub fn subscription(self) -> Option<DurableSubscription> {
+        self.node.inner.core.durable.attach_proxy(&self.node.realm())
+    }
+
+    /// Delivers a message to one queue group and to no other subscription, and returns whether a member acknowledged
+    /// it `within` the timeout. Nothing is stored or retained: [`Publish::retained`] only sets
+    /// [`Message::is_last_value`](crate::Message::is_last_value).
+    ///
+    /// # Errors
+    /// [`Error::Publish`](crate::Error::Publish) if the message exceeds a limit or this node may not publish it.
+    pub fn publish_to_group(self, message: Publish, group: Group, within: Duration) -> Answer<bool> {
+        let pubsub = self.node.inner.core.pubsub.clone();
+        let Publish { realm, topic, payload, is_retained, .. } = message;
+        let realm = realm.unwrap_or_else(|| self.node.realm());
+        self.node.on_node(async move {
+            Ok(pubsub.publish_to_group(&realm, &topic, payload, &group, is_retained, within).await?)
+        })
+    }
+
+    /// Describes the ends of this node's backlogs for [`follow_outbox_marks`](Self::follow_outbox_marks) on
+    /// `successor`, which takes over one of this node's clients. The result is empty if there is no backlog.
+    ///
+    /// Waits up to a second for the backlog for `successor` itself to be forwarded.
+    ///
+    /// # Errors
+    /// Fails if the node has shut down.
+    pub fn outbox_marks(self, successor: NodeId) -> Answer<Vec<u8>> {
+        let durable = self.node.inner.core.durable.clone();
+        self.node.on_node(async move { Ok(durable.outbox_marks(successor).await) })
+    }
+
+    /// Makes durable subscriptions get this node's later messages after the backlogs that another node has
+    /// [marked](Self::outbox_marks), unless that node fails to forward them.
+    pub fn follow_outbox_marks(self, marks: &[u8]) {
+        self.node.inner.core.durable.follow_marks(marks);
+    }
+
+    /// Announces that this proxy replicates or has taken over clients of `other`. A publisher that has been cut off
+    /// since before this proxy existed then sends it a copy of its backlog for the other one.
+    ///
+    /// # Errors
+    /// Fails if the node has shut down.
+    pub fn adopt_clients(self, other: NodeId) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        self.node.on_node(async move {
+            durable.adopt_clients(other).await;
+            Ok(())
+        })
+    }
+}

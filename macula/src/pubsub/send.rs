@@ -1,0 +1,259 @@
+//! Publishes a message to its live subscribers, and stores it for its durable ones.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use macula_diagnostics::spans;
+use macula_proto::{Name, NodeId, Realm};
+use macula_pubsub::{
+    Acknowledged, Group, MissReason, Missed, Payload, PublishError, Published, Retained, Sending,
+};
+use macula_stream::{Outgoing, Placement, Recorded};
+use tokio::time::Instant;
+
+use super::{wait_briefly_for_join, wait_for_join};
+use crate::node::Inner;
+use crate::node::wiring::durable::Mode;
+use crate::{Answer, Error, Node, Publish};
+
+/// Retains and publishes a message, without waiting for acknowledgements.
+pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
+    let node = node.clone();
+    Answer::new(async move {
+        let inner = node.inner.clone();
+        // This happens on the caller's task, to keep the order with its other messages.
+        let recorded = record(&inner, &message, false)?;
+        node.on_node(async move {
+            let recorded = join_and_record(&inner, &message, None, recorded).await?;
+            let Publish { topic, realm, payload, options, lifetime, context, .. } = message;
+            let realm = realm.as_ref().unwrap_or(&inner.realm);
+            let pubsub = inner.core.pubsub.with_context(context);
+            let mut retained = match lifetime {
+                Some(lifetime) => {
+                    pubsub.publish_retained_for(realm, &topic, payload, options, lifetime).await?
+                }
+                None => pubsub.publish_retained(realm, &topic, payload, options).await?,
+            };
+            if let Some(recorded) = recorded {
+                recorded.uncongested().await;
+                retained.published = count(retained.published, &recorded);
+            }
+            Ok(retained)
+        })
+        .await
+    })
+}
+
+/// Publishes a message, and waits up to `within` for its subscribers and its stored copies.
+pub(super) fn acknowledged(node: &Node, message: Publish, within: Duration) -> Answer<Acknowledged> {
+    let node = node.clone();
+    Answer::new(async move {
+        // This happens on the caller's task, to keep the order with its other messages.
+        let recorded = record(&node.inner, &message, true)?;
+        if !message.is_retained {
+            return send_acknowledged(&node.inner, message, recorded, within).await;
+        }
+        let inner = node.inner.clone();
+        node.on_node(async move { send_acknowledged(&inner, message, recorded, within).await }).await
+    })
+}
+
+/// Stores a message for the durable subscriptions that this node knows.
+fn record(inner: &Inner, message: &Publish, is_acknowledged: bool) -> Result<Option<Recorded>, Error> {
+    let realm = message.realm.as_ref().unwrap_or(&inner.realm);
+    let mode = Mode { is_retained: message.is_retained, is_acknowledged };
+    let Publish { topic, payload, exemption, .. } = message;
+    let store = || inner.core.recorder.record(realm, topic, payload, mode, exemption.as_ref());
+    let Some(recorded) = &message.recorded else { return store() };
+    let mut recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
+    if recorded.is_none() {
+        *recorded = store()?;
+    }
+    Ok(recorded.clone())
+}
+
+/// Waits until a message may go to the live subscribers, and returns its durable copy. `within` is the timeout of an
+/// acknowledged message.
+///
+/// A message that is `recorded` already, may be stored for a queue group or is [local first](Publish::local_first)
+/// must not wait for the uplink. Any other waits until the node has joined, and may find durable subscriptions then.
+async fn join_and_record(
+    inner: &Inner,
+    message: &Publish,
+    within: Option<Duration>,
+    recorded: Option<Recorded>,
+) -> Result<Option<Recorded>, Error> {
+    let on_miss = message.context.on_miss.as_ref();
+    let has_groups = || within.is_some() && GroupFallback::of(inner, message).is_some();
+    if recorded.is_some() || on_miss.is_some() || has_groups() {
+        wait_briefly_for_join(inner).await;
+    } else if let Some(within) = within.filter(|_| !message.is_retained) {
+        inner.discovery.arrived_within(within).await?;
+    } else {
+        wait_for_join(inner).await?;
+    }
+    if let Some(on_miss) = on_miss.filter(|_| !inner.discovery.has_arrived()) {
+        on_miss.report(&message.topic, None);
+    }
+    if recorded.is_some() { Ok(recorded) } else { record(inner, message, within.is_some()) }
+}
+
+async fn send_acknowledged(
+    inner: &Inner,
+    message: Publish,
+    recorded: Option<Recorded>,
+    mut within: Duration,
+) -> Result<Acknowledged, Error> {
+    let started = Instant::now();
+    let was_recorded = recorded.is_some();
+    let recorded = join_and_record(inner, &message, Some(within), recorded).await?;
+    let fallback = GroupFallback::of(inner, &message);
+    // The other messages have waited for the join under a timeout of their own.
+    if !was_recorded && fallback.is_none() && !message.is_retained {
+        within = within.saturating_sub(started.elapsed());
+    }
+
+    let Publish { topic, realm, payload, options, lifetime, is_retained, mut context, .. } = message;
+    let realm = realm.as_ref().unwrap_or(&inner.realm);
+    // A message that is stored for some destinations can no longer be withheld from all.
+    context.all_or_none &= recorded.is_none() && fallback.is_none();
+    context.stored_groups = fallback.iter().flat_map(GroupFallback::groups).collect();
+    context.outbox_position = recorded.as_ref().map(|it| it.position.clone()).unwrap_or_default();
+    let pubsub = inner.core.pubsub.with_context(context);
+    let live = pin!(async {
+        Ok::<_, Error>(if is_retained {
+            // Boxed to keep this future small for other messages. A retained value must not keep a trace's context.
+            Box::pin(pubsub.publish_retained_acknowledged(realm, &topic, payload, options, lifetime, within))
+                .await?
+        } else {
+            let send = |payload| pubsub.publish_acknowledged(realm, &topic, payload, options, within);
+            spans::publish(topic.as_str(), payload, send).await?
+        })
+    });
+    let acknowledged = match recorded {
+        None => live.await?,
+        Some(recorded) => {
+            let (acknowledged, placements) = tokio::join!(live, recorded.stored(within));
+            // Failed lookups would make the caller publish the message again, and it would be stored twice.
+            merge(Acknowledged { unresolved: 0, ..acknowledged? }, placements?)
+        }
+    };
+    match fallback {
+        // Boxed to keep this future small when there are no groups.
+        Some(fallback) => Box::pin(fallback.complete(acknowledged, within)).await,
+        None => Ok(acknowledged),
+    }
+}
+
+/// Adds the durable subscriptions to the result of `sending`, and slows the publisher down to the disk's pace.
+pub(super) fn include(sending: Sending<'_>, recorded: Option<Recorded>) -> Sending<'_> {
+    let Some(recorded) = recorded else { return sending };
+    match sending {
+        Sending::Done(published) if !recorded.is_congested() => Sending::Done(count(published, &recorded)),
+        sending => Sending::Waits(Box::pin(async move {
+            let published = match sending.end().await {
+                // An error would make the caller publish the message again, and it would be stored twice.
+                Err(PublishError::Unresolved { published, .. }) => Ok(published),
+                result => result,
+            };
+            recorded.uncongested().await;
+            Ok(count(published?, &recorded))
+        })),
+    }
+}
+
+fn count(published: Published, recorded: &Recorded) -> Published {
+    Published {
+        // A node may have both kinds of subscription.
+        peers: published.peers.max(recorded.peers),
+        local: published.local + recorded.local,
+        dropped: published.dropped + recorded.dropped,
+        ..published
+    }
+}
+
+/// An acknowledged message that matches queue groups with persistent members.
+struct GroupFallback<'a> {
+    inner: &'a Inner,
+    realm: Realm,
+    topic: Name,
+    payload: Payload,
+    is_retained: bool,
+    /// The groups, each with a proxy that has announced it.
+    groups: BTreeMap<Group, NodeId>,
+}
+
+impl<'a> GroupFallback<'a> {
+    /// Returns `None` if no such group matches the message.
+    fn of(inner: &'a Inner, message: &Publish) -> Option<Self> {
+        let realm = message.realm.as_ref().unwrap_or(&inner.realm);
+        let groups = inner.core.durable.persistent_groups(realm, &message.topic);
+        (!groups.is_empty()).then(|| Self {
+            inner,
+            realm: realm.clone(),
+            topic: message.topic.clone(),
+            payload: message.payload.clone(),
+            is_retained: message.is_retained,
+            groups,
+        })
+    }
+
+    fn groups(&self) -> impl Iterator<Item = Group> {
+        self.groups.keys().cloned()
+    }
+
+    /// Stores the message for the groups that have not taken it, and updates the result.
+    async fn complete(self, mut acknowledged: Acknowledged, within: Duration) -> Result<Acknowledged, Error> {
+        let Self { inner, realm, topic, payload, is_retained, mut groups } = self;
+        // Failed lookups would make the caller publish the message again, and the groups would get it twice.
+        acknowledged.unresolved = 0;
+        for (group, _) in &acknowledged.groups {
+            groups.remove(group);
+        }
+        if groups.is_empty() {
+            return Ok(acknowledged);
+        }
+        let durable = &inner.core.durable;
+        let unserved: Vec<Group> = groups.keys().cloned().collect();
+        let message = Outgoing {
+            realm: &realm,
+            topic: &topic,
+            payload: &payload,
+            is_retained,
+            is_acknowledged: true,
+            exemption: None,
+        };
+        durable.store_for_groups(message, &unserved, within).await?;
+        acknowledged.unserved.retain(|group| !groups.contains_key(group));
+        if !durable.is_persistent() {
+            // The message is retried from memory, which is no promise that it arrives.
+            acknowledged.unserved.extend(unserved);
+            acknowledged.unserved.sort_unstable();
+            return Ok(acknowledged);
+        }
+        Ok(merge(acknowledged, groups.into_values().map(|proxy| (proxy, Placement::Outbox)).collect()))
+    }
+}
+
+/// Lists each node once, with the worst of its outcomes.
+fn merge(mut acknowledged: Acknowledged, placements: BTreeMap<NodeId, Placement>) -> Acknowledged {
+    for (node, placement) in placements {
+        if let Some(missed) = acknowledged.missed.iter_mut().find(|missed| missed.node == node) {
+            if placement == Placement::Memory {
+                missed.reason = MissReason::NotStored;
+            }
+            continue;
+        }
+        acknowledged.taken.retain(|taken| *taken != node);
+        match placement {
+            Placement::Destination => acknowledged.taken.push(node),
+            Placement::Outbox => acknowledged.missed.push(Missed { node, reason: MissReason::InOutbox }),
+            Placement::Memory => acknowledged.missed.push(Missed { node, reason: MissReason::NotStored }),
+        }
+    }
+    acknowledged.taken.sort_unstable();
+    acknowledged.missed.sort_unstable_by_key(|missed| missed.node);
+    acknowledged
+}
