@@ -140,8 +140,8 @@ schema! {
         advertise: Vec<SocketAddr> = list(rule::ADVERTISED, 0, 8), Some(""), Change::Live;
 
         /// Whether to ask the local IPv4 router to forward the node's UDP port, by PCP, NAT-PMP or UPnP. This
-        /// exposes the node to the internet, so close the mesh first. The mapped address is advertised once
-        /// another member has reached it, and the mapping is removed at shutdown. Requires the
+        /// exposes the node to the internet, so close the mesh first. A mapped address that is not public is advertised
+        /// once another member has reached it, and the mapping is removed at shutdown. Requires the
         /// `port-mapping` feature. See docs/NETWORKS.md.
         port_mapping: bool = Kind::Flag, Some("false"), STARTUP;
 
@@ -656,7 +656,7 @@ schema! {
         queue_total_bytes_max: usize = size(1 << 20, 1 << 40), Some("268435456"), Change::Live;
 
         /// Maximum disk space for the messages that persistent MQTT sessions cannot queue in memory, in bytes. One
-        /// session may use half of what the others leave free, and then loses new messages.
+        /// session may use half of what the others leave free, and then drops its oldest messages.
         queue_disk_bytes_max: usize = size(0, 1 << 40), Some("1073741824"), Change::Live;
 
         /// Maximum number of messages per second from one client, with bursts of up to five seconds' worth.

@@ -79,15 +79,22 @@ fn filter(level: &str) -> Result<EnvFilter, ParseError> {
     }
 }
 
-/// Rewrites a directive for `macula_platform`, whose modules have become crates.
+/// Rewrites a directive for `macula_platform` or `macula_gateway`, whose modules have become crates.
 fn with_current_targets(directive: &str) -> Vec<String> {
-    match directive.trim().strip_prefix("macula_platform") {
-        None => vec![directive.to_owned()],
-        Some(rest) => match rest.strip_prefix("::") {
+    let trimmed = directive.trim();
+    if let Some(rest) = trimmed.strip_prefix("macula_platform") {
+        return match rest.strip_prefix("::") {
             Some(module) => vec![format!("macula_{module}")],
             None => ["consensus", "state", "storage"].map(|name| format!("macula_{name}{rest}")).into(),
-        },
+        };
     }
+    // A target is a prefix, so `macula_gateway` includes `macula_gateway_core`.
+    let moved = trimmed.strip_prefix("macula_gateway").and_then(|rest| match rest.strip_prefix("::") {
+        Some(module) if module.starts_with("links") => Some(format!("macula_{module}")),
+        Some(module) => Some(format!("macula_gateway_core::{module}")),
+        None => (!rest.starts_with('_')).then(|| format!("macula_links{rest}")),
+    });
+    moved.into_iter().chain([directive.to_owned()]).collect()
 }
 
 /// Returns whether to use colours (<https://no-color.org>).
@@ -113,6 +120,10 @@ mod tests {
         assert_eq!(
             directives("macula_platform=debug"),
             ["macula_consensus=debug", "macula_state=debug", "macula_storage=debug"]
+        );
+        assert_eq!(directives("macula_gateway=debug"), ["macula_gateway=debug", "macula_links=debug"]);
+        assert!(
+            directives("macula_gateway::store=debug").contains(&"macula_gateway_core::store=debug".into())
         );
     }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use macula::config::{Config, ConfigError, Findings};
 use macula::data_dir::BaseDirs;
 
-use crate::{UsersFile, links};
+use crate::UsersFile;
 
 const USERS_KEY: &str = "gateway.users_file";
 const LINKS_KEY: &str = "gateway.links_file";
@@ -29,7 +29,7 @@ pub fn check_files(config: &Config, findings: &mut Findings) {
         record(config, USERS_KEY, users_warnings(&path), findings);
     }
     if let Some(path) = path_of(&config.gateway.links_file, "links.toml") {
-        record(config, LINKS_KEY, links::warnings(&path), findings);
+        record(config, LINKS_KEY, macula_links::warnings(&path), findings);
     }
 }
 

@@ -8,19 +8,19 @@ use macula::NodeId;
 use macula::gateway::{
     ClientInfo, ClientReport, ClientRequest, GatewayHooks, GatewayListener, MeshLink, UserError,
 };
+use macula_gateway_core::client_admin;
+use macula_gateway_core::clock;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::quota::REFUSAL_REPORTED_FOR;
+use macula_gateway_core::users::{UsersError, UsersFile};
+use macula_links::Links;
 use macula_proto::UnixMillis;
 use macula_proto::erase::{BoxFuture, boxed};
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::client_admin;
-use crate::clock;
-use crate::hub::Hub;
-use crate::links::Links;
 use crate::listen::Ports;
-use crate::quota::REFUSAL_REPORTED_FOR;
-use crate::users::{UsersError, UsersFile};
 
 /// The gateway's implementation of [`GatewayHooks`].
 ///

@@ -6,13 +6,13 @@ use std::thread;
 use std::time::Duration;
 
 use macula::{Node, NodeBuilder};
+use macula_gateway_core::hub::{Hub, Service};
+use macula_links::Links;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::GatewayError;
 use crate::control::GatewayControl;
-use crate::hub::{Hub, Service};
-use crate::links::Links;
 use crate::listen::Ports;
 use crate::mqtt::Statistics;
 

@@ -10,7 +10,6 @@ mod consumer;
 mod content;
 mod durable;
 mod events;
-mod failures;
 #[cfg(feature = "graphql")]
 mod graphql;
 mod message;
@@ -27,10 +26,10 @@ mod upgraded;
 use std::sync::Arc;
 
 use axum::{Extension, Router};
+use macula_gateway_core::connection::Connection;
+use macula_gateway_core::hub::Hub;
 use macula_http::serve_http;
 
-use crate::connection::Connection;
-use crate::hub::Hub;
 use upgraded::Upgrades;
 
 #[cfg(feature = "graphql")]

@@ -11,7 +11,6 @@ mod fuzzing;
 mod in_order;
 mod machine;
 mod open;
-pub(crate) mod payload;
 mod serve;
 mod statistics;
 mod transport;
@@ -25,14 +24,14 @@ pub(crate) use machine::is_reserved;
 use macula_http::Stream;
 use macula_mqtt::codec::{Fault, Reason};
 
+use macula_gateway_core::client_log::Claimed;
+use macula_gateway_core::connection::{Connection, Peer};
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::progress::Progress;
 use serve::ClientConnection;
 pub(crate) use statistics::Statistics;
 use tokio::time::timeout;
 
-use crate::client_log::Claimed;
-use crate::connection::{Connection, Peer};
-use crate::hub::Hub;
-use crate::progress::Progress;
 use transport::Transport;
 
 /// Time allowed from accepting a connection to sending its CONNACK.

@@ -35,20 +35,20 @@ use std::time::Duration;
 
 use macula::testing::MemoryNetwork;
 use macula::{Node, NodeBuilder, NodeId, WeakNode};
+use macula_gateway_core::connection::Peer;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::progress::Progress;
 use macula_proto::erase::boxed;
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::{sleep, timeout};
 
-use crate::connection::Peer;
 use crate::gateway::Gateway;
-use crate::hub::Hub;
 use crate::mqtt;
-use crate::progress::Progress;
 
 /// The state machines of replication, for the simulator.
 #[doc(hidden)]
 pub mod protocol {
-    pub use crate::protocol::*;
+    pub use macula_gateway_core::protocol::*;
 }
 
 /// Capacity of a client's connection in each direction.
@@ -74,7 +74,7 @@ impl Default for TestMesh {
 impl TestMesh {
     /// Creates an empty mesh. `seed` determines the network's random delays and losses.
     pub fn new(seed: u64) -> Self {
-        crate::clock::simulate();
+        macula_gateway_core::clock::simulate();
         Self { network: MemoryNetwork::new(seed), nodes: RefCell::default() }
     }
 

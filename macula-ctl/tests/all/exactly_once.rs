@@ -222,7 +222,7 @@ fn restarted_gateway_acknowledges_only_after_resubscribing() {
     let gateways = [mqtt(&user, "a")];
     let mut subscriber = Client::connect("s", &gateways);
     // Subscriptions are restored in name order, a few at a time.
-    (0..500).for_each(|number| subscriber.subscribe(&format!("other{number}")));
+    (0..500).for_each(|number| subscriber.connection.subscribe(&format!("other{number}"), 2).unwrap());
     subscriber.connection.subscribe("t", 2).unwrap();
     node.kill();
     let _node = thread::scope(|scope| {
@@ -241,7 +241,7 @@ fn gateway_serves_local_subscribers_before_joining() {
     let mut program = user.stream(&["--node", "a", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
     let mut publisher = Client::connect("p", &gateways);
     publisher.publish(0, 1, 7).unwrap();
-    assert_eq!(publisher.next().unwrap(), (PUBREC, vec![0, 1]));
+    assert_eq!(publisher.connection.read().unwrap(), (PUBREC, vec![0, 1]));
     assert_eq!(program.json()["payload"], "7");
 }
 

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
 use macula::pubsub::{Message, Pattern, SubscribeOptions};
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::hub::durable::{check_rights, may_read};
 use macula_http::Failure;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
-
-use crate::client::Client;
-use crate::hub::Hub;
-use crate::hub::durable::{check_rights, may_read};
 
 /// Number and total size of one subscription's unacknowledged messages at which delivery pauses.
 const WINDOW_MESSAGES: usize = 1_000;

@@ -5,6 +5,8 @@ use macula::pubsub::Message;
 use macula::pubsub::durable::Backlog;
 use macula::pubsub::durable::DurableOptions;
 use macula::pubsub::spelling::Spelling;
+use macula_gateway_core::hub::durable::{check_rights, may_read};
+use macula_gateway_core::message::is_shown;
 use macula_http::answer::{Document, json, millis};
 use macula_http::durable::{self, Pull};
 use macula_http::input::{Path, Query};
@@ -14,8 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use super::content::JsonPayload;
 use super::request::{Request, pattern};
-use crate::hub::durable::{check_rights, may_read};
-use crate::message::is_shown;
 
 /// Options for pulling messages.
 #[derive(Debug, Deserialize, JsonSchema)]

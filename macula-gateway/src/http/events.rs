@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
 use macula::config::GatewaySection;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::delivery::RetainedWanted;
+use macula_gateway_core::session::{Attached, Promise};
 use macula_http::answer::{Events, LineSender, stream};
 use macula_http::input::Input;
 use macula_http::{ErrorCode, Failure, Operation, Received};
@@ -23,9 +26,6 @@ use super::message::as_event;
 use super::request::Request;
 use super::session::{self, ResumePoint, SESSION_EXPIRY, Session};
 use super::topics::TopicValue;
-use crate::client::Client;
-use crate::delivery::RetainedWanted;
-use crate::session::{Attached, Promise};
 
 /// Idle time after which a comment is sent, so that both sides detect a broken connection.
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use macula::pubsub::spelling::{Spelling, readable};
+use macula_gateway_core::delivery::Delivery;
+use macula_gateway_core::message::{Form, Routed};
 
 use super::content::JsonPayload;
 use super::topics::TopicValue;
-use crate::delivery::Delivery;
-use crate::message::{Form, Routed};
 
 /// Returns the JSON fields of the topic and payload, without braces. With the readable topic, they are encoded
 /// once per message.

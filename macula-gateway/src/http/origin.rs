@@ -11,10 +11,9 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use macula_gateway_core::hub::Hub;
 use macula_http::headers::{check_host, check_origin, check_page, finish_response, text};
 use macula_http::{ConnectionInfo, Failure};
-
-use crate::hub::Hub;
 
 /// How long a browser may cache a preflight response, in seconds.
 const PREFLIGHT_MAX_AGE: &str = "600";

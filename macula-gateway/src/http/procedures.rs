@@ -1,18 +1,18 @@
 //! Procedure calls over HTTP. The call is cancelled if the client disconnects.
 
+use macula::Error;
 use macula::Reply;
 use macula::authorization::Right;
 use macula::pubsub::Payload;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Hub;
 use macula_http::input::{Path, Query};
 use macula_http::{Failure, messaging, whole_if_any};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::content::Content;
-use super::failures::of_call;
 use super::request::Request;
-use crate::client::Client;
-use crate::hub::Hub;
 
 /// Options of a procedure call.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -56,4 +56,17 @@ pub(super) async fn call(
     let content = Payload::new(reply.payload).content_type(&reply.content_type);
     let headers = reply.headers.into_iter();
     Ok(Content(headers.fold(content, |content, (name, value)| content.header(&name, value))))
+}
+
+/// Converts a call error, replacing hints about `macula_ctl` options with hints about request parameters.
+fn of_call(error: Error) -> Failure {
+    let advice = match &error {
+        Error::Call(macula::rpc::CallError::Deadline { .. }) => Some("increase `timeout_ms` to wait longer"),
+        Error::Call(macula::rpc::CallError::Lost { .. } | macula::rpc::CallError::Protocol { .. }) => {
+            Some("if the call may safely run twice, set `idempotent` to retry it on another provider")
+        }
+        _ => None,
+    };
+    let failure = Failure::from(error);
+    if advice.is_some() { failure.hint(advice) } else { failure }
 }

@@ -11,14 +11,13 @@ use data_encoding::BASE64;
 use macula::Error;
 use macula::pubsub::Pattern;
 use macula::pubsub::spelling::canonical;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::error::SignInError;
+use macula_gateway_core::hub::{Hub, Login};
+use macula_gateway_core::metrics::Protocol;
 use macula_http::headers::credentials;
 use macula_http::{ConnectionInfo, ErrorCode, Failure, Received};
 use tokio::time::Instant;
-
-use crate::client::Client;
-use crate::error::SignInError;
-use crate::hub::{Hub, Login};
-use crate::metrics::Protocol;
 
 /// Access level of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,6 +6,7 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request as HttpRequest};
 use axum::middleware::from_fn_with_state;
 use macula::tunnel::TUNNEL_PATH;
+use macula_gateway_core::hub::Hub;
 use macula_http::answer::{Document, json as document};
 use macula_http::openapi::{About, description};
 use macula_http::route::{delete, get, post};
@@ -15,7 +16,6 @@ use serde_json::{Value, json};
 use super::origin::guard;
 use super::request::{Request, Users};
 use super::{durable, procedures, socket, state, topics};
-use crate::hub::Hub;
 
 type Section = macula_http::Section<Request, Users>;
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::delivery::{RetainedWanted, SessionName, Subscription};
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::session::{Attached, Promise, SessionOptions};
 use macula_http::Failure;
 use macula_mqtt::QoS;
 use sha2::{Digest as _, Sha256};
 
 use super::request;
-use crate::client::Client;
-use crate::delivery::{RetainedWanted, SessionName, Subscription};
-use crate::hub::Hub;
-use crate::session::{Attached, Promise, SessionOptions};
 
 /// How long a session is kept after its client disconnects.
 pub(super) const SESSION_EXPIRY: Duration = Duration::from_secs(60);

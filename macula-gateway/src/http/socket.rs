@@ -23,6 +23,9 @@ mod writer;
 use axum::http::header::ORIGIN;
 use macula::Error;
 use macula::tunnel::{TunnelRefusal, serve_upgraded};
+use macula_gateway_core::connection::Connection;
+use macula_gateway_core::metrics::Protocol;
+use macula_gateway_core::websocket::{Handshake, LINK_MESSAGE_BYTES_MAX, message_bytes_max};
 use macula_http::input::Query;
 use macula_http::{ConnectionInfo, ErrorCode, Failure};
 use schemars::JsonSchema;
@@ -33,10 +36,7 @@ use self::output::Framing;
 use super::request::{Credentials, Request, sign_in};
 use super::routes::UpgradeResponse;
 use super::upgraded::{Upgraded, Upgrades};
-use crate::connection::Connection;
-use crate::metrics::Protocol;
-use crate::websocket::{Handshake, LINK_MESSAGE_BYTES_MAX, message_bytes_max};
-use crate::{links, mqtt};
+use crate::mqtt;
 
 /// Parameters of `GET /v1/socket`.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -86,7 +86,7 @@ pub(super) async fn open_link(mut request: Request) -> Result<UpgradeResponse, F
     let hub = request.hub.clone();
     let headers = &request.head.headers;
     let client = sign_in(&hub, &line, &Credentials::of(headers)?, Protocol::WebSocket).await?;
-    let serve = move |socket, progress| upgraded.run(links::accept(hub, client, socket, progress));
+    let serve = move |socket, progress| upgraded.run(macula_links::accept(hub, client, socket, progress));
     Ok(UpgradeResponse(upgrade.on_upgrade(LINK_MESSAGE_BYTES_MAX, serve)))
 }
 

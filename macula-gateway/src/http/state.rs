@@ -3,6 +3,8 @@
 use axum::Json;
 use bytes::Bytes;
 use macula::authorization::Right;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Hub;
 use macula_http::answer::{Document, Replicated, json};
 use macula_http::input::{Path, Query};
 use macula_http::state::{self, StateChanged, StateLocation, StateObject, StateUpdate};
@@ -12,8 +14,6 @@ use serde::Deserialize;
 
 use super::content::Content;
 use super::request::Request;
-use crate::client::Client;
-use crate::hub::Hub;
 
 /// The operation to apply with the request body.
 #[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]

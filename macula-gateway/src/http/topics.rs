@@ -8,6 +8,10 @@ use macula::Name;
 use macula::authorization::Right;
 use macula::pubsub::spelling::{Spelling, canonical, readable};
 use macula::pubsub::{Pattern, Payload, RetainedMessage, Turn};
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::message::is_shown;
+use macula_gateway_core::publish::{Outgoing, Reached};
 use macula_http::answer::{Answer, Document, Events, JsonBody, Replicated, json, line};
 use macula_http::input::{Path, Query};
 use macula_http::messaging::{check_lifetime, name};
@@ -21,11 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::content::{Content, JsonPayload};
 use super::events::{self, Subscribe};
 use super::request::{Request, pattern};
-use crate::client::Client;
-use crate::hub::Hub;
-use crate::message::is_shown;
 use crate::mqtt::is_reserved;
-use crate::publish::{Outgoing, Reached};
 
 /// Options for publishing a message.
 #[derive(Debug, Default, Deserialize, JsonSchema)]

@@ -4,12 +4,11 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use macula_gateway_core::progress::observe;
 use macula_http::Stream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
-
-use crate::progress::observe;
 
 /// Maximum number of bytes read before authentication. WebSocket messages are buffered in memory until
 /// complete.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use macula::config::ListenerKind;
+use macula_gateway_core::connection::Connection;
+use macula_gateway_core::hub::Hub;
 
-use crate::connection::Connection;
-use crate::hub::Hub;
 use crate::{http, mqtt};
 
 pub(super) const fn speaks_http(kind: ListenerKind) -> bool {

@@ -12,6 +12,8 @@ use macula::config::tls_files::{self, ClientAuthorities, TlsFileError};
 use macula::config::{GatewaySection, ListenerSetting};
 use macula::data_dir::file::is_pipe;
 use macula::gateway::GatewayListener;
+use macula_gateway_core::connection::Connection;
+use macula_gateway_core::hub::Hub;
 use macula_http::{Certificates, ConnectionLimits, DeviceSettings, PlaintextPolicy, Port, Tls};
 use macula_proto::erase::boxed;
 use macula_proto::report;
@@ -22,9 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::kind;
 use crate::GatewayError;
-use crate::connection::Connection;
-use crate::hub::Hub;
-use crate::links;
 
 /// Interval between checks for changed configuration, users and certificates.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -114,7 +113,7 @@ impl Ports {
             self.adjust(wanted).await?;
         }
         // Errors in the links file are logged and reported by the health check.
-        let _ = links::refresh(&self.hub);
+        let _ = macula_links::refresh(&self.hub);
         Ok(())
     }
 
@@ -161,7 +160,7 @@ impl Ports {
         let known = std::mem::replace(&mut *self.troubles.lock(), now);
         let is_new = |error: &&GatewayError| !known.iter().any(|(known, _)| *known == error.to_string());
         let new = troubles.iter().find(is_new).map_or(Ok(()), |error| Err(error.to_string()));
-        new.and(links::refresh(&self.hub))
+        new.and(macula_links::refresh(&self.hub))
     }
 
     fn report(&self, (error, mend): &(String, String)) {

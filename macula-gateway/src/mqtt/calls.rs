@@ -9,16 +9,15 @@ use bytes::Bytes;
 use macula::authorization::Right;
 use macula::pubsub::Payload;
 use macula::{CallRequest, Error, HandlerError, Name, Reply};
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::offers::{IncomingCall, Offer, OfferError, PROCEDURES_MAX};
+use macula_gateway_core::properties::{CORRELATION_DATA, RESPONSE_TOPIC, is_special};
 use macula_mqtt::codec::Reason;
 use macula_mqtt::topics;
 use macula_proto::erase::boxed;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-
-use super::payload::{CORRELATION_DATA, RESPONSE_TOPIC, is_special};
-use crate::client::Client;
-use crate::hub::Hub;
-use crate::offers::{IncomingCall, Offer, OfferError, PROCEDURES_MAX};
 
 /// Maximum number of pending calls per client in each direction.
 const CALLS_MAX: usize = 64;

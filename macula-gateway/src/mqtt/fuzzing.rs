@@ -6,6 +6,8 @@ use std::task::{Context, Waker};
 use bytes::BytesMut;
 use macula::NodeId;
 use macula::pubsub::Pattern;
+use macula_gateway_core::delivery::Delivery;
+use macula_gateway_core::message::{Origin, Routed};
 use macula_mqtt::QoS;
 use macula_mqtt::codec::client::BrokerPacket;
 use macula_mqtt::codec::{
@@ -15,9 +17,7 @@ use macula_mqtt::topics;
 use tokio::time::Instant;
 
 use super::machine::{ConnectOptions, Destination, Machine, Message, Request};
-use crate::delivery::Delivery;
 use crate::fuzzing::Decoders;
-use crate::message::{Origin, Routed};
 
 /// Kept small so that the fuzzer reaches the oversized-packet paths.
 const PACKET_BYTES_MAX: usize = 300;

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use crate::lazy_box::LazyBox;
+use macula_gateway_core::lazy_box::LazyBox;
 
 type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 

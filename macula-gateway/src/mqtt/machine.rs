@@ -24,14 +24,13 @@ pub(crate) use open::ConnectOptions;
 pub(crate) use publish::{Destination, Message, Publishing, Refused, is_reserved};
 pub(crate) use subscribe::{SubscribeTarget, Subscriptions, Unsubscription};
 
+use macula_gateway_core::delivery::{Delivery, packet_of};
+use macula_gateway_core::properties;
 use macula_mqtt::QoS;
 use macula_mqtt::codec;
 use macula_mqtt::codec::{
     Acknowledgement, Answer, Connect, Disconnect, Fault, Frame, Incoming, Outbox, Reason, Version,
 };
-
-use super::payload;
-use crate::delivery::{Delivery, packet_of};
 
 /// Receive Maximum announced to MQTT 5 clients. Matches mosquitto's default.
 ///
@@ -219,11 +218,11 @@ impl Machine {
     /// Size.
     pub(crate) fn deliver(&mut self, delivery: &Delivery, unix: u64, out: &mut Outbox) -> bool {
         let message = &delivery.message;
-        let expires = payload::expires(&message.payload);
+        let expires = properties::expires(&message.payload);
         if expires.is_some_and(|expires| expires < unix) {
             return false;
         }
-        let (topic, properties) = payload::head(message, self.version);
+        let (topic, properties) = properties::head(message, self.version);
         let (topic, topic_alias) = self.aliases.shorten(&message.topic, topic);
         let state = match delivery.quality {
             QoS::AtMostOnce => None,

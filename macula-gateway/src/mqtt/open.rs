@@ -2,6 +2,14 @@
 
 use std::sync::Arc;
 
+use macula_gateway_core::client::Client;
+use macula_gateway_core::client_log::Claimed;
+use macula_gateway_core::connection::Peer;
+use macula_gateway_core::delivery::SessionName;
+use macula_gateway_core::error::SignInError;
+use macula_gateway_core::hub::{Hub, Login};
+use macula_gateway_core::metrics::Protocol;
+use macula_gateway_core::session::{AttachError, Promise, SessionOptions};
 use macula_mqtt::codec::{Accepted, Connect, Fault, Frame, Reason, Version};
 use tokio::time::Instant;
 
@@ -9,14 +17,6 @@ use super::CloseReason;
 use super::machine::{ConnectOptions, Machine, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAXIMUM};
 use super::serve::ClientConnection;
 use super::transport::Transport;
-use crate::client::Client;
-use crate::client_log::Claimed;
-use crate::connection::Peer;
-use crate::delivery::SessionName;
-use crate::error::SignInError;
-use crate::hub::{Hub, Login};
-use crate::metrics::Protocol;
-use crate::session::{AttachError, Promise, SessionOptions};
 
 /// The packet type of CONNECT.
 const CONNECT: u8 = 1;

@@ -12,6 +12,17 @@ use std::time::Duration;
 
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::{MESSAGE_ID, Turn};
+use macula_gateway_core::client::Client;
+use macula_gateway_core::client::throttle::Throttle;
+use macula_gateway_core::clock;
+use macula_gateway_core::delivery::{Delivery, RetainedWanted, Subscription};
+use macula_gateway_core::error::is_forbidden;
+use macula_gateway_core::exchanges::{Begun, Exchange};
+use macula_gateway_core::hash::hash;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::message::{Origin, Routed};
+use macula_gateway_core::publish::{Outgoing, PublishFailure};
+use macula_gateway_core::session::{Attached, Next, Session, SubscribeError};
 use macula_mqtt::QoS;
 use macula_mqtt::codec::{Fault, Frame, Reason, Version};
 use tokio::task::coop::consume_budget;
@@ -26,17 +37,6 @@ use super::machine::{
 };
 use super::statistics::{self, Updates};
 use super::transport::{PACKET_OVERHEAD_BYTES, Transport};
-use crate::client::Client;
-use crate::client::throttle::Throttle;
-use crate::clock;
-use crate::delivery::{Delivery, RetainedWanted, Subscription};
-use crate::error::is_forbidden;
-use crate::exchanges::{Begun, Exchange};
-use crate::hash::hash;
-use crate::hub::Hub;
-use crate::message::{Origin, Routed};
-use crate::publish::{Outgoing, PublishFailure};
-use crate::session::{Attached, Next, Session, SubscribeError};
 
 /// Maximum number of a client's messages being published concurrently. Reading pauses at this limit.
 const WORK_MAX: usize = 64;

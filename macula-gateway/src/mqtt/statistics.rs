@@ -18,12 +18,11 @@ use tokio::time::{Instant, Sleep, sleep};
 
 pub(crate) use sample::Statistics;
 
+use macula_gateway_core::client::Client;
+use macula_gateway_core::delivery::{Delivery, Subscription};
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::message::{Origin, Routed};
 use macula_mqtt::QoS;
-
-use crate::client::Client;
-use crate::delivery::{Delivery, Subscription};
-use crate::hub::Hub;
-use crate::message::{Origin, Routed};
 
 /// Interval between updates. Matches mosquitto's default.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -7,12 +7,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use macula_gateway_core::progress::Progress;
 use macula_http::Stream;
 use macula_mqtt::codec::{Fault, Frame, Framer, Outbox};
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
-
-use crate::progress::Progress;
 
 /// Room for the topic and properties. A packet is truncated if it exceeds the largest payload by more than this.
 pub(super) const PACKET_OVERHEAD_BYTES: usize = 256 * 1024;

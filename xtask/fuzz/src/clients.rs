@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderValue, Request};
-use macula_gateway::fuzzing::Decoders;
+use macula_gateway::fuzzing::{CoreDecoders, Decoders, LinkDecoders};
 use macula_http::state::{ChangeState, StateLocation};
 use macula_http::{JSON, Payload, Received, headers};
 
@@ -44,13 +44,13 @@ pub(crate) const TARGETS: &[Target] = &[
             ])
         },
     ),
-    Target::new("link-frames", Decoders::link_frame, || {
+    Target::new("link-frames", LinkDecoders::link_frame, || {
         vec![
             b"\x0a\x05\x08\x01\x22\x01#\x12\x0e\x08\x01\x12\x01a\x2a\x07\x0a\x01k\x12\x02a1\x1a\x01\x01"
                 .to_vec(),
         ]
     }),
-    Target::new("session-notes", Decoders::session_request, || {
+    Target::new("session-notes", CoreDecoders::session_request, || {
         texts(&[
             &format!(r#"{{"Notes":[{{"Session":{SESSION}}}]}}"#),
             r#"{"Notes":[{"Seen":{"of":{"user":"a","id":"b"},"packet":1,"may_come_again":true}}]}"#,
@@ -59,7 +59,7 @@ pub(crate) const TARGETS: &[Target] = &[
             r#"{"Homes":[[{"user":"a","id":"b"},1]]}"#,
         ])
     }),
-    Target::new("session-snapshots", Decoders::session_snapshot, snapshots),
+    Target::new("session-snapshots", CoreDecoders::session_snapshot, snapshots),
 ];
 
 const SESSION: &str = r#"{"user":"a","id":"b","expires_after_secs":1,"subscriptions":[{"pattern":"c.#","quality":1}],

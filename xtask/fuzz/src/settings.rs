@@ -5,7 +5,7 @@ use macula::bootstrap::Seed;
 use macula::config::{Config, KEYS, RawConfig, Tag, Value, decoded};
 use macula::pubsub::Pattern;
 use macula::{Name, Realm};
-use macula_gateway::fuzzing::Decoders;
+use macula_gateway::fuzzing::{CoreDecoders, LinkDecoders};
 use macula_proto::spelling::push_level;
 
 use crate::Target;
@@ -37,12 +37,12 @@ pub(crate) const TARGETS: &[Target] = &[
     ),
     Target::new(
         "users-file",
-        |input| as_text(input, Decoders::users_file),
+        |input| as_text(input, CoreDecoders::users_file),
         || texts(&[&format!("# users\nanna:$7$101$c2FsdA==${0}==\nbo:$6$c2FsdA==${0}==", "A".repeat(86))]),
     ),
     Target::new(
         "password-hashes",
-        |input| as_text(input, Decoders::password_hash),
+        |input| as_text(input, CoreDecoders::password_hash),
         || {
             let hash = "A".repeat(86);
             texts(&[
@@ -54,12 +54,12 @@ pub(crate) const TARGETS: &[Target] = &[
     ),
     Target::new(
         "bridge-mappings",
-        |input| as_text(input, Decoders::bridge_mapping),
+        |input| as_text(input, LinkDecoders::bridge_mapping),
         || texts(&["+/state/#\nhome/\nhouse 1/\nhome/Küche/state", "\nalarm\nsiren\nalarm", "#\n\n$a/\nb"]),
     ),
     Target::new(
         "links-file",
-        |input| as_text(input, Decoders::links_file),
+        |input| as_text(input, LinkDecoders::links_file),
         || {
             texts(&[
                 "[a]\nurl = 'http://[::1]:80/'\nsend = ['a.#']\nreceive = 'b.*'\nprefix = 'c'\nprefix_there = 'd'",

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::Release;
-use super::inline::inline;
+use super::inline::{inline, prepare};
 use crate::command::{cargo, output, watch};
 
 /// The libraries of the first release.
@@ -38,7 +38,8 @@ const PLUGIN_RELEASE_LIBRARIES: [&str; 6] = [
 ];
 
 /// The libraries that no release had. The older ones re-export their items.
-const UNRELEASED_LIBRARIES: [&str; 3] = ["macula-storage", "macula-consensus", "macula-state"];
+const UNRELEASED_LIBRARIES: [&str; 5] =
+    ["macula-storage", "macula-consensus", "macula-state", "macula-gateway-core", "macula-links"];
 
 /// The rustdoc flags that `cargo semver-checks` needs. They require `RUSTC_BOOTSTRAP` on a stable toolchain.
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";
@@ -174,7 +175,8 @@ fn inline_dependencies(folder: &Path, libraries: &[&str]) -> std::io::Result<()>
     for library in libraries {
         let name = library.replace('-', "_");
         let file = folder.join(format!("{name}.json"));
-        let json: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+        let mut json: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+        prepare(&mut json);
         crates.push((name, file, json));
     }
     for (_, file, json) in &crates {

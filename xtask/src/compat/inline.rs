@@ -3,18 +3,70 @@
 //! `cargo semver-checks` does not follow re-exports into other crates. It would report an item that moved to a lower
 //! crate as removed, and would never check what the facade re-exports. After merging, these items look local.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value, json};
 
 /// Keys under which rustdoc stores an item id or a list of ids.
 const ID_KEYS: [&str; 7] = ["id", "items", "impls", "implementations", "fields", "variants", "tuple"];
 
+/// Prepares a library for [`inline`], on either side.
+pub(super) fn prepare(library: &mut Value) {
+    remove_blanket_impls(library);
+    detach_supertraits(library);
+}
+
+/// Removes the copies of blanket impls that rustdoc makes for each type. They are most of the file, and no lint reads them.
+fn remove_blanket_impls(library: &mut Value) {
+    let is_copy = |item: &Value| !item["inner"]["impl"]["blanket_impl"].is_null();
+    let copies: HashSet<u64> =
+        entries(&library["index"]).filter(|(_, item)| is_copy(item)).map(|(id, _)| id).collect();
+    let Some(index) = library["index"].as_object_mut() else { return };
+    index.retain(|_, item| !is_copy(item));
+    for kind in
+        index.values_mut().filter_map(|item| item.get_mut("inner")?.as_object_mut()).flat_map(Map::values_mut)
+    {
+        for key in ["impls", "implementations"] {
+            if let Some(Value::Array(ids)) = kind.get_mut(key) {
+                ids.retain(|id| !id.as_u64().is_some_and(|id| copies.contains(&id)));
+            }
+        }
+    }
+}
+
+/// Keeps supertraits from other crates external. An inlined one that the library does not re-export would make its
+/// subtraits look sealed, and a new method of a sealed trait is not reported.
+fn detach_supertraits(library: &mut Value) {
+    let local: HashSet<u64> = entries(&library["index"]).map(|(id, _)| id).collect();
+    let offset = next_id(library);
+    let mut detached = Vec::new();
+    for item in library["index"].as_object_mut().into_iter().flat_map(Map::values_mut) {
+        let bounds = item.pointer_mut("/inner/trait/bounds").and_then(Value::as_array_mut);
+        for id in bounds.into_iter().flatten().filter_map(|bound| bound.pointer_mut("/trait_bound/trait/id"))
+        {
+            if let Some(external) = id.as_u64().filter(|id| !local.contains(id)) {
+                *id = (external + offset).into();
+                detached.push(external);
+            }
+        }
+    }
+    for id in detached {
+        let mut summary = library["paths"][id.to_string()].clone();
+        if let Some(path) = summary["path"].as_array_mut() {
+            path.insert(0, "external".into());
+            library["paths"][(id + offset).to_string()] = summary;
+        }
+    }
+}
+
+fn next_id(library: &Value) -> u64 {
+    1 + entries(&library["paths"]).chain(entries(&library["index"])).map(|(id, _)| id).max().unwrap_or(0)
+}
+
 /// Adds all items of `dependency` to `library` as local items.
 pub(super) fn inline(library: &mut Value, dependency: &Value) {
     let by_path: HashMap<_, _> = entries(&library["paths"]).map(|(id, summary)| (key(summary), id)).collect();
-    let ids_in_use = entries(&library["paths"]).chain(entries(&library["index"]));
-    let offset = 1 + ids_in_use.map(|(id, _)| id).max().unwrap_or(0);
+    let offset = next_id(library);
     // An item that the library already refers to keeps the library's id, so that re-exports resolve to it.
     let shared: HashMap<u64, u64> = entries(&dependency["paths"])
         .filter_map(|(id, summary)| Some((id, *by_path.get(&key(summary))?)))
@@ -80,6 +132,29 @@ fn renumber(value: &mut Value, holds_ids: bool, new_id: &impl Fn(u64) -> u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn supertrait_of_another_crate_stays_external() {
+        let summary =
+            |crate_id: u64| json!({ "crate_id": crate_id, "path": ["lower", "Base"], "kind": "trait" });
+        let bounds = json!([{ "trait_bound": { "trait": { "id": 2 } } }]);
+        let mut library = json!({
+            "index": {
+                "1": { "id": 1, "crate_id": 0, "inner": { "trait": { "bounds": bounds, "implementations": [3] } } },
+                "3": { "id": 3, "crate_id": 0, "inner": { "impl": { "blanket_impl": { "generic": "T" } } } },
+            },
+            "paths": { "2": summary(5) },
+        });
+        prepare(&mut library);
+        inline(
+            &mut library,
+            &json!({ "index": { "7": { "id": 7, "crate_id": 0 } }, "paths": { "7": summary(0) } }),
+        );
+
+        let subtrait = &library["index"]["1"]["inner"]["trait"];
+        assert!(library["index"][subtrait["bounds"][0]["trait_bound"]["trait"]["id"].to_string()].is_null());
+        assert_eq!(subtrait["implementations"], json!([]));
+    }
 
     #[test]
     fn reexport_resolves_to_the_inlined_item() {

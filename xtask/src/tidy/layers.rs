@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 31] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 33] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -39,19 +39,40 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 31] = [
     ("macula", 7, None),
     ("macula-http", 8, Some(&["macula-proto", "macula"])),
     ("macula-console", 9, Some(&["macula-proto", "macula", "macula-http"])),
-    ("macula-gateway", 9, Some(&["macula-proto", "macula-storage", "macula-mqtt", "macula", "macula-http"])),
+    (
+        "macula-gateway-core",
+        9,
+        Some(&["macula-proto", "macula-storage", "macula-mqtt", "macula", "macula-http"]),
+    ),
+    (
+        "macula-links",
+        10,
+        Some(&["macula-proto", "macula-mqtt", "macula", "macula-http", "macula-gateway-core"]),
+    ),
+    (
+        "macula-gateway",
+        11,
+        Some(&[
+            "macula-proto",
+            "macula-mqtt",
+            "macula",
+            "macula-http",
+            "macula-gateway-core",
+            "macula-links",
+        ]),
+    ),
     ("macula-plugin", 9, Some(&["macula-proto", "macula"])),
     (
         "macula-ctl",
-        10,
+        12,
         Some(&["macula-proto", "macula", "macula-console", "macula-gateway", "macula-plugin"]),
     ),
-    ("macula-sim", 10, None),
-    ("macula-bench", 10, None),
-    ("macula-torture", 10, None),
-    ("macula-fuzz", 10, None),
-    ("macula-features-all", 11, None),
-    ("xtask", 11, Some(&["macula-testkit"])),
+    ("macula-sim", 12, None),
+    ("macula-bench", 12, None),
+    ("macula-torture", 12, None),
+    ("macula-fuzz", 12, None),
+    ("macula-features-all", 13, None),
+    ("xtask", 13, Some(&["macula-testkit"])),
 ];
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
@@ -85,8 +106,8 @@ const FACADE: [&str; 26] = [
     "deprecated",
 ];
 
-/// The modules of `macula-gateway/src`, in the form of [`FACADE`].
-const GATEWAY: [&str; 33] = [
+/// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
+const GATEWAY_CORE: [&str; 27] = [
     "clock",
     "lazy_box",
     "hash",
@@ -107,23 +128,24 @@ const GATEWAY: [&str; 33] = [
     "message",
     "delivery",
     "publish",
+    "properties",
     "store",
     "router",
     "session",
+    "failures",
     "hub",
     "client_admin",
-    "mqtt",
-    "links",
-    "http",
-    "listen",
-    "control",
-    "check",
-    "gateway",
-    "testing",
 ];
 
+/// The modules of `macula-gateway/src`.
+const GATEWAY: [&str; 8] = ["fuzzing", "mqtt", "http", "listen", "control", "check", "gateway", "testing"];
+
 /// The source directories whose modules are ordered.
-const ORDERED: [(&str, &[&str]); 2] = [("macula/src/", &FACADE), ("macula-gateway/src/", &GATEWAY)];
+const ORDERED: [(&str, &[&str]); 3] = [
+    ("macula/src/", &FACADE),
+    ("macula-gateway-core/src/", &GATEWAY_CORE),
+    ("macula-gateway/src/", &GATEWAY),
+];
 
 pub(crate) fn check(packages: &[Package]) -> Vec<Finding> {
     let root = workspace_root();
@@ -232,7 +254,7 @@ mod tests {
         assert_eq!(count("node/core.rs", "use crate::mesh::Ticket;\n/// See [`crate::mesh`]."), 1);
         assert_eq!(count("error.rs", "mod tests {\n    use crate::Node;"), 0);
         assert_eq!(count("unlisted.rs", ""), 1);
-        assert_eq!(check_module("macula-gateway/src/store.rs", "use crate::session::Session;").len(), 1);
+        assert_eq!(check_module("macula-gateway-core/src/store.rs", "use crate::session::Session;").len(), 1);
     }
 
     #[test]

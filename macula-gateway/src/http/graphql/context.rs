@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Hub;
 use macula_http::Failure;
 use macula_proto::erase::Opaque;
 
 use super::budget::Budget;
 use super::errors::ResolverError;
 use super::schema::Reads;
-use crate::client::Client;
-use crate::hub::Hub;
 
 /// The authenticated client for which an operation runs.
 #[derive(Clone)]

@@ -5,11 +5,11 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Service;
 use parking_lot::Mutex;
 
-use crate::client::Client;
 use crate::http::consumer::Window;
-use crate::hub::Service;
 
 /// The windows of the GraphQL consumers on this gateway.
 #[derive(Default)]

@@ -6,11 +6,10 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::Bytes;
 use futures_util::{Sink, Stream};
+use macula_gateway_core::progress::Progress;
+use macula_gateway_core::websocket::WebSocket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::Message;
-
-use crate::progress::Progress;
-use crate::websocket::WebSocket;
 
 /// Maximum size of an outgoing message.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;

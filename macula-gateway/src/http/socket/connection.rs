@@ -7,6 +7,15 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use futures_util::stream::SplitStream;
 use futures_util::{SinkExt as _, StreamExt as _};
+use macula_gateway_core::client::Client;
+use macula_gateway_core::client::throttle::Throttle;
+use macula_gateway_core::error::Revocation;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::metrics::Protocol;
+use macula_gateway_core::offers::IncomingCall;
+use macula_gateway_core::progress::Progress;
+use macula_gateway_core::session::Promise;
+use macula_gateway_core::websocket::WebSocket;
 use macula_http::answer::millis;
 use macula_http::{ConnectionInfo, ErrorCode, Failure, SHUTDOWN_GRACE, whole};
 use serde::{Deserialize, Serialize};
@@ -22,18 +31,9 @@ use super::command::Command;
 use super::output::{Framing, Output, Sink};
 use super::requests::Requests;
 use super::writer::{Responses, answer, write};
-use crate::client::Client;
-use crate::client::throttle::Throttle;
-use crate::error::Revocation;
 use crate::http::request::{Credentials, sign_in};
 use crate::http::session::{self, ResumePoint, SESSION_EXPIRY, Session};
 use crate::http::upgraded::Allowance;
-use crate::hub::Hub;
-use crate::metrics::Protocol;
-use crate::offers::IncomingCall;
-use crate::progress::Progress;
-use crate::session::Promise;
-use crate::websocket::WebSocket;
 
 /// Time allowed for the client to send `hello`.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
@@ -240,7 +240,7 @@ async fn hello(
         resumed: session.is_resumed,
         stays_ms: millis(SESSION_EXPIRY),
         call_timeout_ms: millis(hub.node.operator().config().rpc.default_timeout),
-        message_bytes_max: crate::websocket::message_bytes_max(&hub.node),
+        message_bytes_max: macula_gateway_core::websocket::message_bytes_max(&hub.node),
         lost_total: session.attached.dropped(),
     };
     let missed = session.attached.last_taken().saturating_sub(after);

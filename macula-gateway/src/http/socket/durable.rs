@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use macula::pubsub::Pattern;
 use macula::pubsub::spelling::Spelling;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Hub;
 use macula_http::{ErrorCode, Failure, whole};
 use macula_proto::erase::boxed;
 use serde::{Deserialize, Serialize};
@@ -13,11 +15,9 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 
 use super::writer::Responses;
-use crate::client::Client;
 use crate::http::consumer::{Consumed, Consumer, Window};
 use crate::http::durable::DurableMessage;
 use crate::http::request::pattern;
-use crate::hub::Hub;
 
 /// Maximum number of durable subscriptions that one connection consumes at once.
 const CONSUMERS_MAX: usize = 64;

@@ -10,6 +10,12 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use futures_util::StreamExt as _;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::client::throttle::Throttle;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::metrics::Protocol;
+use macula_gateway_core::progress::Progress;
+use macula_gateway_core::websocket::WebSocket;
 use macula_http::{ConnectionInfo, ErrorCode, Failure};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -21,15 +27,9 @@ use self::operations::Operations;
 use self::outbox::{Outbox, Queued};
 use super::connection::{CloseReason, Reader, close};
 use super::output::{Framing, Output};
-use crate::client::Client;
-use crate::client::throttle::Throttle;
 use crate::http::graphql::{Caller, Errors, Operation, Params};
 use crate::http::request::{Credentials, sign_in};
 use crate::http::upgraded::Allowance;
-use crate::hub::Hub;
-use crate::metrics::Protocol;
-use crate::progress::Progress;
-use crate::websocket::WebSocket;
 
 pub(super) const SUBPROTOCOL: &str = "graphql-transport-ws";
 

@@ -8,11 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::SinkExt as _;
 use futures_util::stream::SplitSink;
+use macula_gateway_core::websocket::WebSocket;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{Error, Message};
-
-use crate::websocket::WebSocket;
 
 /// Maximum size of one part of a message, and the number of bytes between interleaved pings.
 const PART_BYTES: usize = 32 * 1024;

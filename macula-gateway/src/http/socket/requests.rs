@@ -7,6 +7,11 @@ use std::task::Poll;
 
 use futures_util::future::BoxFuture;
 use macula::HandlerError;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::delivery::{RetainedWanted, Subscription};
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::offers::IncomingCall;
+use macula_gateway_core::session::Attached;
 use macula_http::messaging::name;
 use macula_http::{ErrorCode, Failure, whole};
 use macula_proto::erase::boxed;
@@ -19,16 +24,11 @@ use super::command::Command;
 use super::durable::Consumers;
 use super::served::{ServedProcedures, reply};
 use super::writer::Responses;
-use crate::client::Client;
-use crate::delivery::{RetainedWanted, Subscription};
 use crate::http::content::JsonPayload;
 use crate::http::request::pattern;
 use crate::http::session::subscription;
 use crate::http::topics::PublishResult;
 use crate::http::{procedures, topics};
-use crate::hub::Hub;
-use crate::offers::IncomingCall;
-use crate::session::Attached;
 
 /// Maximum number of requests and incoming calls in flight per client. Further ones are refused.
 const IN_FLIGHT_MAX: usize = 256;

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use macula::pubsub::Payload;
 use macula::{HandlerError, Name, Reply};
+use macula_gateway_core::client::Client;
+use macula_gateway_core::hub::Hub;
+use macula_gateway_core::offers::{IncomingCall, Offer, PROCEDURES_MAX};
 use macula_http::answer::millis;
 use macula_http::messaging::text_headers;
 use macula_http::{ErrorCode, Failure};
@@ -14,10 +17,7 @@ use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 
 use super::writer::Responses;
-use crate::client::Client;
 use crate::http::content::JsonPayload;
-use crate::hub::Hub;
-use crate::offers::{IncomingCall, Offer, PROCEDURES_MAX};
 
 /// The result of a call.
 pub(super) type Outcome = Result<Reply, HandlerError>;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use macula::pubsub::spelling::Spelling;
+use macula_gateway_core::client::Client;
+use macula_gateway_core::session::{Attached, Withdrawn};
 use macula_http::{ErrorCode, ErrorInfo, Failure};
 use serde::Serialize;
 use serde_json::json;
@@ -11,9 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::connection::CloseReason;
 use super::output::Output;
-use crate::client::Client;
 use crate::http::message::on_socket;
-use crate::session::{Attached, Withdrawn};
 
 /// Capacity of the response queue. Senders wait while it is full.
 const ANSWERS_MAX: usize = 64;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use macula::Name;
+use macula_gateway_core::lazy_box::LazyBox;
 use macula_mqtt::codec::{Fault, Reason};
 
 use super::TOPIC_ALIAS_MAXIMUM;
-use crate::lazy_box::LazyBox;
 
 /// Maximum number of aliases that the gateway assigns, regardless of the client's Topic Alias Maximum.
 const OUTBOUND_MAX: u16 = 64;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::pubsub::Turn;
+use macula_gateway_core::properties::without_expiry;
+use macula_gateway_core::publish::{self, Outgoing};
 use macula_mqtt::codec::{Connect, Fault, Reason, Version, Will};
 use macula_mqtt::topics::{TopicError, is_portable};
 
 use super::publish::{Destination, destination};
-use crate::mqtt::payload::without_expiry;
-use crate::publish::{self, Outgoing};
 
 /// Maximum number of unacknowledged QoS 1 and 2 deliveries, regardless of the client's Receive Maximum.
 const IN_FLIGHT_MAX: u16 = 64;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use macula::Name;
 use macula::pubsub::Payload;
+use macula_gateway_core::properties::payload;
 use macula_mqtt::QoS;
 use macula_mqtt::codec::{Fault, Publish, Reason};
 use macula_mqtt::topics::{self, TopicError};
 
 use super::Machine;
-use crate::mqtt::payload::payload;
 
 /// An incoming PUBLISH and the data needed to acknowledge it.
 #[derive(Debug)]

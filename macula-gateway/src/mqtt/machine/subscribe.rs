@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use macula::Name;
 use macula::pubsub::Pattern;
+use macula_gateway_core::delivery::{RetainedWanted, Subscription};
 use macula_mqtt::QoS;
 use macula_mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, SubscriptionRequest, Version};
 use macula_mqtt::topics::{self, TopicError};
 
 use super::Machine;
-use crate::delivery::{RetainedWanted, Subscription};
 
 /// The subscriptions of one SUBSCRIBE, in packet order.
 #[derive(Debug)]

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 use macula::NodeId;
 use macula::pubsub::Payload;
+use macula_gateway_core::message::{Origin, Routed};
 use macula_mqtt::codec::Framer;
 use tokio::time::Instant;
 
 use super::*;
-use crate::message::{Origin, Routed};
 
 /// Unix time in seconds.
 const NOW: u64 = 1_800_000_000;

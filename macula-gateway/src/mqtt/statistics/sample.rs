@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula::Name;
+use macula_gateway_core::hub::{Hub, Service};
+use macula_gateway_core::metrics::Protocol;
 use macula_mqtt::topics;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::hub::{Hub, Service};
-use crate::metrics::Protocol;
 
 /// How long a sample is shared between subscribers. Taking one visits every session.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(1);

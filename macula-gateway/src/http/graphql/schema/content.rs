@@ -7,12 +7,12 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use juniper::{GraphQLInputObject, graphql_object};
 use macula::pubsub::{Headers, Payload};
+use macula_gateway_core::message::is_shown;
 use macula_http::messaging::text_headers;
 use macula_http::{Encoding, Failure, written_json};
 
 use crate::http::graphql::context::Context;
 use crate::http::graphql::scalars::{Json, Scalar, int};
-use crate::message::is_shown;
 
 /// A payload to send. Set at most one of `text`, `json` and `base64`. With none, the payload is empty.
 #[derive(GraphQLInputObject)]

@@ -10,6 +10,8 @@ use macula::authorization::Right;
 use macula::pubsub::Pattern;
 use macula::pubsub::spelling::Spelling;
 use macula::state::Shared;
+use macula_gateway_core::delivery::RetainedWanted;
+use macula_gateway_core::session::{Attached, Promise};
 use macula_http::{ErrorCode, Failure};
 use macula_proto::erase::BoxFuture;
 use tokio::task::coop::consume_budget;
@@ -17,7 +19,6 @@ use tokio::task::coop::consume_budget;
 use super::message::{Delivery, DurableDelivery, Message};
 use super::state::{Lookup, Snapshot, State, StateKind};
 use super::unsigned;
-use crate::delivery::RetainedWanted;
 use crate::http::DurableWindows;
 use crate::http::consumer::{Consumed, Consumer, Window};
 use crate::http::graphql::context::{Caller, Context};
@@ -26,7 +27,6 @@ use crate::http::graphql::scalars::{Long, Scalar};
 use crate::http::request::pattern;
 use crate::http::session::{self, subscription};
 use crate::http::state::location;
-use crate::session::{Attached, Promise};
 
 pub(in crate::http::graphql) struct Subscription;
 

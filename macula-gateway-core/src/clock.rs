@@ -1,0 +1,40 @@
+//! The gateway's wall clock. Timers and durations use [`tokio::time`] instead.
+
+use std::time::{Duration, SystemTime};
+
+#[cfg(feature = "testing")]
+thread_local! {
+    /// The readings of both clocks when this thread began to simulate time.
+    static START: std::cell::OnceCell<(SystemTime, tokio::time::Instant)> = const { std::cell::OnceCell::new() };
+}
+
+/// Makes this thread's wall clock advance with tokio's clock.
+#[cfg(feature = "testing")]
+pub fn simulate() {
+    START.with(|start| _ = start.set((SystemTime::now(), tokio::time::Instant::now())));
+}
+
+/// Returns the wall-clock time according to tokio's clock, if this thread [simulates](simulate) it.
+#[cfg(feature = "testing")]
+pub(crate) fn simulated_time() -> Option<SystemTime> {
+    START.with(|start| start.get().map(|(wall, instant)| *wall + instant.elapsed()))
+}
+
+/// Returns the wall-clock time. On the thread of a test mesh, it advances with tokio's clock.
+pub fn now() -> SystemTime {
+    #[cfg(feature = "testing")]
+    if let Some(now) = simulated_time() {
+        return now;
+    }
+    SystemTime::now()
+}
+
+/// Returns the time since the Unix epoch.
+pub fn unix() -> Duration {
+    now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Returns the time since the Unix epoch in milliseconds.
+pub fn unix_millis() -> u64 {
+    u64::try_from(unix().as_millis()).unwrap_or(u64::MAX)
+}

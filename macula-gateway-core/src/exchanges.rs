@@ -1,0 +1,307 @@
+//! Tracks the QoS 2 messages that a client publishes, by packet identifier. A sans-IO state machine.
+//!
+//! ```text
+//!   PUBLISH ── begin ──► in progress ── published ──► published ── end ──► identifier released
+//!      ▲                     │                                    PUBREL
+//!      └── retransmission ───┘
+//! ```
+//!
+//! A gateway can fail after publishing a message but before acknowledging it. The client then resends it, possibly
+//! to another gateway, which publishes it under the same id so that subscribers can drop the duplicate. Clients
+//! reuse packet identifiers immediately, often for the same content, so the id includes how many times the
+//! identifier has been released. Both gateways know that count, because PUBCOMP is only sent once the count is on
+//! disk and replicated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of run-length entries in [`Ends`]. Sequential packet identifiers need only two or three.
+const RUNS_MAX: usize = 1_024;
+
+/// The QoS 2 exchanges of one session.
+#[derive(Debug)]
+pub(super) struct Exchanges {
+    under_way: BTreeMap<u16, Stage>,
+    ends: Ends,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Stage {
+    is_published: bool,
+    /// Whether the current connection has sent the message.
+    is_current: bool,
+}
+
+/// The identity of one QoS 2 message from a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exchange {
+    packet: u16,
+    /// How many times the packet identifier has been released before.
+    ends: u32,
+    session: u64,
+}
+
+/// The action to take for a client's QoS 2 message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Begun {
+    /// Publish it. Its [id](Exchange::id) is the same as in any earlier attempt.
+    Publish(Exchange),
+    /// Skip it, because it was published or this connection is publishing it.
+    Known,
+}
+
+/// Run-length encoded release counts of all packet identifiers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ends {
+    /// A random number that distinguishes the session from earlier ones of the same name.
+    #[serde(default)]
+    session: u64,
+    /// Release counts, each applying from its key up to the next key. Identifiers below the first key have count 0.
+    #[serde(default)]
+    runs: BTreeMap<u16, u32>,
+}
+
+impl Exchange {
+    pub const fn packet(&self) -> u16 {
+        self.packet
+    }
+
+    /// Returns the message's id, which is the same on all gateways. `content` is a hash of topic and payload. It
+    /// distinguishes a new message from a client that has lost its state and reuses an identifier.
+    pub fn id(&self, content: u64) -> String {
+        let Self { packet, ends, session } = self;
+        format!("{session:x}-{packet}-{ends}-{content:x}")
+    }
+}
+
+impl Exchanges {
+    /// Creates the state for a new session. `session` must be random.
+    pub(super) fn new(session: u64) -> Self {
+        Self { under_way: BTreeMap::new(), ends: Ends { session, runs: BTreeMap::new() } }
+    }
+
+    /// Records that a new connection has attached.
+    pub(super) fn attach(&mut self) {
+        self.under_way.values_mut().for_each(|stage| stage.is_current = false);
+    }
+
+    /// Handles a PUBLISH, where `dup` is the DUP flag. Some clients omit the flag when resending, while others
+    /// lose their state and reuse the identifier for a new message. Subscribers tell these apart by content.
+    pub(super) fn begin(&mut self, packet: u16, dup: bool) -> Begun {
+        let found = self.under_way.get(&packet).copied();
+        let is_published = match found {
+            Some(Stage { is_current: true, .. }) => return Begun::Known,
+            Some(Stage { is_published, .. }) => is_published && dup,
+            None => false,
+        };
+        self.under_way.insert(packet, Stage { is_published, is_current: true });
+        if is_published { Begun::Known } else { Begun::Publish(self.ends.next(packet)) }
+    }
+
+    /// Marks a message as published. Returns its packet identifier, unless it was already marked or the identifier has
+    /// been reused.
+    pub(super) fn published(&mut self, exchange: &Exchange) -> Option<u16> {
+        let is_this = self.ends.of(exchange.packet) == exchange.ends;
+        let stage =
+            self.under_way.get_mut(&exchange.packet).filter(|stage| is_this && !stage.is_published)?;
+        stage.is_published = true;
+        Some(exchange.packet)
+    }
+
+    /// Releases a packet identifier, and returns the next exchange that will use it.
+    pub(super) fn end(&mut self, packet: u16) -> Exchange {
+        self.under_way.remove(&packet);
+        self.ends.count(packet);
+        self.ends.next(packet)
+    }
+
+    /// Applies the owner's note that the message with this packet identifier was published.
+    pub(super) fn apply_published(&mut self, packet: u16) {
+        self.under_way.insert(packet, Stage { is_published: true, is_current: false });
+    }
+
+    /// Applies the owner's note that a packet identifier was released.
+    pub(super) fn apply_end(&mut self, next: &Exchange) {
+        self.under_way.remove(&next.packet);
+        if next.session != self.ends.session {
+            self.ends = Ends { session: next.session, ..Ends::default() };
+        }
+        self.ends.set(next.packet, next.ends);
+    }
+
+    /// Returns the packet identifiers of published messages that the client may resend.
+    pub(super) fn seen(&self) -> impl Iterator<Item = u16> {
+        self.under_way.iter().filter(|(_, stage)| stage.is_published).map(|(packet, _)| *packet)
+    }
+
+    pub(super) const fn ends(&self) -> &Ends {
+        &self.ends
+    }
+
+    /// Restores the state from disk or from another gateway.
+    pub(super) fn restore(&mut self, seen: impl IntoIterator<Item = u16>, ends: &Ends) {
+        let stage = Stage { is_published: true, is_current: false };
+        self.under_way = seen.into_iter().map(|packet| (packet, stage)).collect();
+        self.merge_ends(ends);
+    }
+
+    /// Merges release counts. Within one session they only grow, so the highest is the latest.
+    pub(super) fn merge_ends(&mut self, ends: &Ends) {
+        if ends.session == self.ends.session {
+            self.ends.keep_highest(ends);
+        } else if ends.session != 0 {
+            self.ends = ends.clone();
+        }
+    }
+}
+
+impl Ends {
+    fn of(&self, packet: u16) -> u32 {
+        self.runs.range(..=packet).next_back().map_or(0, |(_, ends)| *ends)
+    }
+
+    fn next(&self, packet: u16) -> Exchange {
+        Exchange { packet, ends: self.of(packet), session: self.session }
+    }
+
+    fn count(&mut self, packet: u16) {
+        self.set(packet, self.of(packet).wrapping_add(1));
+    }
+
+    fn set(&mut self, packet: u16, ends: u32) {
+        let before = packet.checked_sub(1).map_or(0, |before| self.of(before));
+        let after = packet.checked_add(1).map(|after| (after, self.of(after)));
+        self.begin_run(packet, ends, before);
+        if let Some((after, of_after)) = after {
+            self.begin_run(after, of_after, ends);
+        }
+        if self.runs.len() > RUNS_MAX {
+            // Switch to unused ids. A message in flight is duplicated if the gateway fails at this moment.
+            self.session = self.session.wrapping_add(1);
+            self.runs.clear();
+        }
+    }
+
+    fn begin_run(&mut self, packet: u16, ends: u32, before: u32) {
+        if ends == before {
+            self.runs.remove(&packet);
+        } else {
+            self.runs.insert(packet, ends);
+        }
+    }
+
+    fn keep_highest(&mut self, others: &Self) {
+        let begins: BTreeSet<u16> = self.runs.keys().chain(others.runs.keys()).copied().collect();
+        let highest = |packet: u16| (packet, self.of(packet).max(others.of(packet)));
+        let mut runs: Vec<(u16, u32)> = begins.into_iter().map(highest).collect();
+        runs.dedup_by_key(|(_, ends)| *ends);
+        self.runs = runs.into_iter().collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn id(begun: Begun) -> String {
+        match begun {
+            Begun::Publish(exchange) => exchange.id(0),
+            Begun::Known => panic!("expected a new message"),
+        }
+    }
+
+    #[test]
+    fn a_retransmission_keeps_its_id_across_gateways_and_a_new_message_gets_another() {
+        let mut old = Exchanges::new(7);
+        let mut new = Exchanges::new(8);
+        new.restore([], old.ends());
+        let first = id(old.begin(1, false));
+        assert_eq!(old.begin(1, true), Begun::Known, "this connection has sent it");
+        new.attach();
+        assert_eq!(id(new.begin(1, true)), first, "the old gateway failed before replicating");
+
+        new.apply_end(&old.end(1));
+        let second = id(old.begin(1, false));
+        assert_ne!(second, first);
+        assert_eq!(id(new.begin(1, true)), second);
+        assert_ne!(id(old.begin(2, false)), second);
+        assert_ne!(id(Exchanges::new(9).begin(1, false)), first, "another session of this name");
+    }
+
+    #[test]
+    fn a_message_is_republished_only_if_it_may_be_a_new_one() {
+        let mut exchanges = Exchanges::new(7);
+        let Begun::Publish(first) = exchanges.begin(1, false) else { panic!("expected a new message") };
+        assert_eq!((exchanges.published(&first), exchanges.published(&first)), (Some(1), None));
+        exchanges.attach();
+        assert_eq!(exchanges.begin(1, true), Begun::Known);
+        exchanges.attach();
+        let Begun::Publish(second) = exchanges.begin(1, false) else {
+            panic!("a message without the DUP flag must be published")
+        };
+        assert_eq!(second.id(7), first.id(7), "it is the same");
+        assert_ne!(second.id(8), first.id(7), "the client has lost its state");
+        assert_eq!(exchanges.published(&second), Some(1));
+        assert_eq!(exchanges.seen().collect::<Vec<_>>(), [1]);
+        exchanges.end(1);
+        let Begun::Publish(third) = exchanges.begin(1, false) else { panic!("expected a new message") };
+        assert_eq!(exchanges.published(&second), None, "the identifier has been reused");
+        assert_ne!(third.id(7), second.id(7));
+    }
+
+    #[test]
+    fn merging_never_lowers_release_counts() {
+        let mut ahead = Exchanges::new(7);
+        let mut behind = Exchanges::new(7);
+        for packet in [1, 2, 3, 1] {
+            ahead.end(packet);
+        }
+        behind.end(1);
+        behind.end(9);
+        ahead.restore([5], behind.ends());
+        assert_eq!([1, 2, 3, 4, 9].map(|packet| ahead.ends.of(packet)), [2, 1, 1, 0, 1]);
+    }
+
+    proptest! {
+        #[test]
+        fn runs_match_a_counter_per_identifier(packets in proptest::collection::vec(0..12_u16, 0..200)) {
+            let mut ends = Ends::default();
+            let mut counts = [0; 13];
+            for packet in packets {
+                ends.count(packet);
+                counts[usize::from(packet)] += 1;
+                prop_assert_eq!(std::array::from_fn(|packet| ends.of(packet as u16)), counts);
+            }
+        }
+    }
+
+    #[test]
+    fn sequential_identifiers_need_few_runs() {
+        for under_way in [0, 1, 3] {
+            let mut ends = Ends::default();
+            // Exchanges end out of order.
+            for packet in (0..3).flat_map(|_| 1..=u16::MAX) {
+                ends.count(packet ^ under_way);
+                assert!(ends.runs.len() < 12, "{:?}", ends.runs);
+            }
+            assert_eq!(ends.session, 0);
+        }
+    }
+
+    #[test]
+    fn scattered_identifiers_never_reuse_a_message_id() {
+        let mut exchanges = Exchanges::new(7);
+        let mut replica = Exchanges::new(7);
+        let mut ids = BTreeSet::new();
+        for packet in (0..RUNS_MAX as u16).map(|packet| packet * 5).chain(0..20) {
+            assert!(ids.insert(id(exchanges.begin(packet, false))));
+            replica.apply_end(&exchanges.end(packet));
+            assert!(exchanges.ends.runs.len() <= RUNS_MAX);
+            assert_eq!(replica.ends, exchanges.ends);
+        }
+        assert_ne!(exchanges.ends.session, 7);
+    }
+}

@@ -1,0 +1,46 @@
+//! The users, clients, sessions and routing of a gateway, for all protocols. [`hub::Hub`] holds them.
+//!
+//! This crate is internal to `macula-gateway` and `macula-links`, and its API may change in any release.
+//!
+//! It must not know about listeners, HTTP routes or links.
+
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    rustdoc::private_intra_doc_links,
+    reason = "an internal API"
+)]
+
+pub mod client;
+pub mod client_admin;
+pub mod client_log;
+mod client_requests;
+pub mod clock;
+pub mod connection;
+pub mod delivery;
+pub mod error;
+pub mod exchanges;
+mod failures;
+#[cfg(feature = "testing")]
+pub mod fuzzing;
+pub mod hash;
+pub mod hub;
+pub mod lazy_box;
+pub mod message;
+pub mod metrics;
+pub mod offers;
+pub mod progress;
+pub mod properties;
+pub mod protocol;
+pub mod publish;
+pub mod quota;
+mod router;
+pub mod session;
+mod store;
+pub mod users;
+pub mod websocket;
+
+pub use error::GatewayError;
+pub use users::{UsersError, UsersFile};

@@ -1,0 +1,231 @@
+//! The representation of a message that all its recipients share.
+
+use std::any::Any;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use macula::pubsub::durable::Span;
+use macula::pubsub::durable::{DurableCopy, OutboxPosition};
+use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload};
+use macula::{Message, Name, NodeId};
+use macula_http::retained::{QUALITY_HEADER, is_clearing};
+use macula_mqtt::QoS;
+
+use crate::hash::hash;
+use crate::quota::{Account, Charge};
+
+/// Internal header that lists the nodes at which a message has crossed a link, to prevent loops.
+pub const LINK_HEADER: &str = "macula-link";
+
+/// Internal header that records the publish QoS where it cannot be inferred.
+pub const QUALITY: &str = QUALITY_HEADER;
+
+/// Value of [`QUALITY`] for a QoS 1 message that only a connected member of a shared subscription may take. Older
+/// releases hide the header and ignore this value.
+pub(crate) const CONNECTED_ONLY: &str = "1-connected";
+
+/// A message for delivery to clients, with a cached encoding for each protocol.
+#[derive(Debug)]
+pub struct Routed {
+    pub topic: Name,
+    pub payload: Payload,
+    pub origin: Origin,
+    /// The message's position in its publisher's outbox. Only set if it arrived in outbox order.
+    pub position: Option<Position>,
+    /// The shared subscription through which the message was received, if any.
+    pub share: Option<Arc<Share>>,
+    key: OnceLock<u64>,
+    /// The message's id in the store, or 0 if it is not stored.
+    pub stored: AtomicU64,
+    forms: [OnceLock<Bytes>; Form::COUNT],
+    /// The quota charge for the message's memory, made when it is first queued.
+    charge: OnceLock<Charge>,
+}
+
+/// The identity of a mesh message, which is the same on every node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Origin {
+    pub publisher: NodeId,
+    /// The publisher's incarnation.
+    pub epoch: u64,
+    /// Sequence number among the publisher's messages on this topic.
+    pub sequence: u64,
+}
+
+/// The shared subscription through which a message has arrived.
+#[derive(Debug)]
+pub struct Share {
+    /// Its queue group in the mesh.
+    pub(crate) mesh_group: Group,
+    /// The router's list of its members on this gateway.
+    pub local: Weak<dyn Any + Send + Sync>,
+}
+
+/// A message's position in its publisher's outbox, which is the same for all gateways.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Position {
+    /// Hash of the publisher's id and its outbox incarnation.
+    pub source: u64,
+    pub number: u64,
+    /// Whether this node is the publisher.
+    #[serde(skip)]
+    pub is_local: bool,
+}
+
+impl From<Position> for Span {
+    fn from(position: Position) -> Self {
+        Self::at(position.source, position.number)
+    }
+}
+
+/// An encoding of a message that many clients can share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// The Topic Name of an MQTT 3.1.1 PUBLISH.
+    Mqtt3,
+    /// The Topic Name and shared properties of an MQTT 5 PUBLISH.
+    Mqtt5,
+    /// The JSON fields for WebSocket messages and server-sent events.
+    Json,
+}
+
+impl Form {
+    const COUNT: usize = 3;
+}
+
+impl Routed {
+    pub fn new(topic: Name, payload: Payload, origin: Origin) -> Self {
+        Self {
+            topic,
+            payload,
+            origin,
+            position: None,
+            share: None,
+            key: OnceLock::new(),
+            stored: AtomicU64::new(0),
+            forms: Default::default(),
+            charge: OnceLock::new(),
+        }
+    }
+
+    /// Converts a mesh message, and returns it with the QoS at which it was published.
+    pub fn of(message: &Message) -> (Self, QoS) {
+        let mut payload = Payload::new(message.payload.clone());
+        payload.content_type = message.content_type.clone();
+        let is_reliable = message.is_awaited() || !message.outbox_position.is_empty();
+        let published = if is_reliable { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+        if message.headers.iter().all(|(name, _)| is_shown(name)) {
+            payload.headers = message.headers.clone();
+        } else {
+            for (name, value) in message.headers.iter().filter(|(name, _)| is_shown(name)) {
+                payload = payload.header(name, value.clone());
+            }
+        }
+        let Envelope { topic, publisher, epoch, headers, .. } = &**message;
+        let origin = Origin { publisher: *publisher, epoch: *epoch, sequence: message.sequence };
+        let mut routed = Self::new(topic.clone(), payload, origin);
+        if let Some(id) = message.id() {
+            // Derive the key from the id, since another gateway may have published the same message.
+            routed.key = OnceLock::from(hash(&[topic.as_str().as_bytes(), &[0], id]));
+        }
+        (routed, quality_header(headers).unwrap_or(published))
+    }
+
+    /// Identifies the message by its position, which its live and durable copies have in common.
+    pub fn at(mut self, position: OutboxPosition, me: &NodeId) -> Self {
+        let publisher = &self.origin.publisher;
+        let source = hash(&[publisher.as_bytes(), &position.run.to_le_bytes()]);
+        let is_local = publisher == me;
+        let _ = self.key.set(hash(&[&source.to_le_bytes(), &position.sequence.to_le_bytes()]));
+        // Omit the position if the message was not queued for this gateway, since it may have overtaken a backlog.
+        if position.copy != DurableCopy::None {
+            self.position = Some(Position { source, number: position.sequence, is_local });
+        }
+        self
+    }
+
+    /// Gives a shared subscription's copy a distinct key, since a session may also receive the message
+    /// through another subscription.
+    pub(crate) fn shared(mut self, group: u64) -> Self {
+        self.key = OnceLock::from(self.key() ^ group);
+        self
+    }
+
+    /// Returns a copy without an outbox position, which is deduplicated by key alone.
+    pub(crate) fn without_position(&self) -> Self {
+        Self::new(self.topic.clone(), self.payload.clone(), self.origin).with_key(self.key())
+    }
+
+    /// Sets the key of a message that was restored from storage.
+    pub(crate) fn with_key(mut self, key: u64) -> Self {
+        self.key = OnceLock::from(key);
+        self
+    }
+
+    /// Returns the queue group through which the message was received. Unknown after a restart or a move.
+    pub(crate) fn mesh_group(&self) -> Option<&Group> {
+        self.share.as_ref().map(|share| &share.mesh_group)
+    }
+
+    /// Returns a deduplication key that is the same on all gateways.
+    pub fn key(&self) -> u64 {
+        *self.key.get_or_init(|| self.origin_key())
+    }
+
+    /// Returns the key that the message has without an id, a position or a shared subscription.
+    pub(crate) fn origin_key(&self) -> u64 {
+        let Origin { publisher, epoch, sequence } = &self.origin;
+        let epoch = epoch.to_le_bytes();
+        let sequence = sequence.to_le_bytes();
+        hash(&[publisher.as_bytes(), &epoch, &sequence, self.topic.as_str().as_bytes()])
+    }
+
+    /// Returns the cached encoding, calling `encode` on first use.
+    pub fn encoded(&self, form: Form, encode: impl FnOnce(&Self) -> Bytes) -> &Bytes {
+        self.forms[form as usize].get_or_init(|| {
+            let encoded = encode(self);
+            if let Some(charge) = self.charge.get() {
+                charge.add(encoded.len() as u64);
+            }
+            encoded
+        })
+    }
+
+    /// Returns the approximate memory of the message without its encoded forms, in bytes.
+    pub(crate) fn footprint(&self) -> u64 {
+        let headers: usize = self.payload.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let content = self.payload.bytes.len() + self.payload.content_type.len();
+        (size_of::<Self>() + self.topic.as_str().len() + headers + content) as u64
+    }
+
+    /// Charges the message's memory to `account` until the message is dropped. Only the first call has an
+    /// effect.
+    pub(crate) fn charge_to(&self, account: &Arc<Account>) {
+        self.charge.get_or_init(|| account.charge(self.footprint()));
+    }
+}
+
+/// Returns whether a header is visible to clients.
+pub fn is_shown(header: &str) -> bool {
+    ![QUALITY, MESSAGE_ID, LINK_HEADER].contains(&header)
+}
+
+/// Returns whether `message` is marked as [`CONNECTED_ONLY`].
+pub(crate) fn is_for_connected(message: &Message) -> bool {
+    message.headers.get(QUALITY).is_some_and(|value| value[..] == *CONNECTED_ONLY.as_bytes())
+}
+
+/// Returns whether `message` was published with the retain flag, either to set a value or to clear it.
+pub(crate) fn has_retain_flag(message: &Message) -> bool {
+    message.is_last_value() || is_clearing(message)
+}
+
+pub(crate) fn quality_header(headers: &Headers) -> Option<QoS> {
+    match headers.get(QUALITY)?.as_ref() {
+        b"0" => Some(QoS::AtMostOnce),
+        b"1" => Some(QoS::AtLeastOnce),
+        b"2" => Some(QoS::ExactlyOnce),
+        _ => None,
+    }
+}

@@ -1,0 +1,198 @@
+//! Reports to another gateway the events that it missed while the two could not reach each other.
+//!
+//! | Part of the report | Effect on the receiver |
+//! |---|---|
+//! | connections | Gives up the sessions for which it has a lower epoch |
+//! | wills | Disconnects those clients, so that they announce themselves again, and discards their restored wills |
+//! | topics | Disconnects the clients that relied on live delivery of these messages, and refreshes retained values |
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use macula::authorization::Right;
+use macula::gateway::SESSIONS_PROCEDURE;
+use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
+use macula::rpc::CallError;
+use macula::{CallRequest, Error, Name, Node, NodeId};
+use macula_proto::erase::boxed;
+use serde::{Deserialize, Serialize};
+
+use super::Replication;
+use super::note::{Of, Request};
+use super::trust::Gateway;
+use crate::protocol::{Claim, Due, Excerpt, Processed};
+use crate::session::{Session, Sessions};
+
+/// Maximum number of connections per request.
+const CLAIMS_MAX: usize = 256;
+
+/// Maximum number of topics that are listed individually.
+const TOPICS_MAX: usize = 256;
+
+/// Timeout for one request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Age below which a backlog counts as ordinary traffic.
+const BACKLOG_AGE_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    claims: Vec<NamedClaim>,
+    wills: Excerpt<u64>,
+    topics: Excerpt<String>,
+    /// Requests a report covering this many milliseconds.
+    request_ms: Option<u64>,
+}
+
+/// A connection that the sender has accepted.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct NamedClaim {
+    pub of: Of,
+    #[serde(flatten)]
+    pub claim: Claim,
+}
+
+impl Replication {
+    /// Starts sending the reports that are due.
+    pub(super) fn reconcile(&self, sessions: &Sessions) {
+        let due = self.0.lapses.with(|lapses| lapses.due(self.uptime()));
+        for due in due {
+            let replication = self.clone();
+            let sessions = sessions.clone();
+            tokio::spawn(boxed(async move {
+                let processed = send_report(&replication.0.node, &sessions, &due).await;
+                replication.0.lapses.with(|lapses| lapses.reported(&due, processed));
+            }));
+        }
+    }
+
+    /// Applies another gateway's report. Returns `false` if its wills have to be reported again later.
+    pub(super) fn on_report(&self, sessions: &Sessions, sender: &Gateway, report: Report) -> bool {
+        let Report { claims, wills, topics, request_ms } = report;
+        if let Some(period) = request_ms {
+            let period = Duration::from_millis(period);
+            self.0.lapses.with(|lapses| lapses.requested(&sender.id, period, self.uptime()));
+            self.0.has_newcomer.notify_one();
+        }
+        for NamedClaim { of, claim } in claims {
+            if sender.may_change(sessions, &of.name()) {
+                self.observe_epoch(claim.epoch);
+                sessions.on_claim(sender.id, &of.name(), claim);
+            }
+        }
+        if !topics.is_empty() {
+            sessions.router().has_missed.store(true, Relaxed);
+            disconnect_subscribers(sessions, sender, &topics);
+        }
+        if wills.is_empty() {
+            return true;
+        }
+        let has_caught_up = has_caught_up(&self.0.node, true, BACKLOG_AGE_MAX);
+        apply_wills(sessions, sender, &wills, has_caught_up.then(|| self.uptime()));
+        has_caught_up
+    }
+}
+
+async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
+    let gateway = Gateway::new(node.clone(), due.gateway);
+    let claims = due.connections.map(|age_max| sessions.claims(age_max)).unwrap_or_default();
+    for claims in claims.chunks(CLAIMS_MAX) {
+        if call(node, due.gateway, Report { claims: claims.to_vec(), ..Report::default() }).await.is_none() {
+            return Processed::Nothing;
+        }
+    }
+    let mut topics = due.topics.clone();
+    topics.keys.retain(|(topic, _)| gateway.is_trusted_with(Right::Subscribe, topic));
+    topics.shorten(TOPICS_MAX);
+    let latest_will = due.wills.keys.iter().map(|(_, age)| *age).chain(due.wills.any).min();
+    let holds_wills_back =
+        latest_will.is_some_and(|age| !has_caught_up(node, false, Duration::from_millis(age)));
+    let wills = if holds_wills_back { Excerpt::default() } else { due.wills.clone() };
+    // Only request a report if there are sessions, so that an idle gateway need not connect to all the others.
+    let request_ms = due.request.filter(|_| !sessions.is_empty()).map(|period| period.as_millis() as u64);
+    let mut took_wills = true;
+    if !topics.is_empty() || !wills.is_empty() || request_ms.is_some() {
+        match call(node, due.gateway, Report { claims: Vec::new(), wills, topics, request_ms }).await {
+            Some(answer) => took_wills = answer,
+            None => return Processed::Nothing,
+        }
+    }
+    if took_wills && !holds_wills_back { Processed::All } else { Processed::AllButWills }
+}
+
+/// Sends a report, and returns the result of [`Replication::on_report`].
+async fn call(node: &Node, to: NodeId, report: Report) -> Option<bool> {
+    let request = CallRequest::new(SESSIONS_PROCEDURE.parse().ok()?).realm(node.realm()).to(to);
+    let request = request.payload(Request::Report(report).to_bytes()).timeout(TIMEOUT);
+    match node.call_with(request).await {
+        Ok(reply) => serde_json::from_slice(&reply.payload).ok(),
+        // An older release does not know this request.
+        Err(Error::Call(CallError::Handler(_))) => Some(true),
+        Err(_) => None,
+    }
+}
+
+/// Returns whether all messages older than `age` have been delivered. Checks this gateway's own backlog if
+/// `is_local` is set, and otherwise its backlogs for reachable gateways.
+///
+/// A will message still in a backlog would arrive after the client's next announcement.
+fn has_caught_up(node: &Node, is_local: bool, age: Duration) -> bool {
+    let mut backlogs = node.operator().backlogs().into_iter().filter(|backlog| backlog.is_local == is_local);
+    !backlogs
+        .any(|backlog| backlog.name == GATEWAY_SUBSCRIPTION && backlog.is_active && backlog.age >= Some(age))
+}
+
+/// Disconnects the clients that have missed a QoS 1 or 2 message on one of `topics`.
+fn disconnect_subscribers(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<String>) {
+    let is_durable = sessions.receives_durably();
+    let disconnect = |session: &Session, age_ms: u64| {
+        let mut state = session.state.lock();
+        if state.since.elapsed() > Duration::from_millis(age_ms) && !(is_durable && state.is_persistent()) {
+            state.missed_message();
+        }
+    };
+    for (topic, age_ms) in &topics.keys {
+        let Ok(name) = topic.parse::<Name>() else { continue };
+        if sender.is_trusted_with(Right::Publish, topic) {
+            let audience = sessions.router().audience(&name);
+            let reliable = audience.iter().filter(|recipient| recipient.is_reliable());
+            for session in reliable.filter_map(Session::of) {
+                disconnect(session, *age_ms);
+            }
+        }
+    }
+    let Some(age_ms) = topics.any else { return };
+    for session in sessions.all() {
+        let is_reliable =
+            session.state.lock().subscriptions.values().any(|subscribed| subscribed.wanted.is_durable());
+        if is_reliable && sender.may_change(sessions, &session.name) {
+            disconnect(&session, age_ms);
+        }
+    }
+}
+
+/// Discards the restored wills that the sender has already published, and disconnects the clients whose wills it has
+/// published within `period`.
+fn apply_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>, period: Option<Duration>) {
+    let is_recent = |age_ms: u64| Some(Duration::from_millis(age_ms)) <= period;
+    let mut ages: BTreeMap<u64, u64> = BTreeMap::new();
+    for &(name, age_ms) in &wills.keys {
+        ages.entry(name).and_modify(|latest| *latest = age_ms.min(*latest)).or_insert(age_ms);
+    }
+    for session in sessions.all() {
+        let age_ms = ages.get(&session.name.digest()).copied();
+        let is_affected = age_ms.is_some_and(is_recent)
+            || (wills.any.is_some_and(is_recent) && session.state.lock().will.is_some());
+        if (age_ms.is_none() && !is_affected) || !sender.may_change(sessions, &session.name) {
+            continue;
+        }
+        if let Some(age_ms) = age_ms {
+            sessions.on_will_published(&session, age_ms);
+        }
+        if is_affected {
+            session.state.lock().force_reconnect();
+        }
+    }
+}

@@ -1,0 +1,605 @@
+//! The registry of a gateway's sessions: creation, attachment and expiry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use macula::pubsub::durable::DropReason;
+use macula::pubsub::{Pattern, Turn};
+use macula::{Name, Node};
+use macula_mqtt::QoS;
+use macula_proto::erase::boxed;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use tokio_util::task::task_tracker::TrackedFuture;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+use super::attached::Attached;
+use super::inbox::Inbox;
+use super::occupancy::Occupancy;
+use super::queue::{Limits, Queue};
+use super::sequences::Sequences;
+use super::spill::Spill;
+use super::start::StartId;
+use super::state::{Attachment, Session, SessionState};
+use super::stored::LazyStore;
+use super::subscriptions::Subscribed;
+use super::wills::Wills;
+use super::{AttachError, Promise, Resumed, SessionOptions};
+use crate::client::Client;
+use crate::delivery::{SessionId, SessionName, Subscription};
+use crate::protocol::Epoch;
+use crate::publish::{self, Outgoing, PublishFailure, Reached, Will};
+use crate::quota::{Charge, Quotas};
+use crate::router::{RetainedValues, Router};
+use crate::session::replication::{Note, Replication};
+use crate::store::{SessionWriter, Store};
+use crate::users::{Access, Rights};
+
+/// How long a publisher waits for the disk write after a local session fails to acknowledge its message.
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// All sessions of a gateway. Cheap to clone.
+#[derive(Clone)]
+pub struct Sessions(Arc<Inner>);
+
+struct Inner {
+    node: Node,
+    store: LazyStore,
+    /// Whether the warning about a missing data directory has been logged.
+    has_warned: AtomicBool,
+    router: Arc<Router>,
+    replication: Replication,
+    quotas: Arc<Quotas>,
+    /// The user credentials that were last [enforced](Sessions::enforce_access).
+    access: Mutex<Option<Access>>,
+    by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
+    sequences: Mutex<Sequences>,
+    last_id: AtomicU64,
+    /// Number of dropped messages not attributed to any live session.
+    dropped: AtomicU64,
+    wills: Wills,
+    inbox: Inbox,
+    /// Retained-value lookups started since the last call to [`Sessions::lookups_so_far`].
+    lookups: Mutex<TaskTracker>,
+    /// Tasks that announce the subscriptions restored from disk.
+    restoring: TaskTracker,
+    /// The gateway's runtime, since an operator may end a session from any thread.
+    runtime: Handle,
+}
+
+/// A summary of a session for operators.
+#[derive(Debug, Clone)]
+pub struct SessionInfo {
+    pub name: SessionName,
+    pub is_attached: bool,
+    /// Time since the client connected or disconnected.
+    pub since: Duration,
+    /// Number of pending and unacknowledged messages.
+    pub queued: u64,
+    /// Total size of their payloads.
+    pub queued_bytes: u64,
+    /// Number of messages that were refused or evicted.
+    pub dropped: u64,
+    pub subscriptions: usize,
+}
+
+impl Sessions {
+    /// Creates the registry and restores any stored sessions. Blocks on disk I/O, and must be called on the gateway's
+    /// runtime.
+    pub fn open(node: &Node, quotas: Arc<Quotas>) -> Self {
+        let earlier = node.operator().data_dir().filter(|data_dir| Store::is_in(data_dir));
+        let age = earlier.and_then(Store::age).unwrap_or_default();
+        let (store, loaded) = earlier.and_then(Store::open).unzip();
+        let store = LazyStore::new(node.clone(), earlier.map(|_| store));
+        let loaded = loaded.unwrap_or_default();
+        let last_id = AtomicU64::new(loaded.iter().map(|loaded| loaded.session).max().unwrap_or(0));
+        let router = Router::new(node.clone());
+        let sessions = Self(Arc::new(Inner {
+            node: node.clone(),
+            store,
+            has_warned: AtomicBool::new(false),
+            replication: Replication::new(node.clone(), router.has_older.clone()),
+            router,
+            quotas,
+            access: Mutex::default(),
+            by_name: Mutex::default(),
+            sequences: Mutex::default(),
+            last_id,
+            dropped: AtomicU64::new(0),
+            wills: Wills::default(),
+            inbox: Inbox::default(),
+            lookups: Mutex::default(),
+            restoring: TaskTracker::new(),
+            runtime: Handle::current(),
+        }));
+        if !loaded.is_empty() {
+            let restored = sessions.restore(loaded, age);
+            sessions.0.restoring.spawn(boxed(sessions.clone().subscribe_all(restored)));
+        }
+        // Shared subscriptions are restored only once it is known that no other gateway has resumed them.
+        let has_groups = sessions.all().iter().any(|session| session.state.lock().has_groups());
+        let reclaiming = has_groups.then(|| sessions.0.restoring.token());
+        sessions.0.restoring.close();
+        tokio::spawn(boxed(sessions.replication().clone().run(sessions.clone(), reclaiming)));
+        tokio::spawn(boxed(sessions.clone().run_inbox()));
+        tokio::spawn(boxed(sessions.clone().report_overflows()));
+        tokio::spawn(boxed(
+            sessions.node().closed().run_until_cancelled_owned(sessions.clone().refresh_retained()),
+        ));
+        tokio::spawn(boxed(sessions.clone().relieve_offline_members()));
+        sessions
+    }
+
+    /// Waits until the restored sessions receive all newly published messages.
+    pub(crate) async fn restored(&self) {
+        self.0.restoring.wait().await;
+    }
+
+    /// Starts replicating sessions with other gateways. Called when a listener opens.
+    pub fn expect_clients(&self) {
+        self.replication().begin();
+    }
+
+    /// Returns the number of other gateways that this one knows.
+    #[cfg(feature = "testing")]
+    pub fn other_gateways(&self) -> usize {
+        self.replication().others()
+    }
+
+    /// Publishes an MQTT client's message. Success means that it is stored for all persistent sessions and durable
+    /// subscriptions. Other clients that miss it are disconnected once their gateway can be reached.
+    pub async fn publish(&self, rights: &Rights, message: Outgoing) -> Result<Reached, PublishFailure> {
+        if message.quality == QoS::AtMostOnce {
+            return publish::publish(self.node(), rights, message, None).await;
+        }
+        let on_miss = self.replication().publishing(&message.topic);
+        let lost = self.router().lost();
+        let reached = publish::publish(self.node(), rights, message, on_miss).await?;
+        // Local sessions have no durable copy to fall back on, so the client has to resend.
+        if reached.is_missed_here && self.router().lost() > lost {
+            return Err(PublishFailure::Overloaded);
+        }
+        if reached.is_missed_here && tokio::time::timeout(DISK_TIMEOUT, self.is_stored()).await != Ok(true) {
+            return Err(PublishFailure::NotStored);
+        }
+        Ok(reached)
+    }
+
+    /// Waits for the sessions' changes so far to be written, and returns whether that succeeded.
+    pub(super) async fn is_stored(&self) -> bool {
+        match self.store() {
+            Some(store) => store.is_written().await,
+            None => true,
+        }
+    }
+
+    /// See [`LazyStore::warning`].
+    pub fn storage_warning(&self) -> Option<(String, String)> {
+        self.0.store.warning()
+    }
+
+    /// Returns whether other nodes store messages for this gateway's persistent sessions.
+    pub(super) fn receives_durably(&self) -> bool {
+        self.inbox().is_in_use()
+    }
+
+    /// Counts messages that the durable subscription has lost. If `disconnects` is set, also disconnects the clients
+    /// that may have missed them.
+    pub(super) fn report_gap(&self, messages: u64, disconnects: bool) {
+        tracing::warn!(
+            messages,
+            "messages for persistent sessions were dropped before they reached this gateway"
+        );
+        self.0.dropped.fetch_add(messages, Relaxed);
+        for session in self.all() {
+            let mut state = session.state.lock();
+            // The topics of the lost messages are unknown.
+            if state.is_persistent() && state.subscriptions.values().any(|it| it.wanted.is_durable()) {
+                state.losses.missed += messages;
+            }
+            if disconnects && state.is_persistent() {
+                state.missed_message();
+            }
+        }
+    }
+
+    /// Includes a lookup of retained values in [`lookups_so_far`](Self::lookups_so_far).
+    pub(super) fn track_lookup<F: Future>(&self, lookup: F) -> TrackedFuture<F> {
+        self.0.lookups.lock().track_future(lookup)
+    }
+
+    /// Returns a tracker for the lookups that began since the previous call.
+    pub(super) fn lookups_so_far(&self) -> TaskTracker {
+        let lookups = std::mem::take(&mut *self.0.lookups.lock());
+        lookups.close();
+        lookups
+    }
+
+    /// Flushes and closes the store. Later changes are not persisted.
+    pub async fn close(&self) {
+        if let Some(store) = self.store() {
+            store.close().await;
+        }
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        &self.0.node
+    }
+
+    pub(super) fn store(&self) -> Option<&Store> {
+        self.0.store.get()
+    }
+
+    pub(super) fn inbox(&self) -> &Inbox {
+        &self.0.inbox
+    }
+
+    pub(super) fn wills(&self) -> &Wills {
+        &self.0.wills
+    }
+
+    pub fn runtime(&self) -> &Handle {
+        &self.0.runtime
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.by_name.lock().is_empty()
+    }
+
+    pub(super) fn router(&self) -> &Router {
+        &self.0.router
+    }
+
+    pub(super) fn replication(&self) -> &Replication {
+        &self.0.replication
+    }
+
+    pub(super) fn quotas(&self) -> &Quotas {
+        &self.0.quotas
+    }
+
+    /// Records the credentials that are being enforced, and returns the previous ones.
+    pub(super) fn set_access(&self, access: Access) -> Option<Access> {
+        self.0.access.lock().replace(access)
+    }
+
+    pub(super) fn known(&self, name: &SessionName) -> Option<Arc<Session>> {
+        self.0.by_name.lock().get(name).cloned()
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Session>> {
+        self.0.by_name.lock().values().cloned().collect()
+    }
+
+    /// Creates a session without registering it.
+    pub(super) fn make(&self, name: &SessionName, rights: Arc<Rights>, limits: Limits) -> Arc<Session> {
+        let session = self.make_with_id(self.next_id(), name, rights, limits);
+        let listed = self.0.access.lock().as_ref().and_then(|access| access.listed(&name.user));
+        session.state.lock().credential = listed;
+        session
+    }
+
+    fn next_id(&self) -> SessionId {
+        SessionId(self.0.last_id.fetch_add(1, Relaxed) + 1)
+    }
+
+    pub(super) fn make_with_id(
+        &self,
+        id: SessionId,
+        name: &SessionName,
+        rights: Arc<Rights>,
+        limits: Limits,
+    ) -> Arc<Session> {
+        let queue = Queue::new(limits, Occupancy::new(&self.quotas().queue_bytes, &name.user));
+        let spill = Spill::new(self.quotas().queue_disk_bytes.user(&name.user).charge(0));
+        Session::new(id, name.clone(), rights, queue, spill, self.replication().clone())
+    }
+
+    /// Reserves the next slot in the publish order of a session's client.
+    pub(super) fn turn(&self, state: &mut SessionState, topic: &Name) -> Turn {
+        let name = &state.name;
+        state.sequence.get_or_insert_with(|| self.0.sequences.lock().of(name)).turn(topic)
+    }
+
+    pub(super) fn writer(&self, session: SessionId) -> Option<SessionWriter> {
+        self.0.store.writer(session)
+    }
+
+    /// Registers and returns `session`, or returns the existing session of that name.
+    pub(super) fn add(&self, session: Arc<Session>) -> Arc<Session> {
+        self.0.by_name.lock().entry(session.name.clone()).or_insert(session).clone()
+    }
+
+    pub(super) fn limits(&self, in_flight: u16) -> Limits {
+        let config = self.0.node.operator().config();
+        let messages = config.gateway.queue_messages_max;
+        let bytes = config.gateway.queue_bytes_max;
+        Limits { messages, bytes, in_flight }
+    }
+
+    /// Caps a requested expiry interval at the configured maximum.
+    pub(super) fn allowed_expiry(&self, asked: Duration) -> Duration {
+        asked.min(self.0.node.operator().config().gateway.session_expiry_max)
+    }
+
+    /// Attaches a client to its session, displacing any earlier connection.
+    pub async fn attach(
+        &self,
+        client: &Client,
+        name: SessionName,
+        options: SessionOptions,
+    ) -> Result<(Attached, Resumed), AttachError> {
+        let is_persistent = !options.expires_after.is_zero();
+        let charge = is_persistent.then(|| self.charge_session(client, &name)).transpose()?;
+        let (attached, resumed) = self.attach_with(client.rights(), name, options).await;
+        let mut state = attached.session.state.lock();
+        state.charges.session = charge;
+        state.set_credential(Some(client.proof.credential()));
+        drop(state);
+        Ok((attached, resumed))
+    }
+
+    /// Charges a persistent session to the quota. A session that is already charged can always be resumed or replaced.
+    fn charge_session(&self, client: &Client, name: &SessionName) -> Result<Charge, AttachError> {
+        let account = self.quotas().sessions.address(client.user(), client.from);
+        if self.known(name).is_some_and(|session| session.state.lock().charges.session.is_some()) {
+            return Ok(account.charge(1));
+        }
+        account.try_charge(1).map_err(AttachError::Full)
+    }
+
+    async fn attach_with(
+        &self,
+        rights: &Arc<Rights>,
+        name: SessionName,
+        options: SessionOptions,
+    ) -> (Attached, Resumed) {
+        let limits = self.limits(options.in_flight_max.max(1));
+        // A session that ends with its connection cannot be resumed.
+        let is_over = |session: Arc<Session>| session.state.lock().expires_after.is_zero();
+        let mut clean_start = None;
+        let mut has_asked_all = true;
+        if options.starts_clean || self.known(&name).is_some_and(is_over) {
+            clean_start = Some(self.start_clean(&name).await);
+        } else if options.promise == Promise::Written || options.expires_after.is_zero() {
+            // An MQTT 5 client can resume a persistent session for one last connection.
+            has_asked_all = self.acquire(&name).await;
+        }
+        let (session, was_there) = self.find_or_make(name, rights, limits);
+        let attachment = Arc::<Attachment>::default();
+        let mut state = session.state.lock();
+        if let Some(earlier) = state.attachment.replace(attachment.clone()) {
+            earlier.displace();
+            self.connection_ended(&mut state, true);
+        }
+        state.permissions.replace(rights.clone());
+        // Force a policy check, since subscriptions and messages may have come from a gateway with a different policy.
+        let subscriptions = self.quotas().subscriptions.user(rights.user());
+        state.charges.subscriptions = Some(subscriptions.charge(state.subscriptions.len() as u64));
+        state.expires_after = self.allowed_expiry(options.expires_after);
+        state.promise = options.promise;
+        state.will = options.will.map(|will| Box::new(will.named()));
+        self.wills().register(&state);
+        state.timer = None;
+        state.since = Instant::now();
+        state.reconnects_on_loss = false;
+        let epoch = self.replication().next_epoch(state.ownership.claim().epoch.stamp);
+        state.ownership.connected(epoch, clean_start, self.replication().uptime());
+        state.exchanges.attach();
+        if !was_there && options.promise == Promise::Written {
+            state.queue.remember();
+            state.set_original(has_asked_all && !self.inbox().is_disabled());
+        }
+        let received = state.queue.attach(limits);
+        state.refill_from_spill();
+        self.update_persistence(&session, &mut state);
+        self.resume_deferred(&session, &mut state);
+        drop(state);
+        let attached = Attached { sessions: self.clone(), session, attachment };
+        (attached, Resumed { was_there, received })
+    }
+
+    /// Ends the named session on all gateways. Returns the epoch up to which earlier sessions are invalidated.
+    async fn start_clean(&self, name: &SessionName) -> Epoch {
+        let old = self.0.by_name.lock().remove(name);
+        let previous = old.as_ref().map_or(0, |old| old.state.lock().ownership.claim().epoch.stamp);
+        let epoch = self.replication().next_epoch(previous);
+        self.replication().notify_all(|| Note::ended(name, epoch));
+        let Some(old) = old else { return epoch };
+        let writer = old.state.lock().stored.writer.clone();
+        self.forget(&old);
+        if let Some(writer) = writer {
+            writer.written().await;
+        }
+        epoch
+    }
+
+    /// Returns the named session, creating it if necessary, and whether it existed.
+    fn find_or_make(&self, name: SessionName, rights: &Arc<Rights>, limits: Limits) -> (Arc<Session>, bool) {
+        let mut by_name = self.0.by_name.lock();
+        if let Some(known) = by_name.get(&name) {
+            return (known.clone(), true);
+        }
+        let session = self.make(&name, rights.clone(), limits);
+        by_name.insert(name, session.clone());
+        (session, false)
+    }
+
+    /// Starts or stops persisting a session, depending on its [`Promise`].
+    ///
+    /// A retained will is persisted in any case, or the client's status would stay wrong after a power cut.
+    fn update_persistence(&self, session: &Session, state: &mut SessionState) {
+        state.stored.delete_will();
+        if state.promise != Promise::Written {
+            // A session that is resumed for one last connection still has to read its spill.
+            if !state.spill.is_empty() {
+                return state.changed();
+            }
+            if let Some(writer) = state.stored.writer.take() {
+                writer.end();
+            }
+            if state.expires_after.is_zero() && state.will.as_ref().is_some_and(|will| will.message.retain) {
+                // Use a new id, because reusing the session's would cancel the deletion above.
+                state.stored.will_writer = self.writer(self.next_id());
+            }
+            return state.changed();
+        }
+        state.queue.remember();
+        if state.stored.writer.is_none() {
+            state.persist_with(self.writer(session.id));
+            if state.stored.writer.is_none() && !self.0.has_warned.swap(true, Relaxed) {
+                tracing::warn!(
+                    "persistent sessions will be lost when this node stops, because it has no data directory"
+                );
+            }
+        }
+        state.changed();
+    }
+
+    /// Detaches a connection, and ends its session or starts the expiry timer.
+    pub(super) fn detach(&self, session: &Arc<Session>, attachment: &Arc<Attachment>) {
+        let mut state = session.state.lock();
+        if !state.is_of(attachment) {
+            return;
+        }
+        state.attachment = None;
+        state.since = Instant::now();
+        state.queue.detach();
+        self.connection_ended(&mut state, false);
+        if state.expires_after.is_zero() {
+            drop(state);
+            self.end_now(session);
+            return;
+        }
+        self.wait_for_client(session, &mut state, Duration::ZERO);
+        state.changed();
+    }
+
+    /// Starts the will and expiry timer of a session that has been disconnected for `away`.
+    pub(super) fn wait_for_client(&self, session: &Arc<Session>, state: &mut SessionState, away: Duration) {
+        let left = state.expires_after.saturating_sub(away);
+        let will_after = state.will.as_ref().map(|will| will.delay.saturating_sub(away));
+        let waiting = self.clone().wait(session.clone(), will_after, left);
+        state.timer = Some(AbortOnDropHandle::new(tokio::spawn(boxed(waiting))));
+    }
+
+    /// Publishes the will of an ended connection, unless it is delayed. `is_followed` means that a new connection
+    /// replaces it, which cancels a delayed will.
+    pub(super) fn connection_ended(&self, state: &mut SessionState, is_followed: bool) {
+        let is_due = |will: &mut Box<Will>| will.delay.is_zero() || state.expires_after.is_zero();
+        let due = state.will.take_if(is_due);
+        if let Some(will) = due {
+            self.publish_will(*will, state);
+        } else if is_followed {
+            state.will = None;
+        }
+    }
+
+    /// Publishes a disconnected session's will when it is due, and ends the session when it expires.
+    async fn wait(self, session: Arc<Session>, will_after: Option<Duration>, expires_after: Duration) {
+        let will_after = will_after.unwrap_or(expires_after).min(expires_after);
+        tokio::time::sleep(will_after).await;
+        {
+            let mut state = session.state.lock();
+            if let Some(will) = state.will.take() {
+                self.publish_will(*will, &mut state);
+                // Record that the will was published, so that it is not published again after a restart or takeover.
+                state.changed();
+            }
+        }
+        tokio::time::sleep(expires_after.saturating_sub(will_after)).await;
+        // Dropping the timer aborts this task, so hold it until the end.
+        let timer = {
+            let mut state = session.state.lock();
+            // Other members get the messages of shared subscriptions.
+            let unshared =
+                state.queue.to_confirm().filter(|(it, _)| it.message.mesh_group().is_none()).count();
+            state.record_loss(unshared as u64 + state.spill.messages(), DropReason::Expired);
+            state.timer.take()
+        };
+        self.end_now(&session);
+        drop(timer);
+    }
+
+    /// Ends a session. A newer session of the same name stays registered.
+    pub(super) fn end_now(&self, session: &Arc<Session>) {
+        let mut by_name = self.0.by_name.lock();
+        if by_name.get(&session.name).is_some_and(|current| Arc::ptr_eq(current, session)) {
+            by_name.remove(&session.name);
+        }
+        drop(by_name);
+        self.forget(session);
+    }
+
+    /// Tears down a session's subscriptions and state, and notifies its connection.
+    fn forget(&self, session: &Arc<Session>) {
+        let mut state = session.state.lock();
+        if let Some(will) = state.will.take() {
+            self.publish_will(*will, &mut state);
+        }
+        let unconfirmed = state.unconfirmed_shared();
+        state.give_up();
+        self.0.dropped.fetch_add(std::mem::take(&mut state.losses.dropped), Relaxed);
+        let subscriptions = std::mem::take(&mut state.subscriptions);
+        let timer = state.timer.take();
+        drop(state);
+        for Subscribed { wanted, interest, .. } in subscriptions.into_values() {
+            self.router().unsubscribe(session.id, &wanted, interest);
+        }
+        self.pass_on(unconfirmed);
+        drop(timer);
+    }
+
+    /// Looks up the retained values for an established subscription, and queues them.
+    pub(super) async fn start(self, session: Arc<Session>, start: StartId, wanted: Arc<Subscription>) {
+        let found = self.look_up_retained(&wanted.pattern).await;
+        session.start(start, &wanted, &found);
+    }
+
+    /// Returns the retained values that match `pattern`. Logs a failure, and then returns none.
+    pub(super) async fn look_up_retained(&self, pattern: &Pattern) -> Arc<RetainedValues> {
+        self.router().retained(pattern).await.unwrap_or_else(|error| {
+            tracing::warn!(%pattern, %error, "could not look up retained values for a client");
+            Arc::default()
+        })
+    }
+
+    /// Counts dropped messages that belong to no live session.
+    pub(super) fn count_dropped(&self, messages: u64) {
+        self.0.dropped.fetch_add(messages, Relaxed);
+    }
+
+    /// Returns the number of messages that sessions have dropped since the gateway started.
+    pub fn dropped(&self) -> u64 {
+        let dropped = |session: &Arc<Session>| session.state.lock().losses.dropped;
+        let now: u64 = self.0.by_name.lock().values().map(dropped).sum();
+        now + self.0.dropped.load(Relaxed) + self.router().lost()
+    }
+
+    /// Returns the sessions that this gateway owns, sorted by name.
+    pub fn list(&self) -> Vec<SessionInfo> {
+        let is_owned_here = |session: &Arc<Session>| {
+            let state = session.state.lock();
+            state.ownership.follows().is_none() && !state.is_will_only()
+        };
+        self.all().into_iter().filter(is_owned_here).map(|session| session.info()).collect()
+    }
+
+    /// Ends the sessions of a user, or the one with this id. Returns how many there were.
+    pub fn end(&self, user: &str, id: Option<&str>) -> usize {
+        let is_meant = |name: &SessionName| *name.user == *user && id.is_none_or(|id| *name.id == *id);
+        let by_name = self.0.by_name.lock();
+        let meant: Vec<Arc<Session>> =
+            by_name.iter().filter(|(name, _)| is_meant(name)).map(|(_, session)| session.clone()).collect();
+        drop(by_name);
+        meant.iter().for_each(|session| self.end_now(session));
+        meant.len()
+    }
+}
+
+#[cfg(test)]
+#[path = "sessions_test.rs"]
+mod tests;

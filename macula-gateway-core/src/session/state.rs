@@ -1,0 +1,783 @@
+//! A session's state, and the handling of its incoming messages.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::pubsub::Sequence;
+use macula::pubsub::durable::DropReason;
+use macula::pubsub::durable::Span;
+use macula::pubsub::spelling::Spelling;
+use macula::{Message, Name};
+use macula_mqtt::QoS;
+use macula_proto::SmallMap;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::deferred::DeferredValues;
+use super::permissions::Permissions;
+use super::queue::{Admission, Pushed, Queue};
+use super::replica::Replica;
+use super::spill::Spill;
+use super::start::{Held, StartId, Starts};
+use super::stored::Stored;
+use super::subscriptions::Subscribed;
+use super::{Promise, SessionInfo, Withdrawn};
+use crate::clock::unix_millis;
+use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
+use crate::exchanges::{Exchange, Exchanges};
+use crate::lazy_box::{Empty, LazyBox};
+use crate::message::Routed;
+use crate::protocol::{Claim, Ownership};
+use crate::publish::Will;
+use crate::quota::Charge;
+use crate::router::{Recipient, RetainedValues};
+use crate::session::replication::{Note, Of, Replication};
+use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
+use crate::users::{Credential, Rights};
+
+/// Maximum number of a session's own messages that are tracked in transit for `no_local`.
+const OWN_MAX: usize = 1_024;
+
+pub struct Session {
+    pub id: SessionId,
+    pub(super) name: SessionName,
+    pub(super) state: Mutex<SessionState>,
+}
+
+pub(super) struct SessionState {
+    pub(super) name: SessionName,
+    pub(super) replication: Replication,
+    pub(super) ownership: Ownership,
+    pub(super) replica: Option<Box<Replica>>,
+    pub(super) permissions: Permissions,
+    /// How its client last authenticated; `None` if this gateway does not know its user.
+    pub(super) credential: Option<Credential>,
+    pub(super) charges: Charges,
+    pub(super) queue: Queue,
+    pub(super) spill: Spill,
+    pub(super) promise: Promise,
+    pub(super) stored: Stored,
+    pub(super) subscriptions: SmallMap<Place, Subscribed>,
+    pub(super) starts: LazyBox<Starts>,
+    pub(super) deferred: LazyBox<DeferredValues>,
+    pub(super) pending: LazyBox<Pending>,
+    /// Orders the client's messages and its will. Set with the first of them.
+    pub(super) sequence: Option<Arc<Sequence>>,
+    /// QoS 2 messages from the client.
+    pub(super) exchanges: Exchanges,
+    /// Whether any subscription has set `no_local`.
+    pub(super) has_no_local: bool,
+    /// The spelling of topics for an HTTP or WebSocket client.
+    pub(super) spelling: Spelling,
+    /// Whether any subscription has had QoS 2.
+    pub(super) has_exactly_once: bool,
+    pub(super) expires_after: Duration,
+    pub(super) will: Option<Box<Will>>,
+    /// The task that publishes the will and expires the session.
+    pub(super) timer: Option<AbortOnDropHandle<()>>,
+    pub(super) attachment: Option<Arc<Attachment>>,
+    /// The time at which the client last connected or disconnected.
+    pub(super) since: Instant,
+    pub(super) losses: Losses,
+    /// Highest delivery number that is considered acknowledged.
+    pub(super) last_taken: u64,
+    /// Whether closing the connection is the only way to notify the client of a lost message.
+    pub(super) reconnects_on_loss: bool,
+    /// Whether the client has been too slow to [make room](Session::make_room), and has not emptied its queue since.
+    pub(super) is_slow: bool,
+}
+
+/// A session's charges against the quotas. Only the owner is charged, not the replicas.
+#[derive(Default)]
+pub(super) struct Charges {
+    pub(super) session: Option<Charge>,
+    pub(super) subscriptions: Option<Charge>,
+}
+
+/// The numbers of messages that have not reached a session.
+#[derive(Default)]
+pub(super) struct Losses {
+    /// Messages that were refused or evicted.
+    pub(super) dropped: u64,
+    /// The part of `dropped` that has not been reported to the client.
+    pub(super) unreported: u64,
+    /// Messages that publishers have dropped for this gateway, any of which may have been for this session.
+    pub(super) missed: u64,
+}
+
+impl Losses {
+    pub(super) const fn add(&mut self, count: usize) {
+        self.dropped += count as u64;
+        self.unreported += count as u64;
+    }
+}
+
+/// Items that wait for the client or another gateway. Most sessions never have any.
+#[derive(Default)]
+pub(super) struct Pending {
+    /// Keys of the messages that were restored from disk, until they are compared with the owner's. The client may
+    /// have completed them.
+    pub(super) restored: Option<BTreeSet<u64>>,
+    /// Subscriptions that the policy ended, until the client is notified.
+    pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
+    /// Messages whose publishers wait for the client's acknowledgement, by delivery number.
+    promised: BTreeMap<u64, Message>,
+    /// Packet identifiers of QoS 2 exchanges that another gateway left unfinished.
+    pub(super) to_release: Vec<u16>,
+    /// The session's own messages that `no_local` has to filter out.
+    own: VecDeque<(Name, Bytes)>,
+}
+
+impl Empty for Pending {
+    const EMPTY: &'static Self = &Self {
+        restored: None,
+        withdrawn: BTreeMap::new(),
+        promised: BTreeMap::new(),
+        to_release: Vec::new(),
+        own: VecDeque::new(),
+    };
+}
+
+/// Signals from a session to its connection.
+#[derive(Debug, Default)]
+pub(super) struct Attachment {
+    /// Signals a delivery, or a packet identifier to release.
+    pub(super) filled: Notify,
+    /// Signals a withdrawn subscription.
+    pub(super) has_withdrawn: Notify,
+}
+
+impl Session {
+    pub(super) fn new(
+        id: SessionId,
+        name: SessionName,
+        rights: Arc<Rights>,
+        queue: Queue,
+        spill: Spill,
+        replication: Replication,
+    ) -> Arc<Self> {
+        let of = name.clone();
+        let state = |me: &Weak<Self>| SessionState {
+            name: of,
+            replication,
+            ownership: Ownership::default(),
+            replica: None,
+            permissions: Permissions::new(rights),
+            credential: None,
+            charges: Charges::default(),
+            queue,
+            spill,
+            promise: Promise::Queued,
+            stored: Stored::new(me.clone()),
+            subscriptions: SmallMap::new(),
+            starts: LazyBox::new(),
+            deferred: LazyBox::new(),
+            pending: LazyBox::new(),
+            sequence: None,
+            exchanges: Exchanges::new(rand::random::<u64>().max(1)),
+            has_no_local: false,
+            spelling: Spelling::Readable,
+            has_exactly_once: false,
+            expires_after: Duration::ZERO,
+            will: None,
+            timer: None,
+            attachment: None,
+            since: Instant::now(),
+            losses: Losses::default(),
+            last_taken: 0,
+            reconnects_on_loss: false,
+            is_slow: false,
+        };
+        Arc::new_cyclic(|me| Self { id, name, state: Mutex::new(state(me)) })
+    }
+
+    /// Queues a message that matches one of the session's subscriptions.
+    pub fn push(&self, recipient: &Recipient, incoming: Incoming, message: &Message) {
+        let mut state = self.state.lock();
+        if !state.pending.own.is_empty() && state.is_own(message, &incoming) && recipient.no_local {
+            return;
+        }
+        if state.permissions.may_read(&message.topic) {
+            state.take(incoming, message);
+            state.wake();
+        }
+    }
+
+    pub fn is_persistent(&self) -> bool {
+        self.state.lock().is_persistent()
+    }
+
+    /// Queues a message that no publisher waits for, such as one that another member of a shared subscription has left.
+    pub(crate) fn inherit(&self, incoming: Incoming) {
+        let mut state = self.state.lock();
+        match state.queue.push(incoming) {
+            Pushed::Refused => state.losses.add(1),
+            Pushed::Known => {}
+            Pushed::Queued { number, evicted } => {
+                state.losses.add(evicted);
+                if number > 0 {
+                    state.store_newest(None);
+                }
+            }
+        }
+        state.wake();
+    }
+
+    /// Returns the subscriptions to store.
+    pub fn subscriptions(&self) -> Vec<SavedSubscription> {
+        let state = self.state.lock();
+        if state.stored.writer.is_some() { state.record().subscriptions } else { Vec::new() }
+    }
+
+    /// Returns the record to store, or `None` if neither the session nor its will is persisted.
+    pub fn record(&self) -> Option<SavedSession> {
+        let state = self.state.lock();
+        state.stored.has_record().then(|| SavedSession { credential: state.credential, ..state.head() })
+    }
+
+    /// Releases a delivery whose number a replica now knows.
+    pub(super) fn replicated(&self, number: u64) {
+        let mut state = self.state.lock();
+        state.queue.replicated(number);
+        state.wake();
+    }
+
+    /// Releases a delivery that is now on disk.
+    pub(crate) fn written(&self, number: u64) {
+        let mut state = self.state.lock();
+        state.queue.written(number);
+        state.wake();
+    }
+
+    /// Records that a client's message was published, so that it need not be republished even if this gateway fails.
+    pub fn published(&self, exchange: &Exchange) {
+        let mut state = self.state.lock();
+        if let Some(packet) = state.exchanges.published(exchange) {
+            if let Some(writer) = &state.stored.writer {
+                writer.seen(packet, true);
+            }
+            state.notify(|of| Note::Seen { of, packet, may_come_again: true, next: None });
+        }
+    }
+
+    pub(super) fn info(&self) -> SessionInfo {
+        let state = self.state.lock();
+        SessionInfo {
+            name: self.name.clone(),
+            is_attached: state.attachment.is_some(),
+            since: state.since.elapsed(),
+            queued: state.backlog(),
+            queued_bytes: state.queue.bytes() as u64 + state.spill.bytes(),
+            dropped: state.losses.dropped + state.losses.missed,
+            subscriptions: state.subscriptions.len(),
+        }
+    }
+
+    /// Returns a sort key for load balancing: whether the queue is full, whether the client is offline, and the queue
+    /// length. Lower is better.
+    pub fn load(&self) -> (bool, bool, usize) {
+        let state = self.state.lock();
+        (!state.queue.has_room(0), state.attachment.is_none(), state.queue.len())
+    }
+
+    /// Queues a subscription's retained values, followed by the messages that were held during the lookup.
+    pub(super) fn start(&self, start: StartId, wanted: &Subscription, found: &RetainedValues) {
+        let mut state = self.state.lock();
+        let (given, held) = state.end_lookup(start, &found.marks);
+        state.set_looked_up(&wanted.pattern, found.looked_up_at);
+        // Drop the previous subscription's pending values, or a client could grow the queue by resubscribing
+        // without acknowledging.
+        for number in state.queue.drop_retained(&wanted.pattern) {
+            state.stored.writer.iter().for_each(|writer| writer.taken(number));
+        }
+        for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
+            state.queue_retained(wanted, message.clone(), *quality);
+        }
+        state.defer(&wanted.pattern, &found.deferred);
+        for Held { incoming, message } in held {
+            state.take(incoming, &message);
+        }
+        state.wake();
+    }
+
+    /// Records a message that the session publishes, if a `no_local` subscription has to filter it out.
+    pub fn publishes(&self, topic: &Name, payload: &Bytes) {
+        let mut state = self.state.lock();
+        let is_unwanted =
+            |subscribed: &Subscribed| subscribed.wanted.no_local && subscribed.wanted.pattern.matches(topic);
+        if state.has_no_local && state.subscriptions.values().any(is_unwanted) {
+            if state.pending.own.len() >= OWN_MAX {
+                state.pending.own.pop_front();
+            }
+            state.pending.own.push_back((topic.clone(), payload.clone()));
+        }
+    }
+}
+
+impl SessionState {
+    /// Returns whether the session outlives its connection and its gateway.
+    pub(super) fn is_persistent(&self) -> bool {
+        self.promise == Promise::Written && !self.expires_after.is_zero()
+    }
+
+    /// Returns whether the session has ended with its connection, and remains only to publish a restored will.
+    pub(super) fn is_will_only(&self) -> bool {
+        self.expires_after.is_zero() && self.attachment.is_none() && self.ownership.follows().is_none()
+    }
+
+    /// Disconnects the client once it has received the messages queued before the lost one.
+    pub(super) fn missed_message(&mut self) {
+        if self.reconnects_on_loss && self.attachment.is_some() {
+            self.queue.mark_gap();
+            self.wake();
+        }
+    }
+
+    /// Disconnects a connected client immediately.
+    pub(super) fn force_reconnect(&mut self) {
+        if self.reconnects_on_loss && self.attachment.is_some() {
+            self.queue.interrupt();
+            self.wake();
+        }
+    }
+
+    /// Records completed positions in memory and on disk.
+    pub(super) fn complete(&mut self, span: Span) {
+        let Some(history) = &mut self.queue.history else { return };
+        let evicted = history.completed.insert(span);
+        if let Some(writer) = &self.stored.writer {
+            for source in [span.source].into_iter().chain(evicted) {
+                writer.completed(source, history.completed.of(source));
+            }
+        }
+    }
+
+    pub(super) fn is_original(&self) -> bool {
+        self.queue.history.as_ref().is_some_and(|history| history.is_original)
+    }
+
+    pub(super) fn set_original(&mut self, is_original: bool) {
+        if let Some(history) = &mut self.queue.history {
+            history.is_original = is_original;
+        }
+    }
+
+    /// Returns the session's record, including its subscriptions.
+    pub(super) fn record(&self) -> SavedSession {
+        let subscriptions = self.subscriptions.values().map(|known| (&*known.wanted).into()).collect();
+        SavedSession { subscriptions, ..self.head() }
+    }
+
+    /// Returns the session's record without its subscriptions.
+    pub(super) fn head(&self) -> SavedSession {
+        let away_since =
+            self.attachment.is_none().then(|| unix_millis().saturating_sub(millis(self.since.elapsed())));
+        let Claim { epoch, inherited_from, clean_start, .. } = self.ownership.claim();
+        SavedSession {
+            user: self.name.user.to_string(),
+            id: self.name.id.to_string(),
+            expires_after_secs: self.expires_after.as_millis().div_ceil(1_000) as u64,
+            stamp: epoch.stamp,
+            fraction: epoch.fraction,
+            inherited_from,
+            is_original: self.is_original(),
+            clean_start,
+            is_copy: self.ownership.is_copy(),
+            is_first: false,
+            has_more_subscriptions: false,
+            has_messages: self.backlog() > 0,
+            away_since,
+            sent_up_to: (self.attachment.is_none() && !self.ownership.is_copy())
+                .then(|| self.queue.sent_up_to()),
+            subscriptions: Vec::new(),
+            will: self.will.as_deref().map(SavedWill::of),
+            exchanges: self.exchanges.ends().clone(),
+            credential: None,
+        }
+    }
+
+    /// Removes the message's position if this gateway [forwards](crate::protocol::Leftover::Forward) its messages.
+    pub(super) fn adapted(&self, mut incoming: Incoming) -> Incoming {
+        if self.ownership.is_predecessor() && incoming.message.position.is_some() {
+            incoming.message = Arc::new(incoming.message.without_position());
+        }
+        incoming
+    }
+
+    pub(super) const fn admission(&self) -> Admission {
+        if self.attachment.is_some() { Admission::Connected } else { Admission::Offline }
+    }
+
+    pub(super) fn take(&mut self, incoming: Incoming, message: &Message) {
+        // A session that is not stored only observes: publishers neither wait for it nor learn of its losses. A member
+        // of a shared subscription does not, since another member can take what it declines.
+        if message.is_awaited() && self.promise != Promise::Written && incoming.message.mesh_group().is_none()
+        {
+            let mut observed = message.clone();
+            observed.acknowledge();
+            return self.take(incoming, &observed);
+        }
+        let incoming = self.adapted(incoming);
+        // During a lookup, hold every message with an outbox position. Completing one also completes all
+        // earlier messages from its source, so it must not overtake them.
+        let keeps_order =
+            self.starts.is_waiting() && incoming.message.position.is_some() && self.is_persistent();
+        if keeps_order || self.starts.holds(&message.topic) {
+            let quality = incoming.quality;
+            let held = Held { incoming, message: message.clone() };
+            if !self.starts.hold(held, self.queue.limits.messages) {
+                self.refuse(quality, message);
+            }
+        } else if !self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
+            self.enqueue(incoming, message);
+        }
+    }
+
+    /// [Ends](Starts::end) a lookup of retained values, and frees the record of lookups if nothing remains in it.
+    pub(super) fn end_lookup(&mut self, start: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Held>) {
+        let ended = self.starts.end(start, values);
+        if self.starts.is_empty() {
+            self.starts = LazyBox::new();
+        }
+        ended
+    }
+
+    /// Queues a retained value that was published at `quality`.
+    pub(super) fn queue_retained(&mut self, wanted: &Subscription, message: Arc<Routed>, quality: QoS) {
+        if !self.permissions.may_read(&message.topic) {
+            return;
+        }
+        let identifiers =
+            wanted.identifier.map_or_else(Arc::default, |identifier| Arc::from(vec![identifier]));
+        let value = Incoming { message, quality: wanted.quality_of(quality), retain: true, identifiers };
+        let delivery = self.queue.push_retained(&wanted.pattern, value).clone();
+        if let Some(writer) = self.stored.writer.as_ref().filter(|_| delivery.number > 0) {
+            writer.queued(delivery, None, None);
+        }
+    }
+
+    fn enqueue(&mut self, incoming: Incoming, message: &Message) {
+        if let Some(deferred) = self.deferred.allocated() {
+            deferred.supersede(&message.topic);
+        }
+        if self.attachment.is_none() && incoming.quality == QoS::AtMostOnce {
+            return;
+        }
+        let quality = incoming.quality;
+        // Another member of a shared subscription may take a message that is declined.
+        let may_spill = self.stored.writer.is_some()
+            && quality > QoS::AtMostOnce
+            && incoming.message.mesh_group().is_none();
+        let position = incoming.message.position.filter(|_| quality > QoS::AtMostOnce);
+        let is_shared = incoming.message.mesh_group().is_some();
+        let spare = may_spill.then(|| incoming.clone());
+        let pushed = match may_spill && (self.spill.is_in_use() || self.is_short_of_disk()) {
+            true => Pushed::Refused,
+            false => self.queue.offer(incoming, self.admission()),
+        };
+        match pushed {
+            Pushed::Refused => {
+                if !spare.is_some_and(|incoming| self.spill(incoming, message)) {
+                    position.into_iter().for_each(|position| self.queue.dropped(position));
+                    // While the disk fails, the publisher is told to try again.
+                    let is_final =
+                        !is_shared && self.stored.writer.as_ref().is_none_or(SessionWriter::is_writable);
+                    let mut message = message.clone();
+                    if is_final && may_spill && !self.refuses_when_full() {
+                        // A session that drops messages when it is full must not fail their publishers.
+                        message.acknowledge();
+                    }
+                    self.refuse(quality, &message);
+                    self.record_loss(u64::from(is_final && quality > QoS::AtMostOnce), DropReason::Full);
+                }
+            }
+            // A resent or late duplicate must not be acknowledged before the original is on disk.
+            Pushed::Known => {
+                if let Some(writer) = self.stored.writer.as_ref().filter(|_| message.is_awaited()) {
+                    writer.promise(message.clone());
+                }
+            }
+            Pushed::Queued { number, evicted } => {
+                self.losses.add(evicted);
+                if number > 0 {
+                    self.promise(number, message);
+                }
+            }
+        }
+    }
+
+    /// Defers the acknowledgement to the publisher until the session's [`Promise`] is met.
+    fn promise(&mut self, number: u64, message: &Message) {
+        let promised = message.is_awaited().then(|| message.clone());
+        match self.promise {
+            Promise::Queued => {}
+            // Publishers must not wait for a client that may never return.
+            Promise::Confirmed if self.attachment.is_none() => {
+                promised.into_iter().for_each(|mut message| message.decline());
+            }
+            Promise::Confirmed => self.pending.promised.extend(promised.map(|message| (number, message))),
+            Promise::Written => self.store_newest(promised),
+        }
+    }
+
+    /// Persists the newest delivery and replicates its number. `promised` is acknowledged once it is on disk.
+    pub(super) fn store_newest(&mut self, promised: Option<Message>) {
+        let Some(delivery) = self.queue.newest().cloned() else { return };
+        let number = delivery.number;
+        let is_owner = self.ownership.follows().is_none();
+        // A QoS 2 delivery must keep its number even if the gateway is killed.
+        let is_held = is_owner && delivery.quality == QoS::ExactlyOnce;
+        // A restored session reports its numbers when it turns out to be the owner.
+        if self.ownership.is_owner()
+            && self.is_persistent()
+            && self.replicates_number(&delivery)
+            && self.replication.has_replicas()
+        {
+            if is_held {
+                self.queue.hold_unreplicated(number);
+            }
+            let message = delivery.message.key();
+            self.replication.notify(|| Note::Numbered { of: Of::from(&self.name), message, number });
+        }
+        if let Some(writer) = &self.stored.writer {
+            if is_held {
+                self.queue.hold(number);
+            }
+            writer.queued(delivery, promised, is_held.then(|| self.stored.session.clone() as _));
+        }
+    }
+
+    /// Returns whether replicas need a delivery's number. Numbered deliveries are resent first, so a QoS 2
+    /// delivery would overtake earlier ones without a number.
+    pub(super) fn replicates_number(&self, delivery: &Delivery) -> bool {
+        self.has_exactly_once || delivery.quality == QoS::ExactlyOnce
+    }
+
+    /// Sends the numbers of all queued deliveries to the replicas, which may have missed some of them.
+    pub(super) fn replicate_numbers(&self) {
+        for (delivery, _) in self.queue.to_confirm().filter(|(delivery, _)| self.replicates_number(delivery))
+        {
+            self.notify(|of| Note::Numbered { of, message: delivery.message.key(), number: delivery.number });
+        }
+    }
+
+    /// Starts persisting the session and its queue, if there is a `writer`.
+    pub(super) fn persist_with(&mut self, writer: Option<SessionWriter>) {
+        self.stored.writer = writer;
+        if self.stored.writer.is_some() {
+            self.stored.changed();
+            self.store_queue();
+        }
+    }
+
+    pub(super) fn store_queue(&self) {
+        let Some(writer) = &self.stored.writer else { return };
+        for (delivery, is_received) in self.queue.to_confirm() {
+            writer.moved(SavedDelivery { delivery: delivery.clone(), is_received });
+        }
+    }
+
+    /// Persists and replicates changed options. Replicas also receive all subscriptions.
+    pub(super) fn changed(&mut self) {
+        if self.will.is_none() {
+            self.stored.delete_will();
+        }
+        self.stored.changed();
+        self.replicate_record();
+    }
+
+    /// Returns whether this gateway has to replicate the session, because it is persistent or has had a will.
+    pub(super) fn needs_replication(&self) -> bool {
+        let is_needed = self.promise == Promise::Written || self.will.is_some();
+        self.ownership.is_owner() && (is_needed || self.ownership.has_replicas())
+    }
+
+    /// Sends the session's record to the replicas, if it [needs replication](Self::needs_replication).
+    pub(super) fn replicate_record(&mut self) {
+        if self.needs_replication() {
+            self.ownership.replicated();
+            self.replication.notify(|| Note::Session(self.record()));
+        }
+    }
+
+    /// Sends a note to the replicas, if this gateway owns the session and it is persistent.
+    fn notify(&self, note: impl FnOnce(Of) -> Note) {
+        if self.ownership.is_owner() && self.promise == Promise::Written {
+            self.replication.notify(|| note(Of::from(&self.name)));
+        }
+    }
+
+    /// Releases the packet identifier of a QoS 2 message from the client.
+    pub(super) fn end_exchange(&mut self, packet: u16) {
+        let next = self.exchanges.end(packet);
+        self.persist_end(packet);
+        self.notify(|of| Note::Seen { of, packet, may_come_again: false, next: Some(next) });
+    }
+
+    /// Applies the owner's note that a client's message was published or released.
+    pub(super) fn apply_exchange(&mut self, packet: u16, may_come_again: bool, next: Option<Exchange>) {
+        if may_come_again {
+            self.exchanges.apply_published(packet);
+            if let Some(writer) = &self.stored.writer {
+                writer.seen(packet, true);
+            }
+            return;
+        }
+        match next {
+            Some(next) => self.exchanges.apply_end(&next),
+            // Older releases do not send the release count.
+            None => _ = self.exchanges.end(packet),
+        }
+        self.persist_end(packet);
+    }
+
+    fn persist_end(&self, packet: u16) {
+        if let Some(writer) = &self.stored.writer {
+            writer.seen(packet, false);
+            self.stored.changed();
+        }
+    }
+
+    /// Marks a QoS 2 delivery as received. Returns whether it was in flight.
+    pub(super) fn receive(&mut self, number: u64) -> bool {
+        let is_known = self.queue.received(number);
+        if is_known {
+            if let Some(writer) = &self.stored.writer {
+                writer.received(number);
+            }
+            self.notify(|of| Note::Received { of, number });
+        }
+        is_known
+    }
+
+    /// Counts messages whose publishers were told that they are stored.
+    pub(super) fn lose_acknowledged(&mut self, count: usize, reason: DropReason) {
+        self.losses.add(count);
+        self.record_loss(count as u64, reason);
+    }
+
+    /// Adds to the losses that the node reports to operators, if this gateway owns the session and it is persistent.
+    pub(super) fn record_loss(&self, messages: u64, reason: DropReason) {
+        if messages > 0 && self.is_persistent() && !self.ownership.is_copy() {
+            self.replication.node().operator().record_loss(&self.name.label(), reason, messages);
+        }
+    }
+
+    /// Drops a message for which there is no room.
+    fn refuse(&mut self, quality: QoS, message: &Message) {
+        if self.losses.dropped == 0 && quality > QoS::AtMostOnce && self.ownership.follows().is_none() {
+            tracing::warn!(
+                user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
+                "dropping messages for a client whose queue is full; see `gateway.queue_messages_max` and, for a persistent session, \
+                 `gateway.queue_disk_bytes_max`"
+            );
+        }
+        self.losses.add(1);
+        if quality > QoS::AtMostOnce {
+            self.missed_message();
+        }
+        if message.is_awaited() {
+            message.clone().decline();
+        }
+    }
+
+    /// Returns whether this session published `message`. Local publishers and subscribers share the payload buffer, so
+    /// its address identifies the message, unless it has passed through the outbox.
+    fn is_own(&mut self, message: &Message, incoming: &Incoming) -> bool {
+        let may_be_copy = incoming.message.position.is_some_and(|position| position.is_local);
+        let is_it = |(topic, payload): &(Name, Bytes)| {
+            (may_be_copy || payload.as_ptr() == message.payload.as_ptr())
+                && *topic == message.topic
+                && *payload == message.payload
+        };
+        let at = self.pending.own.iter().position(is_it);
+        at.is_some_and(|at| self.pending.own.remove(at).is_some())
+    }
+
+    /// Completes a delivery. Returns whether it was in flight.
+    pub(super) fn confirm(&mut self, number: u64) -> bool {
+        self.take_promised(number);
+        let Some(taken) = self.queue.taken(number) else { return false };
+        self.last_taken = self.last_taken.max(number);
+        self.is_slow &= self.queue.len() > 0;
+        self.finish(&taken);
+        true
+    }
+
+    /// Records that a delivery left the queue without reaching the client.
+    pub(super) fn abandon(&mut self, delivery: &Delivery) {
+        if let Some(mut message) = self.take_promised(delivery.number) {
+            message.decline();
+        }
+        self.finish(delivery);
+    }
+
+    fn take_promised(&mut self, number: u64) -> Option<Message> {
+        self.pending.allocated()?.promised.remove(&number)
+    }
+
+    /// Removes a delivery that has left the queue from the disk and the replicas.
+    fn finish(&mut self, taken: &Delivery) {
+        let number = taken.number;
+        if self.promise == Promise::Written {
+            let message = taken.message.key();
+            let done = self.queue.note_done(message).filter(|_| taken.quality == QoS::ExactlyOnce);
+            match (&self.stored.writer, done) {
+                (Some(writer), Some(done)) => writer.done(number, done),
+                (Some(writer), None) => writer.taken(number),
+                (None, _) => {}
+            }
+            let history = self.queue.history.as_ref().zip(taken.message.position);
+            let span = history.map(|(history, position)| history.span_up_to(position));
+            span.into_iter().for_each(|span| self.complete(span));
+            self.notify(|of| Note::Done { of, message, span });
+        }
+        self.refill_from_spill();
+    }
+
+    pub(super) fn set_credential(&mut self, credential: Option<Credential>) {
+        if std::mem::replace(&mut self.credential, credential) != credential {
+            self.stored.changed();
+        }
+    }
+
+    /// Deletes the session from the disk and the replicas, declines the awaited messages and ends the connection.
+    pub(super) fn give_up(&mut self) {
+        self.charges = Charges::default();
+        self.stored.delete();
+        if self.ownership.has_replicas() {
+            self.replication.notify(|| Note::ended(&self.name, self.ownership.claim().epoch));
+        }
+        if let Some(pending) = self.pending.allocated() {
+            std::mem::take(&mut pending.promised).into_values().for_each(|mut message| message.decline());
+        }
+        if let Some(attachment) = self.attachment.take() {
+            attachment.displace();
+        }
+    }
+
+    pub(super) fn wake(&self) {
+        if let Some(attachment) = &self.attachment {
+            attachment.filled.notify_one();
+        }
+    }
+
+    pub(super) fn is_of(&self, attachment: &Arc<Attachment>) -> bool {
+        self.attachment.as_ref().is_some_and(|current| Arc::ptr_eq(current, attachment))
+    }
+}
+
+impl Attachment {
+    /// Signals that the session has ended or was taken over.
+    pub(super) fn displace(&self) {
+        self.filled.notify_one();
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,156 @@
+//! Publishes the wills of clients whose connections have ended.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use macula::plugin::Rejection;
+use macula_mqtt::QoS;
+use macula_proto::erase::boxed;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::sessions::Sessions;
+use super::state::SessionState;
+use crate::delivery::SessionName;
+use crate::hash::hash;
+use crate::message::QUALITY;
+use crate::publish::Will;
+
+/// How long a session takeover waits for the previous connection's will message to be published.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// How long a connection supersedes inherited wills. Covers the time in which a gateway's failure is detected.
+const SUPERSEDES_FOR: Duration = Duration::from_secs(120);
+
+/// Maximum number of registrations in one generation of [`Registrations`].
+const REGISTRATIONS_MAX: usize = 10_000;
+
+/// The wills that are being published.
+#[derive(Default)]
+pub(super) struct Wills {
+    tasks: TaskTracker,
+    /// Cancelled when the session's latest will is published.
+    latest: Mutex<HashMap<SessionName, CancellationToken>>,
+    registrations: Mutex<Registrations>,
+}
+
+/// The latest connection that set each retained will, by [`key`]. The older generation is dropped to make room.
+#[derive(Default)]
+struct Registrations {
+    newer: HashMap<u64, Registration>,
+    older: HashMap<u64, Registration>,
+}
+
+struct Registration {
+    /// The digest of the session's name.
+    session: u64,
+    at: Instant,
+}
+
+impl Wills {
+    /// Records the retained will of a client that has connected to this gateway or another one.
+    pub(super) fn register(&self, state: &SessionState) {
+        let Some(will) = state.will.as_ref().filter(|will| will.message.retain) else { return };
+        let registration = Registration { session: state.name.digest(), at: Instant::now() };
+        let mut registrations = self.registrations.lock();
+        if registrations.newer.len() >= REGISTRATIONS_MAX {
+            registrations.older = std::mem::take(&mut registrations.newer);
+        }
+        registrations.newer.insert(key(will, &state.name), registration);
+    }
+
+    /// Returns whether the client of a failed gateway has returned under another client id.
+    ///
+    /// Programs such as zigbee2mqtt pick a random id at each start. Their previous will would overwrite the status
+    /// that they have just retained, and nothing would correct it.
+    fn is_superseded(&self, will: &Will, name: &SessionName) -> bool {
+        if !will.is_inherited || !will.message.retain {
+            return false;
+        }
+        let key = key(will, name);
+        let registrations = self.registrations.lock();
+        let latest = registrations.newer.get(&key).or_else(|| registrations.older.get(&key));
+        latest.is_some_and(|latest| latest.session != name.digest() && latest.at.elapsed() < SUPERSEDES_FOR)
+    }
+}
+
+/// Returns a hash of a will's user, topic and payload.
+fn key(will: &Will, name: &SessionName) -> u64 {
+    let message = &will.message;
+    hash(&[name.user.as_bytes(), &[0], message.topic.as_str().as_bytes(), &[0], &message.payload.bytes[..]])
+}
+
+impl Sessions {
+    /// Publishes a will after the client's earlier messages, and before those of its next connection.
+    pub(super) fn publish_will(&self, will: Will, state: &mut SessionState) {
+        if self.wills().is_superseded(&will, &state.name) {
+            let user = state.permissions.rights.user();
+            tracing::info!(%user, "discarded a will, because a newer connection has set the same one");
+            // Report it as published, so that the failed gateway discards its own copy when it returns.
+            self.replication().will_published(&state.name);
+            return;
+        }
+        let mut message = will.message.starting_now();
+        message.turn = self.turn(state, &message.topic);
+        if message.quality == QoS::AtMostOnce && !self.replication().has_older() {
+            // Publish with acknowledgement, so that the will queues behind the client's earlier messages in
+            // the outbox. The header preserves QoS 0 for subscribers.
+            message.payload = message.payload.header(QUALITY, "0");
+            message.quality = QoS::AtLeastOnce;
+        }
+        let rights = state.permissions.rights.clone();
+        let name = state.name.clone();
+        let published = CancellationToken::new();
+        self.wills().latest.lock().insert(name.clone(), published.clone());
+        let sessions = self.clone();
+        let begun = Instant::now();
+        let publish = async move {
+            sessions.replication().will_published(&name);
+            // The will outlives a crash in the outbox or as a retained value, so the duty to report it must too.
+            sessions.replication().save_lapses().await;
+            let validation = OptionFuture::from(message.validation(sessions.node(), &rights));
+            let result = match validation.await {
+                // Nobody could send the will again, so an overloaded plugin does not hold it back.
+                Some(Err(rejection @ Rejection::Invalid { .. })) => Err(rejection.into()),
+                _ => sessions.publish(&rights, message).await,
+            };
+            if let Err(error) = result {
+                tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
+            }
+            if begun.elapsed() >= TAKEOVER_TIMEOUT {
+                // The client's next gateway may have stopped waiting, so the will may follow its announcement.
+                sessions.replication().will_was_late(&name);
+                sessions.replication().save_lapses().await;
+            }
+            published.cancel();
+            let mut latest = sessions.wills().latest.lock();
+            if latest.get(&name).is_some_and(CancellationToken::is_cancelled) {
+                latest.remove(&name);
+            }
+        };
+        self.wills().tasks.spawn_on(boxed(publish), self.runtime());
+    }
+
+    /// Waits briefly until the wills of these sessions are published, so that they precede the messages that
+    /// their clients send through another gateway.
+    pub(super) async fn wills_published(&self, names: &[SessionName]) {
+        let all = async {
+            for name in names {
+                let published = self.wills().latest.lock().get(name).cloned();
+                if let Some(published) = published {
+                    published.cancelled().await;
+                }
+            }
+        };
+        let _ = timeout(TAKEOVER_TIMEOUT, all).await;
+    }
+
+    /// Waits until the wills of all disconnected clients are published.
+    pub async fn wills_are_out(&self) {
+        self.wills().tasks.close();
+        self.wills().tasks.wait().await;
+    }
+}

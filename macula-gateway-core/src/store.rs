@@ -1,0 +1,244 @@
+//! Persistence of client sessions in `gateway.redb`.
+//!
+//! Sessions record their changes in a pending batch, which a single thread writes in one transaction. A
+//! message that its client acknowledges before then is never written. A publisher only gets an
+//! acknowledgement once its message is on disk or has reached the client.
+
+mod record;
+mod spill;
+mod tables;
+mod writer;
+
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use macula::Message;
+use macula::pubsub::durable::Span;
+
+use crate::delivery::{Delivery, Place, SessionId, Subscription};
+pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
+pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
+pub(crate) use tables::Done;
+pub(crate) use tables::{
+    LoadedSession, SavedDelivery, read_message, read_queued, write_message, write_queued,
+};
+use writer::{Queued, Shared};
+
+/// Number of completed messages that are remembered per session, to suppress duplicates.
+pub(crate) const DONE_MAX: u64 = 1_024;
+
+/// Name of the file in the data directory.
+const FILE: &str = "gateway.redb";
+
+/// A session as the store's writer sees it.
+pub(crate) trait StoredSession: Send + Sync {
+    /// Returns the record to store, or `None` if neither the session nor its will is persisted.
+    fn record(&self) -> Option<SavedSession>;
+
+    /// Returns the subscriptions to store.
+    fn subscriptions(&self) -> Vec<SavedSubscription>;
+
+    /// Releases a delivery that is now on disk.
+    fn written(&self, number: u64);
+
+    /// Takes a page that was read from the spill.
+    fn unspill(&self, page: SpillPage);
+}
+
+/// The session database. The file is closed on drop, or earlier by [`close`](Self::close).
+pub(crate) struct Store(Arc<Shared>);
+
+/// Handle through which one session persists its changes.
+#[derive(Clone)]
+pub(crate) struct SessionWriter {
+    shared: Arc<Shared>,
+    session: SessionId,
+}
+
+impl Store {
+    /// Opens the store in `data_dir` and loads its sessions. Logs an error and returns `None` if an existing
+    /// file is unusable. Blocks on disk I/O.
+    pub(crate) fn open(data_dir: &Path) -> Option<(Self, Vec<LoadedSession>)> {
+        let path = data_dir.join(FILE);
+        match writer::open(&path) {
+            Ok((shared, sessions)) => Some((Self(shared), sessions)),
+            Err(cause) => {
+                tracing::error!(
+                    file = %path.display(), %cause,
+                    "cannot store client sessions on disk: they will be lost when this node stops"
+                );
+                None
+            }
+        }
+    }
+
+    /// Returns the time since the store in `data_dir` was last modified.
+    pub(crate) fn age(data_dir: &Path) -> Option<Duration> {
+        crate::clock::now().duration_since(data_dir.join(FILE).metadata().ok()?.modified().ok()?).ok()
+    }
+
+    /// Returns whether `data_dir` contains an existing store.
+    pub(crate) fn is_in(data_dir: &Path) -> bool {
+        data_dir.join(FILE).exists()
+    }
+
+    /// Returns the handle for a session, which is first written when it reports a [change](SessionWriter::changed).
+    pub(crate) fn writer(&self, session: SessionId) -> SessionWriter {
+        SessionWriter { shared: self.0.clone(), session }
+    }
+
+    /// Waits for all changes so far to be written, and returns whether that succeeded.
+    pub(crate) async fn is_written(&self) -> bool {
+        self.0.written().await;
+        self.0.is_writable()
+    }
+
+    /// Returns the reason why the last write has failed, if it has.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.0.failure()
+    }
+
+    /// Writes the [completed positions](SessionWriter::completed) even if nothing else has changed.
+    pub(crate) fn write_progress(&self) {
+        self.0.change(|pending| pending.is_progress_due = !pending.completed.is_empty());
+    }
+
+    /// Flushes pending changes and closes the file.
+    pub(crate) async fn close(&self) {
+        self.0.close().await;
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.0.begin_to_close();
+    }
+}
+
+impl SessionWriter {
+    /// Schedules the session's record to be written.
+    pub(crate) fn changed(&self, session: Weak<dyn StoredSession>) {
+        let session = Some(session);
+        self.shared.change(|pending| pending.sessions.insert(self.session, session));
+    }
+
+    /// Stores a new or changed subscription.
+    pub(crate) fn subscribed(&self, wanted: &Arc<Subscription>) {
+        self.subscription(wanted.place(), Some(wanted.clone()));
+    }
+
+    /// Deletes a subscription.
+    pub(crate) fn unsubscribed(&self, place: &Place) {
+        self.subscription(place.clone(), None);
+    }
+
+    fn subscription(&self, place: Place, wanted: Option<Arc<Subscription>>) {
+        self.shared
+            .change(|pending| pending.subscriptions.entry(self.session).or_default().insert(place, wanted));
+    }
+
+    /// Stores a queued delivery. Once it is on disk, `promised` is acknowledged to its publisher and the
+    /// session `then` is notified.
+    pub(crate) fn queued(
+        &self,
+        delivery: Delivery,
+        promised: Option<Message>,
+        then: Option<Weak<dyn StoredSession>>,
+    ) {
+        let place = (self.session, delivery.number);
+        let queued = Queued { delivery, is_received: false, may_be_stored: false, promised, then };
+        self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
+    }
+
+    /// Stores a delivery that was moved here from another queue.
+    pub(crate) fn moved(&self, saved: SavedDelivery) {
+        let SavedDelivery { delivery, is_received } = saved;
+        let place = (self.session, delivery.number);
+        let queued = Queued { delivery, is_received, may_be_stored: true, promised: None, then: None };
+        self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
+    }
+
+    /// Adds an entry to the session's spill. Once it is on disk, `promised` is acknowledged to its publisher.
+    pub(crate) fn spill(&self, offset: SpillOffset, entry: SpillEntry, promised: Option<Message>) {
+        self.shared.change(|pending| {
+            pending.spills.entry(self.session).or_default().appended.push((offset, entry));
+            pending.promised.extend(promised);
+        });
+    }
+
+    /// Deletes the spill's entries before `offset`.
+    pub(crate) fn consume_spill(&self, offset: SpillOffset) {
+        self.shared.change(|pending| pending.spills.entry(self.session).or_default().consumed = offset);
+    }
+
+    /// Passes the spill's first entries to [`StoredSession::unspill`], also while the disk is full.
+    pub(crate) fn read_spill(&self, session: Weak<dyn StoredSession>) {
+        self.shared.change(|pending| pending.spills.entry(self.session).or_default().reader = Some(session));
+    }
+
+    /// Returns the spill's entries that precede the offset `before`, newest first, after the next successful write.
+    pub(crate) async fn read_spill_before(&self, before: SpillOffset) -> Option<SpillPage> {
+        let (copier, mut page) = tokio::sync::mpsc::channel(1);
+        self.shared
+            .change(|pending| pending.spills.entry(self.session).or_default().copiers.push((before, copier)));
+        page.recv().await
+    }
+
+    /// Returns whether the store is open and its last write has succeeded.
+    pub(crate) fn is_writable(&self) -> bool {
+        self.shared.is_writable()
+    }
+
+    /// Returns the disk space by which the backlogs of offline clients may still grow.
+    pub(crate) fn headroom_bytes(&self) -> u64 {
+        self.shared.headroom_bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Marks a delivery as received by the client but not yet completed.
+    pub(crate) fn received(&self, number: u64) {
+        self.shared.change(|pending| pending.receive((self.session, number)));
+    }
+
+    /// Deletes a delivery that the client has completed.
+    pub(crate) fn taken(&self, number: u64) {
+        self.shared.change(|pending| pending.take((self.session, number)));
+    }
+
+    /// Like [`taken`](Self::taken), and remembers the message so that it is not delivered again after a
+    /// restart.
+    pub(crate) fn done(&self, number: u64, done: Done) {
+        self.shared.change(|pending| {
+            pending.done.insert((self.session, (done.count % DONE_MAX) as u16), done);
+            pending.take((self.session, number))
+        });
+    }
+
+    /// Replaces the completed positions of one source. This alone causes no write, since losing it only causes
+    /// duplicates.
+    pub(crate) fn completed(&self, source: u64, spans: &[Span]) {
+        let ranges = spans.iter().map(|span| (span.first, span.last)).collect();
+        self.shared.change(|pending| pending.completed.insert((self.session, source), ranges));
+    }
+
+    /// Acknowledges `message` to its publisher once all changes so far are on disk.
+    pub(crate) fn promise(&self, message: Message) {
+        self.shared.change(|pending| pending.promised.push(message));
+    }
+
+    /// Records that the client's packet was published and may be retransmitted, or clears that record.
+    pub(crate) fn seen(&self, packet: u16, may_come_again: bool) {
+        self.shared.change(|pending| pending.seen.insert((self.session, packet), may_come_again));
+    }
+
+    /// Deletes the session, and declines its unwritten messages.
+    pub(crate) fn end(&self) {
+        let unwritten = self.shared.change(|pending| pending.end(self.session));
+        unwritten.into_iter().for_each(Queued::decline);
+    }
+
+    /// Waits until all changes so far are on disk, or the attempt to write them has failed.
+    pub(crate) async fn written(&self) {
+        self.shared.written().await;
+    }
+}

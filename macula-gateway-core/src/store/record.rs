@@ -1,0 +1,205 @@
+//! Stored form of a session, without its messages. It is JSON so that later versions can add fields.
+
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use macula::Name;
+use macula::pubsub::{Pattern, Payload, Turn};
+use macula_mqtt::QoS;
+use serde::{Deserialize, Serialize};
+
+use crate::delivery::{RetainedWanted, SessionName, Subscription};
+use crate::exchanges::Ends;
+use crate::protocol::{Claim, Epoch};
+use crate::publish::{Outgoing, Will};
+use crate::users::Credential;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedSession {
+    pub user: String,
+    pub id: String,
+    /// Zero if the session ends with its connection and is only stored for its will.
+    pub(crate) expires_after_secs: u64,
+    /// Time of the client's last connection, in Unix milliseconds. Of two sessions with the same name, the
+    /// later one wins.
+    #[serde(default)]
+    pub stamp: u64,
+    /// See [`Epoch::fraction`].
+    #[serde(default)]
+    pub(crate) fraction: u64,
+    /// The stamp of the last connection, if the sender took the session over without its client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inherited_from: Option<u64>,
+    /// The epoch of the clean start with which the session began, if the sender knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_start: Option<Epoch>,
+    /// Whether this gateway has owned the session since it began.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) is_original: bool,
+    /// Whether this is a replica of a session that another gateway owns or owned.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) is_copy: bool,
+    /// Whether earlier updates from the session's owner may have been lost. Only sent between gateways, never
+    /// stored.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub is_first: bool,
+    /// Whether further subscriptions follow in separate notes. Only sent between gateways, never stored.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_more_subscriptions: bool,
+    /// Whether messages are queued for the client.
+    #[serde(default)]
+    pub(crate) has_messages: bool,
+    /// Time of the disconnection in Unix milliseconds, or `None` while the client is connected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) away_since: Option<u64>,
+    /// The highest number among the queued deliveries that may have been sent, or 0 if there is none. `None` while
+    /// the client is connected, and for a replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sent_up_to: Option<u64>,
+    /// Stored in a separate table on disk.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subscriptions: Vec<SavedSubscription>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub will: Option<SavedWill>,
+    /// Counts how often the client's packet identifiers were released.
+    #[serde(default)]
+    pub exchanges: Ends,
+    /// The credential that the client last authenticated with. Not sent to other gateways.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) credential: Option<Credential>,
+}
+
+/// Stored form of a subscription.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedSubscription {
+    pattern: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
+    quality: u8,
+    #[serde(default, skip_serializing_if = "is_false")]
+    raises_quality: bool,
+    #[serde(default, skip_serializing_if = "is_false")]
+    no_local: bool,
+    #[serde(default, skip_serializing_if = "is_false")]
+    keeps_retain_flag: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    identifier: Option<u32>,
+    /// See [`RetainedWanted::Unfinished`].
+    #[serde(default, skip_serializing_if = "is_false")]
+    is_unfinished: bool,
+}
+
+/// Stored form of a client's will.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedWill {
+    topic: String,
+    /// Base64-encoded payload.
+    payload: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    content_type: String,
+    /// Header names with Base64-encoded values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<(String, String)>,
+    quality: u8,
+    retain: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lifetime_secs: Option<u64>,
+    delay_secs: u64,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_false(flag: &bool) -> bool {
+    !*flag
+}
+
+impl SavedSession {
+    pub fn name(&self) -> SessionName {
+        SessionName { user: self.user.as_str().into(), id: self.id.as_str().into() }
+    }
+
+    pub const fn epoch(&self) -> Epoch {
+        Epoch { stamp: self.stamp, fraction: self.fraction }
+    }
+
+    pub const fn claim(&self) -> Claim {
+        let Self { inherited_from, clean_start, is_original, .. } = *self;
+        Claim { epoch: self.epoch(), inherited_from, clean_start, is_original }
+    }
+
+    /// Returns the session's subscriptions, skipping invalid ones, which a later version may have written.
+    pub fn subscriptions(&self) -> impl Iterator<Item = Subscription> {
+        self.subscriptions.iter().filter_map(SavedSubscription::read)
+    }
+}
+
+impl From<&Subscription> for SavedSubscription {
+    fn from(wanted: &Subscription) -> Self {
+        Self {
+            pattern: wanted.pattern.to_string(),
+            group: wanted.group.as_deref().map(str::to_owned),
+            quality: wanted.quality.number(),
+            raises_quality: wanted.raises_quality,
+            no_local: wanted.no_local,
+            keeps_retain_flag: wanted.keeps_retain_flag,
+            identifier: wanted.identifier,
+            is_unfinished: wanted.is_unfinished(),
+        }
+    }
+}
+
+impl SavedSubscription {
+    /// Returns the pattern and group, which identify the subscription within its session.
+    pub(super) fn place(&self) -> (&str, Option<&str>) {
+        (&self.pattern, self.group.as_deref())
+    }
+
+    /// Parses the subscription. Returns `None` if it is invalid.
+    pub fn read(&self) -> Option<Subscription> {
+        Some(Subscription {
+            pattern: self.pattern.parse::<Pattern>().ok()?,
+            group: self.group.as_deref().map(Into::into),
+            quality: QoS::of_number(self.quality)?,
+            raises_quality: self.raises_quality,
+            no_local: self.no_local,
+            retained: if self.is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No },
+            keeps_retain_flag: self.keeps_retain_flag,
+            identifier: self.identifier,
+        })
+    }
+}
+
+impl SavedWill {
+    pub fn of(will: &Will) -> Self {
+        let Outgoing { topic, payload, retain, lifetime, quality, .. } = &will.message;
+        let headers = payload.headers.iter();
+        Self {
+            topic: topic.to_string(),
+            payload: BASE64.encode(&payload.bytes),
+            content_type: payload.content_type.to_string(),
+            headers: headers.map(|(name, value)| (name.to_owned(), BASE64.encode(value))).collect(),
+            quality: quality.number(),
+            retain: *retain,
+            lifetime_secs: lifetime.map(|lifetime| lifetime.as_secs().max(1)),
+            delay_secs: will.delay.as_secs(),
+        }
+    }
+
+    /// Parses the will. Returns `None` if it is invalid.
+    pub fn read(&self) -> Option<Will> {
+        let decode = |text: &str| BASE64.decode(text.as_bytes()).ok();
+        let mut payload = Payload::new(decode(&self.payload)?).content_type(&self.content_type);
+        for (name, value) in &self.headers {
+            payload = payload.header(name, decode(value)?);
+        }
+        let message = Outgoing {
+            topic: self.topic.parse::<Name>().ok()?,
+            payload,
+            retain: self.retain,
+            lifetime: self.lifetime_secs.map(Duration::from_secs),
+            quality: QoS::of_number(self.quality)?,
+            session: None,
+            turn: Turn::default(),
+        };
+        Some(Will { message, delay: Duration::from_secs(self.delay_secs), is_inherited: true })
+    }
+}

@@ -1,0 +1,205 @@
+//! The table of messages that did not fit into their session's queue in memory.
+
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use redb::{Error, ReadableTable, ReadableTableMetadata as _, TableDefinition, WriteTransaction};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use super::StoredSession;
+use super::tables::{LoadedSession, read_message, read_queued, write_message, write_queued};
+use crate::delivery::{Delivery, Incoming, SessionId};
+
+/// Keyed by session and by the [`SpillOffset`] at which the entry starts.
+pub(super) const SPILL: TableDefinition<'static, Key, &[u8]> = TableDefinition::new("spill");
+
+/// Limits of one read. A larger message is read on its own.
+const PAGE_MESSAGES_MAX: usize = 1_024;
+const PAGE_BYTES_MAX: u64 = 1024 * 1024;
+
+type Key = (u64, u64, u64);
+
+/// The position of an entry. Offsets differ by the number and the size of the entries between them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct SpillOffset {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+/// An encoded message for one session.
+pub(crate) struct SpillEntry(Vec<u8>);
+
+/// Consecutive entries, each with its offsets. An unreadable entry is `None`.
+pub(crate) type SpillPage = Vec<(Range<SpillOffset>, Option<Incoming>)>;
+
+/// A page, and the session that is waiting for it.
+pub(super) type RequestedPage = (Weak<dyn StoredSession>, SpillPage);
+
+/// One session's pending operations, which are applied in the order of the fields.
+#[derive(Default)]
+pub(super) struct SpillChanges {
+    pub(super) appended: Vec<(SpillOffset, SpillEntry)>,
+    /// The offset before which all entries are deleted.
+    pub(super) consumed: SpillOffset,
+    /// The session that is waiting for its next page.
+    pub(super) reader: Option<Weak<dyn StoredSession>>,
+    /// Requests of other gateways for the entries that precede an offset.
+    pub(super) copiers: Vec<(SpillOffset, mpsc::Sender<SpillPage>)>,
+}
+
+impl SpillOffset {
+    /// The offset of a new spill's first entry, which leaves room to insert older ones before it.
+    pub(crate) const START: Self = Self { messages: 1 << 40, bytes: 1 << 50 };
+    pub(crate) const MAX: Self = Self { messages: u64::MAX, bytes: u64::MAX };
+
+    /// Returns the offset after an entry of `bytes`.
+    pub(crate) const fn after(self, bytes: usize) -> Self {
+        Self { messages: self.messages + 1, bytes: self.bytes + bytes as u64 }
+    }
+
+    /// Returns the offset of a preceding entry of `bytes`, if there is room for one.
+    pub(crate) fn before(self, bytes: usize) -> Option<Self> {
+        Some(Self { messages: self.messages.checked_sub(1)?, bytes: self.bytes.checked_sub(bytes as u64)? })
+    }
+
+    const fn key(self, session: u64) -> Key {
+        (session, self.messages, self.bytes)
+    }
+
+    const fn span((_, messages, bytes): Key, entry: &[u8]) -> Range<Self> {
+        let start = Self { messages, bytes };
+        start..start.after(entry.len())
+    }
+}
+
+impl SpillEntry {
+    /// Encodes a length-prefixed queue entry, followed by the message.
+    pub(crate) fn new(incoming: Incoming) -> Self {
+        let Incoming { message, quality, retain, identifiers } = incoming;
+        let delivery = Delivery { number: 0, message, quality, retain, repeated: false, identifiers };
+        let queued = write_queued(&delivery, false, 0);
+        let mut bytes = Vec::new();
+        bytes.put_u32_le(queued.len() as u32);
+        bytes.put_slice(&queued);
+        bytes.put_slice(&write_message(&delivery.message));
+        Self(bytes)
+    }
+
+    pub(crate) const fn size(&self) -> usize {
+        self.0.len()
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Incoming> {
+        let length = bytes.try_get_u32_le().ok()? as usize;
+        let (queued, message) = bytes.split_at_checked(length)?;
+        let message = Arc::new(read_message(Bytes::copy_from_slice(message))?);
+        let (_, saved) = read_queued(0, queued, |_| Some(message))?;
+        let Delivery { message, quality, retain, identifiers, .. } = saved.delivery;
+        Some(Incoming { message, quality, retain, identifiers })
+    }
+}
+
+impl SpillChanges {
+    /// Adds the operations of a later batch.
+    pub(super) fn extend(&mut self, later: Self) {
+        self.appended.extend(later.appended);
+        self.consumed = self.consumed.max(later.consumed);
+        self.appended.retain(|(offset, _)| *offset >= self.consumed);
+        self.reader = later.reader.or(self.reader.take());
+        self.copiers.extend(later.copiers);
+        self.copiers.retain(|(_, copier)| !copier.is_closed());
+    }
+
+    /// Applies the operations, and returns the session's first page if it has asked for it.
+    pub(super) fn apply(
+        &self,
+        transaction: &WriteTransaction,
+        SessionId(session): SessionId,
+    ) -> Result<Option<RequestedPage>, Error> {
+        let mut table = transaction.open_table(SPILL)?;
+        for (offset, SpillEntry(bytes)) in &self.appended {
+            table.insert(offset.key(session), bytes.as_slice())?;
+        }
+        table.retain_in((session, 0, 0)..self.consumed.key(session), |_, _| false)?;
+        for (before, copier) in &self.copiers {
+            let _ = copier.try_send(last_page(&table, session, *before)?);
+        }
+        let Some(reader) = self.reader.clone() else { return Ok(None) };
+        Ok(Some((reader, self.first_page(&table, SessionId(session))?)))
+    }
+
+    /// Returns the first page as it is after the operations, whether or not they have been applied to `table`.
+    pub(super) fn first_page(
+        &self,
+        table: &impl ReadableTable<Key, &'static [u8]>,
+        SessionId(session): SessionId,
+    ) -> Result<SpillPage, Error> {
+        let mut page = SpillPage::new();
+        let mut next = self.consumed;
+        for entry in table.range(next.key(session)..SpillOffset::MAX.key(session))? {
+            let (key, value) = entry?;
+            let span = SpillOffset::span(key.value(), value.value());
+            next = span.end;
+            if !extend_page(&mut page, span, value.value()) {
+                return Ok(page);
+            }
+        }
+        for (offset, SpillEntry(bytes)) in self.appended.iter().filter(|(offset, _)| *offset >= next) {
+            if !extend_page(&mut page, *offset..offset.after(bytes.len()), bytes) {
+                break;
+            }
+        }
+        Ok(page)
+    }
+}
+
+/// Returns the entries that precede the offset `before`, newest first.
+fn last_page(
+    table: &impl ReadableTable<Key, &'static [u8]>,
+    session: u64,
+    before: SpillOffset,
+) -> Result<SpillPage, Error> {
+    let mut page = SpillPage::new();
+    for entry in table.range((session, 0, 0)..before.key(session))?.rev() {
+        let (key, value) = entry?;
+        if !extend_page(&mut page, SpillOffset::span(key.value(), value.value()), value.value()) {
+            break;
+        }
+    }
+    Ok(page)
+}
+
+/// Adds an entry to a page, and returns `false` if it does not fit.
+fn extend_page(page: &mut SpillPage, span: Range<SpillOffset>, entry: &[u8]) -> bool {
+    let fits = page.len() < PAGE_MESSAGES_MAX
+        && page.first().is_none_or(|(first, _)| {
+            span.end.bytes.max(first.end.bytes) - span.start.bytes.min(first.start.bytes) <= PAGE_BYTES_MAX
+        });
+    if fits {
+        page.push((span, SpillEntry::decode(entry)));
+    }
+    fits
+}
+
+/// Finds the entries of each of the sorted `sessions` without reading them all, and deletes those of other sessions.
+pub(super) fn load(transaction: &WriteTransaction, sessions: &mut [LoadedSession]) -> Result<(), Error> {
+    let mut table = transaction.open_table(SPILL)?;
+    if table.is_empty()? {
+        return Ok(());
+    }
+    let mut unknown = (0, 0, 0);
+    for loaded in sessions {
+        let own = (loaded.session, 0, 0)..SpillOffset::MAX.key(loaded.session);
+        table.retain_in(unknown..own.start, |_, _| false)?;
+        unknown = own.end;
+        let first = table.range(own.clone())?.next().transpose()?;
+        let last = table.range(own)?.next_back().transpose()?;
+        if let Some(((first_key, first), (last_key, last))) = first.zip(last) {
+            let start = SpillOffset::span(first_key.value(), first.value()).start;
+            loaded.spill = start..SpillOffset::span(last_key.value(), last.value()).end;
+        }
+    }
+    Ok(table.retain_in(unknown.., |_, _| false)?)
+}

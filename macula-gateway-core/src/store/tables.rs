@@ -1,0 +1,480 @@
+//! The tables of `gateway.redb`, format 2.
+//!
+//! ```text
+//!   format                                  ──▶ 2
+//!   sessions        session                 ──▶ JSON: see `record.rs`
+//!   subscriptions   session, pattern, group ──▶ JSON: see `record.rs`
+//!   queues          session, number         ──▶ flags, quality, message, identifiers
+//!   messages        message                 ──▶ topic, content type, origin, headers, payload
+//!   seen            session, packet         ──▶ nothing
+//!   done            session, ring slot      ──▶ count, message key
+//!   completed       session, source         ──▶ first and last position of each range
+//!   spill           session, offset         ──▶ queue entry and message: see `spill.rs`
+//! ```
+//!
+//! Numbers are little-endian. A message is stored once for all sessions, and deleted when no queue refers to
+//! it. Format 1 stored subscriptions in the session's record; they are migrated on open.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use macula::pubsub::Payload;
+use macula::pubsub::durable::{Span, SpanSet};
+use macula::{Name, NodeId};
+use macula_mqtt::QoS;
+use macula_storage as storage;
+use redb::{
+    Database, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, Table,
+    TableDefinition, WriteTransaction,
+};
+
+use super::record::{SavedSession, SavedSubscription};
+use super::spill::{self, SPILL, SpillOffset};
+use crate::delivery::Delivery;
+use crate::message::{Origin, Position, Routed};
+
+pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
+pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =
+    TableDefinition::new("subscriptions");
+pub(super) const QUEUES: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("queues");
+pub(super) const MESSAGES: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("messages");
+pub(super) const SEEN: TableDefinition<'static, (u64, u16), ()> = TableDefinition::new("seen");
+pub(super) const DONE: TableDefinition<'static, (u64, u16), (u64, u64)> = TableDefinition::new("done");
+pub(super) const COMPLETED: TableDefinition<'static, (u64, u64), Vec<(u64, u64)>> =
+    TableDefinition::new("completed");
+const FORMAT: TableDefinition<'static, (), u64> = TableDefinition::new("format");
+
+/// Session id, pattern and group.
+type SubscriptionKey = (u64, &'static str, Option<&'static str>);
+
+/// The format that this version writes, and the newest that it can read.
+const FORMAT_NUMBER: u64 = 2;
+
+pub(super) const RECEIVED: u8 = 1;
+const RETAIN: u8 = 2;
+const REPEATED: u8 = 4;
+
+/// A session loaded from disk.
+pub(crate) struct LoadedSession {
+    pub session: u64,
+    pub record: SavedSession,
+    /// Deliveries, sorted by number.
+    pub queue: Vec<SavedDelivery>,
+    /// The further messages that stay on disk.
+    pub(crate) spill: Range<SpillOffset>,
+    pub seen: Vec<u16>,
+    /// The messages that the client most recently completed at [`QoS::ExactlyOnce`].
+    pub done: Vec<Done>,
+    /// The positions of all completed messages.
+    pub completed: SpanSet,
+}
+
+/// A message that a client has completed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Done {
+    /// Number of messages that the session completed before this one.
+    pub count: u64,
+    pub message: u64,
+}
+
+/// A stored delivery.
+#[derive(Debug, Clone)]
+pub struct SavedDelivery {
+    pub delivery: Delivery,
+    /// Whether the client has confirmed receipt.
+    pub(crate) is_received: bool,
+}
+
+/// Number of queue entries that refer to each message.
+pub(super) type RefCounts = HashMap<u64, usize>;
+
+/// An error from opening or writing the file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    #[error(transparent)]
+    Database(#[from] Error),
+    #[error("it was written by a later version of Macula, in format {0}")]
+    Newer(u64),
+    #[error("the disk is full")]
+    Full,
+}
+
+impl OpenError {
+    /// Returns whether the file is permanently unreadable.
+    fn is_damage(&self) -> bool {
+        matches!(self, Self::Database(cause) if storage::is_damage(cause))
+    }
+
+    pub(super) fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Database(cause) if storage::is_disk_full(cause))
+    }
+}
+
+/// Opens or creates the file and loads its sessions. A damaged file is quarantined and replaced with an empty
+/// one.
+///
+/// Opening a file that is in order needs no disk space, so that its messages can be delivered from a full disk.
+pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, RefCounts), OpenError> {
+    let load = || -> Result<_, OpenError> {
+        let database = storage::verifying_builder().create(path).map_err(Error::from)?;
+        macula::data_dir::file::adopt(path);
+        prepare(&database)?;
+        let (mut sessions, counts) = read(&database)?;
+        let transaction = database.begin_write().map_err(Error::from)?;
+        let rows = count_rows(&transaction)?;
+        delete_orphans(&transaction, &sessions)?;
+        spill::load(&transaction, &mut sessions)?;
+        if count_rows(&transaction)? < rows {
+            transaction.commit().map_err(Error::from)?;
+        }
+        Ok((database, sessions, counts))
+    };
+    let try_open = || {
+        let is_new =
+            path.metadata().map_or_else(|cause| cause.kind() == ErrorKind::NotFound, |file| file.len() == 0);
+        // A partly created file would count as damaged.
+        guard_access(load).inspect_err(|_| _ = is_new.then(|| std::fs::remove_file(path)))
+    };
+    try_open().or_else(|cause| {
+        if !cause.is_damage() {
+            return Err(cause);
+        }
+        let aside = storage::quarantine(path).map_err(Error::from)?;
+        tracing::error!(
+            file = %path.display(), aside = %aside.display(), %cause,
+            "cannot read the stored client sessions; the file was set aside, so clients must subscribe again and their queued messages are lost"
+        );
+        try_open()
+    })
+}
+
+/// Runs a database operation, converting redb's panics on corrupt pages to errors.
+pub(super) fn guard_access<R>(run: impl FnOnce() -> Result<R, OpenError>) -> Result<R, OpenError> {
+    storage::catch_corruption(run).map_err(|cause| Error::Corrupted(cause.to_string()))?
+}
+
+fn prepare(database: &Database) -> Result<(), OpenError> {
+    let found = format(database)?;
+    if found > FORMAT_NUMBER { Err(OpenError::Newer(found)) } else { Ok(()) }
+}
+
+/// Creates missing tables, migrates older formats, and returns the format that the file had.
+fn format(database: &Database) -> Result<u64, Error> {
+    let transaction = database.begin_write()?;
+    let tables = transaction.list_tables()?.count();
+    let found = {
+        let mut format = transaction.open_table(FORMAT)?;
+        let found = format.get(())?.map_or(0, |found| found.value());
+        if found < FORMAT_NUMBER {
+            format.insert((), FORMAT_NUMBER)?;
+            move_subscriptions(&transaction)?;
+        }
+        transaction.open_table(QUEUES)?;
+        transaction.open_table(MESSAGES)?;
+        transaction.open_table(SEEN)?;
+        transaction.open_table(DONE)?;
+        transaction.open_table(COMPLETED)?;
+        transaction.open_table(SPILL)?;
+        found
+    };
+    if found < FORMAT_NUMBER || transaction.list_tables()?.count() > tables {
+        transaction.commit()?;
+    }
+    Ok(found)
+}
+
+/// Returns the number of rows that belong to sessions.
+fn count_rows(transaction: &WriteTransaction) -> Result<u64, Error> {
+    Ok(transaction.open_table(SUBSCRIPTIONS)?.len()?
+        + transaction.open_table(QUEUES)?.len()?
+        + transaction.open_table(SEEN)?.len()?
+        + transaction.open_table(DONE)?.len()?
+        + transaction.open_table(COMPLETED)?.len()?
+        + transaction.open_table(SPILL)?.len()?)
+}
+
+/// Moves subscriptions from the session records of format 1 to their own table.
+fn move_subscriptions(transaction: &WriteTransaction) -> Result<(), Error> {
+    let mut sessions = transaction.open_table(SESSIONS)?;
+    let mut table = transaction.open_table(SUBSCRIPTIONS)?;
+    let mut records: Vec<(u64, SavedSession)> = Vec::new();
+    for entry in sessions.iter()? {
+        let (session, record) = entry?;
+        records.extend(serde_json::from_slice(record.value()).ok().map(|record| (session.value(), record)));
+    }
+    for (session, mut record) in records {
+        for subscription in std::mem::take(&mut record.subscriptions) {
+            put_subscription(&mut table, session, &subscription)?;
+        }
+        sessions.insert(session, serde_json::to_vec(&record).expect("all keys are strings").as_slice())?;
+    }
+    Ok(())
+}
+
+pub(super) fn put_subscription(
+    table: &mut Table<'_, SubscriptionKey, &'static [u8]>,
+    session: u64,
+    subscription: &SavedSubscription,
+) -> Result<(), Error> {
+    let (pattern, group) = subscription.place();
+    let json = serde_json::to_vec(subscription).expect("all keys are strings");
+    table.insert((session, pattern, group), json.as_slice())?;
+    Ok(())
+}
+
+/// Deletes rows that belong to none of `sessions`. A new session could otherwise inherit them by reusing the
+/// id of an unreadable one.
+fn delete_orphans(transaction: &WriteTransaction, sessions: &[LoadedSession]) -> Result<(), Error> {
+    let exists = |session| sessions.binary_search_by_key(&session, |loaded| loaded.session).is_ok();
+    transaction.open_table(SUBSCRIPTIONS)?.retain(|(session, ..), _| exists(session))?;
+    transaction.open_table(QUEUES)?.retain(|(session, _), _| exists(session))?;
+    transaction.open_table(SEEN)?.retain(|(session, _), ()| exists(session))?;
+    transaction.open_table(DONE)?.retain(|(session, _), _| exists(session))?;
+    transaction.open_table(COMPLETED)?.retain(|(session, _), _| exists(session))?;
+    Ok(())
+}
+
+fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {
+    let transaction = database.begin_read()?;
+    let mut messages: HashMap<u64, Arc<Routed>> = HashMap::new();
+    for entry in transaction.open_table(MESSAGES)?.iter()? {
+        let (id, message) = entry?;
+        if let Some(routed) = read_message(Bytes::copy_from_slice(message.value())) {
+            routed.stored.store(id.value(), Relaxed);
+            messages.insert(id.value(), Arc::new(routed));
+        }
+    }
+    let mut sessions: BTreeMap<u64, LoadedSession> = BTreeMap::new();
+    for entry in transaction.open_table(SESSIONS)?.iter()? {
+        let (session, record) = entry?;
+        let session = session.value();
+        match serde_json::from_slice(record.value()) {
+            Ok(record) => {
+                let (queue, spill, seen, done, completed) = Default::default();
+                sessions
+                    .insert(session, LoadedSession { session, record, queue, spill, seen, done, completed });
+            }
+            Err(error) => tracing::error!(session, %error, "dropped an unreadable client session"),
+        }
+    }
+    for entry in transaction.open_table(SUBSCRIPTIONS)?.iter()? {
+        let (place, subscription) = entry?;
+        if let Some(loaded) = sessions.get_mut(&place.value().0) {
+            loaded.record.subscriptions.extend(serde_json::from_slice(subscription.value()).ok());
+        }
+    }
+    let mut counts = RefCounts::new();
+    for entry in transaction.open_table(QUEUES)?.iter()? {
+        let (place, value) = entry?;
+        let (session, number) = place.value();
+        let Some((message, mut saved)) =
+            read_queued(number, value.value(), |message| messages.get(&message).cloned())
+        else {
+            continue;
+        };
+        if let Some(loaded) = sessions.get_mut(&session) {
+            *counts.entry(message).or_default() += 1;
+            saved.delivery.repeated |= loaded.record.sent_up_to.is_none_or(|last| number <= last);
+            loaded.queue.push(saved);
+        }
+    }
+    for entry in transaction.open_table(SEEN)?.iter()? {
+        let (session, packet) = entry?.0.value();
+        if let Some(loaded) = sessions.get_mut(&session) {
+            loaded.seen.push(packet);
+        }
+    }
+    for entry in transaction.open_table(DONE)?.iter()? {
+        let (place, done) = entry?;
+        let (count, message) = done.value();
+        if let Some(loaded) = sessions.get_mut(&place.value().0) {
+            loaded.done.push(Done { count, message });
+        }
+    }
+    for entry in transaction.open_table(COMPLETED)?.iter()? {
+        let (key, ranges) = entry?;
+        let (session, source) = key.value();
+        if let Some(loaded) = sessions.get_mut(&session) {
+            loaded.completed.extend(ranges.value().into_iter().map(|(first, last)| Span {
+                source,
+                first,
+                last,
+            }));
+        }
+    }
+    sessions.values_mut().for_each(|loaded| loaded.done.sort_unstable());
+    Ok((sessions.into_values().collect(), counts))
+}
+
+/// Encodes a queue entry.
+pub(crate) fn write_queued(delivery: &Delivery, is_received: bool, message: u64) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(10 + 4 * delivery.identifiers.len());
+    let flags = [(is_received, RECEIVED), (delivery.retain, RETAIN), (delivery.repeated, REPEATED)];
+    bytes.put_u8(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
+    bytes.put_u8(delivery.quality.number());
+    bytes.put_u64_le(message);
+    delivery.identifiers.iter().for_each(|identifier| bytes.put_u32_le(*identifier));
+    bytes
+}
+
+/// Returns the id of the message that an encoded queue entry refers to.
+pub(super) fn message_of(mut queued: &[u8]) -> Option<u64> {
+    queued.try_get_u16_le().ok()?;
+    queued.try_get_u64_le().ok()
+}
+
+/// Decodes the queue entry of delivery `number`, and returns it with its message id.
+pub(crate) fn read_queued(
+    number: u64,
+    mut bytes: &[u8],
+    message_of: impl FnOnce(u64) -> Option<Arc<Routed>>,
+) -> Option<(u64, SavedDelivery)> {
+    let flags = bytes.try_get_u8().ok()?;
+    let quality = bytes.try_get_u8().ok()?;
+    let message = bytes.try_get_u64_le().ok()?;
+    let identifiers = bytes.chunks_exact(4).map(|mut identifier| identifier.get_u32_le()).collect();
+    let delivery = Delivery {
+        number,
+        message: message_of(message)?,
+        quality: QoS::of_number(quality)?,
+        retain: flags & RETAIN > 0,
+        repeated: flags & REPEATED > 0,
+        identifiers,
+    };
+    Some((message, SavedDelivery { delivery, is_received: flags & RECEIVED > 0 }))
+}
+
+/// Encodes a message, with the payload last.
+pub(crate) fn write_message(message: &Routed) -> Vec<u8> {
+    let Payload { bytes: payload, content_type, headers } = &message.payload;
+    let mut bytes = Vec::with_capacity(64 + payload.len());
+    let mut put = |part: &[u8]| {
+        bytes.put_u32_le(part.len() as u32);
+        bytes.put_slice(part);
+    };
+    put(message.topic.as_str().as_bytes());
+    put(content_type.as_bytes());
+    let Origin { publisher, epoch, sequence } = &message.origin;
+    let position = message.position.iter().flat_map(|position| [position.source, position.number]);
+    let numbers = [*epoch, *sequence, message.key()].into_iter().chain(position);
+    let numbers: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
+    put(&[&publisher.as_bytes()[..], &numbers].concat());
+    put(&(headers.len() as u32).to_le_bytes());
+    for (name, value) in headers.iter() {
+        put(name.as_bytes());
+        put(value);
+    }
+    bytes.put_slice(payload);
+    bytes
+}
+
+/// Decodes a message. Returns `None` if it is malformed.
+pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
+    let mut take = || {
+        let len = bytes.try_get_u32_le().ok()? as usize;
+        (len <= bytes.len()).then(|| bytes.split_to(len))
+    };
+    let text = |part: Bytes| String::from_utf8(part.into()).ok();
+    let topic: Name = text(take()?)?.parse().ok()?;
+    let content_type = text(take()?)?;
+    let mut origin = take()?;
+    let publisher = NodeId::try_from(origin.get(..32)?).ok()?;
+    origin.advance(32);
+    let epoch = origin.try_get_u64_le().ok()?;
+    let sequence = origin.try_get_u64_le().ok()?;
+    let key = origin.try_get_u64_le().ok();
+    let position = origin.try_get_u64_le().ok().zip(origin.try_get_u64_le().ok());
+    let headers = take()?.try_get_u32_le().ok()?;
+    let mut payload = Payload::default().content_type(&content_type);
+    for _ in 0..headers {
+        let name = text(take()?)?;
+        let value = take()?;
+        payload = payload.header(&name, value);
+    }
+    payload.bytes = bytes;
+    let mut routed = Routed::new(topic, payload, Origin { publisher, epoch, sequence });
+    routed.position = position.map(|(source, number)| Position { source, number, is_local: false });
+    Some(if let Some(key) = key { routed.with_key(key) } else { routed })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn patterns(path: &Path) -> Vec<Vec<String>> {
+        let of = |loaded: LoadedSession| {
+            loaded
+                .record
+                .subscriptions()
+                .map(|wanted| format!("{} {:?}", wanted.pattern, wanted.group))
+                .collect()
+        };
+        open(path).unwrap().1.into_iter().map(of).collect()
+    }
+
+    fn put_session(path: &Path, format: u64, record: &str) {
+        let database = Database::create(path).unwrap();
+        let transaction = database.begin_write().unwrap();
+        transaction.open_table(FORMAT).unwrap().insert((), format).unwrap();
+        transaction.open_table(SESSIONS).unwrap().insert(1, record.as_bytes()).unwrap();
+        transaction.commit().unwrap();
+    }
+
+    const OF_FORMAT_1: &str = r#"{"user":"anna","id":"a","expires_after_secs":9,"subscriptions":[
+        {"pattern":"home.#","quality":1},{"pattern":"home.#","group":"g","quality":2}]}"#;
+
+    #[test]
+    fn format_1_is_migrated_and_a_newer_format_is_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("gateway.redb");
+        put_session(&path, 1, OF_FORMAT_1);
+        for _ in 0..2 {
+            assert_eq!(patterns(&path), [["home.# None", "home.# Some(\"g\")"]]);
+        }
+        put_session(&path, FORMAT_NUMBER + 1, "");
+        assert!(matches!(open(&path), Err(OpenError::Newer(3))));
+    }
+
+    #[test]
+    fn new_session_inherits_nothing_from_an_unreadable_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("gateway.redb");
+        put_session(&path, 1, OF_FORMAT_1);
+        assert_eq!(patterns(&path).len(), 1);
+        put_session(&path, FORMAT_NUMBER, "garbage");
+        assert_eq!(patterns(&path).len(), 0);
+        put_session(&path, FORMAT_NUMBER, r#"{"user":"ben","id":"b","expires_after_secs":9}"#);
+        assert_eq!(patterns(&path), [[""; 0]]);
+    }
+
+    proptest! {
+        #[test]
+        fn messages_round_trip(
+            payload: Vec<u8>,
+            content_type in "[a-z/]{0,20}",
+            headers in proptest::collection::vec(("[a-z]{1,9}", any::<Vec<u8>>()), 0..4),
+            key: u64,
+            cut: usize,
+        ) {
+            let mut written = Payload::new(payload).content_type(&content_type);
+            for (name, value) in headers {
+                written = written.header(&name, value);
+            }
+            let origin = Origin { publisher: NodeId::from_bytes([7; 32]), epoch: 1, sequence: u64::MAX };
+            let routed = Routed::new("home.door".parse().unwrap(), written.clone(), origin).with_key(key);
+            let bytes = write_message(&routed);
+            let read = read_message(bytes.clone().into()).unwrap();
+            prop_assert_eq!((read.topic.as_str(), &read.payload, read.origin), ("home.door", &written, origin));
+            prop_assert_eq!(read.key(), key);
+            // Truncated input must not cause a panic.
+            read_message(Bytes::copy_from_slice(&bytes[..cut % bytes.len()]));
+        }
+    }
+}

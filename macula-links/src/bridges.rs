@@ -1,0 +1,184 @@
+//! Bridges, which forward selected topics to and from any MQTT broker.
+//!
+//! ```text
+//!   outbox ──► convert ──► sender ───┐
+//!                                    ├── connection ◄── MQTT ──► broker
+//!   inbox ◄─── convert ◄── receiver ─┘
+//! ```
+//!
+//! A bridge has the queues, permissions and status of a dialled link. `session` drives the parts above, and
+//! `mapping` selects and renames topics. `suspect` finds out whether the broker closes the connection because
+//! of a message. If several nodes have the bridge, `failover` decides which of them connects.
+
+mod config;
+mod connection;
+mod convert;
+pub(crate) mod download;
+mod echoes;
+mod election;
+mod failover;
+#[cfg(feature = "testing")]
+mod fuzzing;
+mod mapping;
+mod receiver;
+mod sender;
+mod session;
+mod state;
+mod suspect;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use macula_proto::erase::boxed;
+use macula_proto::report;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+pub(crate) use self::config::Bridge;
+use macula_gateway_core::hash::hash;
+use macula_gateway_core::hub::Hub;
+
+use self::connection::Connection;
+use self::election::Role;
+use self::failover::Failover;
+use self::session::BridgeSession;
+use crate::dial::{self, Backoff};
+use crate::endpoint::{LinkContext, LinkEndpoint, LinkScope};
+use crate::permit::Permit;
+use crate::progress::SharedProgress;
+use crate::status::Status;
+use crate::subscriptions;
+
+/// Handle to a bridge. Dropping it disconnects the bridge.
+pub(crate) struct RunningBridge {
+    pub(crate) bridge: Arc<Bridge>,
+    pub(crate) status: Arc<Status>,
+    _task: AbortOnDropHandle<Infallible>,
+}
+
+impl RunningBridge {
+    /// Starts queueing messages and dialling the broker.
+    pub(crate) fn start(hub: &Arc<Hub>, bridge: Bridge) -> Self {
+        bridge.warnings().for_each(|warning| tracing::warn!("{warning}"));
+        let bridge = Arc::new(bridge);
+        let status = Arc::new(Status::new(&format!("bridge.{}", bridge.name), bridge.url()));
+        // Both lists hold local patterns, since the bridge renames topics outside its queues.
+        let scope = LinkScope {
+            sent: bridge.mappings.patterns(|mapping| mapping.is_out),
+            received: bridge.mappings.patterns(|mapping| mapping.is_in),
+            queue: bridge.queue,
+            ..LinkScope::default()
+        };
+        let context = Arc::new(LinkContext {
+            hub: hub.clone(),
+            realm: bridge.realm.clone(),
+            name: subscriptions::bridge_name(&bridge.name),
+            is_transient: false,
+            permit: Permit::new(&hub.node, &bridge.realm, &scope, None),
+            scope,
+            status: status.clone(),
+            progress: bridge.has_failover.then(Arc::default),
+        });
+        let task = tokio::spawn(boxed(maintain(bridge.clone(), context)));
+        Self { bridge, status, _task: AbortOnDropHandle::new(task) }
+    }
+}
+
+/// Runs a bridge until the future is dropped.
+async fn maintain(bridge: Arc<Bridge>, context: Arc<LinkContext>) -> Infallible {
+    let end = dial::open(&context).await;
+    let is_unreachable = AtomicBool::new(false);
+    let Some(progress) = &context.progress else {
+        return stay_connected(&bridge, end, &is_unreachable).await;
+    };
+    let failover = Failover::open(&bridge, context.clone(), progress.clone());
+    let (role, roles) = watch::channel(Role::Undecided);
+    tokio::select! {
+        never = failover.run(&role, &is_unreachable) => never,
+        never = follow_roles(&bridge, end, progress, roles, &is_unreachable) => never,
+    }
+}
+
+/// Connects while this node is the active one, and stands by otherwise.
+async fn follow_roles(
+    bridge: &Arc<Bridge>,
+    mut end: LinkEndpoint,
+    progress: &SharedProgress,
+    mut roles: watch::Receiver<Role>,
+    is_unreachable: &AtomicBool,
+) -> Infallible {
+    let context = end.link.clone();
+    loop {
+        let role = *roles.borrow_and_update();
+        if role == Role::Active {
+            end.outbox.take_over();
+            tokio::select! {
+                biased;
+                _ = roles.changed() => show_role(&context, *roles.borrow()),
+                never = stay_connected(bridge, end, is_unreachable) => return never,
+            }
+            is_unreachable.store(false, Relaxed);
+            // Reopening returns the unconfirmed messages to the queue.
+            end = dial::open(&context).await;
+            if roles.has_changed().unwrap_or(false) {
+                show_role(&context, *roles.borrow());
+            }
+        } else {
+            tokio::select! {
+                _ = roles.changed() => show_role(&context, *roles.borrow()),
+                never = end.outbox.stand_by(progress) => return never,
+            }
+        }
+    }
+}
+
+fn show_role(context: &LinkContext, role: Role) {
+    let LinkContext { hub, status, .. } = context;
+    if let Role::StandbyFor(active) = role {
+        let active = hub.node.operator().with_names(&format!("node {}", active.short()));
+        status.stand_by(&active);
+        report!(
+            hub.events,
+            Info,
+            "link_standby",
+            "another node runs a bridge",
+            link = status.name(),
+            active = active.as_str()
+        );
+    } else {
+        status.down("not connected yet");
+    }
+}
+
+/// Keeps a bridge connected, and records in `is_unreachable` whether the last attempt has failed.
+async fn stay_connected(bridge: &Arc<Bridge>, end: LinkEndpoint, is_unreachable: &AtomicBool) -> Infallible {
+    let context = end.link.clone();
+    // Every broker accepts up to 23 letters and digits.
+    let id = hash(&[&context.hub.node.node_id().as_bytes()[..], bridge.name.as_bytes()]);
+    let client_id = bridge.client_id.clone().unwrap_or_else(|| format!("macula{id:016x}"));
+    let mut session = BridgeSession::new(bridge.clone(), end);
+    let mut backoff = Backoff::default();
+    loop {
+        let began = Instant::now();
+        let dialling = async {
+            context.permit.check()?;
+            Connection::open(bridge, &client_id).await
+        };
+        let dialled = session.end.outbox.while_down(dialling).await;
+        is_unreachable.store(dialled.is_err(), Relaxed);
+        let why = match dialled {
+            Ok(connection) => session.exchange(connection).await,
+            Err(why) => why,
+        };
+        dial::note(&context, &why);
+        if std::mem::take(&mut session.is_broker_healthy) {
+            backoff = Backoff::default();
+        }
+        session.end.outbox.while_down(sleep(backoff.after(began.elapsed()))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

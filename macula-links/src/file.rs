@@ -1,0 +1,598 @@
+//! Parses `gateway.links_file`, which has one TOML table for each link and bridge that this node dials.
+//!
+//! Errors appear in logs and health reports, and users sometimes put passwords in the wrong field. Errors
+//! therefore give a line number and only quote text that cannot be a password.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::Ipv6Addr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use macula::config::tls_files::authorities;
+use macula::config::{Kind, Raw, Rule, Value, decoded, expanded};
+use macula::pubsub::Pattern;
+use macula::pubsub::durable::WhenFull;
+use macula::pubsub::spelling::canonical;
+use macula::{Name, Realm};
+use macula_proto::Misspelling;
+use rustls::ClientConfig;
+use toml::Spanned;
+use toml::de::{DeString, DeTable, DeValue};
+
+use crate::accept::NAMES_MAX;
+use crate::bridges::Bridge;
+use crate::calls::Procedures;
+use crate::endpoint::{LinkScope, QueueLimits};
+use crate::frame::Hello;
+use crate::tls;
+
+/// Maximum number of links and bridges in the file.
+const LINKS_MAX: usize = 64;
+
+/// Maximum size of the links file and of a password file.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// A key and its value in a TOML table.
+pub(crate) type Entry<'a, 'i> = (&'a Spanned<DeString<'i>>, &'a Spanned<DeValue<'i>>);
+
+/// The contents of a links file.
+#[derive(Default)]
+pub(crate) struct LinksFile {
+    pub(crate) links: Vec<Link>,
+    pub(crate) bridges: Vec<Bridge>,
+}
+
+/// An error at a byte offset of the links file.
+pub(crate) struct ParseError {
+    at: usize,
+    why: String,
+}
+
+impl ParseError {
+    pub(crate) fn at<T>(item: &Spanned<T>, why: impl Into<String>) -> Self {
+        Self { at: item.span().start, why: why.into() }
+    }
+}
+
+/// A link that this node dials.
+#[derive(Clone)]
+pub(crate) struct Link {
+    pub(crate) name: String,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    /// User name and password on the remote gateway; `None` for anonymous access.
+    pub(crate) login: Option<(String, String)>,
+    pub(crate) realm: Realm,
+    realm_there: String,
+    pub(crate) scope: LinkScope,
+    /// The password and certificate files that the link refers to.
+    pub(crate) files: Vec<PathBuf>,
+    /// All settings and file contents, for detecting changes.
+    fingerprint: Vec<String>,
+}
+
+pub(crate) const BACKLOG_BYTES_MAX: (&str, Kind) =
+    ("backlog_bytes_max", Kind::Size { min: 1 << 16, max: 1 << 40 });
+pub(crate) const WHEN_FULL: (&str, Kind) = ("when_full", Kind::Choice(&["refuse", "drop-oldest"]));
+
+fn names(each: Rule) -> Kind {
+    Kind::List { each, items_min: 0, items_max: NAMES_MAX }
+}
+
+/// Returns the valid keys of a link table, in the order the manual lists them.
+fn keys() -> [(&'static str, Kind); 14] {
+    [
+        ("url", Kind::Text(URL)),
+        ("user", Kind::Text(USER)),
+        ("password_file", Kind::Path),
+        ("certificate_file", Kind::Path),
+        ("realm", Kind::Text(REALM)),
+        ("realm_there", Kind::Text(REALM)),
+        ("send", names(PATTERN)),
+        ("receive", names(PATTERN)),
+        ("offer", names(PROCEDURE)),
+        ("call", names(PROCEDURE)),
+        ("prefix", Kind::Text(PREFIX)),
+        ("prefix_there", Kind::Text(PREFIX)),
+        BACKLOG_BYTES_MAX,
+        WHEN_FULL,
+    ]
+}
+
+const URL: Rule = Rule {
+    expects: "the address of a port that the remote node opens with `gateway.http` or `gateway.http_tls`, such as `https://garden.example.org:8443`",
+    check: |text| match parse_url(text) {
+        Some(_) => Ok(()),
+        None if text.contains('@') => Err("user and password belong in `user` and `password_file`".into()),
+        None => Err("it must have a scheme, a host and a port from 1 to 65535, and no path".into()),
+    },
+};
+
+const USER: Rule = Rule {
+    expects: "a user name on the remote gateway, without a colon",
+    check: |text| {
+        if text.is_empty() || text.contains(':') {
+            Err("the password belongs in `password_file`".into())
+        } else {
+            Ok(())
+        }
+    },
+};
+
+pub(crate) const REALM: Rule = Rule {
+    expects: "a realm",
+    check: |text| text.parse::<Realm>().map(drop).map_err(|error| error.to_string()),
+};
+
+const PATTERN: Rule = Rule { expects: "a topic or pattern, as in `home.#`", check: check_pattern };
+
+/// Validates a link's pattern, which must have the escaped spelling. The error suggests that spelling.
+fn check_pattern(text: &str) -> Result<(), String> {
+    let Err(error) = text.parse::<Pattern>() else { return Ok(()) };
+    let misspelling = Misspelling::in_rule(text);
+    let meant = misspelling.as_ref().map_or(Some(text), Misspelling::correction);
+    // Links have no placeholders.
+    let meant =
+        meant.filter(|meant| !meant.contains('{')).and_then(|meant| canonical(meant).parse::<Pattern>().ok());
+    Err(meant.map_or_else(|| error.to_string(), |meant| format!("{error}; did you mean `{meant}`?")))
+}
+
+const PROCEDURE: Rule = Rule {
+    expects: "a procedure, as in `text.upper`",
+    check: |text| text.parse::<Name>().map(drop).map_err(|error| error.to_string()),
+};
+
+const PREFIX: Rule = Rule {
+    expects: "a topic prefix, such as `garden`",
+    check: |text| text.parse::<Name>().map(drop).map_err(|error| error.to_string()),
+};
+
+/// Parses a URL into its host, its port and whether it uses TLS.
+fn parse_url(url: &str) -> Option<(String, u16, bool)> {
+    let (scheme, rest) = url.split_once("://")?;
+    let is_encrypted = match scheme {
+        "https" | "wss" => true,
+        "http" | "ws" => false,
+        _ => return None,
+    };
+    let (host, port) = parse_authority(rest, if is_encrypted { 443 } else { 80 })?;
+    Some((host, port, is_encrypted))
+}
+
+/// Parses the part of a URL after its scheme into a host and a port.
+pub(crate) fn parse_authority(rest: &str, default_port: u16) -> Option<(String, u16)> {
+    let rest = rest.strip_suffix('/').unwrap_or(rest);
+    let (host, port) = match rest.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (rest, default_port),
+    };
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let is_name =
+        |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || ".-_".contains(c));
+    let (address, zone) = host.split_once('%').unwrap_or((host, "0"));
+    let is_host = is_name(host) || address.parse::<Ipv6Addr>().is_ok() && is_name(zone);
+    is_host.then(|| (host.into(), port))
+}
+
+/// Returns whether `text` may contain `user:password`, a URL, or later lines of the file after a missing
+/// quote.
+pub(crate) fn may_hold_password(text: &str) -> bool {
+    text.contains([':', '@', '=', '\n'])
+}
+
+/// Returns whether the value of `password_file` is clearly a path rather than the password itself.
+fn is_evidently_a_path(written: &str, path: &Path) -> bool {
+    let has_directory = written.contains('/') && path.parent().is_some_and(Path::is_dir);
+    let ending = written.rsplit(['.', '-', '_']).next().unwrap_or_default();
+    path.exists() || has_directory || ["password", "passwd", "pass", "pw", "secret", "txt"].contains(&ending)
+}
+
+/// Reads and parses a links file. Parse errors include the line number.
+pub(crate) fn read(path: &Path, here: &Realm) -> Result<LinksFile, String> {
+    parse(&text_of(path)?, path, here)
+}
+
+/// Reads a links file, and returns its likely mistakes.
+pub fn warnings(path: &Path) -> Result<Vec<String>, String> {
+    let file = read(path, &Realm::default())?;
+    let warnings = file.bridges.iter().flat_map(Bridge::warnings);
+    Ok(warnings.map(|warning| format!("{}: {warning}", path.display())).collect())
+}
+
+/// Parses the contents of the links file at `path`.
+pub(crate) fn parse(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, String> {
+    parse_tables(text, path, here).map_err(|ParseError { at, why }| {
+        let line = 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+        format!("{}:{line}: {why}", path.display())
+    })
+}
+
+fn parse_tables(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, ParseError> {
+    let table = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
+    let mut file = LinksFile::default();
+    for (name, content) in table.get_ref() {
+        check_name(name)?;
+        let DeValue::Table(fields) = content.get_ref() else {
+            let key = keys().into_iter().map(|(key, _)| key).find(|key| *key == &**name.get_ref());
+            let what = key.map_or_else(|| "this line".into(), |key| format!("`{key}`"));
+            return Err(ParseError::at(
+                name,
+                format!("{what} belongs below the name of a link, as in `[garden]`"),
+            ));
+        };
+        // A link may be named `bridge` too, so only the tables within that table are bridges.
+        let may_have_bridges = &**name.get_ref() == "bridge";
+        let (bridges, fields): (Vec<_>, Vec<_>) =
+            fields.iter().partition(|(_, value)| may_have_bridges && value.get_ref().is_table());
+        if !may_have_bridges || !fields.is_empty() {
+            let values = Values::read("a link", &keys(), fields)?;
+            let link = Link::new(name.get_ref(), values, path, here);
+            file.links
+                .push(link.map_err(|why| ParseError::at(name, format!("[{}]: {why}", name.get_ref())))?);
+        }
+        for (name, content) in bridges {
+            check_name(name)?;
+            file.bridges.push(Bridge::read((name, content), path, here)?);
+        }
+        if file.links.len() + file.bridges.len() > LINKS_MAX {
+            return Err(ParseError {
+                at: 0,
+                why: format!("at most {LINKS_MAX} links are allowed, including bridges"),
+            });
+        }
+    }
+    Ok(file)
+}
+
+/// Describes a TOML syntax error without quoting its line, which may hold a password.
+fn syntax_error(text: &str, error: &toml::de::Error) -> ParseError {
+    let at = error.span().map_or(0, |span| span.start);
+    let line =
+        text.lines().nth(text.bytes().take(at).filter(|byte| *byte == b'\n').count()).unwrap_or_default();
+    let mut why = error.message().to_owned();
+    if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        why.push_str("; the line contains whitespace that TOML does not allow: replace it with a space");
+    }
+    ParseError { at, why }
+}
+
+/// Rejects a table name that looks like a URL with a password.
+fn check_name(name: &Spanned<DeString<'_>>) -> Result<(), ParseError> {
+    if name.get_ref().contains(':') && name.get_ref().contains('@') {
+        return Err(ParseError::at(
+            name,
+            "a link needs a name such as `[garden]`, and its address belongs in `url`",
+        ));
+    }
+    Ok(())
+}
+
+fn text_of(path: &Path) -> Result<String, String> {
+    let failed = |error: &dyn std::fmt::Display| format!("{} cannot be read: {error}", path.display());
+    if fs::metadata(path).map_err(|error| failed(&error))?.len() > FILE_BYTES_MAX {
+        return Err(failed(&format!("it has more than {FILE_BYTES_MAX} bytes")));
+    }
+    let bytes = fs::read(path).map_err(|error| failed(&error))?;
+    let text = decoded(&bytes).map_err(|error| failed(&error))?;
+    // Some editors end lines with a bare carriage return.
+    Ok(if text.contains('\n') { text.into_owned() } else { text.replace('\r', "\n") })
+}
+
+/// Describes a key that is not among the `known` keys of a table, such as "a link".
+pub(crate) fn unknown_key(table: &str, known: &[&str], key: &str) -> String {
+    let is_word = key.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
+    let quoted = if is_word { format!(" `{key}`") } else { String::new() };
+    format!("unknown key{quoted}: {table} may have {}", known.join(", "))
+}
+
+/// Validates the value of one key.
+fn field(key: &str, kind: Kind, value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
+    let text = |item: &Spanned<DeValue<'_>>| item.get_ref().as_str().map(String::from);
+    let raw = match value.get_ref() {
+        DeValue::Array(items) => items.iter().map(text).collect::<Option<Vec<_>>>().map(Raw::List),
+        DeValue::Boolean(flag) => Some(Raw::Flag(*flag)),
+        DeValue::Integer(number)
+            if matches!(kind, Kind::Duration { .. } | Kind::Size { .. } | Kind::Choice(_)) =>
+        {
+            Some(Raw::Plain(number.to_string()))
+        }
+        one => one.as_str().map(|text| match kind {
+            Kind::List { .. } => Raw::List(vec![text.into()]),
+            _ => Raw::Text(text.into()),
+        }),
+    };
+    let raw = raw.ok_or_else(|| format!("`{key}`: expected {}", kind.rule()))?;
+    kind.read(&raw).map_err(|rule| match (key, &raw) {
+        // The validation errors of these keys never quote the value.
+        ("url" | "user" | "password_file", _) => format!("`{key}`: {rule}"),
+        (_, Raw::Text(text) | Raw::Plain(text)) if !may_hold_password(text) => {
+            format!("`{key}` is {raw}: {rule}")
+        }
+        (_, Raw::List(items)) if !items.iter().any(|item| may_hold_password(item)) => {
+            format!("`{key}` is {raw}: {rule}")
+        }
+        _ => format!("`{key}`: expected {}", kind.rule()),
+    })
+}
+
+/// The validated values of one table.
+pub(crate) struct Values(pub(crate) BTreeMap<&'static str, Value>);
+
+impl Values {
+    /// Validates the entries of a table, such as "a link", against its `keys`.
+    pub(crate) fn read(
+        table: &str,
+        keys: &[(&'static str, Kind)],
+        entries: Vec<Entry<'_, '_>>,
+    ) -> Result<Self, ParseError> {
+        let mut values = BTreeMap::new();
+        for (written, value) in entries {
+            let Some(&(key, kind)) = keys.iter().find(|(key, _)| *key == &**written.get_ref()) else {
+                let known: Vec<&str> = keys.iter().map(|(key, _)| *key).collect();
+                return Err(ParseError::at(written, unknown_key(table, &known, written.get_ref())));
+            };
+            values.insert(key, field(key, kind, value).map_err(|why| ParseError::at(written, why))?);
+        }
+        Ok(Self(values))
+    }
+
+    pub(crate) fn text(&self, key: &str) -> Option<&str> {
+        if let Some(Value::Text(text)) = self.0.get(key) { Some(text) } else { None }
+    }
+
+    /// Returns the items of a list, which were validated when it was read.
+    fn all<T: std::str::FromStr>(&self, key: &str) -> Vec<T> {
+        let Some(Value::List(items)) = self.0.get(key) else { return Vec::new() };
+        items.iter().filter_map(|item| item.parse().ok()).collect()
+    }
+
+    /// Returns the path configured under `key`. Relative paths are resolved against the directory of `links_file`.
+    pub(crate) fn path(&self, key: &str, links_file: &Path) -> Result<Option<PathBuf>, String> {
+        let Some(written) = self.text(key) else { return Ok(None) };
+        let directory = links_file.parent().unwrap_or(Path::new(""));
+        let path = expanded(written)
+            .map_err(|_| format!("`{key}`: `~` cannot be expanded: write the whole path"))?;
+        let path = directory.join(path);
+        let may_quote = match key {
+            "password_file" => is_evidently_a_path(written, &path),
+            _ => path.exists() || !may_hold_password(written),
+        };
+        if !may_quote {
+            return Err(format!(
+                "`{key}` names no file: write a path, absolute or relative to this file (the value is not shown, as it may be a password)"
+            ));
+        }
+        Ok(Some(path))
+    }
+
+    pub(crate) fn queue_limits(&self) -> QueueLimits {
+        let policy = |word| if word == "refuse" { WhenFull::Refuse } else { WhenFull::DropOldest };
+        QueueLimits {
+            bytes_max: match self.0.get(BACKLOG_BYTES_MAX.0) {
+                Some(Value::Count(bytes)) => Some(*bytes),
+                _ => None,
+            },
+            when_full: self.text(WHEN_FULL.0).map(policy),
+        }
+    }
+
+    /// Returns a prefix with its trailing dot, or an empty string.
+    fn prefix(&self, key: &str) -> String {
+        self.text(key).map(|prefix| format!("{prefix}.")).unwrap_or_default()
+    }
+}
+
+/// Returns the first line of a file.
+pub(crate) fn read_password(path: &Path) -> Result<String, String> {
+    let text = text_of(path)?;
+    match text.split(['\r', '\n']).next() {
+        Some(password) if !password.is_empty() => Ok(password.to_owned()),
+        _ => Err(format!("{}: its first line is empty: write the password there", path.display())),
+    }
+}
+
+impl Link {
+    fn new(name: &str, values: Values, file: &Path, here: &Realm) -> Result<Self, String> {
+        let url = values.text("url").ok_or("`url` is missing")?;
+        let (host, port, is_encrypted) = parse_url(url).ok_or("`url` is invalid")?;
+        match (values.text("certificate_file"), is_encrypted) {
+            (Some(_), false) => {
+                return Err("`certificate_file` has no effect without TLS: begin `url` with https://, or remove the key".into());
+            }
+            (None, true) => {
+                return Err(
+                    "`certificate_file` is missing: an https link needs it to verify the server".into()
+                );
+            }
+            _ => {}
+        }
+        let password_file = values.path("password_file", file)?;
+        let certificate_file = values.path("certificate_file", file)?;
+        let mut certificates = Vec::new();
+        let mut tls = None;
+        if let Some(path) = &certificate_file {
+            certificates = authorities(path).map_err(|error| format!("`certificate_file`: {error}"))?;
+            let config = tls::config(&certificates);
+            tls = Some(config.map_err(|error| format!("`certificate_file`: {}: {error}", path.display()))?);
+        }
+        let password = password_file.as_deref().map(read_password).transpose();
+        let password = password.map_err(|error| format!("`password_file`: {error}"))?;
+        let files = password_file.into_iter().chain(certificate_file).collect();
+        let login = match (values.text("user"), password) {
+            (None, None) => None,
+            (Some(user), Some(password)) => Some((user.to_owned(), password)),
+            _ => return Err("`user` and `password_file` must be set together".into()),
+        };
+        let prefix_here = values.prefix("prefix");
+        let prefix_there = values.prefix("prefix_there");
+        let used = values.all::<Name>("call").into_iter().map(|there| {
+            let here = format!("{prefix_here}{there}").parse::<Name>().map_err(|error| error.to_string())?;
+            Ok::<_, String>((here, there.to_string()))
+        });
+        let offered =
+            values.all::<Name>("offer").into_iter().map(|here| (format!("{prefix_there}{here}"), here));
+        let procedures = Procedures { used: used.collect::<Result<_, _>>()?, open: offered.collect() };
+        let sent = values.all("send");
+        let received = values.all("receive");
+        let fingerprint = vec![format!("{:?}", values.0), format!("{login:?}"), format!("{certificates:?}")];
+        let scope =
+            LinkScope { sent, received, prefix_here, prefix_there, procedures, queue: values.queue_limits() };
+        let realm = values.text("realm").and_then(|realm| realm.parse().ok()).unwrap_or_else(|| here.clone());
+        let realm_there = values.text("realm_there").unwrap_or_default().to_owned();
+        Ok(Self { name: name.into(), host, port, tls, login, realm, realm_there, scope, files, fingerprint })
+    }
+
+    /// Returns whether both links have the same configuration.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        (&self.name, &self.realm, &self.fingerprint) == (&other.name, &other.realm, &other.fingerprint)
+    }
+
+    /// Returns the WebSocket URL of the remote gateway.
+    pub(crate) fn url(&self) -> String {
+        let scheme = if self.tls.is_some() { "wss" } else { "ws" };
+        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
+        format!("{scheme}://{host}:{}/v1/link", self.port)
+    }
+
+    /// Builds the part of the hello that describes the link.
+    pub(crate) fn hello(&self) -> Hello {
+        let LinkScope { sent, received, prefix_there, procedures: Procedures { used, open }, .. } =
+            &self.scope;
+        Hello {
+            realm: self.realm_there.clone(),
+            receives: received.iter().map(Pattern::to_string).collect(),
+            sends: sent.iter().map(|pattern| format!("{prefix_there}{pattern}")).collect(),
+            offers: open.keys().cloned().collect(),
+            calls: used.values().cloned().collect(),
+            ..Hello::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn links(text: &str) -> Result<Vec<Link>, String> {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("password"), "secret\r\n").unwrap();
+        let path = directory.path().join("links.toml");
+        fs::write(&path, text).unwrap();
+        read(&path, &Realm::default())
+            .map(|file| file.links)
+            .map_err(|error| error.replace(path.to_str().unwrap(), "links.toml"))
+    }
+
+    #[test]
+    fn table_parses_into_link() {
+        let text = "\u{feff}[garden]\r\nurl = \"http://[::1]:8081/\"\r\nuser = \"house\"\r\npassword_file = \"password\"\r\n\
+                    send = [\"home.*\"]\r\nreceive = \"#\"\r\nprefix = \"garden\"\r\nprefix_there = \"house\"\r\ncall = [\"pump.start\"]\r\n";
+        let links = links(text).unwrap();
+        let link = &links[0];
+        assert_eq!((&*link.name, &*link.url()), ("garden", "ws://[::1]:8081/v1/link"));
+        assert_eq!(link.login, Some(("house".into(), "secret".into())));
+        let hello = link.hello();
+        assert_eq!((hello.sends, hello.receives), (vec!["house.home.*".into()], vec!["#".into()]));
+        let here: Vec<String> = link.scope.procedures.used.keys().map(Name::to_string).collect();
+        assert_eq!((here, hello.calls), (vec!["garden.pump.start".into()], vec!["pump.start".into()]));
+    }
+
+    #[test]
+    fn patterns_in_other_spellings_are_refused_with_a_correction() {
+        for (typed, meant) in
+            [("home/+", "home.*"), ("home/*/light", "home.*.light"), ("Küche.>", "K-_c3-_bcche.#")]
+        {
+            let error = links(&format!("[a]\nurl = 'http://garden'\nsend = ['{typed}']")).err().unwrap();
+            assert!(error.ends_with(&format!("did you mean `{meant}`?")), "{error}");
+        }
+    }
+
+    #[test]
+    fn carriage_returns_end_lines_and_no_break_spaces_are_named() {
+        assert_eq!(links("[a]\rurl = 'http://garden'\r").unwrap().len(), 1);
+        let error = links("[a]\nurl\u{a0}= 'http://garden'\n").err().unwrap();
+        assert!(error.starts_with("links.toml:2: ") && error.ends_with("replace it with a space"), "{error}");
+    }
+
+    #[test]
+    fn errors_include_line_numbers() {
+        let url = "url = \"http://127.0.0.1:1\"";
+        for (text, expected) in [
+            (
+                format!("[a]\n{url}\nsend = [\"home/+\"]"),
+                "links.toml:3: `send` is [\"home/+\"]: expected a list",
+            ),
+            (format!("[a]\n{url}\nsent = 1"), "links.toml:3: unknown key `sent`: a link may have url, user"),
+            (
+                format!("[a]\n{url}\nuser = \"x\""),
+                "links.toml:1: [a]: `user` and `password_file` must be set together",
+            ),
+            ("\n[a]\nsend = \"a\"".into(), "links.toml:2: [a]: `url` is missing"),
+            ("[a]\nurl = \"garden\"".into(), "links.toml:2: `url`: expected the address of a port"),
+            ("[a]\nurl = \"https://garden\"".into(), "links.toml:1: [a]: `certificate_file` is missing"),
+            (
+                format!("[a]\n{url}\ncertificate_file = \"password\""),
+                "links.toml:1: [a]: `certificate_file` has no effect without TLS",
+            ),
+            (url.into(), "links.toml:1: `url` belongs below the name of a link"),
+            ("[a".into(), "links.toml:1: "),
+        ] {
+            let error = links(&text).err().unwrap();
+            assert!(error.starts_with(expected), "{error}");
+        }
+        assert!(links("").unwrap().is_empty());
+    }
+
+    #[test]
+    fn no_error_quotes_a_password() {
+        let lines = [
+            r#"url = "http://house:meadow4711@garden:8081""#,
+            r#"url = "http://house:meadow4711:8081""#,
+            r#"url = "http://house%3Ameadow4711%40garden""#,
+            r#"url = "http://garden/?password=meadow4711""#,
+            r#"url = ["http://house:meadow4711@garden"]"#,
+            r#"url = http://house:meadow4711@garden"#,
+            r#"url = "http://house:meadow4711@garden"#,
+            r#"["http://house:meadow4711@garden"]"#,
+        ];
+        let beside_a_url = [
+            r#"user = "house:meadow4711""#,
+            r#"password = "meadow4711""#,
+            r#"password = meadow4711"#,
+            r#"password_file = "meadow4711""#,
+            r#"password_file = "~meadow4711/x""#,
+            r#"certificate_file = "https://house:meadow4711@garden/cert.pem""#,
+            r#"send = ["house:meadow4711@/+"]"#,
+            "realm = '''x\npassword = meadow4711'''",
+            "meadow4711",
+            "meadow4711 = 1",
+        ];
+        let beside_a_url = beside_a_url.map(|line| format!("url = 'https://garden'\n{line}"));
+        for line in lines.map(String::from).into_iter().chain(beside_a_url) {
+            let certificate =
+                if line.contains("password_file") { "certificate_file = 'password'" } else { "" };
+            for text in [format!("[a]\n{line}\n{certificate}"), line.clone()] {
+                let error = links(&text).err().unwrap_or_else(|| panic!("accepted: {text}"));
+                assert!(error.starts_with("links.toml:") && !error.contains("meadow"), "{text}: {error}");
+            }
+        }
+        let missing = links("[a]\nurl = 'http://garden'\nuser = 'a'\npassword_file = 'garden.password'");
+        assert!(missing.err().unwrap().contains("garden.password cannot be read"));
+    }
+
+    #[test]
+    fn password_file_accepts_common_editor_encodings() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("password");
+        let utf16: Vec<u8> = "\u{feff}Zoë 1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for content in [&utf16[..], "\u{feff}Zoë 1\r\n".as_bytes(), "Zoë 1\r".as_bytes(), "Zoë 1".as_bytes()]
+        {
+            fs::write(&path, content).unwrap();
+            assert_eq!(read_password(&path).unwrap(), "Zoë 1");
+        }
+        fs::write(&path, "\n").unwrap();
+        assert!(read_password(&path).unwrap_err().contains("first line is empty"));
+    }
+}
