@@ -38,6 +38,7 @@ pub mod publish;
 pub mod quota;
 mod router;
 pub mod session;
+pub mod statistics;
 mod store;
 pub mod users;
 pub mod websocket;

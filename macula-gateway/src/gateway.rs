@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula::{Node, NodeBuilder};
 use macula_gateway_core::hub::{Hub, Service};
+use macula_gateway_core::statistics::Statistics;
 use macula_links::Links;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use crate::GatewayError;
 use crate::control::GatewayControl;
 use crate::listen::Ports;
-use crate::mqtt::Statistics;
 
 /// Time allowed for clients to disconnect during shutdown.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);

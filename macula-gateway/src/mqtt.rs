@@ -21,17 +21,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use machine::is_reserved;
-use macula_http::Stream;
-use macula_mqtt::codec::{Fault, Reason};
-
 use macula_gateway_core::client_log::Claimed;
 use macula_gateway_core::connection::{Connection, Peer};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::progress::Progress;
-use serve::ClientConnection;
-pub(crate) use statistics::Statistics;
+use macula_gateway_core::statistics::Statistics;
+use macula_http::Stream;
+use macula_mqtt::codec::{Fault, Reason};
 use tokio::time::timeout;
 
+use serve::ClientConnection;
 use transport::Transport;
 
 /// Time allowed from accepting a connection to sending its CONNACK.

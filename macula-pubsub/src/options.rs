@@ -83,6 +83,7 @@ impl SubscribeOptions {
             when_full: None,
             backlog_bytes_max: None,
             keeps_limits: false,
+            is_acknowledged_only: false,
             user: None,
             subscribe: self,
         })
@@ -107,6 +108,8 @@ pub struct DurableOptions {
     pub backlog_bytes_max: Option<u64>,
     /// Whether an existing subscription keeps its expiry, policy and size limit where these options have `None`.
     pub keeps_limits: bool,
+    /// Whether the subscription gets [only acknowledged messages](Self::acknowledged_only).
+    pub is_acknowledged_only: bool,
     /// The user [on whose behalf](Self::for_user) the node subscribes, if any.
     pub user: Option<String>,
     /// The filter applies as usual, and a queue group is an error. The limits of the queue are ignored, because
@@ -162,6 +165,21 @@ impl DurableOptions {
     #[must_use]
     pub const fn local(mut self) -> Self {
         self.is_announced = false;
+        self
+    }
+
+    /// Restricts the subscription to acknowledged messages, so that others cause no disk writes. Nodes of older releases
+    /// store all their messages regardless.
+    #[must_use]
+    pub const fn acknowledged_only(mut self) -> Self {
+        self.is_acknowledged_only = true;
+        self
+    }
+
+    /// Lets an existing subscription keep its expiry, policy and size limit, unless these options set them.
+    #[must_use]
+    pub const fn keep_limits(mut self) -> Self {
+        self.keeps_limits = true;
         self
     }
 

@@ -155,6 +155,7 @@ impl<T: Transport> Durable<T> {
             filter: options.subscribe.filter.as_ref().map(ToString::to_string).unwrap_or_default(),
             drops_oldest: options.when_full.map(|policy| policy == WhenFull::DropOldest),
             backlog_bytes_max: options.backlog_bytes_max.map_or(0, |bytes| bytes.max(1)),
+            is_acknowledged_only: options.is_acknowledged_only,
             ..wire::DurableDefinition::default()
         };
         let mut wanted = Destination {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula_proto::{Name, NodeId, Realm};
 use macula_pubsub::{DurableOptions, Message, Pattern, StoredMessage};
@@ -163,6 +164,13 @@ impl DurableSubscription {
     /// Returns the number of messages in the subscription's backlog on this node, including unacknowledged ones.
     pub fn queued(&self) -> u64 {
         self.shared.store.ledger().reader(self.acknowledgements.reader).map_or(0, Reader::queued_messages)
+    }
+
+    /// Returns the time since this node stored the latest message that the subscription has delivered. A clock that was
+    /// set back counts like one that has advanced.
+    pub fn age_of_latest(&self) -> Duration {
+        let stored_at = self.acknowledgements.window.lock().last_stored_at;
+        Duration::from_millis(self.shared.clock.unix().0.abs_diff(stored_at))
     }
 
     /// Returns the subscription's name.

@@ -3,29 +3,22 @@
 //! They describe one gateway, so they bypass the mesh and the sessions' queues. Each subscribed connection polls the
 //! gateway's [`Statistics`], and nothing is computed while there is no such connection.
 
-mod sample;
-
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use macula::Name;
 use macula::authorization::Right;
 use macula::pubsub::Payload;
 use tokio::time::{Instant, Sleep, sleep};
 
-pub(crate) use sample::Statistics;
-
 use macula_gateway_core::client::Client;
 use macula_gateway_core::delivery::{Delivery, Subscription};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::message::{Origin, Routed};
+use macula_gateway_core::statistics::{INTERVAL, Statistics};
 use macula_mqtt::QoS;
-
-/// Interval between updates. Matches mosquitto's default.
-const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns whether a subscription may match statistics. A leading wildcard matches none.
 pub(super) fn is_wanted(wanted: &Subscription) -> bool {

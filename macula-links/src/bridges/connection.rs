@@ -115,6 +115,7 @@ impl Connection {
             receive_maximum: RECEIVE_MAXIMUM,
             client_id,
             will: bridge.state_topic_there.as_deref().map(|topic| (topic, DOWN)),
+            will_qos: macula_mqtt::QoS::AtLeastOnce,
             is_will_retained: bridge.sends_retain_flag,
             user: bridge.user.as_deref(),
             password: bridge.password.as_deref(),

@@ -62,6 +62,7 @@ pub async fn download_retained(
         receive_maximum: u16::MAX,
         client_id: "macula-import",
         will: None,
+        will_qos: QoS::AtMostOnce,
         is_will_retained: false,
         user: login.map(|(user, _)| user),
         password: login.map(|(_, password)| password),
@@ -84,7 +85,7 @@ fn bridge_to(address: &str) -> Result<Bridge, String> {
 
 async fn receive(mut connection: Connection, mappings: &Mappings) -> Result<RetainedMessages, String> {
     for (index, (filter, qos)) in mappings.subscriptions().enumerate() {
-        let wanted = BridgedFilter { filter, qos, is_resumed: false };
+        let wanted = BridgedFilter { filter, qos };
         connection.out.request_subscription(Version::V5, FIRST_SUBSCRIPTION + index as u16, wanted);
     }
     let mut messages = RetainedMessages::new();

@@ -200,10 +200,10 @@ impl BridgeSession {
         }
     }
 
-    fn subscribe(&mut self, is_resumed: bool, out: &mut Outbox) {
+    fn subscribe(&mut self, _: bool, out: &mut Outbox) {
         for ((filter, qos), packet_id) in self.bridge.mappings.subscriptions().zip(IN_FLIGHT_MAX + 1..) {
             // Brokers do not queue messages for a subscription with QoS 0, so it needs the current values.
-            let wanted = BridgedFilter { filter, qos, is_resumed: is_resumed && qos != QoS::AtMostOnce };
+            let wanted = BridgedFilter { filter, qos };
             out.request_subscription(self.bridge.version, packet_id, wanted);
             self.subscribing.insert(packet_id, filter.to_owned());
         }
@@ -236,6 +236,7 @@ impl BridgeSession {
             BrokerPacket::Pubrel { packet_id } => self.receiver.released(packet_id, out),
             BrokerPacket::Pubcomp { packet_id } => self.sender.completed(packet_id),
             BrokerPacket::Suback { packet_id, code } => self.subscribed(packet_id, code),
+            BrokerPacket::Unsuback => {}
             BrokerPacket::Pong => self.check_progress(),
             BrokerPacket::Disconnect { code } => {
                 connection.is_closed = !TEMPORARY.contains(&code) && !UNRELATED_TO_MESSAGES.contains(&code);

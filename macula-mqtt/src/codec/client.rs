@@ -25,8 +25,9 @@ pub struct ConnectRequest<'a> {
     pub keep_alive_secs: u16,
     pub receive_maximum: u16,
     pub client_id: &'a str,
-    /// Topic and payload of a will, which has QoS 1.
+    /// Topic and payload of a will.
     pub will: Option<(&'a str, &'a str)>,
+    pub will_qos: QoS,
     pub is_will_retained: bool,
     pub user: Option<&'a str>,
     pub password: Option<&'a str>,
@@ -37,8 +38,6 @@ pub struct ConnectRequest<'a> {
 pub struct BridgedFilter<'a> {
     pub filter: &'a str,
     pub qos: QoS,
-    /// Whether an MQTT 5 broker omits the retained messages if the subscription already exists.
-    pub is_resumed: bool,
 }
 
 /// A CONNACK (section 3.2). Absent properties have their default value.
@@ -63,8 +62,8 @@ pub enum BrokerPacket<'a> {
     Pubrec { packet_id: u16, code: u8 },
     Pubrel { packet_id: u16 },
     Pubcomp { packet_id: u16 },
-
     Suback { packet_id: u16, code: u8 },
+    Unsuback,
     Pong,
     Disconnect { code: u8 },
 }
@@ -92,6 +91,7 @@ impl<'a> BrokerPacket<'a> {
                 }
                 Self::Suback { packet_id, code: fields.u8()? }
             }
+            11 => Self::Unsuback,
             13 => Self::Pong,
             14 => Self::Disconnect { code: code(&fields) },
             _ => return Err(Fault::protocol("packet type is not valid from a broker")),
@@ -220,7 +220,7 @@ impl Outbox {
         let flag = |is_set: bool, bits: u8| if is_set { bits } else { 0 };
         let level = if is_v5 { 5 } else { 4 | flag(request.is_bridge, 0x80) };
         let flags = flag(request.is_clean, 0b0000_0010)
-            | flag(request.will.is_some(), 0b0000_1100)
+            | flag(request.will.is_some(), 0b0000_0100 | request.will_qos.number() << 3)
             | flag(request.will.is_some() && request.is_will_retained, 0b0010_0000)
             | flag(request.password.is_some(), 0b0100_0000)
             | flag(request.user.is_some(), 0b1000_0000);
@@ -257,11 +257,21 @@ impl Outbox {
         let mut options = wanted.qos.number();
         if version == Version::V5 {
             put_variable(&mut body, 0);
-            options |= NO_LOCAL | RETAIN_AS_PUBLISHED | (u8::from(wanted.is_resumed) << 4);
+            options |= NO_LOCAL | RETAIN_AS_PUBLISHED;
         }
         put_field(&mut body, wanted.filter.as_bytes());
         body.push(options);
         self.packet(0x82, &body);
+    }
+
+    /// Writes an UNSUBSCRIBE with one filter.
+    pub fn request_unsubscription(&mut self, version: Version, packet_id: u16, filter: &str) {
+        let mut body = packet_id.to_be_bytes().to_vec();
+        if version == Version::V5 {
+            put_variable(&mut body, 0);
+        }
+        put_field(&mut body, filter.as_bytes());
+        self.packet(0xA2, &body);
     }
 
     pub fn request_pong(&mut self) {
@@ -292,6 +302,7 @@ mod tests {
                 receive_maximum: 9,
                 client_id: "house",
                 will: Some(("state", "0")),
+                will_qos: QoS::AtLeastOnce,
                 is_will_retained: true,
                 user: Some("ann"),
                 password: Some("secret"),

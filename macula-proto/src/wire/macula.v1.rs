@@ -2821,6 +2821,9 @@ pub struct DurableDefinition {
     /// zero: each node's own limit
     #[prost(uint64, tag = "7")]
     pub backlog_bytes_max: u64,
+    /// matches only acknowledged messages; older releases ignore it
+    #[prost(bool, tag = "8")]
+    pub is_acknowledged_only: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableGroup {

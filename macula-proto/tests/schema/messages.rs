@@ -169,7 +169,7 @@ macro_rules! with_all_messages {
             DurableList { (1, "version", false, "TYPE_UINT64", ""), (2, "entries", true, "TYPE_MESSAGE", "DurableListEntry"), (3, "orders", true, "TYPE_MESSAGE", "DurableOrder"), (4, "is_explicit", false, "TYPE_BOOL", "") }
             DurableOrder { (1, "action", false, "TYPE_ENUM", "DurableAction"), (2, "owner", false, "TYPE_FIXED64", ""), (3, "subscription", false, "TYPE_FIXED64", ""), (4, "owner_version", false, "TYPE_UINT64", ""), (5, "successor", false, "TYPE_FIXED64", "") }
             DurableListEntry { (1, "id", false, "TYPE_FIXED64", ""), (2, "realm", false, "TYPE_STRING", ""), (3, "expiry_secs", false, "TYPE_FIXED64", ""), (4, "definition", false, "TYPE_BYTES", "") }
-            DurableDefinition { (1, "name", false, "TYPE_STRING", ""), (2, "patterns", true, "TYPE_STRING", ""), (3, "filter", false, "TYPE_STRING", ""), (4, "is_gateway", false, "TYPE_BOOL", ""), (5, "groups", true, "TYPE_MESSAGE", "DurableGroup"), (6, "drops_oldest", false, "TYPE_BOOL", ""), (7, "backlog_bytes_max", false, "TYPE_UINT64", "") }
+            DurableDefinition { (1, "name", false, "TYPE_STRING", ""), (2, "patterns", true, "TYPE_STRING", ""), (3, "filter", false, "TYPE_STRING", ""), (4, "is_gateway", false, "TYPE_BOOL", ""), (5, "groups", true, "TYPE_MESSAGE", "DurableGroup"), (6, "drops_oldest", false, "TYPE_BOOL", ""), (7, "backlog_bytes_max", false, "TYPE_UINT64", ""), (8, "is_acknowledged_only", false, "TYPE_BOOL", "") }
             DurableGroup { (1, "name", false, "TYPE_STRING", ""), (2, "pattern", false, "TYPE_STRING", "") }
             DurableAnnouncement { (1, "signed", false, "TYPE_BYTES", ""), (2, "absent_secs", false, "TYPE_UINT64", "") }
             DurableDigest { (1, "sum", false, "TYPE_FIXED64", "") }

@@ -43,7 +43,7 @@ struct Target {
     owner: Option<NodeId>,
     pattern: Pattern,
     filter: Option<Filter>,
-    /// Whether only acknowledged messages match.
+    is_acknowledged_only: bool,
     is_proxy: bool,
     user: String,
     permit: Permit,
@@ -73,6 +73,7 @@ impl Matcher {
                     owner: destination.remote_owner(),
                     pattern: pattern.clone(),
                     filter: filter.clone(),
+                    is_acknowledged_only: is_proxy || definition.is_acknowledged_only,
                     is_proxy,
                     user: destination.user.clone(),
                     permit: Permit::default(),
@@ -119,7 +120,8 @@ impl Matcher {
         if let Some(trie) = self.tries.read().get(realm) {
             trie.matching(&topic, |key, target| {
                 let is_live_only = is_proxy_live && target.owner.is_none() && key.1.is_none();
-                is_matched |= !target.is_proxy || (is_acknowledged && !is_live_only);
+                is_matched |=
+                    (is_acknowledged || !target.is_acknowledged_only) && !(target.is_proxy && is_live_only);
             });
         }
         if !is_matched {
@@ -139,7 +141,7 @@ impl Matcher {
         if let Some(trie) = self.tries.read().get(message.realm) {
             trie.matching(message.topic, |(id, group), target| {
                 if group.is_none()
-                    && (message.is_acknowledged || !target.is_proxy)
+                    && (message.is_acknowledged || !target.is_acknowledged_only)
                     && target.is_allowed(message.realm, message.topic, me, gate)
                     && target.filter.as_ref().is_none_or(|filter| filter.accepts(message.payload))
                 {

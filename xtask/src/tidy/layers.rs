@@ -107,7 +107,7 @@ const FACADE: [&str; 26] = [
 ];
 
 /// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
-const GATEWAY_CORE: [&str; 27] = [
+const GATEWAY_CORE: [&str; 28] = [
     "clock",
     "lazy_box",
     "hash",
@@ -134,6 +134,7 @@ const GATEWAY_CORE: [&str; 27] = [
     "session",
     "failures",
     "hub",
+    "statistics",
     "client_admin",
 ];
 

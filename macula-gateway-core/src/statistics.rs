@@ -6,11 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula::Name;
-use macula_gateway_core::hub::{Hub, Service};
-use macula_gateway_core::metrics::Protocol;
 use macula_mqtt::topics;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::hub::{Hub, Service};
+use crate::metrics::Protocol;
+
+/// Interval between updates. Matches mosquitto's default.
+pub const INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a sample is shared between subscribers. Taking one visits every session.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(1);
@@ -19,11 +23,11 @@ const SAMPLE_LIFETIME: Duration = Duration::from_secs(1);
 const LOAD_MINUTES: [u8; 3] = [1, 5, 15];
 
 /// Each topic with its value.
-pub(super) type Sample = Arc<[(Name, String)]>;
+pub type Sample = Arc<[(Name, String)]>;
 
 /// The gateway's MQTT statistics that are not metrics, and the latest sample.
 #[derive(Default)]
-pub(crate) struct Statistics {
+pub struct Statistics {
     connections: AtomicU64,
     connected: AtomicU64,
     connected_max: AtomicU64,
@@ -44,7 +48,7 @@ struct Load {
 }
 
 /// Counts a client as connected until it is dropped.
-pub(crate) struct Connected<'a>(&'a Statistics);
+pub struct Connected<'a>(&'a Statistics);
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
@@ -56,7 +60,7 @@ impl Service for Statistics {}
 
 impl Statistics {
     /// Counts an accepted connection.
-    pub(crate) fn connect(&self) -> Connected<'_> {
+    pub fn connect(&self) -> Connected<'_> {
         self.connections.fetch_add(1, Relaxed);
         let connected = self.connected.fetch_add(1, Relaxed) + 1;
         self.connected_max.fetch_max(connected, Relaxed);
@@ -64,7 +68,7 @@ impl Statistics {
     }
 
     /// Returns the current values.
-    pub(super) fn sample(&self, hub: &Hub) -> Sample {
+    pub fn sample(&self, hub: &Hub) -> Sample {
         let mut sampler = self.sampler.lock();
         let elapsed = match &sampler.latest {
             Some((at, sample)) if at.elapsed() < SAMPLE_LIFETIME => return sample.clone(),
