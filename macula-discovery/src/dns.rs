@@ -15,6 +15,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::{Resolver, TokioResolver};
 use macula_proto::erase::boxed;
 use macula_proto::limits::CONTACT_ADDRS_MAX;
+use macula_transport::remember_host_name;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -89,7 +90,9 @@ async fn addresses_of_targets(
         let resolver = resolver.clone();
         lookups.spawn(boxed(async move {
             if !record.addrs.is_empty() {
-                return (index, at_port(record.addrs, record.port));
+                let addrs = at_port(record.addrs, record.port);
+                remember_host_name(&record.target, &addrs);
+                return (index, addrs);
             }
             let found =
                 timeout(TARGET_LOOKUP_TIMEOUT, addresses(resolver.as_ref(), &record.target, record.port))
@@ -129,6 +132,7 @@ async fn addresses(resolver: Option<&TokioResolver>, host: &str, port: u16) -> i
         );
         let addrs = at_port(v6.into_iter().chain(v4), port);
         if !addrs.is_empty() {
+            remember_host_name(host, &addrs);
             return Ok(addrs);
         }
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, SocketAddrV6};
 
 use macula_proto::limits::CONTACT_ADDRS_MAX;
+use macula_transport::remember_host_name;
 
 use crate::Seed;
 
@@ -50,6 +51,7 @@ pub(crate) async fn resolve_host(host: &str, port: u16) -> io::Result<Vec<Socket
     if addrs.is_empty() {
         return Err(io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address")));
     }
+    remember_host_name(host, &addrs);
     Ok(addrs)
 }
 

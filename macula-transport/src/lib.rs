@@ -79,6 +79,7 @@ mod error;
 mod fair_limiter;
 pub mod file;
 mod hmac;
+mod host_names;
 mod identity;
 mod lane;
 #[cfg(feature = "testing")]
@@ -106,6 +107,7 @@ pub use deprecated::{Turn, Turns};
 pub use durations::DurationHistogram;
 pub use error::{LaneError, Refusal, StreamError, TransportError};
 pub use fair_limiter::{FairLimiter, FairPermit};
+pub use host_names::remember_host_name;
 pub use identity::{
     Identity, IdentityError, certificate_name, certificates_pem, issuer_name, subject_name, version_one_key,
 };

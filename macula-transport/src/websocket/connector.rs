@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
+use rustls::pki_types::{DnsName, ServerName};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::client_async_with_config;
@@ -12,6 +13,7 @@ use tokio_tungstenite::client_async_with_config;
 use super::proxy::{Proxy, ProxyError};
 use super::pump::{self, ByteStream, Socket};
 use super::{TUNNEL_PATH, tls};
+use crate::host_names::host_name;
 use crate::{Tunnel, TunnelConnector};
 
 const HTTPS_PORT: u16 = 443;
@@ -24,7 +26,8 @@ const STAGGER: Duration = Duration::from_millis(250);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connector that races two WebSocket connections: a plain one to the node's port number over TCP, and a
-/// TLS one to port 443.
+/// TLS one to port 443. Both send the host name that was
+/// [resolved](crate::remember_host_name) to the node's address, if there is one.
 ///
 /// By default, it uses the proxy from [`Proxy::from_env`].
 #[derive(Clone, Debug)]
@@ -47,8 +50,9 @@ impl WebSocketConnector {
 
     async fn race(&self, to: SocketAddr) -> Result<Socket, String> {
         let https = SocketAddr::new(to.ip(), self.https_port);
-        let mut plain = pin!(self.open(to, Scheme::Plain));
-        let mut encrypted = pin!(self.open(https, Scheme::Tls));
+        let name = host_name(to);
+        let mut plain = pin!(self.open(to, name.as_ref(), Scheme::Plain));
+        let mut encrypted = pin!(self.open(https, name.as_ref(), Scheme::Tls));
         let (first_error, second) = match timeout(STAGGER, &mut plain).await {
             Ok(Ok(socket)) => return Ok(socket),
             Ok(Err(error)) => (error, encrypted.await),
@@ -66,7 +70,33 @@ impl WebSocketConnector {
         second.map_err(|second_error| format!("{first_error}; {second_error}"))
     }
 
-    async fn open(&self, addr: SocketAddr, scheme: Scheme) -> Result<Socket, String> {
+    /// Opens a WebSocket by name, and by address if that fails. A reverse proxy may serve a web site under the
+    /// name, and pass only the other requests to the node.
+    async fn open(
+        &self,
+        addr: SocketAddr,
+        name: Option<&DnsName<'static>>,
+        scheme: Scheme,
+    ) -> Result<Socket, String> {
+        let by_address = || self.open_as(addr, addr.ip().into(), scheme);
+        let Some(name) = name else { return by_address().await };
+        match self.open_as(addr, ServerName::DnsName(name.clone()), scheme).await {
+            Ok(socket) => Ok(socket),
+            Err(error) => by_address().await.map_err(|_| format!("{} at {error}", name.as_ref())),
+        }
+    }
+
+    async fn open_as(
+        &self,
+        addr: SocketAddr,
+        name: ServerName<'static>,
+        scheme: Scheme,
+    ) -> Result<Socket, String> {
+        let host = match &name {
+            ServerName::DnsName(name) if addr.port() == HTTPS_PORT => name.as_ref().to_owned(),
+            ServerName::DnsName(name) => format!("{}:{}", name.as_ref(), addr.port()),
+            _ => SocketAddr::new(addr.ip(), addr.port()).to_string(),
+        };
         let failed = |error: &dyn std::error::Error| format!("{addr}: {error}");
         let stream = match self.connect_by_proxy(addr).await.inspect_err(warn_once) {
             Ok(Some(stream)) => stream,
@@ -78,11 +108,11 @@ impl WebSocketConnector {
             Scheme::Plain => Box::new(stream),
             Scheme::Tls => {
                 let connector = tls::connector().map_err(|error| failed(&error))?;
-                Box::new(connector.connect(addr.ip().into(), stream).await.map_err(|error| failed(&error))?)
+                Box::new(connector.connect(name, stream).await.map_err(|error| failed(&error))?)
             }
         };
         // The scheme does not appear in the request.
-        let url = format!("ws://{}{TUNNEL_PATH}", SocketAddr::new(addr.ip(), addr.port()));
+        let url = format!("ws://{host}{TUNNEL_PATH}");
         let upgraded = client_async_with_config(url, stream, Some(pump::socket_config())).await;
         upgraded.map(|(socket, _)| socket).map_err(|error| failed(&error))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use macula_testkit::in_time;
-use tokio::io::{AsyncReadExt as _, duplex};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional, duplex};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::Role;
@@ -97,6 +97,39 @@ async fn tls_wins_if_the_plain_port_is_silent() {
     let (server, https) = server();
     let silent = TcpListener::bind(LOOPBACK).await.unwrap();
     exchange(&server, Arc::new(Redirected { plain: silent.local_addr().unwrap(), https })).await;
+}
+
+#[tokio::test]
+async fn tunnel_sends_the_host_name_and_falls_back_to_the_address() {
+    let (server, node) = server();
+    let silent = TcpListener::bind(LOOPBACK).await.unwrap();
+    let plain = silent.local_addr().unwrap();
+    let front = TcpListener::bind(LOOPBACK).await.unwrap();
+    let https = front.local_addr().unwrap();
+    crate::remember_host_name("hub.example", &[plain]);
+    // A reverse proxy that refuses the first request, and passes the second one to the node.
+    let reverse_proxy = tokio::spawn(async move {
+        let mut requests = Vec::new();
+        loop {
+            let (stream, _) = front.accept().await.unwrap();
+            let mut stream = tls::acceptor().unwrap().accept(stream).await.unwrap();
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap().into());
+            }
+            let host = head.lines().find_map(|line| line.strip_prefix("Host: ")).unwrap();
+            requests.push((stream.get_ref().1.server_name().map(String::from), host.to_owned()));
+            if requests.len() == 2 {
+                let mut upstream = TcpStream::connect(node).await.unwrap();
+                upstream.write_all(head.as_bytes()).await.unwrap();
+                tokio::spawn(async move { copy_bidirectional(&mut stream, &mut upstream).await });
+                return requests;
+            }
+        }
+    });
+    exchange(&server, Arc::new(Redirected { plain, https })).await;
+    let by_name = (Some("hub.example".into()), format!("hub.example:{}", https.port()));
+    assert_eq!(reverse_proxy.await.unwrap(), [by_name, (None, https.to_string())]);
 }
 
 #[tokio::test]
