@@ -42,8 +42,8 @@ pub use calls::{
     Strategy,
 };
 pub use clients::{
-    ClientPattern, Disconnect, DisconnectInMesh, Disconnected, GatewayClient, GatewayListener, LinkWithRole,
-    MeshClient, MeshClients, MeshLink, QueriedGateway, SetUser, User, UserChanged,
+    ClientPattern, ClientWill, Disconnect, DisconnectInMesh, Disconnected, GatewayClient, GatewayListener,
+    LinkWithRole, MeshClient, MeshClients, MeshLink, QueriedGateway, SetUser, User, UserChanged,
 };
 pub use deprecated::*;
 pub use discovery::{Check, CheckResult, Seed};

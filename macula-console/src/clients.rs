@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use macula::Node;
-use macula::gateway::{ClientInfo, GatewayHooks, MeshLink, UserError};
+use macula::gateway::{
+    ClientAction, ClientDetails, ClientInfo, ClientRequest, GatewayHooks, MeshLink, UserError,
+};
 
 use crate::answer::{Document, json};
 use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
 use crate::input::Body;
-use crate::request::{Request, millis};
+use crate::request::Request;
 
 /// Returns the node's gateway, or a failure if it has none.
 pub(crate) fn gateway(node: &Node) -> Result<&Arc<dyn GatewayHooks>, Failure> {
@@ -21,20 +23,35 @@ pub(crate) fn gateway(node: &Node) -> Result<&Arc<dyn GatewayHooks>, Failure> {
 
 impl From<ClientInfo> for api::GatewayClient {
     fn from(client: ClientInfo) -> Self {
+        ClientDetails::from(client).into()
+    }
+}
+
+impl From<ClientDetails> for api::GatewayClient {
+    fn from(client: ClientDetails) -> Self {
         Self {
             user: client.user,
             client: client.client,
-            protocol: client.protocol.into(),
+            protocol: client.protocol,
             from: client.from.map(|from| from.to_string()),
-            since_ms: client.since.0,
+            since_ms: client.since_ms,
             received: client.received,
             sent: client.sent,
             refused: client.refused,
-            paused_ms: millis(client.paused),
+            paused_ms: client.paused_ms,
             queued: client.queued,
             queued_bytes: client.queued_bytes,
             dropped: client.dropped,
-            subscriptions: client.subscriptions,
+            subscriptions: client.subscription_count,
+            keep_alive_s: client.keep_alive_secs,
+            session_expiry_s: client.session_expiry_secs,
+            will: client.will.map(|will| api::ClientWill {
+                topic: will.topic,
+                bytes: will.payload_bytes,
+                qos: will.qos,
+                retain: will.retain,
+                delay_s: will.delay_secs,
+            }),
         }
     }
 }
@@ -65,7 +82,10 @@ impl From<MeshLink> for api::MeshLink {
 /// Returns the gateway's clients, sorted by user and client id.
 pub(crate) fn of(node: &Node) -> Vec<api::GatewayClient> {
     let found = node.operator().gateway().map(|gateway| gateway.clients()).unwrap_or_default();
-    let mut clients: Vec<api::GatewayClient> = found.into_iter().map(Into::into).collect();
+    sorted(found.into_iter().map(Into::into).collect())
+}
+
+fn sorted(mut clients: Vec<api::GatewayClient>) -> Vec<api::GatewayClient> {
     clients.sort_by(|a, b| (&a.user, &a.client, a.since_ms).cmp(&(&b.user, &b.client, b.since_ms)));
     clients
 }
@@ -85,8 +105,17 @@ pub(crate) fn open(node: &Node) -> Vec<api::GatewayListener> {
 }
 
 pub(crate) async fn clients(request: Request) -> Document<Vec<api::GatewayClient>> {
-    gateway(&request.node)?;
-    json(of(&request.node))
+    let node = &request.node;
+    let list = ClientRequest::new(ClientAction::List { subscriptions_max: 0 });
+    let report = gateway(node)?.request_clients(Some(node.node_id()), list).await;
+    let Some((_, Ok(mut found))) = report.and_then(|mut report| report.gateways.pop()) else {
+        return json(of(node));
+    };
+    // This route reports only the ids that connected clients chose, not the session ids of other protocols.
+    for client in found.iter_mut().filter(|client| client.connection.is_some() && client.protocol != "mqtt") {
+        client.client.clear();
+    }
+    json(sorted(found.into_iter().map(Into::into).collect()))
 }
 
 pub(crate) async fn links(request: Request) -> Document<Vec<api::LinkWithRole>> {

@@ -103,31 +103,15 @@ fn failure(id: NodeId, error: &ClientRequestError) -> Failure {
     Failure::new(code, format!("the clients of node {} are unknown: {error}", id.short())).hint(Some(hint))
 }
 
-fn client_to_api(node: NodeId, client: ClientDetails, spelling: Spelling) -> api::MeshClient {
+fn client_to_api(node: NodeId, mut client: ClientDetails, spelling: Spelling) -> api::MeshClient {
+    let subscriptions = client.subscriptions.drain(..);
+    let patterns = subscriptions.map(|subscription| subscription_to_api(subscription, spelling)).collect();
     api::MeshClient {
         node: node.to_string(),
         connection: client.connection,
-        version: client.version,
-        patterns: client
-            .subscriptions
-            .into_iter()
-            .map(|subscription| subscription_to_api(subscription, spelling))
-            .collect(),
-        status: api::GatewayClient {
-            user: client.user,
-            client: client.client,
-            protocol: client.protocol,
-            from: client.from.map(|from| from.to_string()),
-            since_ms: client.since_ms,
-            received: client.received,
-            sent: client.sent,
-            refused: client.refused,
-            paused_ms: client.paused_ms,
-            queued: client.queued,
-            queued_bytes: client.queued_bytes,
-            dropped: client.dropped,
-            subscriptions: client.subscription_count,
-        },
+        version: client.version.take(),
+        patterns,
+        status: client.into(),
     }
 }
 
@@ -136,5 +120,6 @@ fn subscription_to_api(subscription: ClientSubscription, spelling: Spelling) -> 
         pattern: spelling.apply(&subscription.pattern).into_owned(),
         group: subscription.group,
         qos: subscription.qos,
+        filter: subscription.filter,
     }
 }

@@ -56,6 +56,8 @@ pub struct Client {
     pub protocol: Protocol,
     /// The MQTT version, set during the handshake.
     pub version: OnceLock<&'static str>,
+    /// The MQTT Keep Alive, set during the handshake.
+    pub keep_alive_secs: OnceLock<u16>,
     /// The session id of an HTTP or WebSocket client, set once it has a session.
     pub session_id: OnceLock<Box<str>>,
     pub(crate) proof: Authentication,
@@ -173,11 +175,12 @@ impl Client {
         }
     }
 
-    /// Like [`info`](Self::info), with the connection's number, version and session id.
+    /// Like [`info`](Self::info), with the connection's number, version, keep-alive and session id.
     fn details(&self) -> ClientDetails {
         let mut details = ClientDetails::from(self.info());
         details.connection = Some(self.number);
         details.version = self.version.get().map(|version| (*version).to_owned());
+        details.keep_alive_secs = self.keep_alive_secs.get().copied();
         if let Some(id) = self.session_id.get() {
             details.client = id.to_string();
         }
@@ -248,6 +251,7 @@ impl Clients {
             from,
             protocol,
             version: OnceLock::new(),
+            keep_alive_secs: OnceLock::new(),
             session_id: OnceLock::new(),
             proof,
             required_chain,

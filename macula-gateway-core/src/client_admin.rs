@@ -114,7 +114,7 @@ fn apply(hub: &Hub, request: &ClientRequest) -> Vec<ClientDetails> {
     match request.action {
         ClientAction::List { subscriptions_max } => {
             for client in &mut clients {
-                client.subscriptions = hub.sessions.subscriptions(&session_name(client), subscriptions_max);
+                hub.sessions.describe(&session_name(client), subscriptions_max, client);
             }
         }
         ClientAction::Disconnect { forget } => {

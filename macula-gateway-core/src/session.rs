@@ -15,6 +15,7 @@
 //!     │                     revocation.rs     changes of users and of the policy
 //!     │                     overflow.rs       messages that the router has lost
 //!     │                     shared.rs         messages that pass to other members of a shared subscription
+//!     │                     details.rs        descriptions for operators
 //!     ├ Wills               wills.rs          wills that are being published
 //!     ├ Sequences           sequences.rs      publishing order across connections
 //!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
@@ -48,6 +49,7 @@ mod attached;
 mod combine;
 mod cover;
 mod deferred;
+mod details;
 mod history;
 mod inbox;
 mod merge;

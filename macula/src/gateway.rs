@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 
 pub use self::clients::{
     ClientAction, ClientDetails, ClientReport, ClientRequest, ClientRequestError, ClientSubscription,
+    ClientWill,
 };
 use crate::BoxFuture;
 

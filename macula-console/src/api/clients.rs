@@ -47,6 +47,30 @@ pub struct GatewayClient {
     pub dropped: u64,
     /// Number of subscriptions.
     pub subscriptions: usize,
+    /// Keep Alive of an MQTT connection in seconds. Zero disables it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_alive_s: Option<u16>,
+    /// Seconds for which the session outlives its connection, at most `gateway.session_expiry_max`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_expiry_s: Option<u64>,
+    /// The client's will, until it is published or discarded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub will: Option<ClientWill>,
+}
+
+/// The will of an MQTT client, without its payload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClientWill {
+    /// The topic, in MQTT spelling.
+    pub topic: String,
+    /// Size of the payload in bytes.
+    pub bytes: usize,
+    /// The QoS of the message.
+    pub qos: u8,
+    /// Whether the message is retained.
+    pub retain: bool,
+    /// Seconds from the end of the connection until the will is published.
+    pub delay_s: u64,
 }
 
 /// Response to `GET` and `DELETE /v1/gateways/clients`.
@@ -99,6 +123,9 @@ pub struct ClientPattern {
     pub group: Option<String>,
     /// The maximum QoS of deliveries.
     pub qos: u8,
+    /// The topic filter as an MQTT client wrote it, including `$share/GROUP/`. Absent for other protocols.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
 }
 
 /// Body of `DELETE /v1/gateways/clients`.

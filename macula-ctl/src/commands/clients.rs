@@ -164,28 +164,47 @@ impl Row for LinkWithRole {
 
 impl Row for GatewayClient {
     fn cells(&self) -> Vec<Cell> {
-        let waiting = match self.queued {
-            0 => "-".into(),
-            queued => {
-                format!("{queued} ({})", size(usize::try_from(self.queued_bytes).unwrap_or(usize::MAX)))
-            }
-        };
-        let paused = match self.paused_ms {
-            0 => "-".into(),
-            millis => span(millis.div_ceil(1_000)),
-        };
-        vec![
-            ("user", self.user.clone()),
-            ("client", self.client.clone()),
-            ("by", self.protocol.clone()),
-            ("from", self.from.clone().unwrap_or_else(|| "away".into())),
-            ("since", span(seconds_since(self.since_ms))),
-            ("published", self.received.to_string()),
-            ("refused", self.refused.to_string()),
-            ("held up", paused),
-            ("got", self.sent.to_string()),
-            ("waiting", waiting),
-            ("dropped", self.dropped.to_string()),
-        ]
+        [status_cells(self), session_cells(self)].concat()
     }
+}
+
+/// Returns a client's identity and counters.
+pub(super) fn status_cells(client: &GatewayClient) -> Vec<Cell> {
+    let waiting = match client.queued {
+        0 => "-".into(),
+        queued => {
+            format!("{queued} ({})", size(usize::try_from(client.queued_bytes).unwrap_or(usize::MAX)))
+        }
+    };
+    let paused = match client.paused_ms {
+        0 => "-".into(),
+        millis => span(millis.div_ceil(1_000)),
+    };
+    vec![
+        ("user", client.user.clone()),
+        ("client", client.client.clone()),
+        ("by", client.protocol.clone()),
+        ("from", client.from.clone().unwrap_or_else(|| "away".into())),
+        ("since", span(seconds_since(client.since_ms))),
+        ("published", client.received.to_string()),
+        ("refused", client.refused.to_string()),
+        ("held up", paused),
+        ("got", client.sent.to_string()),
+        ("waiting", waiting),
+        ("dropped", client.dropped.to_string()),
+    ]
+}
+
+/// Returns a client's keep-alive, session expiry and will topic.
+pub(super) fn session_cells(client: &GatewayClient) -> Vec<Cell> {
+    let keep_alive = match client.keep_alive_s {
+        None => "-".into(),
+        Some(0) => "off".into(),
+        Some(seconds) => span(seconds.into()),
+    };
+    vec![
+        ("keep-alive", keep_alive),
+        ("expiry", client.session_expiry_s.map_or_else(|| "-".into(), span)),
+        ("will", client.will.as_ref().map_or_else(|| "-".into(), |will| will.topic.clone())),
+    ]
 }

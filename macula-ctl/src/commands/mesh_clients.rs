@@ -4,6 +4,7 @@ use hyper::Method;
 use macula_console::api::{ClientPattern, Disconnect, DisconnectInMesh, MeshClient, MeshClients};
 use serde::Serialize;
 
+use super::clients::{session_cells, status_cells};
 use super::ids;
 use super::names::{self, name_or_prefix};
 use crate::cli::{Format, GatewayScope};
@@ -100,6 +101,7 @@ impl Row for Subscribed<'_> {
             ("pattern", self.pattern.pattern.clone()),
             ("qos", self.pattern.qos.to_string()),
             ("group", self.pattern.group.clone().unwrap_or_default()),
+            ("mqtt filter", self.pattern.filter.clone().unwrap_or_default()),
         ]
     }
 }
@@ -107,13 +109,14 @@ impl Row for Subscribed<'_> {
 impl Row for MeshClient {
     fn cells(&self) -> Vec<Cell> {
         let mut cells = vec![("gateway", name_or_prefix(&self.node))];
-        for (heading, text) in self.status.cells() {
+        for (heading, text) in status_cells(&self.status) {
             match (heading, &self.version) {
                 ("by", Some(version)) => cells.push((heading, format!("{text} {version}"))),
                 _ => cells.push((heading, text)),
             }
         }
         cells.push(("subscriptions", self.status.subscriptions.to_string()));
+        cells.extend(session_cells(&self.status));
         cells
     }
 }

@@ -233,7 +233,10 @@ fn clients_of_other_gateways_are_listed_and_disconnected() {
     let listed = &found["clients"][0];
     assert_eq!((&listed["client"], &listed["node"]), (&json!("lamp"), &json!(id)), "{found}");
     assert_eq!(listed["version"], "3.1.1");
-    assert_eq!(listed["patterns"], json!([{ "pattern": "home.Küche.*", "qos": 1 }]));
+    assert_eq!(
+        listed["patterns"],
+        json!([{ "pattern": "home.Küche.*", "qos": 1, "filter": "home/Küche/+" }])
+    );
     assert!(user.ctl(&["--node", "house", "clients", "--subscriptions"]).stdout().contains("home.Küche.*"));
     for command in ["registrations", "survey"] {
         let shown = user.ctl(&["--node", "shed", command]).stdout();
@@ -252,6 +255,45 @@ fn clients_of_other_gateways_are_listed_and_disconnected() {
 
     shed.kill();
     wait_for_gateway(&user, "house", &id, |error| error["code"] == "unreachable");
+}
+
+#[test]
+fn clients_are_listed_with_their_filters_keep_alive_expiry_and_will() {
+    let user = User::new();
+    let _node = start(&user, "node", &[]);
+    let will = Some("lamp/Küche 1.0");
+    let connect =
+        Connect { keep_alive_secs: 45, clean_start: false, will, will_retain: true, ..clean("lamp", None) };
+    let (mut lamp, _) = Device::open(&mqtt(&user, "node"), connect);
+    let filters = ["$own/#", "$share/workers/jobs/+", "+", "/a//*", "a.b", "x/-_41"];
+    for filter in filters {
+        lamp.subscribe(filter);
+    }
+    let assert_filters = || {
+        let table = user.ctl(&["clients", "--subscriptions"]).stdout();
+        let mut shown: Vec<_> = table.lines().skip(1).filter_map(|row| row.split(' ').next_back()).collect();
+        shown.sort_unstable();
+        assert_eq!(shown, filters, "{table}");
+    };
+    assert_filters();
+    let found = user.wait_for(&["clients"], "the lamp", |clients| clients[0]["client"] == "lamp");
+    assert_eq!(found[0]["keep_alive_s"], 45);
+    assert_eq!(
+        found[0]["will"],
+        json!({ "topic": will, "bytes": 3, "qos": 1, "retain": true, "delay_s": 0 })
+    );
+    for command in [&["clients"][..], &["clients", "--all"]] {
+        let table = user.ctl(command).stdout();
+        assert!(["45s", "3650d", "lamp/Küche 1.0"].iter().all(|cell| table.contains(cell)), "{table}");
+    }
+
+    drop(lamp);
+    let found = user.wait_for(&["clients"], "the published will", |clients| {
+        clients[0]["from"].is_null() && clients[0]["will"].is_null()
+    });
+    assert_eq!(found[0]["keep_alive_s"], Value::Null);
+    assert_eq!(found[0]["session_expiry_s"], 3650 * 86_400);
+    assert_filters();
 }
 
 #[test]

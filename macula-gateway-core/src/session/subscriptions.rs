@@ -4,14 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use macula::gateway::ClientSubscription;
 use macula_mqtt::QoS;
 use tokio::time::Instant;
 
-use super::Sessions;
 use super::replication::{Note, Of};
 use super::state::SessionState;
-use crate::delivery::{Place, SessionName, Subscription};
+use crate::delivery::{Place, Subscription};
 use crate::router::Interest;
 
 pub(super) struct Subscribed {
@@ -36,18 +34,6 @@ pub(super) struct Changes {
     /// Established subscriptions whose options have changed.
     pub(super) other: Vec<Arc<Subscription>>,
     pub(super) gone: Vec<Subscribed>,
-}
-
-impl Sessions {
-    /// Describes up to `max` subscriptions of a session.
-    pub fn subscriptions(&self, name: &SessionName, max: usize) -> Vec<ClientSubscription> {
-        let Some(session) = self.known(name) else { return Vec::new() };
-        let describe = |Subscribed { wanted, .. }: &Subscribed| {
-            ClientSubscription::new(wanted.pattern.as_str(), wanted.group.as_deref(), wanted.quality.number())
-        };
-        let state = session.state.lock();
-        state.subscriptions.values().take(max).map(describe).collect()
-    }
 }
 
 impl SessionState {

@@ -65,6 +65,7 @@ pub(super) async fn open(
         Err(fault) => return refuse(transport, version, fault, takes_reasons).await,
     };
     client.version.get_or_init(|| version.label());
+    client.keep_alive_secs.get_or_init(|| connect.keep_alive);
     let expires_after = opening.expires_after;
     let options = SessionOptions {
         starts_clean: connect.starts_clean,

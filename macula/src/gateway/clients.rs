@@ -131,6 +131,12 @@ pub struct ClientDetails {
     pub subscription_count: usize,
     /// The first subscriptions, up to the requested number.
     pub subscriptions: Vec<ClientSubscription>,
+    /// The Keep Alive of an MQTT connection in seconds. Zero disables it.
+    pub keep_alive_secs: Option<u16>,
+    /// Number of seconds for which the session outlives its connection, or `None` without a session.
+    pub session_expiry_secs: Option<u64>,
+    /// The will, until it is published or discarded.
+    pub will: Option<ClientWill>,
 }
 
 impl From<ClientInfo> for ClientDetails {
@@ -165,11 +171,30 @@ pub struct ClientSubscription {
     pub group: Option<String>,
     /// The maximum QoS of deliveries: 0, 1 or 2.
     pub qos: u8,
+    /// The Topic Filter as an MQTT client wrote it, including `$share/GROUP/`. `None` for other protocols.
+    pub filter: Option<String>,
 }
 
 impl ClientSubscription {
     /// Creates the description of a subscription.
     pub fn new(pattern: &str, group: Option<&str>, qos: u8) -> Self {
-        Self { pattern: pattern.into(), group: group.map(Into::into), qos }
+        Self { pattern: pattern.into(), group: group.map(Into::into), qos, filter: None }
     }
+}
+
+/// The will of a gateway client. It omits the payload, which only subscribers of the topic may read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ClientWill {
+    /// The topic, in MQTT spelling.
+    pub topic: String,
+    /// Size of the payload in bytes.
+    pub payload_bytes: usize,
+    /// The QoS: 0, 1 or 2.
+    pub qos: u8,
+    /// Whether the message is retained.
+    pub retain: bool,
+    /// Number of seconds from the end of the connection until the will is published.
+    pub delay_secs: u64,
 }
