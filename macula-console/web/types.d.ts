@@ -140,7 +140,10 @@ export interface Client {
   queued_bytes: number;
   dropped: number;
   subscriptions: number;
-  patterns: { pattern: string; group?: string; qos: number }[];
+  patterns: { pattern: string; group?: string; qos: number; filter?: string }[];
+  keep_alive_s?: number;
+  session_expiry_s?: number;
+  will?: { topic: string; bytes: number; qos: number; retain: boolean; delay_s: number };
 }
 
 /** Response of `/v1/gateways/clients`. Without clients, also the row of the view `gateways` with the empty key. */

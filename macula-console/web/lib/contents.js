@@ -1,8 +1,9 @@
 // Input and display of payloads and headers.
 
+import { openDialog } from './dialog.js';
 import { h } from './dom.js';
-import { payload as text } from './format.js';
-import { copy, field } from './ui.js';
+import { PAYLOAD_MAX, payload as text } from './format.js';
+import { badge, button, copy, field } from './ui.js';
 
 /** @typedef {import('../types.d.ts').Payload} Payload */
 
@@ -21,15 +22,35 @@ export function typed(typed) {
 }
 
 /**
- * Renders a payload with a copy button.
+ * Renders a payload with a copy button. A long payload is cut, and another button shows all of it.
  * @param {Payload} payload
  * @param {string} [what] completes the button's label
  */
 export function content(payload, what = 'the content') {
   const shown = text(payload);
-  const whole = payload.encoding === 'json' ? (payload.text ?? JSON.stringify(payload.payload)) : payload.payload;
-  return h('div', { class: 'content' }, h('pre', { tabindex: 0, 'data-encoding': payload.encoding }, shown), copy(whole, what));
+  const showAll = () => {
+    const left = new AbortController();
+    window.addEventListener('hashchange', () => left.abort(), { once: true });
+    openDialog('Content', wholeContent(payload), left.signal);
+  };
+  return h('div', {}, box(payload, shown, what), shown.length > PAYLOAD_MAX && h('p', { class: 'more' }, button('Show all', showAll, { class: 'compact' })));
 }
+
+/** Renders all of a payload, however long it is. @param {Payload} payload */
+export const wholeContent = (payload) => h('div', { class: 'whole' }, box(payload, text(payload, false, Infinity), 'the value'));
+
+/**
+ * @param {Payload} payload
+ * @param {string} shown
+ * @param {string} what
+ */
+function box(payload, shown, what) {
+  const copied = payload.encoding === 'json' ? (payload.text ?? JSON.stringify(payload.payload)) : payload.payload;
+  return h('div', { class: 'content' }, h('pre', { tabindex: 0, 'data-encoding': payload.encoding }, shown), copy(copied, what));
+}
+
+/** Renders the badge of a retained value. On a phone it is one letter, which leaves room for the value. */
+export const retainedBadge = () => badge('retained', [h('span', { class: 'wide' }, 'retained'), h('abbr', { class: 'small', title: 'retained' }, 'R')]);
 
 /** Maximum number of characters in a single-line preview. */
 const LINE_MAX = 200;

@@ -121,24 +121,23 @@ window.setInterval(() => {
  */
 export const id = (whole) => whole.slice(0, 10);
 
-/** Maximum number of characters displayed for a payload. */
-const PAYLOAD_MAX = 100_000;
+/** Maximum number of characters displayed for a payload, until the user asks for all of them. */
+export const PAYLOAD_MAX = 100_000;
 
 /**
  * Formats a payload as text.
  * @param {Payload} payload
  * @param {boolean} [onOneLine]
+ * @param {number} [lengthMax]
  */
-export function payload({ encoding, payload: value, text, bytes: size }, onOneLine = false) {
+export function payload({ encoding, payload: value, text, bytes: size }, onOneLine = false, lengthMax = PAYLOAD_MAX) {
+  const cut = (/** @type {string} */ all) => (all.length > lengthMax ? `${all.slice(0, lengthMax)}… (${number(all.length)} characters)` : all);
   if (encoding === 'base64') return `${bytes(size ?? base64Bytes(value))}, base64: ${cut(value)}`;
   if (encoding === 'text') return cut(value);
   // `text` holds the original JSON if it contains numbers that JavaScript would round.
   if (text !== undefined && text !== null) return cut(text);
   return cut(JSON.stringify(value, null, onOneLine ? undefined : 2));
 }
-
-/** @param {string} text */
-const cut = (text) => (text.length > PAYLOAD_MAX ? `${text.slice(0, PAYLOAD_MAX)}… (${number(text.length)} characters)` : text);
 
 /** @param {string} text */
 const base64Bytes = (text) => Math.floor((text.replace(/=+$/, '').length * 3) / 4);

@@ -1,6 +1,7 @@
 // A topic's retained value, chart and history, or the latest messages that match a pattern.
 
-import { content, headerList, line } from './contents.js';
+import { get } from './api.js';
+import { content, headerList, line, retainedBadge, wholeContent } from './contents.js';
 import { openDialog } from './dialog.js';
 import { draw, h } from './dom.js';
 import { ago, bytes, count, time } from './format.js';
@@ -14,9 +15,10 @@ import { to } from './route.js';
 import { samplesOf } from './samples.js';
 import { follow } from './stream.js';
 import { table } from './table.js';
-import { badge, button, empty, facts, failure } from './ui.js';
+import { button, empty, facts, failure } from './ui.js';
 
 /** @typedef {import('../types.d.ts').Context} Context */
+/** @typedef {import('../types.d.ts').Payload} Payload */
 /** @typedef {import('../types.d.ts').Preview} Preview */
 /** @typedef {Preview & {number: number}} Received */
 
@@ -47,7 +49,7 @@ export function messages(pattern, context) {
   const note = h('div', { class: 'about' });
   const value = h('div', {});
   const chart = numberChart();
-  const list = messageTable(pattern, signal, [filterField(pattern, context), realmChoice('topics', context),
+  const list = messageTable(pattern, context, [filterField(pattern, context), realmChoice('topics', context),
     button('Pause', (event) => {
       isPaused = !isPaused;
       draw(/** @type {HTMLElement} */ (event.currentTarget), isPaused ? 'Resume' : 'Pause');
@@ -72,7 +74,7 @@ export function messages(pattern, context) {
       if (isTopic) chart.update(received);
     }
     const clear = clearButton({ pattern, name, realm, signal, done: onCleared });
-    draw(value, retained && (isTopic ? retainedCard(retained, clear) : clear && h('p', {}, 'Some matching topics have retained values. ', clear)));
+    draw(value, retained && (isTopic ? retainedCard(retained, clear, context) : clear && h('p', {}, 'Some matching topics have retained values. ', clear)));
     draw(note, isPaused ? 'Paused: new messages are buffered. ' : 'Listening. ', count(total, 'message'), ' so far',
       lost > 0 && `, and ${count(lost, 'message')} dropped because this page could not keep up`, '.',
       hasSamples && ' Earlier entries are samples that the topic tree took once per second.',
@@ -119,10 +121,11 @@ export function messages(pattern, context) {
 /**
  * @param {Preview} message
  * @param {import('./dom.js').Child} clear
+ * @param {Context} context
  */
-const retainedCard = (message, clear) => h('section', { class: 'card' },
+const retainedCard = (message, clear, context) => h('section', { class: 'card' },
   h('header', {}, h('h2', {}, 'Retained value'), clear),
-  body(message),
+  body(message, context),
   facts([
     ['Published', message.at_ms ? [time(message.at_ms), ' (age: ', ago(message.at_ms), ')'] : 'at an unknown time'],
     ['Publisher', node(message.publisher)],
@@ -130,14 +133,61 @@ const retainedCard = (message, clear) => h('section', { class: 'card' },
     ['Headers', message.headers && h('span', { class: 'wrap' }, headerList(message.headers))],
   ]));
 
-/** Renders a message's content, and says so if it is only the beginning. @param {Preview} message */
-const body = (message) => h('div', {}, content(indented(message), message.truncated ? 'the preview' : 'the value'),
-  message.truncated && h('p', { class: 'about' }, `Only the beginning of ${bytes(message.bytes)} is shown.`));
+/**
+ * Renders a message's content. If it is only the beginning, a button fetches a whole value.
+ * @param {Preview} message
+ * @param {Context} context
+ */
+function body(message, context) {
+  if (!message.truncated) return content(indented(message), 'the value');
+  const more = message.retained ? button('Show all of the current value', () => showRetained(message, context), { class: 'compact' })
+    : button('Show all of the next message', () => showNext(message, context), { class: 'compact' });
+  return h('div', {}, content(message, 'the preview'),
+    h('p', { class: 'more' }, h('span', { class: 'about' }, `Only the beginning of ${bytes(message.bytes)} is shown.`), more));
+}
+
+/**
+ * Opens a dialog with the whole retained value of a message's topic.
+ * @param {Preview} message
+ * @param {Context} context
+ */
+async function showRetained({ topic, name }, { params, signal }) {
+  const value = h('div', {}, h('p', { class: 'about' }, 'Loading …'));
+  openDialog(`Retained value of ${name}`, value, signal);
+  try {
+    const { values: [found], failed } = await get('/v1/retained', { pattern: topic, realm: params.get('realm') }, signal);
+    const missing = failed ? 'The nodes that hold the value did not respond.' : 'The topic no longer has a retained value.';
+    draw(value, found ? wholeContent(indented(found)) : h('p', {}, missing));
+  } catch (error) {
+    draw(value, failure(error));
+  }
+}
+
+/**
+ * Opens a dialog that waits for the next message on a message's topic, and shows all of it.
+ * @param {Preview} message
+ * @param {Context} context
+ */
+function showNext({ topic, name }, { params, signal }) {
+  const value = h('div', {});
+  const waiting = new AbortController();
+  openDialog(`Next message on ${name}`, value, signal).addEventListener('close', () => waiting.abort());
+  follow('/v1/subscribe', { pattern: topic, realm: params.get('realm'), filter: params.get('filter') }, {
+    begin: () => draw(value, h('p', { class: 'about' }, 'Waiting for a message. The node does not store earlier ones unless they are retained.')),
+    take(events) {
+      const next = events.find(({ event }) => event === 'message');
+      if (!next) return;
+      waiting.abort();
+      draw(value, wholeContent(indented(next)));
+    },
+    fail: (error) => draw(value, failure(error)),
+  }, waiting.signal);
+}
 
 /**
  * Treats text as JSON, so that it is indented, if that loses nothing.
- * @param {Preview} message
- * @returns {import('../types.d.ts').Payload}
+ * @param {Payload} message
+ * @returns {Payload}
  */
 function indented(message) {
   try {
@@ -154,21 +204,21 @@ const searched = (message) => [line(message), ...Object.entries(message.headers 
 
 /**
  * @param {string} pattern
- * @param {AbortSignal} signal
+ * @param {Context} context
  * @param {import('./dom.js').Child} tools
  */
-function messageTable(pattern, signal, tools) {
+function messageTable(pattern, context, tools) {
   const hasTopics = isPattern(pattern);
   /** @type {import('./table.js').Column<Received>[]} */
   const columns = [
     { title: 'Time', show: (row) => (row.at_ms ? time(row.at_ms) : 'unknown'), by: (row) => row.number, width: '8rem' },
-    { title: 'Content', show: (row) => [row.retained && badge('retained'), ' ', headerList(row.headers), ' ', line(row)], by: searched, kind: 'mono' },
+    { title: 'Content', show: (row) => [row.retained && retainedBadge(), ' ', h('span', { class: 'wide' }, headerList(row.headers)), ' ', line(row)], by: searched, kind: 'mono' },
     { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem', wide: true },
     { title: 'Publisher', show: (row) => node(row.publisher), by: (row) => nameOf(row.publisher), width: '10rem', wide: true },
   ];
   if (hasTopics) columns.splice(1, 0, { title: 'Topic', show: (row) => row.name, kind: 'mono', width: '25%' });
   return table({
-    label: 'Messages', columns, tools, key: (row) => String(row.number), open: (row) => details(row, signal), filter: 'Search messages', sort: [0, 'descending'],
+    label: 'Messages', columns, tools, key: (row) => String(row.number), open: (row) => details(row, context), filter: 'Search messages', sort: [0, 'descending'],
     empty: empty('No messages yet.', h('a', { href: to('trace', ['publish'], { name: hasTopics ? '' : pattern }) }, 'Trace a message')),
   });
 }
@@ -189,9 +239,9 @@ function filterField(pattern, { params }) {
 
 /**
  * @param {Received} message
- * @param {AbortSignal} signal
+ * @param {Context} context
  */
-function details(message, signal) {
+function details(message, context) {
   const headers = Object.entries(message.headers ?? {});
   openDialog(message.name, [
     facts([
@@ -201,6 +251,6 @@ function details(message, signal) {
       ['Content', `${message.encoding}, ${bytes(message.bytes)}`],
     ]),
     headers.length > 0 && facts(headers),
-    body(message),
-  ], signal);
+    body(message, context),
+  ], context.signal);
 }

@@ -1,6 +1,6 @@
 // The tree of topics, with one row per visible level.
 
-import { line } from './contents.js';
+import { line, retainedBadge } from './contents.js';
 import { draw, h } from './dom.js';
 import { ago, bytes, count, number } from './format.js';
 import { icon } from './icons.js';
@@ -8,7 +8,7 @@ import { sorted, sortable } from './order.js';
 import { clearButton } from './retained.js';
 import { to } from './route.js';
 import { table, wordMatcher } from './table.js';
-import { badge, button, empty } from './ui.js';
+import { button, empty } from './ui.js';
 
 /** @typedef {import('../types.d.ts').TopicInUse} TopicInUse */
 
@@ -82,7 +82,7 @@ const fullName = ({ topic, levels }) => topic?.name ?? levels.join(levels.some((
 function valueCell({ topic, children, topics, retained }) {
   const totals = children && h('small', {}, count(topics, 'topic'), retained > 0 && `, ${number(retained)} retained`);
   if (!topic) return totals;
-  const mark = topic.retained_ms !== undefined && badge('retained');
+  const mark = topic.retained_ms !== undefined && retainedBadge();
   const placeholder = topic.truncated ? topic.payload === '' && 'large value' : !topic.bytes && 'empty';
   return [mark, ' ', placeholder ? h('small', {}, placeholder) : line(topic), ' ', totals];
 }

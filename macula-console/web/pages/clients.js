@@ -4,7 +4,7 @@ import { ApiError, del, get } from '../lib/api.js';
 import { openDialog } from '../lib/dialog.js';
 import { draw, h } from '../lib/dom.js';
 import { checkbox, form, input } from '../lib/form.js';
-import { ago, bytes, count, duration, number } from '../lib/format.js';
+import { ago, bytes, count, duration, number, remaining } from '../lib/format.js';
 import { rows } from '../lib/live.js';
 import { nameOf, node } from '../lib/names.js';
 import { to } from '../lib/route.js';
@@ -64,7 +64,22 @@ const protocolOf = ({ protocol, version }) => (protocol === 'websocket' ? 'WebSo
 
 /** Lists a client's first subscriptions, after their number if there are several. @param {Client} client */
 const patternsOf = ({ patterns, subscriptions }) =>
-  [subscriptions > 1 && h('span', { class: 'tag' }, number(subscriptions)), patterns.map(({ pattern }) => pattern).join(', '), subscriptions > patterns.length && ', …'];
+  [subscriptions > 1 && h('span', { class: 'tag' }, number(subscriptions)), patterns.map(({ pattern, filter }) => filter ?? pattern).join(', '), subscriptions > patterns.length && ', …'];
+
+/** @param {Client} client */
+function expiryOf({ session_expiry_s: seconds, from, since_ms }) {
+  if (seconds === undefined) return null;
+  if (seconds === 0) return 'when the connection ends';
+  const interval = `${duration(seconds * 1000)} after the connection ends`;
+  return from ? interval : [interval, ' (', remaining(since_ms + seconds * 1000), ')'];
+}
+
+/** Describes a client's will. Only a gateway that reports the keep-alive also reports wills. @param {Client} client */
+function willOf({ will, keep_alive_s }) {
+  if (!will) return keep_alive_s !== undefined && 'none';
+  const options = [bytes(will.bytes), `QoS ${will.qos}`, will.retain && 'retained', will.delay_s > 0 && `delayed by ${duration(will.delay_s * 1000)}`];
+  return [h('div', { class: 'mono wrap' }, will.topic), h('small', {}, options.filter(Boolean).join(', '))];
+}
 
 /** Names the gateways whose clients are missing. @param {MeshClients} status */
 function problemsOf({ gateways, lookup_error }) {
@@ -98,6 +113,9 @@ async function details(row, signal) {
       ['Protocol', from && protocolOf(row)],
       ['Address', from],
       [from ? 'Connected for' : 'Offline for', ago(row.since_ms)],
+      ['Keep-alive', row.keep_alive_s !== undefined && (row.keep_alive_s ? `${number(row.keep_alive_s)} s` : 'off')],
+      ['Session expiry', expiryOf(row)],
+      ['Will', willOf(row)],
       ['Messages', from && `${number(row.received)} published, ${number(row.refused)} refused, ${number(row.sent)} received`],
       ['Queue', `${count(row.queued, 'message')} (${bytes(row.queued_bytes)}), ${number(row.dropped)} dropped`],
       ['Throttled for', row.paused_ms > 0 && duration(row.paused_ms)],
@@ -117,8 +135,8 @@ async function details(row, signal) {
 /** @param {Client} client */
 const subscriptionList = ({ patterns }) => [
   h('h3', {}, count(patterns.length, 'subscription')),
-  patterns.length > 0 && h('ul', { class: 'elements patterns' }, patterns.map(({ pattern, group, qos }) => h('li', {},
-    h('a', { class: 'mono wrap', href: to('topics', [pattern]) }, pattern), h('small', {}, group && `shared as ${group}, `, `QoS ${qos}`)))),
+  patterns.length > 0 && h('ul', { class: 'elements patterns' }, patterns.map(({ pattern, filter, group, qos }) => h('li', {},
+    h('a', { class: 'mono wrap', href: to('topics', [pattern]) }, filter ?? pattern), h('small', {}, !filter && group && `shared as ${group}, `, `QoS ${qos}`)))),
 ];
 
 /**

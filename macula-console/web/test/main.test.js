@@ -242,7 +242,41 @@ test('a topic page shows the retained value, a chart and previews', async (conte
   await tab.locator('tbody button').first().click();
   await tab.getByText('Only the beginning of 878.9 KiB is shown.').waitFor();
   assert.equal((await tab.getByRole('dialog').locator('pre').innerText()).length, 16 * 1024);
+  await tab.getByRole('button', { name: 'Show all of the next message' }).click();
+  await tab.getByText('Waiting for a message').waitFor();
+  await server.post('/v1/publish', { topic, encoding: 'text', payload: 'y '.repeat(100_000) });
+  assert.equal((await tab.locator('.whole pre').textContent())?.length, 200_000);
   assert.deepEqual(faults, []);
+  await close();
+});
+
+test('large retained values and results can be read whole', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  const devices = Array.from({ length: 8000 }, (_, index) => ({ name: `lamp ${index}`, on: true }));
+  await retain(server, 'bridge.devices', JSON.stringify(devices));
+  await server.serve('bridge.list', () => JSON.stringify(devices));
+  const { tab, faults, close } = await openConsole({ viewport: PHONE }, server);
+  await show(tab, 'topics/bridge.devices', 'Only the beginning');
+  await tab.getByRole('button', { name: 'Show all of the current value' }).click();
+  assert.equal(await tab.locator('.whole pre').textContent(), JSON.stringify(devices, null, 2));
+  await show(tab, 'procedures/bridge.list', '');
+  await tab.getByRole('button', { name: 'Call', exact: true }).click();
+  await tab.getByRole('button', { name: 'Show all' }).click();
+  assert.match(await tab.getByRole('dialog', { name: 'Content' }).locator('pre').textContent() ?? '', /lamp 7999/);
+  assert.deepEqual(faults, []);
+  await close();
+});
+
+test('badges and headers leave room for the value on a phone', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  await server.post('/v1/publish-retained', { topic: 'home.door', headers: { 'mqtt-qos': '1' }, encoding: 'text', payload: 'unlocked' });
+  const { tab, close } = await openConsole({ viewport: PHONE }, server);
+  for (const [page, text] of [['topics', 'unlocked'], ['topics/home.door', 'Retained value']]) {
+    await show(tab, page, text);
+    const cell = tab.getByRole('cell', { name: 'unlocked' });
+    assert.ok(await cell.getByTitle('retained').isVisible());
+    assert.ok(await cell.evaluate((element) => element.scrollWidth <= element.clientWidth), `the value is cut on ${page}`);
+  }
   await close();
 });
 
@@ -296,14 +330,15 @@ test('the topic tree renders only the visible part of 10,000 topics', async (con
 
 test('a client of another gateway is listed and disconnected alone', async (context) => {
   const [server, shed] = (await ownMesh(context, 'server', 'shed')).nodes;
-  const lamp = await connectClient(shed, 'lamp', 'home/Küche/+');
+  const lamp = await connectClient(shed, 'lamp', 'home/Küche/+', 'lamp/state');
   await connectClient(shed, 'pump');
   const { tab, faults, close } = await openConsole({}, server);
   await show(tab, 'clients', 'pump');
   const row = tab.getByRole('row', { name: 'lamp' });
-  for (const text of ['shed', 'MQTT 3.1.1', 'home.Küche.*']) await row.getByText(text).waitFor();
+  for (const text of ['shed', 'MQTT 3.1.1', 'home/Küche/+']) await row.getByText(text).waitFor();
   await row.getByRole('button', { name: 'lamp' }).click();
-  await tab.getByRole('dialog').getByText('QoS 1').waitFor();
+  await tab.getByRole('dialog').getByRole('link', { name: 'home/Küche/+' }).waitFor();
+  for (const text of ['600 s', 'when the connection ends', 'lamp/state', '4 B, QoS 1, retained']) await tab.getByRole('dialog').getByText(text).waitFor();
   await checkAccessibility(tab, 'client');
   await tab.getByRole('dialog').getByRole('button', { name: 'Disconnect' }).click();
   await until('the connection is closed', async () => lamp.destroyed);

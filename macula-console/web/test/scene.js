@@ -28,15 +28,17 @@ export const NODES = { kitchen: [], cellar: ['--realm', 'default', '--realm', 'g
  * @param {import('./mesh.js').Node} node
  * @param {string} name
  * @param {string} [filter] a short topic filter to subscribe to at QoS 1
+ * @param {string} [will] the topic of a retained will at QoS 1
  */
-export async function connectClient(node, name, filter) {
+export async function connectClient(node, name, filter, will) {
   if (!(await node.get('/v1/status')).doors) await node.ask('PUT', '/v1/config/gateway.mqtt', { value: '127.0.0.1:0' });
   const [{ addr }] = (await node.get('/v1/status')).doors;
   const socket = connect(Number(addr.split(':')[1]), '127.0.0.1');
-  // An MQTT 3.1.1 CONNECT with a clean session and no keep-alive. It is under 128 bytes, so the length fits
+  // An MQTT 3.1.1 CONNECT with a clean session and a keep-alive of 600 s. It is under 128 bytes, so the length fits
   // in one byte.
-  const id = Buffer.from(name);
-  socket.write(Buffer.concat([Buffer.from([0x10, 12 + id.length, 0, 4]), Buffer.from('MQTT'), Buffer.from([4, 2, 0, 0, 0, id.length]), id]));
+  const string = (/** @type {string} */ value) => [0, Buffer.byteLength(value), ...Buffer.from(value)];
+  const body = [...string('MQTT'), 4, will ? 0x2e : 0x02, 0x02, 0x58, ...(will ? [name, will, 'gone'] : [name]).flatMap(string)];
+  socket.write(Buffer.from([0x10, body.length, ...body]));
   const answer = () => new Promise((answered, fail) => socket.once('data', answered).once('error', fail).once('close', fail));
   await answer();
   if (filter) {
