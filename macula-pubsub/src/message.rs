@@ -1,5 +1,7 @@
 //! Message types and their wire encoding.
 
+mod folding;
+
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +19,11 @@ use crate::{Group, Pattern, PayloadError, SubscriptionId};
 /// Maximum length of a content type, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 128;
 
-/// Maximum number of headers per message.
+/// Maximum number of headers per message, not counting the message id and those that gateways, links and plugins add.
 pub const HEADERS_MAX: usize = 32;
+
+/// Maximum number of headers per message, including [system headers](is_system).
+const ALL_HEADERS_MAX: usize = HEADERS_MAX + 16;
 
 /// Maximum length of a header name, in bytes.
 pub const HEADER_NAME_BYTES_MAX: usize = 64;
@@ -247,6 +252,12 @@ impl Headers {
 
     fn check(&self) -> Result<(), PayloadError> {
         if self.len() > HEADERS_MAX {
+            let counted = self.iter().filter(|(name, _)| !is_system(name)).count();
+            if counted > HEADERS_MAX {
+                return Err(PayloadError::Headers(counted));
+            }
+        }
+        if self.len() > ALL_HEADERS_MAX {
             return Err(PayloadError::Headers(self.len()));
         }
         if let Some((name, _)) =
@@ -254,9 +265,27 @@ impl Headers {
         {
             return Err(PayloadError::HeaderName(name.len()));
         }
-        let bytes = self.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let mut bytes = self.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if self.needs_folding() {
+            bytes += folding::OVERHEAD_BYTES_MAX;
+        }
         if bytes > HEADERS_BYTES_MAX { Err(PayloadError::HeadersBytes(bytes)) } else { Ok(()) }
     }
+}
+
+/// Returns whether a header is one that Macula adds to an application's. The list is part of the protocol.
+fn is_system(name: &str) -> bool {
+    matches!(
+        name,
+        MESSAGE_ID
+            | "macula-link"
+            | "mqtt-correlation-data"
+            | "mqtt-expires"
+            | "mqtt-payload-format"
+            | "mqtt-qos"
+            | "mqtt-response-topic"
+            | "plugin-path"
+    )
 }
 
 /// The parts of a message that are the same for all subscribers.
@@ -334,7 +363,6 @@ impl Content {
         number: Option<AckNumber>,
         positions: Vec<wire::TreePlace>,
     ) -> wire::Publish {
-        let headers = self.payload.headers.iter();
         wire::Publish {
             realm: self.realm.to_wire(),
             topic: self.topic.to_string(),
@@ -342,7 +370,7 @@ impl Content {
             epoch: self.epoch,
             sequence: self.sequence,
             content_type: self.payload.content_type.to_string(),
-            headers: headers.map(|(name, value)| header_to_wire(name, value)).collect(),
+            headers: self.payload.headers.to_wire(),
             wait_millis: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
             groups: scope.groups.iter().map(ToString::to_string).collect(),
             grouped: scope.grouped,
@@ -460,11 +488,10 @@ impl Incoming {
         };
         let positions = header.places.iter().take(POSITIONS_MAX).filter_map(TreePosition::from_wire);
         let positions = positions.filter(|position| position.pattern.matches(&topic)).collect();
-        let headers = header.headers.into_iter().map(|entry| (entry.name.into(), entry.value)).collect();
         let payload = Payload {
             bytes: payload,
             content_type: header.content_type.into(),
-            headers: Headers::new(headers),
+            headers: Headers::from_wire(header.headers),
         };
         payload.check().map_err(|_| BadFrame::Malformed)?;
         let wait = Duration::from_millis(header.wait_millis.into());
@@ -486,10 +513,6 @@ impl Incoming {
         };
         Ok(Self { content, wait, scope, number, positions })
     }
-}
-
-pub(crate) fn header_to_wire(name: &str, value: &Bytes) -> wire::PublishHeader {
-    wire::PublishHeader { name: name.to_owned(), value: value.clone() }
 }
 
 #[cfg(test)]
@@ -577,7 +600,7 @@ mod tests {
             headers in prop::collection::vec((".{0,70}", prop::collection::vec(any::<u8>(), 0..900)), 0..40),
             wait_millis: u32,
         ) {
-            let headers = headers.iter().map(|(name, value)| header_to_wire(name, &value.clone().into()));
+            let headers = headers.iter().cloned().map(|(name, value)| wire::PublishHeader { name, value: value.into() });
             let header = wire::Publish {
                 realm,
                 topic,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use macula_proto::{Name, Realm, decode, wire};
-use macula_pubsub::Payload;
+use macula_pubsub::{Headers, Payload};
 use prost::Message as _;
 
 /// A message being published by this node.
@@ -41,12 +41,10 @@ pub(crate) struct Content {
 
 impl Outgoing<'_> {
     pub(crate) fn encode(&self) -> Bytes {
-        let header =
-            |(name, value): (&str, &Bytes)| wire::PublishHeader { name: name.into(), value: value.clone() };
         let message = wire::DurableMessage {
             topic: self.topic.to_string(),
             content_type: self.payload.content_type.to_string(),
-            headers: self.payload.headers.iter().map(header).collect(),
+            headers: self.payload.headers.to_wire(),
             payload: self.payload.bytes.clone(),
             is_retained: self.is_retained,
             is_acknowledged: self.is_acknowledged,
@@ -63,9 +61,7 @@ impl Content {
         if !message.content_type.is_empty() {
             payload = payload.content_type(&message.content_type);
         }
-        for header in message.headers {
-            payload = payload.header(&header.name, header.value);
-        }
+        payload.headers = Headers::from_wire(message.headers);
         payload.check().ok()?;
         Some(Self {
             topic: message.topic.parse().ok()?,

@@ -23,7 +23,7 @@ use macula_proto::{Name, NodeId, Realm, UnixMillis, wire};
 use prost::Message as _;
 
 use crate::Payload;
-use crate::message::{Content, Headers, header_to_wire};
+use crate::message::{Content, Headers};
 use crate::retain::keys::RETAINED_BYTES_MAX;
 use crate::retain::large::LargeValue;
 use crate::retain::store::ValueVersion;
@@ -92,7 +92,6 @@ impl Claim {
             [body.expires_unix_ms, body.gone_unix_ms].map(|at| (at > 0).then_some(UnixMillis(at)));
         let is_unnamed = body.topic.is_empty() && body.published_unix_ms > 0;
         let is_cleared = is_unnamed || until.is_some_and(|until| until.0 == time);
-        let headers = body.headers.into_iter().map(|entry| (entry.name.into(), entry.value)).collect();
         let payload = Payload {
             bytes: body.payload,
             // The default does not allocate.
@@ -101,7 +100,7 @@ impl Claim {
             } else {
                 body.content_type.into()
             },
-            headers: Headers::new(headers),
+            headers: Headers::from_wire(body.headers),
         };
         if !is_unnamed && (body.topic != topic.as_str() || payload.check().is_err()) {
             return None;
@@ -218,11 +217,10 @@ impl Rank {
     }
 
     fn of_message(&self, content: &Content) -> wire::Retained {
-        let headers = content.payload.headers.iter();
         wire::Retained {
             topic: content.topic.to_string(),
             content_type: content.payload.content_type.to_string(),
-            headers: headers.map(|(name, value)| header_to_wire(name, value)).collect(),
+            headers: content.payload.headers.to_wire(),
             payload: content.payload.bytes.clone(),
             ..self.base_record(content)
         }
