@@ -332,6 +332,7 @@ schema! {
         count_max: usize = count(1, 256, "plugins"), Some("16"), Change::Live;
 
         /// Maximum work for one message, call or tick. A WebAssembly instruction takes about one unit.
+        /// For a payload above 64 KiB, the limit grows in proportion, up to 16 times this value.
         fuel_max: u64 = count(1_000, 100_000_000_000, "units of fuel"), Some("100000000"), Change::Live;
 
         /// Maximum size of a plugin's memory.

@@ -47,7 +47,7 @@ pub(crate) fn is_reserved(name: &Name) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {
-    /// Maximum fuel for one handler, and for starting an instance.
+    /// Maximum fuel for one handler, and for starting an instance. It grows with a payload above 64 KiB.
     pub fuel_max: u64,
     /// Maximum size of the guest's memory in bytes.
     pub memory_bytes_max: usize,

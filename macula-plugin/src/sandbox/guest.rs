@@ -12,19 +12,27 @@ use super::{Environment, Fault, GuestState, Handler, Input, Limits, Module, Outc
 
 type Export = TypedFunc<(), i32>;
 
+/// Payload size above which a handler's fuel grows in proportion. Parsing JSON can take 600 units per byte.
+const FUEL_STEP_BYTES: u64 = 64 * 1024;
+
+/// Maximum factor by which the fuel grows, which bounds the duration of an endless loop.
+const FUEL_STEPS_MAX: u64 = 16;
+
 /// A module together with its instance, state and log.
 pub struct Guest {
     module: Module,
     store: Store<Context>,
     /// The instance's exports, in the order of [`Handler::ALL`]. `None` while there is no instance.
     handlers: Option<[Option<Export>; 4]>,
+    /// The fuel with which the current or last handler began.
+    fuel: u64,
 }
 
 impl Guest {
     /// Creates a guest with an empty state. It has no instance until it is started.
     pub fn new(module: Module, limits: Limits, environment: Environment) -> Self {
         let store = new_store(&module, Context::new(limits, environment));
-        Self { module, store, handlers: None }
+        Self { module, store, handlers: None, fuel: 0 }
     }
 
     /// Instantiates the module and runs `on_start`, unless there is an instance already.
@@ -68,7 +76,7 @@ impl Guest {
         Ok(Outcome {
             outputs: invocation.outputs,
             reply: (handler == Handler::Call).then(|| invocation.next.payload.unwrap_or_default()),
-            fuel: context.limits.fuel_max - fuel_left,
+            fuel: self.fuel - fuel_left,
         })
     }
 
@@ -93,9 +101,11 @@ impl Guest {
 
     fn begin(&mut self, invocation: Invocation) {
         let context = self.store.data_mut();
+        let bytes = invocation.input.payload.bytes.len() as u64;
+        let bytes = bytes.clamp(FUEL_STEP_BYTES, FUEL_STEPS_MAX * FUEL_STEP_BYTES);
+        self.fuel = context.limits.fuel_max.saturating_mul(bytes) / FUEL_STEP_BYTES;
         context.invocation = invocation;
-        let fuel = context.limits.fuel_max;
-        self.store.set_fuel(fuel).expect("the engine meters fuel");
+        self.store.set_fuel(self.fuel).expect("the engine meters fuel");
     }
 
     /// Creates the instance, and returns the status of `on_start`.
@@ -129,7 +139,7 @@ impl Guest {
             return fault.clone();
         }
         match (error.as_trap_code(), error.kind()) {
-            (Some(TrapCode::OutOfFuel), _) => Fault::Fuel(limits.fuel_max),
+            (Some(TrapCode::OutOfFuel), _) => Fault::Fuel(self.fuel),
             (Some(TrapCode::GrowthOperationLimited), _)
             | (
                 _,

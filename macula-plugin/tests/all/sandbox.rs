@@ -150,3 +150,13 @@ fn modules_that_expand_when_compiled_are_refused() {
         assert!(fault.to_string().contains(cause), "{fault}");
     }
 }
+
+#[test]
+fn fuel_grows_with_a_large_payload() {
+    let module = guest(r#"(func (export "on_message") (result i32) (loop (br 0)) (i32.const 0))"#);
+    let mut guest = load(&module, "");
+    for (kib, millions) in [(0, 1), (64, 1), (256, 4), (1024, 16), (2048, 16), (1, 1)] {
+        let fault = guest.run(Handler::Message, message(vec![0; kib * 1024])).unwrap_err();
+        assert_eq!(fault, Fault::Fuel(millions * 1_000_000), "{kib} KiB");
+    }
+}

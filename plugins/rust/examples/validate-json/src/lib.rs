@@ -1,9 +1,12 @@
 //! Rejects a gateway client's message unless it is a JSON object with the required members.
 //!
-//! The setting `require` lists them, each with an optional type: `id:string,celsius:number,note`.
+//! The setting `require` lists them, each with an optional type: `id:string,celsius:number,note`. Without it, an
+//! array passes too.
+
+use std::collections::BTreeMap;
 
 use macula_plugin_sdk::{Message, Result, export, settings};
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 export!(on_start, on_validate);
 
@@ -24,10 +27,16 @@ fn on_validate(message: &Message) -> Result {
     if message.payload().is_empty() && message.is_retained() {
         return Ok(());
     }
-    let value: Value =
+    // Raw values are checked but not built, which saves fuel and memory.
+    let value: &RawValue =
         serde_json::from_slice(message.payload()).map_err(|cause| format!("invalid JSON: {cause}"))?;
-    let object = value.as_object().ok_or("expected a JSON object")?;
-    for Requirement { member, type_name } in requirements(&settings::get("require").unwrap_or_default()) {
+    let setting = settings::get("require").unwrap_or_default();
+    if requirements(&setting).next().is_none() && matches!(type_of(value), "array" | "object") {
+        return Ok(());
+    }
+    let object: BTreeMap<String, &RawValue> =
+        serde_json::from_str(value.get()).map_err(|_| "expected a JSON object")?;
+    for Requirement { member, type_name } in requirements(&setting) {
         let actual = type_of(object.get(member).ok_or_else(|| format!("`{member}` is missing"))?);
         if let Some(expected) = type_name.filter(|expected| *expected != actual) {
             return Err(format!("`{member}` must be of type {expected}, not {actual}").into());
@@ -49,14 +58,14 @@ fn requirements(setting: &str) -> impl Iterator<Item = Requirement<'_>> {
     })
 }
 
-fn type_of(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "boolean",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
+fn type_of(value: &RawValue) -> &'static str {
+    match value.get().as_bytes().first() {
+        Some(b'n') => "null",
+        Some(b't' | b'f') => "boolean",
+        Some(b'"') => "string",
+        Some(b'[') => "array",
+        Some(b'{') => "object",
+        _ => "number",
     }
 }
 
@@ -88,6 +97,13 @@ mod tests {
             let error = node().validate(on_validate, TestMessage::new("t", payload)).unwrap_err();
             assert!(error.starts_with(reason), "{payload}: {error}");
         }
+    }
+
+    #[test]
+    fn an_array_passes_if_no_members_are_required() {
+        let validate = |payload| TestNode::new().validate(on_validate, TestMessage::new("t", payload));
+        assert_eq!(validate(r#" [{"ieee_address":"0x1"}]"#), Ok(()));
+        assert!(validate("[{]").is_err() && validate("21.5").is_err());
     }
 
     #[test]
