@@ -19,6 +19,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use hyper::body::{Body as HttpBody, Frame, Incoming};
 use hyper::server::conn::http1;
@@ -147,6 +148,8 @@ struct Io {
     is_probe_due: bool,
     /// Whether the streaming response withholds data and sends only padding.
     is_data_held: bool,
+    /// Whether the next write is the response to an upgrade.
+    is_upgrade_due: bool,
 }
 
 impl Connection {
@@ -158,6 +161,7 @@ impl Connection {
             is_flushed: true,
             is_probe_due: false,
             is_data_held: false,
+            is_upgrade_due: false,
         };
         Self(Arc::new(Shared { io: Mutex::new(io), phase: watch::Sender::new(Phase::Requests) }))
     }
@@ -172,6 +176,9 @@ impl Connection {
     }
 
     fn begin_response(&self, response: Response) -> Response {
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            self.0.io.lock().is_upgrade_due = true;
+        }
         if response.body().size_hint().exact().is_some() {
             self.enter(Phase::Requests);
             return response;
@@ -313,7 +320,13 @@ impl AsyncWrite for Connection {
             io.sent_ahead -= skipped;
             return Poll::Ready(Ok(skipped));
         }
-        let written = ready!(Pin::new(&mut *io.stream).poll_write_vectored(context, parts));
+        let head = parts.first().filter(|_| io.is_upgrade_due).and_then(|head| respell_upgrade(head));
+        let stream = Pin::new(&mut *io.stream);
+        let written = ready!(match head {
+            Some(head) => stream.poll_write(context, &head),
+            None => stream.poll_write_vectored(context, parts),
+        });
+        io.is_upgrade_due = false;
         Poll::Ready(written.or_else(|error| self.unless_between_requests(error, length())))
     }
 
@@ -331,6 +344,18 @@ impl AsyncWrite for Connection {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.0.io.lock().stream).poll_shutdown(context)
     }
+}
+
+/// Returns a copy of an upgrade's response that spells the subprotocol header as RFC 6455 does, if it has one.
+///
+/// Python's `gql` finds the header in no other spelling, and hyper can only write lower case or `Sec-Websocket-…`.
+fn respell_upgrade(head: &[u8]) -> Option<Vec<u8>> {
+    const NAME: &[u8] = b"\r\nSec-WebSocket-Protocol:";
+    if !head.starts_with(b"HTTP/1.1 101 ") {
+        return None;
+    }
+    let start = head.windows(NAME.len()).position(|window| window.eq_ignore_ascii_case(NAME))?;
+    Some([&head[..start], NAME, &head[start + NAME.len()..]].concat())
 }
 
 /// A streaming response that sends padding when its connection is probed.

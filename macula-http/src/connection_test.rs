@@ -99,3 +99,15 @@ async fn a_request_that_arrives_during_a_call_is_not_lost() {
     timeout(HOUR, served.client.read_to_string(&mut responses)).await.unwrap().unwrap();
     assert_eq!(responses.matches("HTTP/1.1 200 OK").count(), 2, "{responses}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_spells_the_subprotocol_header_as_the_rfc_does() {
+    let upgrade = || async { (StatusCode::SWITCHING_PROTOCOLS, [("sec-websocket-protocol", "mqtt")]) };
+    let router = Router::new().route("/", get(upgrade));
+    let (mut client, server) = duplex(65_536);
+    tokio::spawn(serve_local(Box::new(server), (), router, CancellationToken::new()));
+    client.write_all(b"GET / HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n").await.unwrap();
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("\r\nSec-WebSocket-Protocol: mqtt\r\n"), "{response}");
+}
