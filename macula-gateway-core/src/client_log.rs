@@ -25,6 +25,7 @@ const SHOWN_MAX: usize = 128;
 pub struct ClientLog {
     events: Events,
     refusals: Limiter,
+    pages: Limiter,
     disconnects: Limiter,
     takeovers: Limiter,
     subscriptions: Limiter,
@@ -50,6 +51,7 @@ impl ClientLog {
         Self {
             events,
             refusals: Limiter::default(),
+            pages: Limiter::default(),
             disconnects: Limiter::default(),
             takeovers: Limiter::default(),
             subscriptions: Limiter::default(),
@@ -72,6 +74,20 @@ impl ClientLog {
             );
         } else {
             tracing::debug!(from = %client.from, why, "refused a client");
+        }
+    }
+
+    /// Reports a request that was refused for its origin. Browsers hide the response from the page.
+    pub fn refused_page(&self, from: IpAddr, origin: &str) {
+        if self.pages.admits(origin) {
+            report!(
+                self.events,
+                Info,
+                "origin_refused",
+                "refused a web page; to allow it, add its origin to `gateway.origins`",
+                origin = Quoted(origin),
+                from = from
+            );
         }
     }
 

@@ -36,12 +36,17 @@ pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, nex
         line.note_unknown_host();
     }
     let is_local = line.is_local;
+    let from = line.from;
     let is_preflight =
         request.method() == Method::OPTIONS && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
     let (page, mut response) = match page(&hub, request.headers(), is_local) {
         Ok(page) if page.is_some() && is_preflight => (page, allowed(request.headers())),
         Ok(page) => (page, next.run(request).await),
-        Err(failure) => (None, failure.into_response()),
+        Err(failure) => {
+            let origin = request.headers().get(ORIGIN).map(HeaderValue::as_bytes).unwrap_or_default();
+            hub.client_log.refused_page(from, &String::from_utf8_lossy(origin));
+            (None, failure.into_response())
+        }
     };
     if let Some(page) = page {
         response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, page);

@@ -122,3 +122,19 @@ async fn unknown_host_is_rejected_for_anonymous_and_browser_clients() {
     gateway.node.operator().set_config("admin.http_names", "Page.Test.").unwrap();
     assert_eq!(publish(&[host, origin]).await, 200);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_origin_is_reported_once() {
+    let gateway = Gateway::http(&[]).await;
+    let mut events = gateway.node.operator().events();
+    for origin in ["origin: http://one.test", "origin: http://one.test", "origin: http://two.test\tx"] {
+        assert_eq!(gateway.ask("GET /v1/topics/t", &[origin], b"").await.status, 403);
+    }
+    let mut reports = Vec::new();
+    while reports.len() < 2 {
+        let event = format!("{:?}", macula_testkit::in_time("a report", events.recv()).await);
+        reports.extend(event.contains("origin_refused").then_some(event));
+    }
+    assert!(reports[0].contains("http://one.test") && reports[0].contains("gateway.origins"), "{reports:?}");
+    assert!(reports[1].contains(r"http://two.test\\tx"), "{reports:?}");
+}
