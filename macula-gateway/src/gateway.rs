@@ -97,6 +97,8 @@ impl Gateway {
             Box::<Statistics>::default(),
             #[cfg(feature = "graphql")]
             Box::<crate::http::DurableWindows>::default(),
+            #[cfg(feature = "graphql")]
+            Box::<crate::http::RetainedListings>::default(),
         ];
         let hub = Hub::new(node, services);
         let ports = Arc::new(Ports::new(hub.clone()));

@@ -33,7 +33,7 @@ use macula_http::serve_http;
 use upgraded::Upgrades;
 
 #[cfg(feature = "graphql")]
-pub(crate) use graphql::DurableWindows;
+pub(crate) use graphql::{DurableWindows, RetainedListings};
 
 /// Serves a connection on the `gateway.http` listener until it closes.
 pub(crate) async fn serve(hub: Arc<Hub>, connection: Connection) {

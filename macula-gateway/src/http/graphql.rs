@@ -15,6 +15,7 @@ mod cost;
 mod document;
 pub(super) mod endpoint;
 mod errors;
+mod listings;
 mod operation;
 mod params;
 mod scalars;
@@ -23,6 +24,7 @@ mod windows;
 
 pub(super) use context::Caller;
 pub(super) use errors::Errors;
+pub(crate) use listings::RetainedListings;
 pub(super) use operation::Operation;
 pub(super) use params::Params;
 pub(crate) use windows::DurableWindows;

@@ -119,6 +119,10 @@ impl VariableConverter {
         if type_name == "JSON" && text != "null" {
             return Ok(InputValue::Scalar(Scalar::Json(Json::new(json.to_owned()))));
         }
+        // As a float, an integer beyond 53 bits would lose digits.
+        if type_name == "Long" && text.parse::<i128>().is_ok() {
+            return Ok(InputValue::Scalar(Scalar::String(text.to_owned())));
+        }
         if type_name == "ContentInput"
             && let Ok(members) = serde_json::from_str::<BTreeMap<String, &RawValue>>(text)
             && members.len() <= CONTENT_MEMBERS_MAX

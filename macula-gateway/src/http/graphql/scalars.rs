@@ -29,7 +29,7 @@ pub(super) enum Scalar {
 
 /// Any JSON value. To send an object or an array, use a variable.
 #[derive(Clone, Debug, GraphQLScalar)]
-#[graphql(name = "JSON", scalar = Scalar, parse_token(i32, f64, String))]
+#[graphql(name = "JSON", scalar = Scalar)]
 pub(super) struct Json(Arc<RawValue>);
 
 /// A 64-bit integer. It is returned as a decimal string, and accepted as a string or a number.
@@ -44,6 +44,17 @@ impl Json {
 
     pub(super) fn as_str(&self) -> &str {
         self.0.get()
+    }
+
+    /// Keeps the digits of an integer literal, because juniper parses only 32 bits.
+    fn parse_token(token: ScalarToken<'_>) -> ParseScalarResult<Scalar> {
+        match token {
+            ScalarToken::Int(digits) => RawValue::from_string(digits.to_owned())
+                .map(|json| Scalar::Json(Self::new(json)))
+                .or_else(|_| <i32 as ParseScalarValue<Scalar>>::from_str(token)),
+            ScalarToken::Float(_) => <f64 as ParseScalarValue<Scalar>>::from_str(token),
+            ScalarToken::String(_) => <String as ParseScalarValue<Scalar>>::from_str(token),
+        }
     }
 
     fn to_output(&self) -> Scalar {

@@ -52,6 +52,45 @@ async fn retained_values_are_paged_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_later_page_has_the_current_values_of_the_listed_topics() {
+    let gateway = Gateway::http(&[]).await;
+    let retain = async |topic: &str, text: &str| {
+        let publish = format!(r#"publish(topic: "{topic}", content: {{text: "{text}"}}, retain: true)"#);
+        gateway.data(&format!("mutation {{ {publish} {{ missed }} }}")).await;
+    };
+    let texts = async |arguments: &str| {
+        let query =
+            format!(r#"{{ retained(pattern: "t.*", {arguments}) {{ messages {{ content {{ text }} }} }} }}"#);
+        let page = gateway.data(&query).await;
+        let messages = page["retained"]["messages"].as_array().unwrap().iter();
+        messages.map(|message| message["content"]["text"].as_str().unwrap()).collect::<String>()
+    };
+    for name in ["a", "b", "c", "d"] {
+        retain(&format!("t.{name}"), name).await;
+    }
+    assert_eq!(texts("first: 1").await, "a");
+    retain("t.b", "").await;
+    retain("t.c", "C").await;
+    retain("t.e", "e").await;
+    assert_eq!(texts(r#"after: "t.a""#).await, "Cd", "the pattern is not looked up again");
+    assert_eq!(texts(r#"after: "t.a""#).await, "Cde", "the listing is used only once");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn integers_keep_their_digits() {
+    let gateway = Gateway::http(&[]).await;
+    let mut messages = gateway.node.subscribe("t").await.unwrap();
+    for literal in ["7", "1767225600000", "-12345678901234567890123", "1.5", r#""7""#, "true"] {
+        let publish = format!(r#"publish(topic: "t", content: {{json: {literal}}})"#);
+        gateway.data(&format!("mutation {{ {publish} {{ reached }} }}")).await;
+        assert_eq!(macula_testkit::in_time("the message", messages.recv()).await.unwrap().payload, literal);
+    }
+    let query = r#"query($from: Long) { log(name: "absent", from: $from) { next } }"#;
+    let response = gateway.post_graphql(query, json!({ "from": u64::MAX })).await.json();
+    assert_eq!(response, json!({ "data": { "log": null } }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn mutations_run_in_order() {
     let gateway = Gateway::http(&[]).await;
     let appends = numbered(r##"m#: append(log: "orders", content: {text: "#"})"##, 20);

@@ -2,20 +2,29 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::try_join_all;
 use juniper::graphql_object;
-use macula::Name;
+use macula::authorization::Right;
 use macula::pubsub::Payload;
 use macula::pubsub::spelling::{Spelling, canonical};
+use macula::{Name, Node};
 use macula_http::Failure;
+use macula_http::retained::RetainedList;
 
 use super::content::Content;
 use crate::http::graphql::context::{Caller, Context};
+use crate::http::graphql::listings::{ListedTopic, Listing, RetainedListings};
 use crate::http::graphql::scalars::{Long, Scalar, int};
 use crate::http::request::pattern;
-use crate::http::topics::find_retained;
 
 /// Total payload size at which a page of retained values ends.
 const PAGE_BYTES: usize = 1024 * 1024;
+
+/// Maximum number of topics that a page looks up concurrently.
+const LOOKUPS_MAX: usize = 32;
+
+/// The results of lookups by topic. `None` means that the value is gone.
+type Payloads = BTreeMap<Name, Option<Payload>>;
 
 pub(super) struct Message {
     topic: String,
@@ -61,33 +70,70 @@ impl RetainedPage {
         after: Option<&str>,
     ) -> Result<Self, Failure> {
         let node = &caller.hub.node;
-        let found = find_retained(&caller.hub, &caller.client, &pattern(wanted)?).await?;
-        let loaded = found.values.into_iter().map(|value| (value.topic, Some(value.payload)));
-        let deferred = found.deferred.into_iter().map(|topic| (topic, None));
-        let mut entries: BTreeMap<Name, Option<Payload>> = loaded.chain(deferred).collect();
-        if let Some(after) = after.map(canonical) {
-            entries.retain(|topic, _| topic.as_str() > &*after);
-        }
+        let pattern = pattern(wanted)?;
+        caller.client.may(Right::Subscribe, pattern.as_str())?;
+        let after = after.map(canonical);
+        let listings = caller.hub.service::<RetainedListings>();
+        let (mut listing, mut loaded) =
+            match after.as_deref().and_then(|after| listings.take(pattern.as_str(), after)) {
+                Some(listing) => (listing, Payloads::new()),
+                None => list(node, pattern.as_str(), after.as_deref().unwrap_or_default()).await?,
+            };
 
         let spelling = node.operator().spelling_for(wanted);
-        let mut page = Self { messages: Vec::new(), next: None, is_complete: found.failed == 0 };
+        let mut page = Self { messages: Vec::new(), next: None, is_complete: listing.is_complete };
         let mut bytes = 0;
-        while let Some((topic, mut payload)) = entries.pop_first() {
-            if payload.is_none() {
-                let mut large = node.retained(node.realm(), topic.as_str()).await?;
-                page.is_complete &= large.failed == 0;
-                payload = large.values.pop().map(|value| value.payload);
+        while let Some(ListedTopic { topic, .. }) = listing.entries.front() {
+            let topic = topic.clone();
+            if !loaded.contains_key(&topic) {
+                page.is_complete &= load(node, &listing, first - page.messages.len(), &mut loaded).await?;
             }
-            let Some(payload) = payload else { continue };
+            listing.entries.pop_front();
+            let Some(payload) = loaded.remove(&topic).flatten() else { continue };
             bytes += payload.bytes.len();
             page.messages.push(Message::new(&topic, &payload, spelling, true));
             if page.messages.len() == first || bytes >= PAGE_BYTES {
-                page.next = (!entries.is_empty()).then(|| topic.to_string());
+                page.next = (!listing.entries.is_empty()).then(|| topic.to_string());
                 break;
             }
         }
+        if let Some(next) = &page.next {
+            listings.insert(pattern.as_str(), next, listing);
+        }
         Ok(page)
     }
+}
+
+/// Looks up all values of `pattern`. Returns the topics that sort after `after`, and the payloads that were loaded.
+async fn list(node: &Node, pattern: &str, after: &str) -> Result<(Listing, Payloads), Failure> {
+    let found = RetainedList::find(node, node.realm(), pattern).await?;
+    let small = found.values.iter().map(|value| (&value.topic, value.payload.bytes.len()));
+    let large = found.deferred.iter().map(|topic| (topic, PAGE_BYTES));
+    let later = small.chain(large).filter(|(topic, _)| topic.as_str() > after);
+    let mut entries: Vec<_> =
+        later.map(|(topic, bytes)| ListedTopic { topic: topic.clone(), bytes }).collect();
+    entries.sort_by(|one, other| one.topic.cmp(&other.topic));
+    let loaded = found.values.into_iter().map(|value| (value.topic, Some(value.payload))).collect();
+    Ok((Listing { entries: entries.into(), is_complete: found.failed == 0 }, loaded))
+}
+
+/// Loads the current values of up to `count` topics at the front of `listing`. Returns whether no lookup failed.
+async fn load(node: &Node, listing: &Listing, count: usize, loaded: &mut Payloads) -> Result<bool, Failure> {
+    let mut lookups = Vec::new();
+    let mut bytes = 0;
+    for entry in listing.entries.iter().take(count.min(LOOKUPS_MAX)) {
+        lookups.push(node.retained(node.realm(), entry.topic.as_str()));
+        bytes += entry.bytes;
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+    }
+    let mut is_complete = true;
+    for (entry, mut found) in listing.entries.iter().zip(try_join_all(lookups).await?) {
+        is_complete &= found.failed == 0;
+        loaded.insert(entry.topic.clone(), found.values.pop().map(|value| value.payload));
+    }
+    Ok(is_complete)
 }
 
 /// A published message or a retained value.
