@@ -18,6 +18,10 @@ use crate::quota::{Account, Charge};
 /// Internal header that lists the nodes at which a message has crossed a link, to prevent loops.
 pub const LINK_HEADER: &str = "macula-link";
 
+/// Header that lists the plugins which led to a message. Clients cannot set it, because those plugins would skip the
+/// message.
+pub const PLUGIN_PATH: &str = "plugin-path";
+
 /// Internal header that records the publish QoS where it cannot be inferred.
 pub const QUALITY: &str = QUALITY_HEADER;
 

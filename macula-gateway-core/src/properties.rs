@@ -7,7 +7,7 @@ use macula::pubsub::Payload;
 use macula_mqtt::codec::{Properties, Version, id, put_field, put_string, put_text};
 use macula_mqtt::topics::{self, is_portable};
 
-use crate::message::{Form, Routed};
+use crate::message::{Form, PLUGIN_PATH, Routed};
 use crate::publish::EXPIRES;
 
 /// Header for the Response Topic, in MQTT syntax.
@@ -46,7 +46,8 @@ pub fn without_expiry(bytes: Bytes, properties: &Properties<'_>) -> Payload {
     if properties.payload_is_text {
         payload = payload.header(PAYLOAD_FORMAT, "1");
     }
-    properties.user.iter().fold(payload, |payload, (name, value)| payload.header(name, (*value).to_owned()))
+    let user = properties.user.iter().filter(|(name, _)| *name != PLUGIN_PATH);
+    user.fold(payload, |payload, (name, value)| payload.header(name, (*value).to_owned()))
 }
 
 /// Returns a message's expiry as Unix time in seconds.

@@ -10,7 +10,7 @@ use macula::pubsub::spelling::{Spelling, canonical, readable};
 use macula::pubsub::{Pattern, Payload, RetainedMessage, Turn};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
-use macula_gateway_core::message::is_shown;
+use macula_gateway_core::message::{PLUGIN_PATH, is_shown};
 use macula_gateway_core::publish::{Outgoing, Reached};
 use macula_http::answer::{Answer, Document, Events, JsonBody, Replicated, json, line};
 use macula_http::input::{Path, Query};
@@ -75,7 +75,7 @@ impl PublishOptions {
         let quality = if self.acknowledged { QoS::AtLeastOnce } else { QoS::AtMostOnce };
         Ok(Outgoing {
             topic,
-            payload,
+            payload: with_headers(payload, |name| name != PLUGIN_PATH),
             retain: self.retain,
             lifetime,
             quality,
@@ -119,7 +119,7 @@ struct ValuesFormat(Spelling);
 impl ValuesFormat {
     fn shown(&self, topic: &Name, payload: Payload) -> TopicValue {
         let topic = self.0.apply(topic.as_str()).into_owned();
-        TopicValue { topic, content: JsonPayload::of(&visible(payload)), unavailable: false }
+        TopicValue { topic, content: JsonPayload::of(&with_headers(payload, is_shown)), unavailable: false }
     }
 }
 
@@ -199,25 +199,21 @@ pub(super) async fn read(
         let hint = (!is_complete).then_some(UNCONFIRMED_HINT);
         Failure::not_found(format!("`{topic}` has no retained value")).hint(hint)
     })?;
-    Ok(Replicated { answer: Read::One(Content(visible(value.payload))), is_complete })
+    Ok(Replicated { answer: Read::One(Content(with_headers(value.payload, is_shown))), is_complete })
 }
 
 /// Looks up retained values on behalf of `client`.
-pub(super) async fn find_retained(
-    hub: &Hub,
-    client: &Client,
-    pattern: &Pattern,
-) -> Result<RetainedList, Failure> {
+async fn find_retained(hub: &Hub, client: &Client, pattern: &Pattern) -> Result<RetainedList, Failure> {
     client.may(Right::Subscribe, pattern.as_str())?;
     RetainedList::find(&hub.node, hub.node.realm(), pattern.as_str()).await
 }
 
-/// Removes internal headers.
-fn visible(payload: Payload) -> Payload {
-    if payload.headers.iter().all(|(name, _)| is_shown(name)) {
+/// Keeps only the headers whose names pass `is_kept`.
+fn with_headers(payload: Payload, is_kept: fn(&str) -> bool) -> Payload {
+    if payload.headers.iter().all(|(name, _)| is_kept(name)) {
         return payload;
     }
     let bare = Payload::new(payload.bytes).content_type(&payload.content_type);
-    let headers = payload.headers.iter().filter(|(name, _)| is_shown(name));
+    let headers = payload.headers.iter().filter(|(name, _)| is_kept(name));
     headers.fold(bare, |payload, (name, value)| payload.header(name, value.clone()))
 }

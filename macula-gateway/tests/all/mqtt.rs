@@ -15,6 +15,7 @@ mod order;
 mod outages;
 mod policy;
 mod probe;
+mod properties;
 mod replacement;
 mod restarts;
 mod simulated;

@@ -285,3 +285,12 @@ async fn clients_cannot_call_the_sessions_procedure() {
     let path = format!("POST /v1/procedures/{}", macula::gateway::SESSIONS_PROCEDURE);
     assert_eq!(gateway.ask(&path, &[], br#"{"Take":{"of":{"user":"anna","id":"a"}}}"#).await.status, 403);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_cannot_set_the_plugin_path() {
+    let gateway = Gateway::http(&[]).await;
+    let mut messages = gateway.node.subscribe("t").await.unwrap();
+    gateway.ask("POST /v1/topics/t", &["macula-plugin-path: alarm", "macula-unit: C"], b"21").await;
+    let message = in_time("the message", messages.recv()).await.unwrap();
+    assert_eq!(message.headers.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["unit"]);
+}
