@@ -1,30 +1,49 @@
 //! Bridges, which forward selected topics to and from any MQTT broker.
 //!
 //! ```text
-//!   outbox ──► convert ──► sender ───┐
-//!                                    ├── connection ◄── MQTT ──► broker
-//!   inbox ◄─── convert ◄── receiver ─┘
+//!   outbox ───┬─► outgoing ──► sender ───┐
+//!   unqueued ─┘                          ├── connection ◄── MQTT ──► broker
+//!   inbox ◄────── convert ◄─── receiver ─┘
 //! ```
 //!
-//! A bridge has the queues, permissions and status of a dialled link. `session` drives the parts above, and
-//! `mapping` selects and renames topics. `suspect` finds out whether the broker closes the connection because
-//! of a message. If several nodes have the bridge, `failover` decides which of them connects.
+//! A bridge has the queues, permissions and status of a dialled link. `session` drives the parts above, `mapping`
+//! selects and renames topics, and `values` orders the exchange of retained values. If several nodes have the bridge,
+//! `failover` decides which of them connects.
+//!
+//! Brokers differ, and MQTT 3.1.1 does not let them say how. These parts find out:
+//!
+//! | module | subject |
+//! |---|---|
+//! | `dialler` | parts of CONNECT that the broker refuses |
+//! | `filters` | subscriptions that it refuses or ignores |
+//! | `suspect`, `features` | messages, QoS levels and flags that it refuses or ignores |
+//! | `pace` | its rate limit |
+//! | `repeats` | messages that it echoes or sends twice |
 
 mod config;
 mod connection;
 mod convert;
+mod dialler;
 pub(crate) mod download;
-mod echoes;
 mod election;
 mod failover;
+mod features;
+mod filters;
 #[cfg(feature = "testing")]
 mod fuzzing;
 mod mapping;
+mod outgoing;
+mod overdue;
+mod pace;
+mod publication;
 mod receiver;
+mod repeats;
 mod sender;
 mod session;
 mod state;
 mod suspect;
+mod unqueued;
+mod values;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -40,7 +59,7 @@ pub(crate) use self::config::Bridge;
 use macula_gateway_core::hash::hash;
 use macula_gateway_core::hub::Hub;
 
-use self::connection::Connection;
+use self::dialler::Dialler;
 use self::election::Role;
 use self::failover::Failover;
 use self::session::BridgeSession;
@@ -50,6 +69,9 @@ use crate::permit::Permit;
 use crate::progress::SharedProgress;
 use crate::status::Status;
 use crate::subscriptions;
+
+/// Maximum number of characters of a topic to log.
+const SHOWN_MAX: usize = 80;
 
 /// Handle to a bridge. Dropping it disconnects the bridge.
 pub(crate) struct RunningBridge {
@@ -68,6 +90,7 @@ impl RunningBridge {
         let scope = LinkScope {
             sent: bridge.mappings.patterns(|mapping| mapping.is_out),
             received: bridge.mappings.patterns(|mapping| mapping.is_in),
+            queued: Some(bridge.mappings.patterns(|mapping| mapping.is_out && mapping.is_queued)),
             queue: bridge.queue,
             ..LinkScope::default()
         };
@@ -158,19 +181,23 @@ async fn stay_connected(bridge: &Arc<Bridge>, end: LinkEndpoint, is_unreachable:
     // Every broker accepts up to 23 letters and digits.
     let id = hash(&[&context.hub.node.node_id().as_bytes()[..], bridge.name.as_bytes()]);
     let client_id = bridge.client_id.clone().unwrap_or_else(|| format!("macula{id:016x}"));
+    let mut dialler = Dialler::new(client_id);
     let mut session = BridgeSession::new(bridge.clone(), end);
     let mut backoff = Backoff::default();
     loop {
         let began = Instant::now();
         let dialling = async {
             context.permit.check()?;
-            Connection::open(bridge, &client_id).await
+            dialler.open(bridge).await
         };
         let dialled = session.end.outbox.while_down(dialling).await;
         is_unreachable.store(dialled.is_err(), Relaxed);
         let why = match dialled {
-            Ok(connection) => session.exchange(connection).await,
-            Err(why) => why,
+            Ok(connection) => session.exchange(connection, dialler.warning()).await,
+            Err(why) => {
+                session.disconnected();
+                why
+            }
         };
         dial::note(&context, &why);
         if std::mem::take(&mut session.is_broker_healthy) {
@@ -180,5 +207,12 @@ async fn stay_connected(bridge: &Arc<Bridge>, end: LinkEndpoint, is_unreachable:
     }
 }
 
+/// Shortens and escapes a topic for a log line.
+fn shown(topic: &str) -> String {
+    topic.chars().take(SHOWN_MAX).collect::<String>().escape_debug().to_string()
+}
+
+#[cfg(test)]
+mod brokers_test;
 #[cfg(test)]
 mod tests;

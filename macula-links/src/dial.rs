@@ -27,6 +27,7 @@ use crate::endpoint::{LinkContext, LinkEndpoint};
 use crate::file::Link;
 use crate::frame::{Frame, Hello};
 use crate::permit::Permit;
+use crate::quick_ack::QuickAck;
 use crate::status::Status;
 use crate::wire::Wire;
 use crate::{subscriptions, tls};
@@ -159,6 +160,7 @@ pub(crate) async fn connect_stream(
     host: &str,
     port: u16,
     tls: Option<&Arc<ClientConfig>>,
+    acknowledges_at_once: bool,
 ) -> Result<Box<dyn Stream>, String> {
     let unreachable = |why: String| format!("{host}:{port} cannot be reached: {why}");
     let stream = connect_tcp(host, port, Proxy::from_env(host)).await.map_err(unreachable)?;
@@ -167,8 +169,10 @@ pub(crate) async fn connect_stream(
     // small.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 * 1024);
+    let stream: Box<dyn Stream> =
+        if acknowledges_at_once { Box::new(QuickAck(stream)) } else { Box::new(stream) };
     let stream: Box<dyn Stream> = match tls {
-        None => Box::new(stream),
+        None => stream,
         Some(tls) => {
             let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
             let encrypted = TlsConnector::from(tls.clone()).connect(name, stream).await;
@@ -179,7 +183,7 @@ pub(crate) async fn connect_stream(
 }
 
 async fn connect(link: &Link) -> Result<Wire, String> {
-    let stream = connect_stream(&link.host, link.port, link.tls.as_ref()).await?;
+    let stream = connect_stream(&link.host, link.port, link.tls.as_ref(), false).await?;
     let mut request = link.url().into_client_request().map_err(|error| error.to_string())?;
     if let Some((user, password)) = &link.login {
         let credentials = format!("Basic {}", BASE64.encode(format!("{user}:{password}").as_bytes()));
@@ -215,7 +219,11 @@ async fn connect_tcp(
 
 /// Describes a failed WebSocket handshake, using the remote gateway's error message if there is one.
 fn refusal(error: &SocketError) -> String {
-    let SocketError::Http(answer) = error else { return format!("WebSocket handshake failed: {error}") };
+    let answer = match error {
+        SocketError::Http(answer) => answer,
+        SocketError::Io(error) => return format!("WebSocket handshake failed: {}", tls::describe(error)),
+        _ => return format!("WebSocket handshake failed: {error}"),
+    };
     let body = answer.body().as_deref().and_then(|body| serde_json::from_slice::<ErrorBody>(body).ok());
     match body {
         Some(body) => format!("refused: {}", body.error.message),

@@ -38,6 +38,8 @@ pub(crate) const SIGNED_OUT: &str = "the user was signed out or the node is shut
 pub(crate) struct LinkScope {
     /// Patterns of the local topics to send.
     pub(crate) sent: Vec<Pattern>,
+    /// The patterns of the messages that are queued, unless all are.
+    pub(crate) queued: Option<Vec<Pattern>>,
     /// Patterns of the remote topics to receive.
     pub(crate) received: Vec<Pattern>,
     /// Prefix added to received topics.
@@ -54,9 +56,14 @@ pub(crate) struct LinkScope {
 pub(crate) struct QueueLimits {
     pub(crate) bytes_max: Option<u64>,
     pub(crate) when_full: Option<WhenFull>,
+    pub(crate) is_acknowledged_only: bool,
 }
 
 impl LinkScope {
+    pub(crate) fn queued(&self) -> &[Pattern] {
+        self.queued.as_ref().unwrap_or(&self.sent)
+    }
+
     /// Returns whether either side adds a prefix. If so, a message that makes a round trip returns on a
     /// different topic.
     pub(crate) const fn has_prefix(&self) -> bool {

@@ -288,13 +288,16 @@ pub(crate) fn unknown_key(table: &str, known: &[&str], key: &str) -> String {
 }
 
 /// Validates the value of one key.
-fn field(key: &str, kind: Kind, value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
+pub(crate) fn field(key: &str, kind: Kind, value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
     let text = |item: &Spanned<DeValue<'_>>| item.get_ref().as_str().map(String::from);
     let raw = match value.get_ref() {
         DeValue::Array(items) => items.iter().map(text).collect::<Option<Vec<_>>>().map(Raw::List),
         DeValue::Boolean(flag) => Some(Raw::Flag(*flag)),
         DeValue::Integer(number)
-            if matches!(kind, Kind::Duration { .. } | Kind::Size { .. } | Kind::Choice(_)) =>
+            if matches!(
+                kind,
+                Kind::Duration { .. } | Kind::Count { .. } | Kind::Size { .. } | Kind::Choice(_)
+            ) =>
         {
             Some(Raw::Plain(number.to_string()))
         }
@@ -375,6 +378,7 @@ impl Values {
                 _ => None,
             },
             when_full: self.text(WHEN_FULL.0).map(policy),
+            is_acknowledged_only: false,
         }
     }
 
@@ -437,8 +441,15 @@ impl Link {
         let sent = values.all("send");
         let received = values.all("receive");
         let fingerprint = vec![format!("{:?}", values.0), format!("{login:?}"), format!("{certificates:?}")];
-        let scope =
-            LinkScope { sent, received, prefix_here, prefix_there, procedures, queue: values.queue_limits() };
+        let scope = LinkScope {
+            queued: None,
+            sent,
+            received,
+            prefix_here,
+            prefix_there,
+            procedures,
+            queue: values.queue_limits(),
+        };
         let realm = values.text("realm").and_then(|realm| realm.parse().ok()).unwrap_or_else(|| here.clone());
         let realm_there = values.text("realm_there").unwrap_or_default().to_owned();
         Ok(Self { name: name.into(), host, port, tls, login, realm, realm_there, scope, files, fingerprint })

@@ -447,13 +447,18 @@ impl Importer {
     }
 
     /// Returns whether a retained value from the peer's snapshot should replace the local one. It should if
-    /// there is no local value, or if the local value has crossed at least as many links.
+    /// there is no local value, or if the local value has crossed at least as many links. For a bridge, the local
+    /// value must have come from its broker.
     async fn is_better_value(&self, topic: &Name, payload: &Payload) -> Result<bool, Error> {
         let links = |payload: &Payload| {
             payload.headers.get(LINK_HEADER).map_or(0, |path| Path::read(path).marks().len())
         };
+        let is_replaceable = |current: &Payload| match subscriptions::is_bridge(&self.link.name) {
+            true => self.stamp.is_on(&current.headers),
+            false => links(current) >= links(payload),
+        };
         let current = self.retained(topic).await?;
-        Ok(current.is_none_or(|current| current.bytes != payload.bytes && links(&current) >= links(payload)))
+        Ok(current.is_none_or(|current| current.bytes != payload.bytes && is_replaceable(&current)))
     }
 
     /// Returns whether the update in `echo` raced with an update from the peer, leaving each mesh with the

@@ -34,6 +34,7 @@ mod outbox;
 mod path;
 mod permit;
 mod progress;
+mod quick_ack;
 mod snapshot;
 mod source;
 mod status;
@@ -53,7 +54,7 @@ use prometheus_client::registry::Registry;
 use tokio::task::JoinSet;
 
 pub use accept::accept;
-pub use bridges::download::{RetainedMessage, RetainedMessages, download_retained};
+pub use bridges::download::{RetainedMessage, RetainedMessages, download_retained, download_retained_with};
 pub use file::warnings;
 
 use macula_gateway_core::hub::{Hub, Service};
@@ -132,7 +133,7 @@ impl Links {
     }
 
     /// Returns a message and a fix for an invalid links file, for each dialled link or bridge that is down,
-    /// for each queue without a link, for subscriptions that a broker has refused, and for a policy that prevents failover.
+    /// for each queue without a link, for settings that a broker has refused, and for a policy that prevents failover.
     pub fn troubles(&self, node: &Node) -> Vec<(String, String)> {
         let dialled = self.dialled.lock();
         let file = dialled
@@ -149,7 +150,7 @@ impl Links {
         });
         let warnings = dialled.statuses().filter_map(|status| {
             let message = format!("`{}`: {}", status.name(), status.warning()?);
-            Some((message, "check the bridge's `topics`, and its user's permissions on the broker".into()))
+            Some((message, "adjust the bridge's settings, or its user's permissions on the broker".into()))
         });
         let misspelled = dialled.bridges.iter().flat_map(|entry| entry.bridge.warnings());
         let misspelled = misspelled

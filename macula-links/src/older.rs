@@ -32,7 +32,7 @@ async fn collect(link: Arc<LinkContext>, queue: mpsc::Sender<Unconfirmed>) {
     let mut events = node.member_events();
     let (mut feed, _interests) = loop {
         if !node.operator().older_members().is_empty() {
-            match subscribe_live(&link).await {
+            match subscribe_live(&link, link.scope.queued()).await {
                 Ok(subscribed) => break subscribed,
                 Err(error) => {
                     tracing::warn!(%error, link = link.status.name(), "a link cannot subscribe for older members");

@@ -136,6 +136,23 @@ impl Outbox {
         }
     }
 
+    /// Sends the current retained values after the backlog.
+    pub(crate) fn request_values(&mut self) {
+        self.snapshot.request(false);
+    }
+
+    /// Returns a number for a message that bypasses the outbox.
+    pub(crate) const fn reserve_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// Returns the position of an unconfirmed message if it is on disk, and the time since it was queued.
+    pub(crate) fn queued(&self, number: u64) -> Option<(Option<u64>, Duration)> {
+        let original = &self.sent.get(&number)?.original;
+        Some((original.is_stored.then_some(original.message.sequence), original.age()))
+    }
+
     /// Takes a snapshot of the retained values. Cancel-safe.
     async fn look_up_values(&mut self) {
         self.snapshot.look_up().await;
@@ -418,7 +435,9 @@ impl Outbox {
             return None;
         };
         let is_imported = self.stamp.is_on(&message.headers);
-        let is_echo = self.sends_echoes && is_imported && is_change;
+        // A bridge decides for itself whether the broker lacks a value that came from there.
+        let is_returned_value = message.is_retained && subscriptions::is_bridge(&self.link.name);
+        let is_echo = is_imported && (is_returned_value || self.sends_echoes && is_change);
         let is_returning = is_imported || path.marks().iter().any(|mark| self.remote_marks.contains(mark));
         if (is_returning && !is_echo) || self.is_redundant(&original, is_change) {
             self.complete(original, true);
@@ -453,12 +472,12 @@ impl Outbox {
         self.finish_snapshot_if_confirmed();
     }
 
-    /// Drops a message that the peer will never accept, and counts it.
-    pub(crate) fn discard(&mut self, number: u64) {
+    /// Drops a message and counts it. With a `reason`, a stored one is reported as a loss.
+    pub(crate) fn discard(&mut self, number: u64, reason: Option<DropReason>) {
+        self.link.status.dropped(1);
         let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
         self.sent_bytes -= encoded.payload.len();
-        self.link.status.dropped(1);
-        self.record_loss(&original, DropReason::Rejected);
+        reason.into_iter().for_each(|reason| self.record_loss(&original, reason));
         self.complete(original, false);
         self.finish_snapshot_if_confirmed();
     }

@@ -4,16 +4,16 @@
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::authorization::Right;
-use macula::pubsub::durable::Span;
-use macula::pubsub::durable::SpanTracker;
-use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
+use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription, Span, SpanTracker};
 use macula::pubsub::{Feed, FeedInterest, Pattern, SubscribeOptions};
 use macula::{Error, Message};
 use macula_proto::report;
+use tokio::time::Instant;
 
 use crate::endpoint::LinkContext;
 use crate::path::Stamp;
@@ -38,6 +38,9 @@ pub(crate) struct Unconfirmed {
     pub(crate) is_stored: bool,
     /// The positions that the message completes, if it is stored and a bridge with failover has to forward it.
     pub(crate) spans: Vec<Span>,
+    fetched: Instant,
+    /// The time for which the message had been queued when it was fetched.
+    age: Duration,
 }
 
 /// A link's subscription, which is reopened as needed when the policy changes.
@@ -67,7 +70,8 @@ enum Subscription {
 }
 
 enum Item {
-    Stored(Result<Delivery, DurableError>),
+    /// A delivery, with its age if it is a message.
+    Stored(Result<Delivery, DurableError>, Duration),
     /// A message from a member that has no outbox.
     Live(Unconfirmed),
 }
@@ -78,8 +82,12 @@ impl Source {
         let LinkContext { hub, realm, name, is_transient, scope, permit, status, .. } = &**link;
         let policy_generation = hub.node.operator().policy_generation();
         let may_store = may_store(link);
-        let existed = subscriptions::find(&hub.node, realm, name).is_some();
-        let durable = match scope.sent.split_first() {
+        let backlog = subscriptions::find(&hub.node, realm, name);
+        let existed = backlog.is_some();
+        // Messages that were queued under earlier settings are still sent.
+        let has_leftovers = scope.queued().is_empty() && backlog.is_some_and(|backlog| backlog.messages > 0);
+        let patterns = if has_leftovers { &scope.sent } else { scope.queued() };
+        let durable = match patterns.split_first() {
             None => None,
             Some(_) if !hub.node.operator().is_outbox_persistent() => {
                 warn_not_durable(link, "the node has no data directory");
@@ -112,12 +120,10 @@ impl Source {
         let subscription = match durable {
             Some(subscription) => {
                 let live = older::messages(link).map(Item::Live);
-                Subscription::Durable(
-                    stream::select(deliveries(subscription).map(Item::Stored), live).boxed(),
-                )
+                Subscription::Durable(stream::select(deliveries(subscription), live).boxed())
             }
             None => {
-                let subscribed = subscribe_live(link).await;
+                let subscribed = subscribe_live(link, scope.queued()).await;
                 subscriptions::release(hub, realm, name).await;
                 let (feed, interests) = subscribed?;
                 Subscription::Memory { feed, _interests: interests }
@@ -205,10 +211,11 @@ impl Source {
         while let Some(delivery) = next.take() {
             match delivery {
                 Item::Live(message) => fetched.push(message),
-                Item::Stored(Ok(Delivery::Message(message))) => {
+                Item::Stored(Ok(Delivery::Message(message)), age) => {
                     self.position = self.position.max(message.sequence);
                     bytes += message.payload.len();
                     let mut held = Unconfirmed::new(message, true);
+                    held.age = age;
                     if stamp.as_ref().is_some_and(|stamp| !stamp.is_on(&held.message.headers)) {
                         let positions = spans_of(&held.message, &self.link.scope.sent);
                         held.spans = positions.map(|at| self.spans.advance(at.source, at.last)).collect();
@@ -218,7 +225,7 @@ impl Source {
                         next = subscription.next().now_or_never().flatten();
                     }
                 }
-                Item::Stored(Ok(Delivery::Gap(gap))) => {
+                Item::Stored(Ok(Delivery::Gap(gap)), _) => {
                     self.position += gap.messages;
                     self.has_gap = true;
                     self.spans.reset();
@@ -232,7 +239,9 @@ impl Source {
                         messages = gap.messages
                     );
                 }
-                Item::Stored(Err(error)) => self.failure = Some(format!("the link's queue failed: {error}")),
+                Item::Stored(Err(error), _) => {
+                    self.failure = Some(format!("the link's queue failed: {error}"))
+                }
             }
         }
         fetched
@@ -250,7 +259,19 @@ impl Source {
 
 impl Unconfirmed {
     pub(crate) fn new(message: Message, is_stored: bool) -> Self {
-        Self { is_awaited: message.is_awaited(), message, is_stored, spans: Vec::new() }
+        Self {
+            is_awaited: message.is_awaited(),
+            message,
+            is_stored,
+            spans: Vec::new(),
+            fetched: Instant::now(),
+            age: Duration::ZERO,
+        }
+    }
+
+    /// Returns the time since the message was queued.
+    pub(crate) fn age(&self) -> Duration {
+        self.age + self.fetched.elapsed()
     }
 
     /// Removes the message from the queue. `is_taken` is reported to a publisher that is still waiting.
@@ -285,22 +306,26 @@ async fn subscribe_durably(
     let mut options = SubscribeOptions::default().durable(&link.name)?.with_patterns(others.iter().cloned());
     options.backlog_bytes_max = link.scope.queue.bytes_max;
     options.when_full = link.scope.queue.when_full;
+    options.is_acknowledged_only = link.scope.queue.is_acknowledged_only;
     options.user = link.permit.user().map(String::from);
     link.hub.node.subscribe_durable(link.realm.clone(), first.as_str(), options).await
 }
 
 /// Wraps a subscription in a stream, which keeps a disk read running when a fetch is cancelled. Otherwise steady
 /// incoming traffic would restart the read forever.
-fn deliveries(subscription: DurableSubscription) -> BoxStream<'static, Result<Delivery, DurableError>> {
+fn deliveries(subscription: DurableSubscription) -> BoxStream<'static, Item> {
     let next = |mut subscription: DurableSubscription| async move {
         let delivery = subscription.recv().await;
-        Some((delivery, subscription))
+        Some((Item::Stored(delivery, subscription.age_of_latest()), subscription))
     };
     stream::unfold(subscription, next).boxed()
 }
 
-/// Subscribes a new feed to the topics that the link sends.
-pub(crate) async fn subscribe_live(link: &LinkContext) -> Result<(Feed, Vec<FeedInterest>), Error> {
+/// Subscribes a new feed to some of the topics that the link sends.
+pub(crate) async fn subscribe_live(
+    link: &LinkContext,
+    patterns: &[Pattern],
+) -> Result<(Feed, Vec<FeedInterest>), Error> {
     let node = &link.hub.node;
     let config = node.operator().config();
     let limit = |limit: usize| NonZeroUsize::new(limit).unwrap_or(NonZeroUsize::MIN);
@@ -310,7 +335,7 @@ pub(crate) async fn subscribe_live(link: &LinkContext) -> Result<(Feed, Vec<Feed
         ..SubscribeOptions::default()
     });
     let mut interests = Vec::new();
-    for pattern in &link.scope.sent {
+    for pattern in patterns {
         interests.push(node.subscribe_into(feed.handle(), link.realm.clone(), pattern.as_str()).await?);
     }
     Ok((feed, interests))

@@ -27,7 +27,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const TLS_KEYS: [&str; 4] = ["certificate_file", "client_certificate_file", "client_key_file", "alpn"];
 
 /// The valid keys of a bridge's table, in the order the manual lists them.
-const KEYS: [(&str, Kind); 21] = [
+const KEYS: [(&str, Kind); 23] = [
     ("url", Kind::Text(URL)),
     // Listed for error messages only. `Mapping::read` parses it.
     ("topics", Kind::Flag),
@@ -41,6 +41,7 @@ const KEYS: [(&str, Kind); 21] = [
     ("bridge_protocol", Kind::Flag),
     ("outgoing_retain", Kind::Flag),
     ("packet_bytes_max", Kind::Size { min: 64, max: 256 * 1024 * 1024 }),
+    ("messages_per_second_max", Kind::Count { min: 1, max: 1_000_000, unit: "messages" }),
     ("certificate_file", Kind::Path),
     ("client_certificate_file", Kind::Path),
     ("client_key_file", Kind::Path),
@@ -48,6 +49,7 @@ const KEYS: [(&str, Kind); 21] = [
     ("state_topic", Kind::Text(TOPIC)),
     ("state_topic_there", Kind::Text(TOPIC)),
     ("realm", Kind::Text(REALM)),
+    ("queue_qos0", Kind::Flag),
     BACKLOG_BYTES_MAX,
     WHEN_FULL,
 ];
@@ -94,10 +96,14 @@ pub(crate) struct Bridge {
     pub(super) tries_bridge_protocol: bool,
     pub(super) sends_retain_flag: bool,
     pub(super) packet_bytes_max: usize,
+    pub(super) messages_per_second_max: Option<u32>,
     pub(super) state_topic: Option<String>,
     pub(super) state_topic_there: Option<String>,
     pub(super) mappings: Mappings,
     pub(super) queue: QueueLimits,
+    /// A broker that takes the place of the network.
+    #[cfg(test)]
+    pub(super) scripted: Option<super::brokers_test::Broker>,
     /// All settings and file contents, for detecting changes.
     fingerprint: Vec<String>,
 }
@@ -122,6 +128,9 @@ impl Bridge {
             tries_bridge_protocol: true,
             sends_retain_flag: true,
             packet_bytes_max: usize::MAX,
+            messages_per_second_max: None,
+            #[cfg(test)]
+            scripted: None,
             state_topic: None,
             state_topic_there: None,
             mappings,
@@ -160,6 +169,11 @@ impl Bridge {
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
         let warnings = self.mappings.0.iter().filter_map(Mapping::warning);
         warnings.map(|warning| format!("[bridge.{}]: {warning}", self.name))
+    }
+
+    /// Returns whether a message of this mapping is queued during an outage.
+    pub(super) const fn queues(&self, mapping: &Mapping, is_acknowledged: bool) -> bool {
+        mapping.is_queued && (is_acknowledged || !self.queue.is_acknowledged_only)
     }
 
     /// Returns the broker's URL.
@@ -219,9 +233,16 @@ impl Bridge {
                 Some(Value::Count(bytes)) => *bytes as usize,
                 _ => usize::MAX,
             },
+            messages_per_second_max: match values.0.get("messages_per_second_max") {
+                Some(Value::Count(count)) => u32::try_from(*count).ok(),
+                _ => None,
+            },
             state_topic: text("state_topic"),
             state_topic_there: text("state_topic_there"),
-            queue: values.queue_limits(),
+            queue: QueueLimits {
+                is_acknowledged_only: values.0.get("queue_qos0") == Some(&Value::Flag(false)),
+                ..values.queue_limits()
+            },
             ..Self::new(name, host, port, mappings)
         };
         if is_encrypted {
@@ -231,16 +252,16 @@ impl Bridge {
     }
 
     fn load_tls(&mut self, values: &Values, file: &Path) -> Result<(), String> {
-        let trusted = match values.path("certificate_file", file)? {
+        let config = match values.path("certificate_file", file)? {
             Some(path) => {
                 let trusted = authorities(&path).map_err(|error| format!("`certificate_file`: {error}"))?;
                 self.fingerprint.push(format!("{trusted:?}"));
                 self.files.push(path);
-                trusted
+                tls::config(&trusted)
             }
-            None => system_roots()?,
+            None => tls::system_config(&system_roots()?),
         };
-        let config = tls::config(&trusted).map_err(|error| format!("`certificate_file`: {error}"))?;
+        let config = config.map_err(|error| format!("`certificate_file`: {error}"))?;
         let mut config = Arc::unwrap_or_clone(config);
         config.alpn_protocols.extend(values.text("alpn").map(|protocol| protocol.as_bytes().to_vec()));
         match (values.path("client_certificate_file", file)?, values.path("client_key_file", file)?) {

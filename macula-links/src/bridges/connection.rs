@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use macula_http::Stream;
+use macula_mqtt::QoS;
 use macula_mqtt::codec::client::{BrokerPacket, Connack, ConnectRequest, describe};
 use macula_mqtt::codec::{Fault, Frame, Framer, Outbox, Version};
 use tokio::io::ReadBuf;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::config::Bridge;
-use super::receiver::RECEIVE_MAXIMUM;
-use super::state::DOWN;
-use crate::dial::{DIAL_TIMEOUT, connect_stream};
+use super::suspect::Failure;
+use crate::dial::connect_stream;
+use crate::tls;
 
 /// Size at which an incoming packet is truncated. It exceeds the largest message that a mesh can accept.
 const PACKET_BYTES_MAX: usize = 17 * 1024 * 1024;
@@ -31,8 +32,8 @@ const READ_BYTES: usize = 32 * 1024;
 /// Minimum time that the broker has to answer a ping.
 const PONG_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
-/// The return code with which an MQTT 3.1.1 broker refuses a protocol level.
-const UNSUPPORTED_LEVEL: u8 = 1;
+/// The codes with which a broker refuses the client id or the credentials, or says that it is unavailable or busy.
+const UNRELATED_TO_SETTINGS: [u8; 12] = [2, 3, 4, 5, 0x85, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x97, 0x9F];
 
 /// A connection to a broker. Reading continues while a write is blocked, so that two large messages can cross.
 pub(super) struct Connection {
@@ -44,8 +45,10 @@ pub(super) struct Connection {
     /// Whether the broker sends the bridge's own messages back to it.
     pub(super) is_echoed: bool,
     pub(super) keep_alive: Duration,
-    /// Whether the broker has ended the connection, without giving a temporary reason.
-    pub(super) is_closed: bool,
+    /// The way in which the connection has ended, once it has.
+    pub(super) failure: Failure,
+    /// Whether the answer to a ping is outstanding.
+    pub(super) is_pinging: bool,
     /// Whether output remains to be written or flushed.
     is_writing: bool,
     /// When a byte last arrived, or a blocked write last advanced.
@@ -55,24 +58,11 @@ pub(super) struct Connection {
 /// The reason a handshake failed.
 pub(super) struct Refusal {
     pub(super) why: String,
-    /// Whether the bridge protocol may be the cause.
-    may_be_level: bool,
+    /// Whether an optional part of CONNECT may be the cause.
+    pub(super) may_be_setting: bool,
 }
 
 impl Connection {
-    /// Connects to the broker, and falls back to plain MQTT 3.1.1 if it refuses the bridge protocol.
-    pub(super) async fn open(bridge: &Bridge, client_id: &str) -> Result<Self, String> {
-        // Try twice, since a broker that is restarting also closes the connection without an answer.
-        let attempts = if bridge.version == Version::V311 && bridge.tries_bridge_protocol { 2 } else { 0 };
-        for _ in 0..attempts {
-            match Self::dial(bridge, client_id, true).await {
-                Err(Refusal { may_be_level: true, .. }) => {}
-                result => return result.map_err(|refusal| refusal.why),
-            }
-        }
-        Self::dial(bridge, client_id, false).await.map_err(|refusal| refusal.why)
-    }
-
     /// Returns the next complete packet, if there is one.
     pub(super) fn frame(&mut self) -> Result<Option<Frame>, String> {
         self.framer.next(&mut self.input, PACKET_BYTES_MAX).map_err(violation)
@@ -89,14 +79,15 @@ impl Connection {
             match turned {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(error)) => {
-                    self.is_closed = matches!(
+                    let is_closed = matches!(
                         error.kind(),
                         ErrorKind::UnexpectedEof
                             | ErrorKind::ConnectionReset
                             | ErrorKind::ConnectionAborted
                             | ErrorKind::BrokenPipe
                     );
-                    return Err(format!("the connection was lost: {error}"));
+                    self.failure = if is_closed { Failure::Closed } else { Failure::Lost };
+                    return Err(format!("the connection was lost: {}", tls::describe(&error)));
                 }
                 // Silence means nothing while reading is paused.
                 Err(_) if !may_read => self.last_progress = Instant::now(),
@@ -106,26 +97,8 @@ impl Connection {
         }
     }
 
-    async fn dial(bridge: &Bridge, client_id: &str, is_bridge: bool) -> Result<Self, Refusal> {
-        let request = ConnectRequest {
-            version: bridge.version,
-            is_bridge,
-            is_clean: bridge.is_clean,
-            keep_alive_secs: u16::try_from(bridge.keep_alive.as_secs()).unwrap_or(u16::MAX),
-            receive_maximum: RECEIVE_MAXIMUM,
-            client_id,
-            will: bridge.state_topic_there.as_deref().map(|topic| (topic, DOWN)),
-            will_qos: macula_mqtt::QoS::AtLeastOnce,
-            is_will_retained: bridge.sends_retain_flag,
-            user: bridge.user.as_deref(),
-            password: bridge.password.as_deref(),
-        };
-        let dialled = timeout(DIAL_TIMEOUT, Self::shake_hands(bridge, &request)).await;
-        dialled.map_err(|_| Refusal::from(format!("no answer within {DIAL_TIMEOUT:?}")))?
-    }
-
     pub(super) async fn shake_hands(bridge: &Bridge, request: &ConnectRequest<'_>) -> Result<Self, Refusal> {
-        let stream = connect_stream(&bridge.host, bridge.port, bridge.tls.as_ref()).await?;
+        let stream = open_stream(bridge).await?;
         let mut connection = Self {
             stream,
             framer: Framer::default(),
@@ -134,7 +107,8 @@ impl Connection {
             connack: Connack::default(),
             is_echoed: request.version == Version::V311 && !request.is_bridge,
             keep_alive: bridge.keep_alive,
-            is_closed: false,
+            failure: Failure::Lost,
+            is_pinging: false,
             is_writing: false,
             last_progress: Instant::now(),
         };
@@ -143,10 +117,14 @@ impl Connection {
             if let Some(frame) = connection.frame()? {
                 break frame;
             }
-            connection.turn(true).await.map_err(|why| Refusal {
-                why: format!("{why}, before the broker answered: check the scheme and the port in `url`"),
-                may_be_level: true,
-            })?;
+            if let Err(why) = connection.turn(true).await {
+                if connection.failure != Failure::Closed {
+                    return Err(why.into());
+                }
+                let why =
+                    format!("{why}, before the broker answered: check the scheme and the port in `url`");
+                return Err(Refusal { why, may_be_setting: true });
+            }
         };
         let BrokerPacket::Connack(connack) = BrokerPacket::read(&frame, bridge.version).map_err(violation)?
         else {
@@ -154,7 +132,7 @@ impl Connection {
         };
         if connack.code != 0 {
             let why = format!("refused: {}", describe(connack.code));
-            return Err(Refusal { why, may_be_level: connack.code == UNSUPPORTED_LEVEL });
+            return Err(Refusal { why, may_be_setting: !UNRELATED_TO_SETTINGS.contains(&connack.code) });
         }
         if let Some(secs) = connack.keep_alive_secs.filter(|secs| *secs > 0) {
             connection.keep_alive = Duration::from_secs(secs.into());
@@ -204,9 +182,19 @@ impl Connection {
     }
 }
 
+async fn open_stream(bridge: &Bridge) -> Result<Box<dyn Stream>, String> {
+    #[cfg(test)]
+    if let Some(broker) = &bridge.scripted {
+        return broker.accept();
+    }
+    // At QoS 2, a broker sends PUBCOMP and PUBREC in a row. Nagle's algorithm holds the second until the first is acknowledged.
+    let acknowledges_at_once = bridge.mappings.0.iter().any(|mapping| mapping.qos == QoS::ExactlyOnce);
+    connect_stream(&bridge.host, bridge.port, bridge.tls.as_ref(), acknowledges_at_once).await
+}
+
 impl From<String> for Refusal {
     fn from(why: String) -> Self {
-        Self { why, may_be_level: false }
+        Self { why, may_be_setting: false }
     }
 }
 

@@ -8,14 +8,14 @@ use macula_mqtt::QoS;
 use macula_mqtt::codec::Publish;
 use macula_mqtt::topics;
 
-use super::mapping::{Mappings, mesh_name};
-use super::sender::Publication;
+use super::mapping::{Mapping, Mappings, mesh_name};
+use super::publication::Publication;
 use crate::frame::{Header, LinkMessage};
 
-/// Converts a local message. Returns `None` if no mapping sends its topic.
-pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<Publication> {
+/// Converts a local message, and returns it with its mapping. Returns `None` if no mapping sends its topic.
+pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<(Publication, &Mapping)> {
     let local = topics::topic(&message.topic);
-    let (topic, qos_max) = mappings.outgoing(&local)?;
+    let (topic, mapping) = mappings.outgoing(&local)?;
     let retain = message.is_retained || message.is_cleared;
     let is_shared_change = retain && mappings.incoming(&topic).is_some_and(|returned| returned == local);
     // The acknowledgement shows how the broker has ordered a shared change among those of its other clients.
@@ -23,18 +23,20 @@ pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<Publ
     let metadata = metadata(&message);
     let mut properties = Vec::new();
     put_properties(&mut properties, &metadata);
-    Some(Publication {
+    let publication = Publication {
         number: message.number,
+        local_topic: message.topic.clone(),
         topic,
         properties,
         payload: message.payload.clone(),
-        qos: published_qos(&message).min(qos_max).max(qos_min),
+        qos: published_qos(&message).min(mapping.qos).max(qos_min),
         retain,
         is_value: message.is_value,
         expires: expires(&metadata),
         shared_change: is_shared_change.then_some(message),
-        packet_id: 0,
-    })
+        ..Publication::default()
+    };
+    Some((publication, mapping))
 }
 
 /// Converts a message from the broker, or returns why that is impossible. `now` is Unix time in seconds.

@@ -1,6 +1,9 @@
 //! Topic mappings, which select the topics that cross a bridge and rename them.
 
+use std::time::Duration;
+
 use macula::Name;
+use macula::config::{Kind, Value};
 use macula::pubsub::Pattern;
 use macula_mqtt::QoS;
 use macula_mqtt::topics::{self, TopicError, is_portable};
@@ -8,9 +11,14 @@ use macula_proto::Misspelling;
 use toml::Spanned;
 use toml::de::DeValue;
 
-use crate::file::{ParseError, may_hold_password, unknown_key};
+use crate::file::{ParseError, field, may_hold_password, unknown_key};
 
-const KEYS: [&str; 5] = ["filter", "direction", "qos", "prefix", "prefix_there"];
+const KEYS: [&str; 8] =
+    ["filter", "direction", "qos", "prefix", "prefix_there", "queue", "queue_expiry", "queue_messages_max"];
+
+const EXPIRY: Kind =
+    Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(365 * 24 * 60 * 60) };
+const COUNT: Kind = Kind::Count { min: 1, max: 1 << 40, unit: "messages" };
 
 /// One entry of a bridge's `topics`.
 #[derive(Clone, Debug)]
@@ -18,6 +26,10 @@ pub(super) struct Mapping {
     pub(super) is_out: bool,
     pub(super) is_in: bool,
     pub(super) qos: QoS,
+    /// Whether outgoing messages are queued during an outage.
+    pub(super) is_queued: bool,
+    pub(super) queue_expiry: Option<Duration>,
+    pub(super) queue_messages_max: Option<u64>,
     /// The local topics, as a mesh pattern.
     pub(super) pattern: Pattern,
     here: Side,
@@ -37,16 +49,36 @@ struct Side {
 pub(super) struct Mappings(pub(super) Vec<Mapping>);
 
 impl Mappings {
-    /// Returns the broker's topic for a local one and the highest QoS, if the bridge sends it.
-    pub(super) fn outgoing(&self, local: &str) -> Option<(String, QoS)> {
+    /// Returns the broker's topic for a local one and the mapping that applies, if the bridge sends it.
+    pub(super) fn outgoing(&self, local: &str) -> Option<(String, &Mapping)> {
         let mut mappings = self.0.iter().filter(|mapping| mapping.is_out);
-        mappings.find_map(|mapping| Some((mapping.here.rename(local, &mapping.there)?, mapping.qos)))
+        mappings.find_map(|mapping| Some((mapping.here.rename(local, &mapping.there)?, mapping)))
     }
 
     /// Returns the local topic for one of the broker's, if the bridge receives it.
     pub(super) fn incoming(&self, remote: &str) -> Option<String> {
         let mut mappings = self.0.iter().filter(|mapping| mapping.is_in);
         mappings.find_map(|mapping| mapping.there.rename(remote, &mapping.here))
+    }
+
+    /// Returns the outgoing mapping of a broker's topic that both sides may change.
+    pub(super) fn shared(&self, remote: &str) -> Option<&Mapping> {
+        let (returned, mapping) = self.outgoing(&self.incoming(remote)?)?;
+        (returned == remote).then_some(mapping)
+    }
+
+    /// Returns whether there may be [shared](Self::shared) topics.
+    pub(super) fn may_share(&self) -> bool {
+        let is_received = |sent: &Mapping| {
+            self.0.iter().any(|other| other.is_in && overlaps(&other.there.filter, &sent.there.filter))
+        };
+        self.0.iter().any(|mapping| mapping.is_out && is_received(mapping))
+    }
+
+    /// Returns whether a mapping sends some of the gateway's `$SYS/broker/…` topics.
+    pub(super) fn sends_statistics(&self) -> bool {
+        let is_sent = |filter: &str| filter.starts_with("$SYS/") && overlaps(filter, "$SYS/broker/#");
+        self.0.iter().any(|mapping| mapping.is_out && is_sent(&mapping.here.filter))
     }
 
     /// Returns the filters to subscribe to on the broker, each with its QoS.
@@ -73,6 +105,9 @@ impl Mapping {
             is_out: false,
             is_in: true,
             qos,
+            is_queued: false,
+            queue_expiry: None,
+            queue_messages_max: None,
             pattern: side.pattern()?,
             here: side.clone(),
             there: side,
@@ -89,11 +124,22 @@ impl Mapping {
         let mut qos = QoS::AtMostOnce;
         let mut prefix = "";
         let mut prefix_there = "";
+        let mut is_queued = true;
+        let mut queue_expiry = None;
+        let mut queue_messages_max = None;
         for (key, value) in table {
             let name: &str = key.get_ref();
             let text = value.get_ref().as_str();
             let text = text.ok_or_else(|| ParseError::at(key, format!("`{name}`: expected a string")));
+            let read = |kind| field(name, kind, value).map_err(|why| ParseError::at(key, why));
             match name {
+                "queue" => is_queued = read(Kind::Flag)? == Value::Flag(true),
+                "queue_expiry" => {
+                    queue_expiry = if let Value::Duration(it) = read(EXPIRY)? { Some(it) } else { None }
+                }
+                "queue_messages_max" => {
+                    queue_messages_max = if let Value::Count(it) = read(COUNT)? { Some(it) } else { None }
+                }
                 "filter" => filter = Some(text?),
                 "direction" => direction = text?,
                 "prefix" => prefix = text?,
@@ -110,6 +156,17 @@ impl Mapping {
         if !["out", "in", "both"].contains(&direction) {
             return Err(failed("`direction` must be \"out\", \"in\" or \"both\""));
         }
+        let has_limit = queue_expiry.is_some() || queue_messages_max.is_some();
+        if direction == "in" && (has_limit || !is_queued) {
+            return Err(failed(
+                "the broker queues incoming messages: to prevent that, set `qos = 0` or `clean_session`",
+            ));
+        }
+        if has_limit && !is_queued {
+            return Err(failed(
+                "`queue_expiry` and `queue_messages_max` have no effect with `queue = false`",
+            ));
+        }
         let here = Side::new(prefix, filter);
         let there = Side::new(prefix_there, filter);
         let invalid = |key: &str, why: &str| {
@@ -120,7 +177,22 @@ impl Mapping {
         };
         let pattern = here.pattern().map_err(|why| invalid("prefix", why))?;
         there.pattern().map_err(|why| invalid("prefix_there", why))?;
-        Ok(Self { is_out: direction != "in", is_in: direction != "out", qos, pattern, here, there })
+        Ok(Self {
+            is_out: direction != "in",
+            is_in: direction != "out",
+            qos,
+            is_queued,
+            queue_expiry,
+            queue_messages_max,
+            pattern,
+            here,
+            there,
+        })
+    }
+
+    /// Returns whether the mapping is outgoing and matches a local topic, even if an earlier one applies.
+    pub(super) fn sends(&self, local: &str) -> bool {
+        self.is_out && covers(&self.here.filter, local)
     }
 
     /// Describes a likely mistake in the filter or in a prefix.
@@ -170,7 +242,7 @@ impl Side {
 
     /// Returns the name of `topic` on the `other` side, if the filters of both sides match.
     fn rename(&self, topic: &str, other: &Self) -> Option<String> {
-        if !self.matches(topic) {
+        if !covers(&self.filter, topic) {
             return None;
         }
         let renamed = match topic.strip_prefix(self.prefix.as_str()) {
@@ -178,24 +250,37 @@ impl Side {
             // `a/#` also matches its parent `a`, which is shorter than the prefix `a/`.
             None => other.prefix.strip_suffix('/')?.to_owned(),
         };
-        (!renamed.is_empty() && other.matches(&renamed)).then_some(renamed)
+        (!renamed.is_empty() && covers(&other.filter, &renamed)).then_some(renamed)
     }
+}
 
-    /// Returns whether the filter matches `topic` (section 4.7 of MQTT 5).
-    fn matches(&self, topic: &str) -> bool {
-        if topic.starts_with('$') && self.filter.starts_with(['+', '#']) {
+/// Returns whether the filter `wide` matches the topic `narrow`, or every topic of that filter (section 4.7 of MQTT 5).
+pub(super) fn covers(wide: &str, narrow: &str) -> bool {
+    if narrow.starts_with('$') && wide.starts_with(['+', '#']) {
+        return false;
+    }
+    let mut levels = narrow.split('/');
+    for wanted in wide.split('/') {
+        if wanted == "#" {
+            return true;
+        }
+        if !levels.next().is_some_and(|level| wanted == level || (wanted == "+" && level != "#")) {
             return false;
         }
-        let mut levels = topic.split('/');
-        for wanted in self.filter.split('/') {
-            if wanted == "#" {
-                return true;
-            }
-            if !levels.next().is_some_and(|level| wanted == "+" || wanted == level) {
-                return false;
-            }
+    }
+    levels.next().is_none()
+}
+
+/// Returns whether two filters may match the same topic.
+fn overlaps(one: &str, other: &str) -> bool {
+    let mut one = one.split('/');
+    let mut other = other.split('/');
+    loop {
+        match (one.next(), other.next()) {
+            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+            (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
+            _ => return false,
         }
-        levels.next().is_none()
     }
 }
 

@@ -2,25 +2,31 @@
 //!
 //! ```text
 //!   push ──► waiting ──► in flight ──► outcome
-//!               ▲────────────┘ new connection
+//!               ▲────────────┘ new connection, or over quota
 //! ```
+//!
+//! At QoS 0, the answer to a later ping takes the place of the acknowledgement, for the messages that need one.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
-use bytes::Bytes;
-use macula_gateway_core::hash::hash;
+use macula::pubsub::durable::DropReason;
 use macula_mqtt::QoS;
 use macula_mqtt::codec::client::{Connack, describe};
-use macula_mqtt::codec::{Answer, Message, Outbox, Reason, Version, put_field};
+use macula_mqtt::codec::{Answer, Outbox, Reason, Version};
+use tokio::time::Instant;
 
-use crate::frame::LinkMessage;
+use super::features::{Feature, Features, Form, RETRY_AFTER};
+use super::overdue::{ANSWER_TIMEOUT, Wait};
+use super::pace::Pace;
+use super::publication::{Header, Publication};
 
-/// Maximum number of unacknowledged messages, and their highest Packet Identifier. MQTT 3.1.1 cannot negotiate
+/// Maximum number of unacknowledged messages, and the highest Packet Identifier at QoS 2. MQTT 3.1.1 cannot negotiate
 /// this limit, so it is the default of mosquitto.
 pub(super) const IN_FLIGHT_MAX: u16 = 20;
 
-/// The Packet Identifier of a message that overtakes others, which may hold all the usual ones.
-const OVERTAKING_ID: u16 = u16::MAX;
+/// The highest Packet Identifier of a message.
+pub(super) const PACKET_ID_MAX: u16 = 3 * IN_FLIGHT_MAX;
 
 /// Maximum number of refused retained values to remember.
 const REFUSED_VALUES_MAX: usize = 4_096;
@@ -28,164 +34,214 @@ const REFUSED_VALUES_MAX: usize = 4_096;
 /// Write backlog at which no further message is encoded.
 const BACKLOG_BYTES: usize = 64 * 1024;
 
+/// Timeouts for an acknowledgement, by the number of those that have run out since the broker last accepted a message.
+/// The second one exceeds the time for which a gateway waits for its subscribers.
+const TIMEOUTS_SECS: [u64; 6] = [ANSWER_TIMEOUT.as_secs(), 11, 11, 30, 30, 120];
+
+/// Number of times that a message over the quota is retried on one connection, after 1, 2, 4 … seconds.
+const RETRIES_MAX: u32 = 3;
+
+/// Number of connections on which a PUBREL is sent before its message counts as complete.
+const RELEASES_MAX: u8 = 3;
+
 /// The Reason Code for a Packet Identifier that the broker's session already holds.
 const IDENTIFIER_IN_USE: u8 = 0x91;
 
-/// Reason Codes after which a retry may succeed: the server is unavailable or busy, the Packet Identifier is in
-/// use, or a rate or quota is exceeded.
-pub(super) const TEMPORARY: [u8; 5] = [0x88, 0x89, IDENTIFIER_IN_USE, 0x96, 0x97];
-
-/// A message for the broker.
-#[derive(Default)]
-pub(super) struct Publication {
-    /// The message's number in the bridge's outbox.
-    pub(super) number: u64,
-    pub(super) topic: String,
-    /// Encoded MQTT 5 properties, except for the expiry.
-    pub(super) properties: Vec<u8>,
-    pub(super) payload: Bytes,
-    pub(super) qos: QoS,
-    pub(super) retain: bool,
-    /// Whether this is a copy of a current retained value, rather than a new message.
-    pub(super) is_value: bool,
-    /// Expiry as Unix time in seconds.
-    pub(super) expires: Option<u64>,
-    /// The original, if it changes a retained value that the broker can change too.
-    pub(super) shared_change: Option<LinkMessage>,
-    /// The Packet Identifier under which the broker's session may know the message, or 0.
-    pub(super) packet_id: u16,
-}
+/// Reason Codes after which a retry may succeed: the server is unavailable or busy, or a rate or quota is exceeded.
+pub(super) const TEMPORARY: [u8; 4] = [0x88, 0x89, 0x96, 0x97];
 
 /// The result of sending a message.
 pub(super) enum Outcome {
-    /// The broker has acknowledged the message, or its QoS or expiry requires no more.
+    /// The broker has accepted the message, or its QoS or expiry requires no more.
     Done(Publication),
     /// The broker will never accept the message.
     Refused { publication: Publication, why: String },
+    /// The message has exceeded a limit of its mapping, or is unqueued and has lost its connection.
+    Dropped { publication: Publication, reason: Option<DropReason> },
 }
 
 /// The outgoing half of an MQTT session. It outlives connections.
 pub(super) struct Sender {
     version: Version,
     broker: Connack,
+    pub(super) features: Features,
+    pace: Pace,
     waiting: VecDeque<Publication>,
     in_flight: VecDeque<InFlight>,
     outcomes: VecDeque<Outcome>,
     last_packet_id: u16,
     /// Messages up to this number are sent one at a time.
     isolated_through: u64,
-    /// Identifiers that an earlier process may have left unreleased. The broker would discard a new QoS 2
-    /// message with such an identifier as a duplicate.
+    /// Identifiers that may have been left unreleased, for example by an earlier process. The broker would discard a
+    /// new QoS 2 message with such an identifier as a duplicate, so they are released before the first one.
     unknown: BTreeSet<u16>,
-    /// The original QoS of the message that has [`OVERTAKING_ID`].
-    overtaking_qos: QoS,
+    is_releasing: bool,
+    /// The number of a message that overtakes the others.
+    probe: Option<u64>,
+    /// The number of a message, and the features that it goes without on this connection.
+    omitted: (u64, Vec<Feature>),
+    /// The wait for the oldest message's next answer.
+    wait: Option<(Awaited, Wait)>,
+    /// Number of acknowledgements that were overdue since the broker last accepted a message.
+    timeouts: usize,
+    /// The longest recent wait for an acknowledgement.
+    slowest: Duration,
+    /// The number of the oldest message that was over the quota on this connection, and how often it was.
+    retries: (u64, u32),
+    /// The position at which the queue ended when the connection began.
+    queue_end: u64,
     last_accepted: u64,
-    /// Hashes of the retained messages that were abandoned. A broker without a session gets the current values
-    /// on each connection, and would close each one.
-    refused_values: BTreeSet<u64>,
+    /// Whether the broker has accepted a new message on this connection.
+    pub(super) has_progressed: bool,
+    /// A rate limit that was just found.
+    pub(super) found_rate: Option<f64>,
+    /// Hashes of the retained messages that the broker has refused, with the time. The current values are sent on each
+    /// connection, and would end each one.
+    refused_values: BTreeMap<u64, Instant>,
 }
 
 struct InFlight {
     publication: Publication,
-    /// Whether the message was also sent on an earlier connection of the same session.
-    dup: bool,
-    /// Whether PUBREL has been sent.
-    is_released: bool,
+    header: Header,
+    sent: Instant,
+    /// Number of connections on which PUBREL has been sent.
+    releases: u8,
+    is_pinged: bool,
 }
 
+/// A message's number, and whether it waits for PUBCOMP.
+type Awaited = (u64, bool);
+
 impl Sender {
-    pub(super) fn new(version: Version, uses_qos_2: bool) -> Self {
+    pub(super) fn new(version: Version, messages_per_second_max: Option<u32>) -> Self {
         Self {
             version,
             broker: Connack::default(),
+            features: Features::default(),
+            pace: Pace::new(messages_per_second_max),
             waiting: VecDeque::new(),
             in_flight: VecDeque::new(),
             outcomes: VecDeque::new(),
             last_packet_id: 0,
             isolated_through: 0,
-            unknown: (1..=IN_FLIGHT_MAX).filter(|_| uses_qos_2).collect(),
-            overtaking_qos: QoS::AtLeastOnce,
+            unknown: (1..=IN_FLIGHT_MAX).collect(),
+            is_releasing: false,
+            probe: None,
+            omitted: (0, Vec::new()),
+            wait: None,
+            timeouts: 0,
+            slowest: Duration::ZERO,
+            retries: (0, 0),
+            queue_end: 0,
             last_accepted: 0,
-            refused_values: BTreeSet::new(),
+            has_progressed: false,
+            found_rate: None,
+            refused_values: BTreeMap::new(),
         }
     }
 
     /// Starts a connection, on which the unacknowledged messages are sent again (section 4.4 of MQTT 5).
-    pub(super) fn begin(&mut self, broker: Connack, out: &mut Outbox) {
+    pub(super) fn begin(&mut self, broker: Connack, queue_end: u64, out: &mut Outbox, now: Instant) {
         self.broker = broker;
-        for sent in std::mem::take(&mut self.in_flight).into_iter().rev() {
-            if sent.is_released && broker.has_session {
-                self.in_flight.push_front(sent);
-            } else {
+        self.queue_end = queue_end;
+        self.features.begin(now);
+        self.refused_values.retain(|_, at| *at + RETRY_AFTER > now);
+        self.is_releasing = false;
+        self.probe = None;
+        self.omitted = (0, Vec::new());
+        self.wait = None;
+        self.retries = (0, 0);
+        self.last_accepted = 0;
+        self.has_progressed = false;
+        for mut sent in std::mem::take(&mut self.in_flight) {
+            if sent.releases == 0 || !broker.has_session {
                 self.waiting.push_front(sent.publication);
+            } else if sent.releases < RELEASES_MAX {
+                out.answer(self.version, Answer::Pubrel, sent.header.packet_id, Reason::Success);
+                sent.releases += 1;
+                self.in_flight.push_back(sent);
+            } else {
+                self.unknown.insert(sent.header.packet_id);
+                self.outcomes.push_back(Outcome::Done(sent.publication));
             }
-        }
-        // Undo `send_first`.
-        if let Some(first) = self.waiting.iter_mut().find(|first| first.packet_id == OVERTAKING_ID) {
-            first.packet_id = 0;
-            first.qos = self.overtaking_qos;
         }
         self.waiting.make_contiguous().sort_by_key(|publication| publication.number);
         if !broker.has_session {
-            self.waiting.iter_mut().for_each(|publication| publication.packet_id = 0);
-        }
-        if !broker.has_session || broker.qos_max < QoS::ExactlyOnce {
+            self.waiting.iter_mut().for_each(|publication| publication.sent_as = None);
             self.unknown.clear();
-        }
-        let released = self.in_flight.iter().map(|sent| &sent.publication.packet_id);
-        for packet_id in self.unknown.iter().chain(released) {
-            out.answer(self.version, Answer::Pubrel, *packet_id, Reason::Success);
         }
     }
 
-    /// Sends the unacknowledged messages one at a time on the next connection. If one of them has ended this
-    /// connection, that identifies it, and keeps the others from being delivered again with each retry.
+    /// Ends a connection. The unacknowledged messages are sent one at a time on the next. If one of them has ended this
+    /// one, that identifies it, and keeps the others from being delivered again with each retry.
     pub(super) fn isolate(&mut self) {
-        let newest = self.in_flight.back().map_or(0, |sent| sent.publication.number);
-        self.isolated_through = self.isolated_through.max(newest);
+        let newest = self.in_flight.iter().map(|sent| sent.publication.number).max();
+        self.isolated_through = self.isolated_through.max(newest.unwrap_or(0));
+    }
+
+    /// Drops the messages that must not outlast an outage. Call this between connections.
+    pub(super) fn drop_unqueued(&mut self) {
+        let numbers: Vec<u64> = self.unreleased().filter(|it| it.is_unqueued).map(|it| it.number).collect();
+        for number in numbers {
+            let publication = self.remove(number);
+            self.outcomes
+                .extend(publication.map(|publication| Outcome::Dropped { publication, reason: None }));
+        }
+    }
+
+    /// Slows down, because the broker has not taken the oldest message. See [`Pace::slow_down`].
+    pub(super) fn slow_down(&mut self, is_distinct: bool, now: Instant) {
+        if let Some(oldest) = self.in_flight.front() {
+            self.found_rate = self.pace.slow_down(oldest.sent, is_distinct, now).or(self.found_rate);
+        }
+    }
+
+    /// Gives up the feature that the Reason Code of a DISCONNECT rejects, and returns whether there is one.
+    pub(super) fn adapt_to(&mut self, code: u8, now: Instant) -> bool {
+        let used = self.in_flight.iter().map(|sent| sent.header.form);
+        // A message at QoS 0 is no longer in flight.
+        let mut forms = used.chain([Form { qos: QoS::AtMostOnce, retain: true }]);
+        let feature = forms.find_map(|form| Feature::rejected_by(code, form));
+        feature.inspect(|feature| self.features.disable(*feature, now)).is_some()
     }
 
     pub(super) fn push(&mut self, publication: Publication) {
         self.waiting.push_back(publication);
     }
 
-    /// Sends a waiting message ahead of the others, and by itself. Unless it is repeated, it gets QoS 1.
+    /// Sends a waiting message ahead of the others, and by itself. Unless it is repeated, it gets at most QoS 1.
     pub(super) fn send_first(&mut self, number: u64) {
         let index = self.waiting.iter().position(|publication| publication.number == number);
-        let Some(mut publication) = index.and_then(|index| self.waiting.remove(index)) else { return };
-        if publication.packet_id == 0 {
-            publication.packet_id = OVERTAKING_ID;
-            self.overtaking_qos = std::mem::replace(&mut publication.qos, QoS::AtLeastOnce);
-        }
+        let Some(publication) = index.and_then(|index| self.waiting.remove(index)) else { return };
+        self.probe = Some(number);
         self.isolated_through = self.isolated_through.max(number);
         self.waiting.push_front(publication);
     }
 
-    /// Gives up on a message in flight, and returns it. Call this between connections.
-    pub(super) fn abandon(&mut self, number: u64) -> Option<Publication> {
-        let index = self.in_flight.iter().position(|sent| sent.publication.number == number)?;
-        let publication = self.in_flight.remove(index)?.publication;
-        if publication.qos == QoS::ExactlyOnce {
-            self.unknown.insert(publication.packet_id);
-        }
-        if publication.retain && self.refused_values.len() < REFUSED_VALUES_MAX {
-            self.refused_values.insert(publication.digest());
-        }
+    /// Sends a message without some features on this connection. If that succeeds, the last one is in doubt.
+    pub(super) fn omit(&mut self, number: u64, features: Vec<Feature>) {
+        self.isolated_through = self.isolated_through.max(number);
+        self.omitted = (number, features);
+    }
+
+    /// Gives up on a message, and returns it. Call this between connections.
+    pub(super) fn abandon(&mut self, number: u64, now: Instant) -> Option<Publication> {
+        let publication = self.remove(number)?;
+        self.remember_refusal(&publication, now);
         Some(publication)
     }
 
     /// Returns the messages that have not been written on this connection.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = &Publication> {
+    pub(super) fn waiting(&self) -> impl ExactSizeIterator<Item = &Publication> {
         self.waiting.iter()
     }
 
     /// Returns the message with this number, unless the broker has accepted it or it has an outcome.
     pub(super) fn unaccepted(&self, number: u64) -> Option<&Publication> {
-        let in_flight = self.in_flight.iter().filter(|sent| !sent.is_released).map(|sent| &sent.publication);
-        in_flight.chain(&self.waiting).find(|publication| publication.number == number)
+        self.unreleased().find(|publication| publication.number == number)
     }
 
-    /// Returns the number of the message that the broker accepted last, or 0.
+    /// Returns the number of the message that the broker accepted last on this connection, or 0.
     pub(super) const fn last_accepted(&self) -> u64 {
         self.last_accepted
     }
@@ -195,9 +251,10 @@ impl Sender {
         self.waiting.is_empty()
     }
 
-    /// Returns the oldest message that the broker has not acknowledged.
+    /// Returns the oldest message for which the broker owes an answer.
     pub(super) fn oldest(&self) -> Option<&Publication> {
-        self.in_flight.front().map(|sent| &sent.publication)
+        let in_flight = self.in_flight.front().map(|sent| &sent.publication);
+        in_flight.or_else(|| self.waiting.front().filter(|_| self.is_releasing))
     }
 
     /// Returns whether the message with this number is waiting or in flight.
@@ -210,146 +267,309 @@ impl Sender {
         self.outcomes.pop_front()
     }
 
-    /// Writes as many waiting messages as the limits allow, and passes each to `on_write`. `now` is Unix time
-    /// in seconds.
-    pub(super) fn write(&mut self, now: u64, out: &mut Outbox, mut on_write: impl FnMut(&Publication)) {
-        let window = usize::from(self.broker.receive_maximum.min(IN_FLIGHT_MAX));
-        while self.unknown.is_empty()
-            && self.in_flight.len() < window
-            && !self.awaits_pubrec()
-            && self.oldest().is_none_or(|oldest| oldest.number > self.isolated_through)
+    /// Returns the flags with which the broker would get a message.
+    pub(super) fn form_of(&self, publication: &Publication) -> Form {
+        let Form { qos, retain } = self.features.apply(publication.form());
+        Form { qos: qos.min(self.broker.qos_max), retain: retain && self.broker.can_retain }
+    }
+
+    /// Writes as many waiting messages as the limits allow, and passes each to `on_write`. `unix` is Unix time in seconds.
+    pub(super) fn write(
+        &mut self,
+        now: Instant,
+        unix: u64,
+        out: &mut Outbox,
+        mut on_write: impl FnMut(&Publication),
+    ) {
+        while self.has_room()
             && out.len() < BACKLOG_BYTES
-            && let Some(mut publication) = self.waiting.pop_front()
+            && let Some(mut publication) = self.next_wanted(now, unix)
         {
-            let dup = !matches!(publication.packet_id, 0 | OVERTAKING_ID);
-            if !dup && publication.expires.is_some_and(|expires| expires <= now) {
-                self.outcomes.push_back(Outcome::Done(Publication { shared_change: None, ..publication }));
-                continue;
-            }
-            if !dup && publication.is_value && self.refused_values.contains(&publication.digest()) {
-                let why = "the broker has refused this retained value before".to_owned();
-                self.outcomes.push_back(Outcome::Refused { publication, why });
-                continue;
-            }
-            publication.qos = publication.qos.min(self.broker.qos_max);
-            let is_acknowledged = publication.qos != QoS::AtMostOnce;
-            if is_acknowledged && publication.packet_id == 0 {
-                publication.packet_id = self.free_packet_id();
-            }
-            if !publication.write(self.version, &self.broker, dup && is_acknowledged, now, out) {
+            let is_blocked = self.pace.blocked_until(now).is_some();
+            let Some(header) = (!is_blocked).then(|| self.header(&mut publication, unix, out)).flatten()
+            else {
+                self.waiting.push_front(publication);
+                break;
+            };
+            if !publication.write(self.version, &header, self.broker.packet_bytes_max, out) {
                 let why =
                     format!("it exceeds the limit of {} bytes for a packet", self.broker.packet_bytes_max);
                 self.outcomes.push_back(Outcome::Refused { publication, why });
                 continue;
             }
             on_write(&publication);
-            if is_acknowledged {
-                self.in_flight.push_back(InFlight { publication, dup, is_released: false });
+            self.pace.sent(now);
+            if publication.needs_receipt() || self.probe == Some(publication.number) {
+                self.in_flight.push_back(InFlight {
+                    publication,
+                    header,
+                    sent: now,
+                    releases: 0,
+                    is_pinged: false,
+                });
             } else {
                 self.outcomes.push_back(Outcome::Done(publication));
             }
         }
     }
 
-    /// Returns whether a QoS 2 message must be accepted before another message is sent. An MQTT 3.1.1 broker cannot
-    /// announce how many unreleased messages it holds, and mosquitto acknowledges and discards any further ones.
-    fn awaits_pubrec(&self) -> bool {
-        let is_unreleased = |sent: &InFlight| sent.publication.qos == QoS::ExactlyOnce && !sent.is_released;
-        self.version != Version::V5 && self.in_flight.back().is_some_and(is_unreleased)
+    /// Returns when to call [`write`](Self::write) and [`check`](Self::check) again at the latest.
+    pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
+        let paced = self.pace.blocked_until(now).filter(|_| !self.waiting.is_empty());
+        paced.into_iter().chain(self.wait.map(|(_, wait)| wait.wake_at(now))).min()
+    }
+
+    /// Fails if the broker ignores the oldest message. `is_reading` is `false` while its answers are not being read.
+    pub(super) fn check(&mut self, is_reading: bool, now: Instant) -> Result<(), String> {
+        let is_released = self.in_flight.front().is_some_and(|sent| sent.releases > 0);
+        let awaited = self.oldest().filter(|_| is_reading).map(|oldest| (oldest.number, is_released));
+        if let Some((_, ended)) = self.wait.take_if(|(previous, _)| Some(*previous) != awaited) {
+            self.slowest = now.duration_since(ended.since).max(self.slowest.mul_f64(0.99));
+        }
+        let Some(awaited) = awaited else { return Ok(()) };
+        let timeout = Duration::from_secs(TIMEOUTS_SECS[self.timeouts.min(TIMEOUTS_SECS.len() - 1)]);
+        let timeout = timeout.max(self.slowest.min(Duration::from_secs(60)) * 2);
+        let bytes = self.in_flight.iter().map(|sent| sent.publication.payload.len()).sum();
+        if !self.wait.get_or_insert((awaited, Wait::new(timeout, bytes, now))).1.is_overdue(now) {
+            return Ok(());
+        }
+        self.timeouts += 1;
+        self.slow_down(true, now);
+        let qos = self.in_flight.front().map_or(QoS::ExactlyOnce, |sent| sent.header.form.qos);
+        Err(format!("the broker does not acknowledge a message with QoS {}", qos.number()))
+    }
+
+    pub(super) fn needs_ping(&self, now: Instant) -> bool {
+        self.wait.is_some_and(|(_, wait)| wait.needs_ping(now))
+            || self.in_flight.iter().any(|sent| sent.header.form.qos == QoS::AtMostOnce && !sent.is_pinged)
+    }
+
+    pub(super) fn pinged(&mut self) {
+        self.wait.iter_mut().for_each(|(_, wait)| wait.pinged());
+        self.in_flight.iter_mut().for_each(|sent| sent.is_pinged = true);
+    }
+
+    pub(super) fn ponged(&mut self, now: Instant) {
+        self.wait.iter_mut().for_each(|(_, wait)| wait.ponged(now));
+        let is_read = |sent: &InFlight| sent.is_pinged && sent.header.form.qos == QoS::AtMostOnce;
+        while let Some(index) = self.in_flight.iter().position(is_read) {
+            self.accept(index, now);
+            self.finish(index, now);
+        }
     }
 
     /// Handles a PUBACK or PUBREC. Fails if the message must be sent again on a new connection.
-    pub(super) fn acknowledged(&mut self, packet_id: u16, code: u8, out: &mut Outbox) -> Result<(), String> {
+    pub(super) fn acknowledged(
+        &mut self,
+        packet_id: u16,
+        code: u8,
+        out: &mut Outbox,
+        now: Instant,
+    ) -> Result<(), String> {
         let Some(index) = self.position(packet_id) else { return Ok(()) };
-        let sent = &mut self.in_flight[index];
-        let is_qos_2 = sent.publication.qos == QoS::ExactlyOnce;
-        let is_in_use = is_qos_2 && code == IDENTIFIER_IN_USE;
+        let Header { form, dup, .. } = self.in_flight[index].header;
+        let is_qos_2 = form.qos == QoS::ExactlyOnce;
         // EMQX answers this way if it has the message already, and waits for its PUBREL.
-        let code = if is_in_use && sent.dup { 0 } else { code };
-        if TEMPORARY.contains(&code) {
-            if is_in_use {
-                // Another message holds the identifier. Release it before the retry.
+        if code < 0x80 || (code == IDENTIFIER_IN_USE && is_qos_2 && dup) {
+            self.accept(index, now);
+            if is_qos_2 {
+                self.in_flight[index].releases = self.in_flight[index].releases.max(1);
+                out.answer(self.version, Answer::Pubrel, packet_id, Reason::Success);
+            } else {
+                self.finish(index, now);
+            }
+        } else if let Some(feature) = Feature::rejected_by(code, form) {
+            self.features.disable(feature, now);
+            self.send_again(index);
+        } else if TEMPORARY.contains(&code) || code == IDENTIFIER_IN_USE {
+            if code == IDENTIFIER_IN_USE && is_qos_2 {
                 self.unknown.insert(packet_id);
             }
-            return Err(format!("the broker cannot accept a message now: {}", describe(code)));
-        }
-        if code < 0x80 {
-            self.last_accepted = sent.publication.number;
-            // A message that was overtaken must not replace the newer retained value.
-            let newer = &sent.publication;
-            for older in self.waiting.iter_mut().take_while(|older| older.number < newer.number) {
-                if newer.retain && older.topic == newer.topic {
-                    older.retain = false;
-                    older.shared_change = None;
-                }
-            }
-        }
-        if code < 0x80 && is_qos_2 {
-            sent.is_released = true;
-            out.answer(self.version, Answer::Pubrel, packet_id, Reason::Success);
+            self.retry(index, now)
+                .ok_or_else(|| format!("the broker cannot accept a message now: {}", describe(code)))?;
         } else if let Some(InFlight { publication, .. }) = self.in_flight.remove(index) {
-            self.outcomes.push_back(if code < 0x80 {
-                Outcome::Done(publication)
-            } else {
-                Outcome::Refused { publication, why: describe(code) }
-            });
+            self.remember_refusal(&publication, now);
+            self.outcomes.push_back(Outcome::Refused { publication, why: describe(code) });
         }
         Ok(())
     }
 
     /// Handles a PUBCOMP.
-    pub(super) fn completed(&mut self, packet_id: u16) {
+    pub(super) fn completed(&mut self, packet_id: u16, now: Instant) {
         self.unknown.remove(&packet_id);
-        let index = self.position(packet_id).filter(|index| self.in_flight[*index].is_released);
-        if let Some(sent) = index.and_then(|index| self.in_flight.remove(index)) {
-            self.outcomes.push_back(Outcome::Done(sent.publication));
+        self.is_releasing &= !self.unknown.is_empty();
+        if let Some(index) = self.position(packet_id).filter(|index| self.in_flight[*index].releases > 0) {
+            self.finish(index, now);
         }
+    }
+
+    fn has_room(&self) -> bool {
+        let Some((oldest, newest)) = self.in_flight.front().zip(self.in_flight.back()) else {
+            return !self.is_releasing;
+        };
+        // An MQTT 3.1.1 broker cannot announce how many unreleased messages it holds, and mosquitto acknowledges and
+        // discards any further ones.
+        let awaits_pubrec =
+            self.version != Version::V5 && newest.header.form.qos == QoS::ExactlyOnce && newest.releases == 0;
+        // The broker may have discarded the oldest message, or has rejected an older one.
+        let is_overtaken = oldest.header.form.qos > QoS::AtMostOnce
+            && oldest.releases == 0
+            && oldest.publication.number < self.last_accepted;
+        let is_retrying = newest.releases == 0
+            && self.waiting.front().is_some_and(|next| next.number < newest.publication.number);
+        self.in_flight.len() < usize::from(self.broker.receive_maximum.min(IN_FLIGHT_MAX))
+            && oldest.publication.number > self.isolated_through
+            && !(self.is_releasing || awaits_pubrec || is_overtaken || is_retrying)
+    }
+
+    /// Removes the next waiting message that is still to be sent.
+    fn next_wanted(&mut self, now: Instant, unix: u64) -> Option<Publication> {
+        loop {
+            let publication = self.waiting.pop_front()?;
+            let is_new = publication.sent_as.is_none();
+            let has_expired = publication.expires.is_some_and(|expires| expires <= unix);
+            let is_refused = publication.is_value && self.refused_values.contains_key(&publication.digest());
+            let outcome = if let Some(reason) = publication.excess(self.queue_end, now) {
+                self.forget_identifier(&publication);
+                Outcome::Dropped { publication, reason: Some(reason) }
+            } else if is_new && (has_expired || is_refused) {
+                Outcome::Done(Publication { shared_change: None, ..publication })
+            } else {
+                return Some(publication);
+            };
+            self.outcomes.push_back(outcome);
+        }
+    }
+
+    /// Chooses the flags and the identifier of a message. Returns `None` if it has to wait for an identifier.
+    fn header(&mut self, publication: &mut Publication, now: u64, out: &mut Outbox) -> Option<Header> {
+        let mut form = self.form_of(publication);
+        if self.omitted.0 == publication.number {
+            form = self.omitted.1.iter().copied().fold(form, Form::without);
+        } else if self.probe == Some(publication.number) && publication.sent_as.is_none() {
+            form = form.without(Feature::ExactlyOnce);
+        }
+        if let Some((packet_id, _)) = publication.sent_as.filter(|(_, qos)| *qos == form.qos) {
+            return Some(Header { form, dup: true, packet_id, now });
+        }
+        self.forget_identifier(publication);
+        publication.sent_as = None;
+        if form.qos == QoS::AtMostOnce {
+            return Some(Header { form, dup: false, packet_id: 0, now });
+        }
+        if form.qos == QoS::ExactlyOnce && !self.unknown.is_empty() {
+            self.is_releasing = true;
+            for packet_id in &self.unknown {
+                out.answer(self.version, Answer::Pubrel, *packet_id, Reason::Success);
+            }
+            return None;
+        }
+        let packet_id = self.free_packet_id(form.qos)?;
+        publication.sent_as = Some((packet_id, form.qos));
+        Some(Header { form, dup: false, packet_id, now })
+    }
+
+    /// Records that the broker has taken a message in flight.
+    fn accept(&mut self, index: usize, now: Instant) {
+        let newer = &self.in_flight[index].publication;
+        self.last_accepted = newer.number;
+        self.has_progressed |= !newer.is_value;
+        self.timeouts = 0;
+        self.pace.accepted(now);
+        let is_in_order = index == 0 && self.waiting.front().is_none_or(|next| next.number > newer.number);
+        if newer.retain && !is_in_order {
+            let topic = newer.topic.clone();
+            let number = newer.number;
+            let all = self.in_flight.iter_mut().map(|sent| &mut sent.publication).chain(&mut self.waiting);
+            all.filter(|older| older.number < number && older.topic == topic)
+                .for_each(Publication::supersede);
+        }
+    }
+
+    /// Completes a message that the broker has accepted.
+    fn finish(&mut self, index: usize, now: Instant) {
+        let Some(InFlight { publication, header, .. }) = self.in_flight.remove(index) else { return };
+        let omitted = if self.omitted.0 == publication.number { &self.omitted.1[..] } else { &[] };
+        let feature = omitted.last().copied();
+        let lacks_flag = omitted.contains(&Feature::Retain);
+        self.features.accepted(header.form, feature, now);
+        if lacks_flag && self.features.is_proven(Feature::Retain) {
+            self.remember_refusal(&publication, now);
+        } else if lacks_flag && self.features.apply(publication.form()).retain && publication.retain {
+            // The flag may not have been the cause, and the broker must not be left with an older value.
+            return self.waiting.push_front(Publication { sent_as: None, ..publication });
+        }
+        self.outcomes.push_back(Outcome::Done(publication));
+    }
+
+    /// Sends a rejected message again after a pause. Returns `None` if that has been tried often enough.
+    fn retry(&mut self, index: usize, now: Instant) -> Option<()> {
+        let number = self.in_flight[index].publication.number;
+        if self.waiting.front().is_none_or(|next| next.number > number) {
+            let retries = if self.retries.0 == number { self.retries.1 } else { 0 };
+            if retries >= RETRIES_MAX || number <= self.isolated_through && retries > 0 {
+                return None;
+            }
+            self.retries = (number, retries + 1);
+            self.found_rate = self.pace.slow_down(self.in_flight[index].sent, true, now).or(self.found_rate);
+            self.pace.pause_until(now + Duration::from_secs(1 << retries));
+        }
+        self.send_again(index);
+        Some(())
+    }
+
+    /// Returns a message that the broker has rejected to its place among the waiting ones.
+    fn send_again(&mut self, index: usize) {
+        let Some(InFlight { publication, .. }) = self.in_flight.remove(index) else { return };
+        let place = match self.probe == Some(publication.number) {
+            true => 0,
+            false => self.waiting.partition_point(|other| other.number < publication.number),
+        };
+        self.waiting.insert(place, Publication { sent_as: None, ..publication });
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Publication> {
+        let publication = match self.in_flight.iter().position(|sent| sent.publication.number == number) {
+            Some(index) => self.in_flight.remove(index)?.publication,
+            None => self.waiting.remove(self.waiting.iter().position(|other| other.number == number)?)?,
+        };
+        self.forget_identifier(&publication);
+        Some(publication)
+    }
+
+    /// Records that a message will not be repeated under its identifier, which the broker may still hold.
+    fn forget_identifier(&mut self, publication: &Publication) {
+        if let Some((packet_id, QoS::ExactlyOnce)) = publication.sent_as {
+            self.unknown.insert(packet_id);
+        }
+    }
+
+    fn remember_refusal(&mut self, publication: &Publication, now: Instant) {
+        if publication.retain && self.refused_values.len() < REFUSED_VALUES_MAX {
+            self.refused_values.insert(publication.digest(), now);
+        }
+    }
+
+    fn unreleased(&self) -> impl Iterator<Item = &Publication> {
+        self.in_flight
+            .iter()
+            .filter(|sent| sent.releases == 0)
+            .map(|sent| &sent.publication)
+            .chain(&self.waiting)
     }
 
     fn position(&self, packet_id: u16) -> Option<usize> {
-        self.in_flight.iter().position(|sent| sent.publication.packet_id == packet_id)
+        self.in_flight.iter().position(|sent| sent.header.packet_id == packet_id && packet_id != 0)
     }
 
-    /// Returns an unused identifier. Waiting messages hold none by now, since repeated ones are sent first.
-    fn free_packet_id(&mut self) -> u16 {
-        loop {
-            self.last_packet_id = self.last_packet_id % IN_FLIGHT_MAX + 1;
-            if self.position(self.last_packet_id).is_none() {
-                return self.last_packet_id;
-            }
-        }
-    }
-}
-
-impl Publication {
-    /// Writes the PUBLISH. Returns `false` if it is too large for the broker.
-    pub(super) fn write(
-        &self,
-        version: Version,
-        broker: &Connack,
-        dup: bool,
-        now: u64,
-        out: &mut Outbox,
-    ) -> bool {
-        let mut topic = Vec::new();
-        put_field(&mut topic, self.topic.as_bytes());
-        let remaining = |expires: u64| u32::try_from(expires.saturating_sub(now).max(1)).unwrap_or(u32::MAX);
-        let message = Message {
-            topic: &topic,
-            properties: &self.properties,
-            payload: &self.payload,
-            qos: self.qos,
-            retain: self.retain && broker.can_retain,
-            dup,
-            packet_id: self.packet_id,
-            topic_alias: None,
-            expiry: self.expires.map(remaining),
-            subscription_ids: &[],
-        };
-        out.publish(version, &message, broker.packet_bytes_max)
-    }
-
-    fn digest(&self) -> u64 {
-        hash(&[self.topic.as_bytes(), &[0], &self.payload])
+    /// Returns an unused identifier. Only the lowest ones are used at QoS 2, so that few can be left unreleased.
+    fn free_packet_id(&mut self, qos: QoS) -> Option<u16> {
+        let highest = if qos == QoS::ExactlyOnce { IN_FLIGHT_MAX } else { PACKET_ID_MAX };
+        let repeated: Vec<u16> = self.waiting.iter().filter_map(|other| Some(other.sent_as?.0)).collect();
+        let is_free =
+            |id: &u16| self.position(*id).is_none() && !self.unknown.contains(id) && !repeated.contains(id);
+        self.last_packet_id =
+            (0..highest).map(|step| (self.last_packet_id + step) % highest + 1).find(is_free)?;
+        Some(self.last_packet_id)
     }
 }

@@ -1,67 +1,70 @@
 //! The event loop of a bridge, which moves messages between its queues and its connection.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
-use macula_gateway_core::clock;
+use macula_gateway_core::{clock, statistics};
 use macula_mqtt::QoS;
-use macula_mqtt::codec::client::{BridgedFilter, BrokerPacket, describe};
-use macula_mqtt::codec::{Fault, Frame, Outbox, Publish};
-use macula_mqtt::topics::is_portable;
+use macula_mqtt::codec::client::{BrokerPacket, describe};
+use macula_mqtt::codec::{Fault, Frame, Outbox, Publish, Version};
 use macula_proto::erase::boxed;
 use macula_proto::report;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep_until};
 
 use super::config::Bridge;
 use super::connection::{Connection, violation};
-use super::convert;
-use super::echoes::Echoes;
+use super::filters::Filters;
 use super::mapping::mesh_name;
+use super::outgoing::Outgoing;
+use super::overdue::Wait;
+use super::publication::digest;
 use super::receiver::Receiver;
-use super::sender::{IN_FLIGHT_MAX, Outcome, Publication, Sender, TEMPORARY};
-use super::state::{self, UP};
-use super::suspect::{Suspect, Verdict};
+use super::repeats::{CERTAIN, Repeats};
+use super::sender::TEMPORARY;
+use super::suspect::{Failure, Suspect, Verdict};
+use super::values::Progress;
+use super::{convert, shown, state};
 use crate::checkpoint::{Checkpoint, CheckpointFile};
 use crate::endpoint::{LinkContext, LinkEndpoint};
 use crate::frame::{Hello, LinkMessage};
-
-/// Maximum number of characters of a topic to log.
-const SHOWN_MAX: usize = 80;
+use crate::source::BATCH;
 
 /// Reason Codes of a DISCONNECT that do not blame a message: the server is shutting down, the keep-alive has
 /// expired, the session was taken over, or the connection has reached its time limit.
 const UNRELATED_TO_MESSAGES: [u8; 4] = [0x8B, 0x8D, 0x8E, 0xA0];
+
+/// Time by which a broker's echo may follow its answer to a later ping.
+const ECHO_GRACE: Duration = Duration::from_millis(200);
 
 /// The state of a bridge that outlives its connections.
 pub(super) struct BridgeSession {
     bridge: Arc<Bridge>,
     link: Arc<LinkContext>,
     pub(super) end: LinkEndpoint,
-    sender: Sender,
+    outgoing: Outgoing,
     receiver: Receiver,
-    echoes: Echoes,
+    filters: Filters,
+    /// The bridge's own messages, and further copies of those that match several subscriptions.
+    echoes: Repeats,
+    copies: Repeats,
     /// Random prefix of the ids of incoming messages.
     run: u64,
-    /// Highest number taken from the outbox.
-    last_number: u64,
     checkpoint: Option<CheckpointFile>,
     /// Whether the bridge has been up before with the same broker and mappings.
     was_up: bool,
+    /// Whether it had been when this connection began.
+    is_known: bool,
     is_up: watch::Sender<bool>,
-    /// Filters whose SUBACK is outstanding, by Packet Identifier.
-    subscribing: BTreeMap<u16, String>,
     suspect: Option<Suspect>,
-    /// Whether the last connection showed that only one message is at fault, so that no backoff is needed.
+    /// Whether the last connection made progress or showed that only one message is at fault, so that no backoff is needed.
     pub(super) is_broker_healthy: bool,
-    /// Number of the oldest unacknowledged message when the broker last answered a ping.
-    oldest_at_pong: Option<u64>,
-    /// The warning about a subscription that the broker has refused on this connection.
-    refused_subscription: Option<String>,
-    /// Number of messages that the broker has refused for good.
-    refusals: u64,
+    /// The warnings about this connection's handshake.
+    handshake_warnings: Vec<String>,
+    /// The current warnings, which have been logged.
+    warnings: BTreeSet<String>,
 }
 
 impl BridgeSession {
@@ -69,27 +72,26 @@ impl BridgeSession {
         let link = end.link.clone();
         let settings = format!("{} {:?} {:?}", bridge.url(), bridge.client_id, bridge.mappings);
         let checkpoint = CheckpointFile::with_settings(&link, &settings);
-        let uses_qos_2 =
-            bridge.mappings.0.iter().any(|mapping| mapping.is_out && mapping.qos == QoS::ExactlyOnce);
         let (is_up, changes) = watch::channel(false);
         if let Some(topic) = bridge.state_topic.as_deref().and_then(|topic| mesh_name(topic).ok()) {
             tokio::spawn(boxed(state::publish_changes(link.clone(), topic, changes)));
         }
         Self {
-            sender: Sender::new(bridge.version, uses_qos_2),
+            outgoing: Outgoing::new(&bridge, &link, &end.outbox),
             receiver: Receiver::new(bridge.version),
-            echoes: Echoes::default(),
+            filters: Filters::new(bridge.version, bridge.mappings.subscriptions()),
+            // No Local is part of MQTT 5, whereas the bridge protocol is only a convention.
+            echoes: Repeats::new(i8::from(bridge.version != Version::V5), ECHO_GRACE),
+            copies: Repeats::new(1, Duration::ZERO),
             run: rand::random(),
-            last_number: 0,
             was_up: checkpoint.as_ref().and_then(CheckpointFile::read).is_some(),
+            is_known: false,
             checkpoint,
             is_up,
-            subscribing: BTreeMap::new(),
             suspect: None,
             is_broker_healthy: false,
-            oldest_at_pong: None,
-            refused_subscription: None,
-            refusals: 0,
+            handshake_warnings: Vec::new(),
+            warnings: BTreeSet::new(),
             bridge,
             link,
             end,
@@ -97,50 +99,77 @@ impl BridgeSession {
     }
 
     /// Exchanges messages until the connection or a permission check fails. Returns the reason.
-    pub(super) async fn exchange(&mut self, mut connection: Connection) -> String {
+    pub(super) async fn exchange(&mut self, mut connection: Connection, warning: Option<&str>) -> String {
+        self.handshake_warnings = warning.into_iter().map(String::from).collect();
         let Err(why) = self.serve(&mut connection).await;
         self.is_up.send_replace(false);
-        self.sender.isolate();
         let now = Instant::now();
-        let Some(mut suspect) = self.suspect.take().filter(|it| self.sender.unaccepted(it.number).is_some())
-        else {
-            self.suspect = self.sender.oldest().map(|oldest| Suspect::new(oldest.number, now));
-            return why;
-        };
-        let number = suspect.number;
-        let verdict = suspect.failed(connection.is_closed, now);
-        self.is_broker_healthy = verdict != Verdict::Unknown;
-        if verdict == Verdict::Refused
-            && let Some(refused) = self.sender.abandon(number)
-        {
-            self.discard(&refused, "the broker closes the connection on it, but accepts other messages");
-            return why;
+        let failure = connection.failure;
+        let sender = &mut self.outgoing.sender;
+        self.is_broker_healthy = sender.has_progressed;
+        sender.isolate();
+        if failure == Failure::Closed {
+            sender.slow_down(false, now);
         }
-        self.suspect = Some(suspect);
-        match self.sender.unaccepted(number) {
-            None => why,
-            Some(blocker) => format!(
+        if failure == Failure::Closed && self.filters.closed(now) {
+            self.is_broker_healthy = true;
+        } else {
+            self.blame(failure, now);
+        }
+        // Reconnecting once to a broker that is there is no outage.
+        if failure != Failure::Rejected || self.suspect.as_ref().is_some_and(Suspect::is_blocking) {
+            self.disconnected();
+        }
+        self.update_warnings();
+        let blocker =
+            self.suspect.as_ref().and_then(|suspect| self.outgoing.sender.unaccepted(suspect.number));
+        match blocker {
+            Some(blocker) if self.suspect.as_ref().is_some_and(Suspect::is_blocking) => format!(
                 "{why}; the queue is blocked by a message of {} bytes on `{}`: allow it on the broker, or change \
                  `topics`, `packet_bytes_max` or `outgoing_retain`",
                 blocker.payload.len(),
                 shown(&blocker.topic)
             ),
+            _ => why,
+        }
+    }
+
+    /// Records that the broker cannot be reached.
+    pub(super) fn disconnected(&mut self) {
+        self.outgoing.end(&mut self.end.outbox);
+    }
+
+    /// Holds a failed connection against the oldest unacknowledged message, and drops it if it is proved to be the cause.
+    fn blame(&mut self, failure: Failure, now: Instant) {
+        let sender = &mut self.outgoing.sender;
+        let Some(mut suspect) = self.suspect.take().filter(|it| sender.unaccepted(it.number).is_some())
+        else {
+            self.suspect = sender.oldest().map(|oldest| Suspect::new(oldest.number, failure, sender, now));
+            return;
+        };
+        let verdict = suspect.failed(failure, sender, now);
+        self.is_broker_healthy |= verdict != Verdict::Unknown;
+        if verdict != Verdict::Refused {
+            self.suspect = Some(suspect);
+        } else if let Some(refused) = sender.abandon(suspect.number, now) {
+            let why = match failure {
+                Failure::Closed => "the broker closes the connection on it, but accepts other messages",
+                _ => "the broker never acknowledges it, but accepts other messages",
+            };
+            self.outgoing.discard(&refused, why, &mut self.end.outbox);
         }
     }
 
     async fn serve(&mut self, connection: &mut Connection) -> Result<Infallible, String> {
         let link = self.link.clone();
-        let is_resumed = self.was_up && connection.connack.has_session;
-        self.end.outbox.begin(&Hello::default(), !is_resumed).await;
-        self.begin(connection);
-        // A resumed session should have its subscriptions, but renew them in case it does not. Do so after the
-        // backlog, because the broker responds with retained values that the backlog may replace.
-        let mut renew_at = is_resumed.then(|| self.end.outbox.backlog_end());
-        if !is_resumed {
-            self.subscribe(false, &mut connection.out);
-        }
+        self.end.outbox.begin(&Hello::default(), false).await;
+        let backlog_end = self.end.outbox.backlog_end();
+        self.begin(connection, backlog_end);
         let mut pings = interval_at(Instant::now() + connection.keep_alive, connection.keep_alive);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut samples = interval(statistics::INTERVAL);
+        samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let sends_statistics = self.bridge.mappings.sends_statistics();
         loop {
             link.permit.check()?;
             while self.receiver.has_room()
@@ -148,50 +177,50 @@ impl BridgeSession {
             {
                 self.handle(&frame, connection)?;
             }
-            self.suspect.take_if(|suspect| !self.sender.holds(suspect.number));
-            let paused_until =
-                self.suspect.as_mut().and_then(|suspect| suspect.advance(&mut self.sender, Instant::now()));
-            if paused_until.is_none() {
-                self.write(connection);
-            }
-            // Stay down while a blocked message is retried, so that the state does not change with each attempt.
-            let is_blocked =
-                self.suspect.as_ref().is_some_and(|it| it.is_blocking() && self.sender.holds(it.number));
-            if self.subscribing.is_empty() && !is_blocked && !*self.is_up.borrow() {
-                self.mark_up(connection);
-            }
-            // A refused SUBSCRIBE may close the connection too, so do not send one along with a blocked message.
-            if self.sender.is_idle()
-                && !is_blocked
-                && renew_at.take_if(|end| self.end.outbox.has_reached(*end)).is_some()
-            {
-                self.subscribe(true, &mut connection.out);
-            }
+            let now = Instant::now();
+            let paused_until = self.step(connection, backlog_end, now)?;
+            let sender = &self.outgoing.sender;
+            let wake_at =
+                [paused_until, sender.wake_at(now), self.filters.wake_at(now)].into_iter().flatten().min();
             // A trial chooses its probe among the later messages. The outbox limits how many it hands out.
-            let wants_messages = self.sender.is_idle() || paused_until.is_some();
+            let wants_queued = sender.is_idle() || paused_until.is_some();
+            let wants_unqueued = sender.waiting().len() < 2 * BATCH;
             tokio::select! {
                 turned = link.permit.guard(connection.turn(self.receiver.has_room())) => turned?,
-                messages = self.end.outbox.next(), if wants_messages => self.enqueue(messages?),
-                () = sleep_until(paused_until.unwrap_or_else(Instant::now)), if paused_until.is_some() => {}
+                messages = self.end.outbox.next(), if wants_queued => self.outgoing.enqueue(messages?, &mut self.end.outbox),
+                message = self.outgoing.unqueued.next(&link), if wants_unqueued => {
+                    self.outgoing.push_unqueued(message, &mut self.end.outbox);
+                }
+                _ = samples.tick(), if sends_statistics && wants_unqueued => self.outgoing.push_statistics(&mut self.end.outbox),
+                () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
                 (number, _) = self.end.inbox.next() => self.receiver.stored(number, &mut connection.out),
                 () = link.hub.policy_changed.notified() => {}
                 // Ping even while writing, since the broker does not answer messages with QoS 0.
-                _ = pings.tick() => connection.out.request_pong(),
+                _ = pings.tick() => self.ping(connection),
             }
         }
     }
 
-    fn begin(&mut self, connection: &mut Connection) {
-        self.sender.begin(connection.connack, &mut connection.out);
-        self.receiver.begin(connection.connack.has_session);
+    fn begin(&mut self, connection: &mut Connection, backlog_end: u64) {
+        let now = Instant::now();
+        let broker = connection.connack;
+        self.is_known = self.was_up;
+        self.outgoing.begin();
+        self.outgoing.sender.begin(broker, backlog_end, &mut connection.out, now);
+        self.outgoing.values.begin(self.was_up && broker.has_session, broker.has_session);
+        self.receiver.begin(broker.has_session);
+        self.filters.begin(now);
+        self.echoes.begin(broker.has_session, if connection.is_echoed { CERTAIN } else { i8::MIN }, now);
+        self.copies.begin(broker.has_session, i8::MIN, now);
         if let Some(suspect) = &mut self.suspect {
-            suspect.begin(Instant::now());
+            suspect.begin(&mut self.outgoing.sender, now);
         }
-        self.echoes = Echoes::default();
-        self.subscribing.clear();
-        self.oldest_at_pong = None;
-        self.refused_subscription = None;
-        self.link.status.set_warning(None);
+        if self.bridge.mappings.0.iter().any(|mapping| mapping.is_out && mapping.qos > broker.qos_max) {
+            let qos = broker.qos_max.number();
+            self.handshake_warnings
+                .push(format!("the broker allows only QoS {qos}, so messages are sent with that"));
+        }
+        self.update_warnings();
         if connection.is_echoed && self.bridge.tries_bridge_protocol {
             tracing::info!(
                 link = self.link.status.name(),
@@ -200,90 +229,195 @@ impl BridgeSession {
         }
     }
 
-    fn subscribe(&mut self, _: bool, out: &mut Outbox) {
-        for ((filter, qos), packet_id) in self.bridge.mappings.subscriptions().zip(IN_FLIGHT_MAX + 1..) {
-            // Brokers do not queue messages for a subscription with QoS 0, so it needs the current values.
-            let wanted = BridgedFilter { filter, qos };
-            out.request_subscription(self.bridge.version, packet_id, wanted);
-            self.subscribing.insert(packet_id, filter.to_owned());
+    /// Writes all that is due. If a trial keeps messages from being written, returns until when.
+    fn step(
+        &mut self,
+        connection: &mut Connection,
+        backlog_end: u64,
+        now: Instant,
+    ) -> Result<Option<Instant>, String> {
+        self.suspect.take_if(|suspect| !self.outgoing.sender.holds(suspect.number));
+        // Stay down while a blocked message is retried, so that the state does not change with each attempt.
+        let is_blocked = self.suspect.as_ref().is_some_and(Suspect::is_blocking);
+        // Each phase may be complete at once.
+        for _ in 0..3 {
+            // A refused SUBSCRIBE may close the connection too, so do not send one along with a blocked message.
+            let has_sent_backlog =
+                !is_blocked && self.outgoing.sender.is_idle() && self.end.outbox.has_reached(backlog_end);
+            if self.outgoing.values.may_subscribe() {
+                self.filters.request();
+            }
+            let has_received = !self.filters.is_pending() && self.end.inbox.len() == 0;
+            self.outgoing.values.advance(Progress { has_sent_backlog, has_received });
+        }
+        self.filters.write(connection.connack.has_session, &mut connection.out, now);
+        self.outgoing.request_values(&mut self.end.outbox);
+        if !self.filters.is_pending() && !is_blocked && !*self.is_up.borrow() {
+            self.mark_up();
+        }
+        let paused_until =
+            self.suspect.as_mut().and_then(|suspect| suspect.advance(&mut self.outgoing.sender, now));
+        if paused_until.is_none() && !self.filters.blocks_messages() {
+            self.write(connection, now);
+        }
+        let is_reading = self.receiver.has_room();
+        if !is_reading {
+            self.filters.each_wait(|wait| *wait = wait.restarted(now));
+        }
+        self.outgoing
+            .sender
+            .check(is_reading, now)
+            .inspect_err(|_| connection.failure = Failure::Rejected)?;
+        let needs_ping = self.outgoing.sender.needs_ping(now)
+            || self.filters.needs_ping(now)
+            || self.outgoing.values.needs_ping()
+            || self.echoes.needs_ping()
+            || self.copies.needs_ping();
+        if needs_ping && !connection.is_pinging {
+            self.ping(connection);
+        }
+        self.update_warnings();
+        Ok(paused_until)
+    }
+
+    /// Sends a ping, whose answer shows that the broker has read all earlier packets.
+    fn ping(&mut self, connection: &mut Connection) {
+        connection.out.request_pong();
+        if !std::mem::replace(&mut connection.is_pinging, true) {
+            self.outgoing.sender.pinged();
+            self.outgoing.values.pinged();
+            self.filters.each_wait(Wait::pinged);
+            self.echoes.pinged();
+            self.copies.pinged();
         }
     }
 
-    fn mark_up(&mut self, connection: &mut Connection) {
+    fn ponged(&mut self, now: Instant) {
+        self.outgoing.sender.ponged(now);
+        self.outgoing.values.ponged();
+        self.filters.each_wait(|wait| wait.ponged(now));
+        self.echoes.ponged(now);
+        self.copies.ponged(now);
+    }
+
+    fn mark_up(&mut self) {
         if !std::mem::replace(&mut self.was_up, true)
             && let Some(file) = &self.checkpoint
         {
             // The broker's session has the position, so the file only records the settings.
             file.write(Checkpoint { run: 0, number: 0 });
         }
-        if let Some(topic) = &self.bridge.state_topic_there {
-            let payload = Bytes::from_static(UP.as_bytes());
-            let state = Publication { topic: topic.clone(), payload, retain: true, ..Publication::default() };
-            state.write(self.bridge.version, &connection.connack, false, 0, &mut connection.out);
-        }
+        self.outgoing.push_state(&mut self.end.outbox);
         self.is_up.send_replace(true);
         self.link.status.up();
         report!(self.link.hub.events, Info, "link_up", "a bridge is up", link = self.link.status.name());
     }
 
+    /// Shows the ways in which the bridge has adapted to the broker, and logs the new ones.
+    fn update_warnings(&mut self) {
+        let sender = &mut self.outgoing.sender;
+        let features = sender.features.disabled().map(|feature| feature.warning().to_owned());
+        let warnings: BTreeSet<String> =
+            self.handshake_warnings.iter().cloned().chain(features).chain(self.filters.warnings()).collect();
+        let rate = sender
+            .found_rate
+            .take()
+            .map(|rate| format!("the broker limits the rate, so {rate:.1} messages are sent a second"));
+        let LinkContext { hub, status, .. } = &*self.link;
+        for reason in warnings.difference(&self.warnings).chain(&rate) {
+            report!(
+                hub.events,
+                Warn,
+                "link_adapted",
+                "a bridge works around its broker",
+                link = status.name(),
+                reason = reason.as_str()
+            );
+        }
+        if warnings != self.warnings {
+            status.set_warning(warnings.iter().cloned().reduce(|all, next| format!("{all}; {next}")));
+            self.warnings = warnings;
+        }
+    }
+
     fn handle(&mut self, frame: &Frame, connection: &mut Connection) -> Result<(), String> {
+        let now = Instant::now();
         let out = &mut connection.out;
+        let sender = &mut self.outgoing.sender;
         match BrokerPacket::read(frame, self.bridge.version).map_err(violation)? {
-            BrokerPacket::Publish(publish) => self.receive(&publish, out),
+            BrokerPacket::Publish(publish) => self.receive(&publish, out, now),
             BrokerPacket::Puback { packet_id, code } | BrokerPacket::Pubrec { packet_id, code } => {
-                self.sender.acknowledged(packet_id, code, out)?;
+                sender
+                    .acknowledged(packet_id, code, out, now)
+                    .inspect_err(|_| connection.failure = Failure::Rejected)?;
             }
             BrokerPacket::Pubrel { packet_id } => self.receiver.released(packet_id, out),
-            BrokerPacket::Pubcomp { packet_id } => self.sender.completed(packet_id),
-            BrokerPacket::Suback { packet_id, code } => self.subscribed(packet_id, code),
+            BrokerPacket::Pubcomp { packet_id } => sender.completed(packet_id, now),
+            BrokerPacket::Suback { packet_id, code } => self.filters.answered(packet_id, code, now),
             BrokerPacket::Unsuback => {}
-            BrokerPacket::Pong => self.check_progress(),
+            BrokerPacket::Pong if std::mem::take(&mut connection.is_pinging) => self.ponged(now),
+            BrokerPacket::Pong => {}
             BrokerPacket::Disconnect { code } => {
-                connection.is_closed = !TEMPORARY.contains(&code) && !UNRELATED_TO_MESSAGES.contains(&code);
+                if TEMPORARY.contains(&code) {
+                    sender.slow_down(true, now);
+                    connection.failure = Failure::Rejected;
+                } else if !sender.adapt_to(code, now) && !UNRELATED_TO_MESSAGES.contains(&code) {
+                    connection.failure = Failure::Closed;
+                }
                 return Err(format!("disconnected: {}", describe(code)));
             }
             BrokerPacket::Connack(_) => return Err(violation(Fault::protocol("second CONNACK"))),
         }
-        self.settle(out);
+        self.settle(&mut connection.out);
         Ok(())
     }
 
-    fn subscribed(&mut self, packet_id: u16, code: u8) {
-        if let Some(filter) = self.subscribing.remove(&packet_id).filter(|_| code >= 0x80) {
-            let warning =
-                format!("the broker refused the subscription to `{}`: {}", shown(&filter), describe(code));
-            tracing::warn!(link = self.link.status.name(), "{warning}");
-            self.refused_subscription = Some(warning.clone());
-            self.link.status.set_warning(Some(warning));
-        }
-    }
-
-    /// Warns if the broker answers pings but ignores a message, as brokers without QoS 2 may do in MQTT 3.1.1.
-    fn check_progress(&mut self) {
-        let oldest = self.sender.oldest();
-        let previous = std::mem::replace(&mut self.oldest_at_pong, oldest.map(|oldest| oldest.number));
-        let warning = oldest.filter(|oldest| Some(oldest.number) == previous).map(|ignored| {
-            format!(
-                "the broker does not acknowledge a message with QoS {} on `{}`",
-                ignored.qos.number(),
-                shown(&ignored.topic)
-            )
-        });
-        self.link.status.set_warning(warning.or_else(|| self.refused_subscription.clone()));
-    }
-
-    fn receive(&mut self, publish: &Publish<'_>, out: &mut Outbox) {
+    fn receive(&mut self, publish: &Publish<'_>, out: &mut Outbox, now: Instant) {
         let Some(number) = self.receiver.receive(publish, out) else { return };
-        if !publish.retain && self.echoes.take(publish.topic, &publish.payload, Instant::now()) {
+        let digest = digest(publish.topic, &publish.payload);
+        // The values that answer a subscription come once for each, and include the bridge's own.
+        let may_be_value =
+            publish.retain && (self.outgoing.values.is_receiving() || self.filters.is_pending());
+        if self.copies.take(digest, publish.qos, !may_be_value, now) {
+            return self.receiver.stored(number, out);
+        }
+        let has_reliable_copy = self.expect_copies(publish, digest, now);
+        if self.echoes.take(digest, publish.qos, !may_be_value, now) {
             return self.receiver.stored(number, out);
         }
         match convert::incoming(&self.bridge.mappings, publish, clock::unix().as_secs()) {
-            Ok(message) => self.import(message, number, out),
+            Ok(mut message) => {
+                message.is_awaited |= has_reliable_copy;
+                if let Some(mapping) = self.bridge.mappings.shared(publish.topic).filter(|_| publish.retain) {
+                    let is_unsent =
+                        self.outgoing.unqueued.change(&message.topic).is_some_and(|change| !change.is_sent);
+                    let is_tracked =
+                        self.is_known && self.end.outbox.is_durable() && self.bridge.queues(mapping, false);
+                    message.is_value =
+                        self.outgoing.values.received(publish.topic, &publish.payload, is_unsent, is_tracked);
+                }
+                self.import(message, number, out);
+            }
             Err(why) => {
                 self.link.status.refused_because(&format!("{why}, topic `{}`", shown(publish.topic)));
                 self.receiver.stored(number, out);
             }
         }
+    }
+
+    /// Expects a copy for each further subscription that matches a message. Returns whether one of those that will be
+    /// discarded may have a higher QoS than 0.
+    fn expect_copies(&mut self, publish: &Publish<'_>, digest: u64, now: Instant) -> bool {
+        let mut others = self.filters.matching(publish.topic);
+        others.sort_unstable();
+        let Some(own) = others.iter().position(|qos| *qos >= publish.qos) else { return false };
+        others.remove(own);
+        for &qos in &others {
+            // A broker queues no copy with QoS 0 during an outage.
+            let is_evidence = !publish.retain && (qos > QoS::AtMostOnce || publish.qos == QoS::AtMostOnce);
+            self.copies.expect(digest, qos, is_evidence, now);
+        }
+        self.copies.is_discarding() && others.last().is_some_and(|qos| *qos > QoS::AtMostOnce)
     }
 
     fn import(&mut self, message: LinkMessage, number: u64, out: &mut Outbox) {
@@ -292,69 +426,20 @@ impl BridgeSession {
         }
     }
 
-    fn enqueue(&mut self, messages: Vec<LinkMessage>) {
-        for message in messages {
-            let number = message.number;
-            // The outbox repeats unconfirmed messages on each connection, but the sender still has them.
-            if number <= self.last_number {
-                continue;
-            }
-            self.last_number = number;
-            match convert::outgoing(&self.bridge.mappings, message) {
-                Some(publication) if is_portable(&publication.topic) => self.sender.push(publication),
-                Some(publication) => self.discard(&publication, "its topic contains a control character"),
-                None => self.end.outbox.confirm(number, true),
-            }
-        }
-    }
-
-    fn write(&mut self, connection: &mut Connection) {
-        let is_echoed = connection.is_echoed;
-        self.sender.write(clock::unix().as_secs(), &mut connection.out, |publication| {
-            if is_echoed && self.bridge.mappings.incoming(&publication.topic).is_some() {
-                self.echoes.record(&publication.topic, &publication.payload, Instant::now());
+    fn write(&mut self, connection: &mut Connection, now: Instant) {
+        self.outgoing.sender.write(now, clock::unix().as_secs(), &mut connection.out, |publication| {
+            if !self.filters.matching(&publication.topic).is_empty() {
+                self.echoes.expect(publication.digest(), QoS::ExactlyOnce, true, now);
             }
         });
         self.settle(&mut connection.out);
     }
 
-    /// Removes the messages that have an outcome from the outbox.
     fn settle(&mut self, out: &mut Outbox) {
-        while let Some(outcome) = self.sender.next_outcome() {
-            match outcome {
-                Outcome::Done(publication) => {
-                    self.end.outbox.confirm(publication.number, true);
-                    // The inbox applies the change again if an older value from the broker has overwritten it.
-                    if let Some(change) = publication.shared_change {
-                        let number = self.receiver.reserve(change.payload.len());
-                        self.import(LinkMessage { is_echo: true, is_value: false, ..change }, number, out);
-                    }
-                }
-                Outcome::Refused { publication, why } => self.discard(&publication, &why),
-            }
+        // The inbox applies a change again if an older value from the broker has overwritten it.
+        for change in self.outgoing.settle(&mut self.end.outbox) {
+            let number = self.receiver.reserve(change.payload.len());
+            self.import(LinkMessage { is_echo: true, is_value: false, ..change }, number, out);
         }
     }
-
-    /// Drops a message that the broker cannot accept. Reports that less often as the count grows.
-    fn discard(&mut self, publication: &Publication, why: &str) {
-        self.end.outbox.discard(publication.number);
-        self.refusals += 1;
-        if self.refusals.is_power_of_two() {
-            report!(
-                self.link.hub.events,
-                Warn,
-                "link_dropped",
-                "dropped a message that a bridge's broker cannot accept",
-                link = self.link.status.name(),
-                topic = shown(&publication.topic),
-                reason = why,
-                messages = self.refusals
-            );
-        }
-    }
-}
-
-/// Shortens and escapes a topic for a log line.
-fn shown(topic: &str) -> String {
-    topic.chars().take(SHOWN_MAX).collect::<String>().escape_debug().to_string()
 }

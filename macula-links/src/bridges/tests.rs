@@ -9,10 +9,11 @@ use macula_mqtt::codec::client::{BrokerPacket, Connack};
 use macula_mqtt::codec::{Framer, Outbox, Version};
 use tokio::time::Instant;
 
-use super::echoes::Echoes;
+use super::mapping::Mappings;
+use super::publication::Publication;
 use super::receiver::Receiver;
-use super::sender::{IN_FLIGHT_MAX, Outcome, Publication, Sender};
-use super::suspect::{Suspect, Verdict};
+use super::sender::{IN_FLIGHT_MAX, Outcome, Sender};
+use super::suspect::{Failure, Suspect, Verdict};
 use crate::file::{self, LinksFile};
 
 fn parse(text: &str) -> Result<LinksFile, String> {
@@ -72,6 +73,11 @@ fn errors_name_the_line_and_never_a_password() {
             format!("{valid}password = 'meadow4711'"),
             "links.toml:4: unknown key `password`: a bridge may have",
         ),
+        (with_topics("{ filter = 'a', queue_expiry = 'soon' }"), "links.toml:3: `queue_expiry` is"),
+        (
+            with_topics("{ filter = 'a', direction = 'in', queue = false }"),
+            "links.toml:3: `topics`: the broker queues",
+        ),
         (format!("{valid}failover = true"), "links.toml:1: [bridge.a]: `failover` needs a `client_id`"),
         (format!("{valid}alpn = 'mqtt'"), "links.toml:1: [bridge.a]: `alpn` has no effect without TLS"),
         ("[bridge.a]\nurl = 'mqtt://ann:meadow4711@broker'".into(), "links.toml:2: `url`: expected"),
@@ -81,6 +87,10 @@ fn errors_name_the_line_and_never_a_password() {
     }
 }
 
+fn outgoing(mappings: &Mappings, local: &str) -> Option<(String, QoS)> {
+    mappings.outgoing(local).map(|(topic, mapping)| (topic, mapping.qos))
+}
+
 #[test]
 fn mappings_replace_prefixes_and_respect_directions() {
     let topics = "{ filter = '+/state', direction = 'both', qos = 1, prefix = 'home/', prefix_there = 'house 1/' }, \
@@ -88,9 +98,12 @@ fn mappings_replace_prefixes_and_respect_directions() {
                   { filter = '#', direction = 'in', prefix_there = 'all/' }";
     let file = parse(&with_topics(topics)).unwrap();
     let mappings = &file.bridges[0].mappings;
-    assert_eq!(mappings.outgoing("home/Küche/state"), Some(("house 1/Küche/state".into(), QoS::AtLeastOnce)));
-    assert_eq!(mappings.outgoing("alarm"), Some(("siren".into(), QoS::AtMostOnce)));
-    assert_eq!(mappings.outgoing("home/hall/state/more"), None);
+    assert_eq!(
+        outgoing(mappings, "home/Küche/state"),
+        Some(("house 1/Küche/state".into(), QoS::AtLeastOnce))
+    );
+    assert_eq!(outgoing(mappings, "alarm"), Some(("siren".into(), QoS::AtMostOnce)));
+    assert_eq!(outgoing(mappings, "home/hall/state/more"), None);
     assert_eq!(mappings.incoming("house 1/hall/state").as_deref(), Some("home/hall/state"));
     assert_eq!(mappings.incoming("all/a/b").as_deref(), Some("a/b"));
     for remote in ["siren", "all", "all/", "all/$SYS/broker/uptime"] {
@@ -107,10 +120,17 @@ fn the_parent_of_a_prefix_maps_to_the_parent_of_the_other() {
     let mappings = &file.bridges[0].mappings;
     assert_eq!(mappings.incoming("owntracks/jane/5s").as_deref(), Some("phones/jane"));
     assert_eq!(mappings.incoming("owntracks/jane/5s/").as_deref(), Some("phones/jane/"));
-    assert_eq!(mappings.outgoing("phones/jane"), Some(("owntracks/jane/5s".into(), QoS::AtMostOnce)));
+    assert_eq!(outgoing(mappings, "phones/jane"), Some(("owntracks/jane/5s".into(), QoS::AtMostOnce)));
     for local in ["phones", "phones/janet", "a", "c"] {
-        assert_eq!(mappings.outgoing(local), None, "{local}");
+        assert_eq!(outgoing(mappings, local), None, "{local}");
     }
+}
+
+/// Returns a sender on a connection without an earlier session.
+fn sender(version: Version) -> Sender {
+    let mut sender = Sender::new(version, None);
+    sender.begin(Connack::default(), 0, &mut Outbox::default(), Instant::now());
+    sender
 }
 
 fn push(sender: &mut Sender, number: u64, qos: QoS) {
@@ -118,7 +138,7 @@ fn push(sender: &mut Sender, number: u64, qos: QoS) {
 }
 
 fn written(sender: &mut Sender, out: &mut Outbox) -> Vec<u8> {
-    sender.write(0, out, |_| {});
+    sender.write(Instant::now(), 0, out, |_| {});
     out.take().to_vec()
 }
 
@@ -128,54 +148,57 @@ fn resumed() -> Connack {
 
 #[test]
 fn unacknowledged_packets_are_repeated_with_their_identifiers() {
-    let mut sender = Sender::new(Version::V311, true);
+    let mut sender = sender(Version::V311);
     let mut out = Outbox::default();
-    sender.begin(Connack::default(), &mut out);
+    sender.begin(Connack::default(), 0, &mut out, Instant::now());
     push(&mut sender, 1, QoS::AtLeastOnce);
     push(&mut sender, 2, QoS::ExactlyOnce);
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x01\x34\x05\0\x01t\0\x02");
-    sender.acknowledged(2, 0, &mut Outbox::default()).unwrap();
+    sender.acknowledged(2, 0, &mut Outbox::default(), Instant::now()).unwrap();
     assert!(sender.next_outcome().is_none(), "PUBREC does not complete a message");
 
-    sender.begin(resumed(), &mut out);
+    sender.begin(resumed(), 0, &mut out, Instant::now());
     assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x02\x3a\x05\0\x01t\0\x01");
-    sender.begin(Connack::default(), &mut out);
+    sender.begin(Connack::default(), 0, &mut out, Instant::now());
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x03\x34\x05\0\x01t\0\x04");
 }
 
 #[test]
 fn mqtt_3_broker_never_holds_two_unreleased_messages() {
-    let mut sender = Sender::new(Version::V311, true);
+    let mut sender = sender(Version::V311);
     let mut out = Outbox::default();
-    sender.begin(Connack::default(), &mut out);
+    sender.begin(Connack::default(), 0, &mut out, Instant::now());
     push(&mut sender, 1, QoS::ExactlyOnce);
     push(&mut sender, 2, QoS::ExactlyOnce);
     assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x01");
-    sender.acknowledged(1, 0, &mut out).unwrap();
+    sender.acknowledged(1, 0, &mut out, Instant::now()).unwrap();
     assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01\x34\x05\0\x01t\0\x02");
 }
 
 #[test]
 fn identifiers_of_an_earlier_process_are_released_before_they_are_reused() {
-    let mut sender = Sender::new(Version::V311, true);
+    let mut sender = Sender::new(Version::V311, None);
     let mut out = Outbox::default();
     push(&mut sender, 1, QoS::ExactlyOnce);
-    sender.begin(resumed(), &mut out);
+    sender.begin(resumed(), 0, &mut out, Instant::now());
     let releases: Vec<u8> = (1..=IN_FLIGHT_MAX).flat_map(|id| [0x62, 2, 0, id as u8]).collect();
     assert_eq!(written(&mut sender, &mut out), releases);
-    (1..=IN_FLIGHT_MAX).for_each(|id| sender.completed(id));
+    (1..=IN_FLIGHT_MAX).for_each(|id| sender.completed(id, Instant::now()));
     assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x01");
 }
 
 #[test]
 fn only_a_permanent_refusal_drops_a_message() {
-    let mut sender = Sender::new(Version::V5, false);
+    let mut sender = sender(Version::V5);
     let mut out = Outbox::default();
     push(&mut sender, 7, QoS::AtLeastOnce);
     written(&mut sender, &mut out);
-    assert!(sender.acknowledged(1, 0x97, &mut out).is_err());
+    let now = Instant::now();
+    sender.acknowledged(1, 0x97, &mut out, now).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"");
+    sender.write(now + Duration::from_secs(1), 0, &mut out, |_| {});
     assert_eq!(sender.oldest().map(|oldest| oldest.number), Some(7));
-    sender.acknowledged(1, 0x87, &mut out).unwrap();
+    sender.acknowledged(2, 0x87, &mut out, now).unwrap();
     assert!(
         matches!(sender.next_outcome(), Some(Outcome::Refused { why, .. }) if why.contains("not authorized"))
     );
@@ -183,30 +206,32 @@ fn only_a_permanent_refusal_drops_a_message() {
 
 #[test]
 fn identifier_in_use_confirms_only_a_repeated_message() {
-    let mut sender = Sender::new(Version::V5, true);
+    let mut sender = sender(Version::V5);
     let mut out = Outbox::default();
-    sender.begin(Connack::default(), &mut out);
     push(&mut sender, 1, QoS::ExactlyOnce);
     written(&mut sender, &mut out);
-    assert!(sender.acknowledged(1, 0x91, &mut out).is_err());
-
-    sender.begin(resumed(), &mut out);
+    sender.acknowledged(1, 0x91, &mut out, Instant::now()).unwrap();
+    let later = Instant::now() + Duration::from_secs(1);
+    let written = |sender: &mut Sender, out: &mut Outbox| {
+        sender.write(later, 0, out, |_| {});
+        out.take().to_vec()
+    };
     assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01");
-    sender.completed(1);
+    sender.completed(1, later);
     assert!(sender.next_outcome().is_none(), "the PUBCOMP belongs to another message");
-    assert_eq!(written(&mut sender, &mut out), b"\x3c\x06\0\x01t\0\x01\0");
+    assert_eq!(written(&mut sender, &mut out), b"\x34\x06\0\x01t\0\x02\0");
 
-    sender.begin(resumed(), &mut out);
+    sender.begin(resumed(), 0, &mut out, later);
     written(&mut sender, &mut out);
-    sender.acknowledged(1, 0x91, &mut out).unwrap();
-    assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01");
-    sender.completed(1);
+    sender.acknowledged(2, 0x91, &mut out, later).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x02");
+    sender.completed(2, later);
     assert!(matches!(sender.next_outcome(), Some(Outcome::Done(_))));
 }
 
 #[test]
 fn interrupted_messages_are_repeated_one_at_a_time() {
-    let mut sender = Sender::new(Version::V311, false);
+    let mut sender = sender(Version::V311);
     let mut out = Outbox::default();
     push(&mut sender, 1, QoS::AtLeastOnce);
     push(&mut sender, 2, QoS::AtLeastOnce);
@@ -215,39 +240,40 @@ fn interrupted_messages_are_repeated_one_at_a_time() {
     push(&mut sender, 4, QoS::AtLeastOnce);
     for _ in 0..2 {
         sender.isolate();
-        sender.begin(resumed(), &mut out);
+        sender.begin(resumed(), 0, &mut out, Instant::now());
         assert_eq!(written(&mut sender, &mut out), b"\x3a\x05\0\x01t\0\x01");
     }
-    sender.acknowledged(1, 0, &mut out).unwrap();
+    sender.acknowledged(1, 0, &mut out, Instant::now()).unwrap();
     assert_eq!(written(&mut sender, &mut out), b"\x3a\x05\0\x01t\0\x02");
-    sender.acknowledged(2, 0, &mut out).unwrap();
+    sender.acknowledged(2, 0, &mut out, Instant::now()).unwrap();
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x03\x32\x05\0\x01t\0\x04");
 }
 
 #[test]
 fn overtaking_message_returns_to_its_place_and_qos() {
-    let mut sender = Sender::new(Version::V311, false);
+    let mut sender = sender(Version::V311);
     let mut out = Outbox::default();
     push(&mut sender, 1, QoS::AtLeastOnce);
     push(&mut sender, 2, QoS::ExactlyOnce);
     sender.send_first(2);
-    assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\xff\xff");
-    sender.begin(resumed(), &mut out);
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x01");
-    sender.acknowledged(1, 0, &mut out).unwrap();
-    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x02");
+    sender.begin(resumed(), 0, &mut out, Instant::now());
+    assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x02");
+    sender.acknowledged(2, 0, &mut out, Instant::now()).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x03");
 }
 
 #[test]
 fn overtaken_value_is_not_retained() {
-    let mut sender = Sender::new(Version::V311, false);
+    let mut sender = sender(Version::V311);
     let mut out = Outbox::default();
     for number in [1, 2] {
         sender.push(Publication { number, topic: "t".into(), retain: true, ..Publication::default() });
     }
     sender.send_first(2);
-    assert_eq!(written(&mut sender, &mut out), b"\x33\x05\0\x01t\xff\xff");
-    sender.acknowledged(u16::MAX, 0, &mut out).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x31\x03\0\x01t");
+    sender.pinged();
+    sender.ponged(Instant::now());
     assert_eq!(written(&mut sender, &mut out), b"\x30\x03\0\x01t");
 }
 
@@ -261,18 +287,16 @@ fn refused_value_is_sent_again_only_if_it_is_published_again() {
         is_value,
         ..Publication::default()
     };
-    let mut sender = Sender::new(Version::V311, false);
+    let mut sender = sender(Version::V311);
     let mut out = Outbox::default();
     sender.push(value(1, true));
     written(&mut sender, &mut out);
-    sender.abandon(1).unwrap();
-    sender.begin(Connack::default(), &mut out);
+    sender.abandon(1, Instant::now()).unwrap();
+    sender.begin(Connack::default(), 0, &mut out, Instant::now());
     sender.push(value(2, true));
     sender.push(value(3, false));
     assert_eq!(written(&mut sender, &mut out), b"\x33\x05\0\x01t\0\x02");
-    assert!(
-        matches!(sender.next_outcome(), Some(Outcome::Refused { publication, .. }) if publication.number == 2)
-    );
+    assert!(matches!(sender.next_outcome(), Some(Outcome::Done(publication)) if publication.number == 2));
 }
 
 /// A broker that never acknowledges the topic `bad`, and the network that leads to it.
@@ -282,31 +306,31 @@ struct Peer {
     delay: Duration,
     /// Time after which every connection ends.
     lifetime: Duration,
-    is_closed: bool,
+    failure: Failure,
     accepts: fn(&str) -> bool,
 }
 
 const REFUSING: Peer = Peer {
     delay: Duration::from_millis(50),
     lifetime: Duration::from_secs(3_600),
-    is_closed: true,
+    failure: Failure::Closed,
     accepts: |topic| topic == "good",
 };
 
 impl Peer {
     /// Returns whether a message on `bad` that precedes `later` counts as refused within 50 connections.
     fn refuses(self, later: &[&str]) -> bool {
-        let mut sender = Sender::new(Version::V311, false);
+        let mut sender = sender(Version::V311);
         for (topic, number) in ["bad"].iter().chain(later).zip(1..) {
             let topic = (*topic).to_owned();
             sender.push(Publication { number, topic, qos: QoS::AtLeastOnce, ..Publication::default() });
         }
-        sender.write(0, &mut Outbox::default(), |_| {});
+        sender.write(Instant::now(), 0, &mut Outbox::default(), |_| {});
         let mut now = Instant::now();
-        let mut suspect = Suspect::new(1, now);
+        let mut suspect = Suspect::new(1, Failure::Closed, &sender, now);
         (0..50).any(|_| {
             now = self.connect(&mut sender, &mut suspect, now);
-            suspect.failed(self.is_closed, now) == Verdict::Refused
+            suspect.failed(self.failure, &sender, now) == Verdict::Refused
         })
     }
 
@@ -315,20 +339,20 @@ impl Peer {
         let mut out = Outbox::default();
         let end = now + self.lifetime;
         sender.isolate();
-        sender.begin(resumed(), &mut out);
-        suspect.begin(now);
+        sender.begin(resumed(), 0, &mut out, Instant::now());
+        suspect.begin(sender, now);
         while now < end {
             if let Some(paused_until) = suspect.advance(sender, now) {
                 now = paused_until;
                 continue;
             }
-            sender.write(0, &mut out, |_| {});
+            sender.write(Instant::now(), 0, &mut out, |_| {});
             let sent = sender.oldest().unwrap();
             if !(self.accepts)(&sent.topic) {
                 return end.min(now + self.delay);
             }
-            let packet_id = sent.packet_id;
-            sender.acknowledged(packet_id, 0, &mut out).unwrap();
+            let packet_id = sent.sent_as.unwrap().0;
+            sender.acknowledged(packet_id, 0, &mut out, Instant::now()).unwrap();
         }
         end
     }
@@ -344,7 +368,7 @@ fn message_is_refused_if_only_it_closes_connections() {
 
 #[test]
 fn probes_keep_the_order_within_a_topic() {
-    let mut sender = Sender::new(Version::V311, false);
+    let mut sender = sender(Version::V311);
     for (number, topic, payload) in [(1, "bad", ""), (2, "good", "OFF"), (3, "good", "ON")] {
         let qos = QoS::AtLeastOnce;
         sender.push(Publication {
@@ -355,12 +379,12 @@ fn probes_keep_the_order_within_a_topic() {
             ..Publication::default()
         });
     }
-    sender.write(0, &mut Outbox::default(), |_| {});
+    sender.write(Instant::now(), 0, &mut Outbox::default(), |_| {});
     let mut now = Instant::now();
-    let mut suspect = Suspect::new(1, now);
+    let mut suspect = Suspect::new(1, Failure::Closed, &sender, now);
     for _ in 0..3 {
         now = REFUSING.connect(&mut sender, &mut suspect, now);
-        suspect.failed(true, now);
+        suspect.failed(Failure::Closed, &sender, now);
     }
     assert_eq!(sender.last_accepted(), 2);
 }
@@ -370,7 +394,7 @@ fn outages_and_overload_are_not_refusals() {
     let later = ["good"; 100];
     assert!(!REFUSING.refuses(&[]), "nothing is held back");
     assert!(!Peer { accepts: |_| false, ..REFUSING }.refuses(&later), "an overloaded broker");
-    assert!(!Peer { is_closed: false, ..REFUSING }.refuses(&later), "timeouts");
+    assert!(!Peer { failure: Failure::Lost, ..REFUSING }.refuses(&later), "timeouts");
     for millis in [100, 1_100, 10_000, 310_000] {
         let lifetime = Duration::from_millis(millis);
         let peer = Peer { lifetime, delay: Duration::from_secs(600), ..REFUSING };
@@ -400,16 +424,4 @@ fn messages_are_acknowledged_in_order_once_they_are_stored() {
     receiver.begin(true);
     assert_eq!(receive(&mut receiver, b"\x3c\x05\0\x01t\0\x09", &mut out), None, "a repeated QoS 2 message");
     assert_eq!(out.take().to_vec(), b"\x50\x02\0\x09");
-}
-
-#[test]
-fn each_sent_message_hides_one_echo_for_a_limited_time() {
-    let mut echoes = Echoes::default();
-    let now = Instant::now();
-    echoes.record("t", b"on", now);
-    assert!(!echoes.take("t", b"off", now));
-    assert!(echoes.take("t", b"on", now));
-    assert!(!echoes.take("t", b"on", now));
-    echoes.record("t", b"on", now);
-    assert!(!echoes.take("t", b"on", now + Duration::from_secs(60)));
 }

@@ -413,42 +413,6 @@ async fn blocked_queue_is_reported_and_both_remedies_keep_the_other_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn message_that_alone_makes_the_broker_disconnect_is_dropped_and_reported() {
-    let site = Site::new();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    site.write_links(&table(listener.local_addr().unwrap(), "3.1.1", "topics = [{ filter = 'a', qos = 1 }]"));
-    let house = site.start().await;
-    wait_until("the queue to be created", || house.link_queues() == 1).await;
-    let later = ["1", "2", "3", "4", "5", "6", "7", "8", "9", "last"];
-    house.publish_stored("a", "poison").await;
-    for payload in later {
-        house.publish_stored("a", payload).await;
-    }
-    let (_stream, accepted) = serve_until_last(&listener).await;
-    assert_eq!(accepted, later);
-    house.bridge_drained().await;
-    assert_eq!(house.links()[0].dropped, 1);
-    house.nth_event("link_dropped", 1).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn message_that_the_broker_ignores_is_reported() {
-    let site = Site::new();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let table = table(listener.local_addr().unwrap(), "3.1.1", "topics = [{ filter = 'camera', qos = 1 }]");
-    let (house, mut stream) = tokio::join!(site.start_bridged(&table), accept_plain_client(&listener));
-    house.publish_stored("camera", "picture").await;
-    assert!(read_packet(&mut stream).await.ends_with(b"picture"));
-    // Two PINGRESP packets.
-    stream.write_all(&[0xD0, 0, 0xD0, 0]).await.unwrap();
-    let is_reported = || {
-        let troubles = house.node.operator().gateway().unwrap().troubles();
-        troubles.iter().any(|(why, _)| why.contains("does not acknowledge a message with QoS 1 on `camera`"))
-    };
-    wait_until("the warning", is_reported).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn tls_bridge_verifies_the_broker() {
     let clouds = [Site::new(), Site::new()];
     let mut brokers = Vec::new();

@@ -1,0 +1,231 @@
+//! Collects the messages for the broker from a bridge's sources, and reports their outcomes back.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula::Name;
+use macula_gateway_core::statistics::Statistics;
+use macula_mqtt::topics::{self, is_portable};
+use macula_proto::report;
+use tokio::time::Instant;
+
+use super::config::Bridge;
+use super::convert;
+use super::publication::Publication;
+use super::sender::{Outcome, Sender};
+use super::shown;
+use super::state::UP;
+use super::unqueued::Unqueued;
+use super::values::Values;
+use crate::endpoint::LinkContext;
+use crate::frame::LinkMessage;
+use crate::outbox::Outbox;
+
+/// The outgoing half of a bridge. It outlives connections.
+pub(super) struct Outgoing {
+    bridge: Arc<Bridge>,
+    link: Arc<LinkContext>,
+    pub(super) sender: Sender,
+    pub(super) unqueued: Unqueued,
+    pub(super) values: Values,
+    /// Highest number taken from the outbox.
+    last_number: u64,
+    /// The position at which the queue ended when the bridge started with these settings.
+    earlier_end: u64,
+    /// The time at which the local values were last requested.
+    values_requested_at: Instant,
+    /// The number of the latest message on `state_topic_there`.
+    state_number: u64,
+    /// The last value of each `$SYS` topic that was sent on this connection.
+    statistics: HashMap<Name, String>,
+    /// Number of messages that the broker has refused for good.
+    refusals: u64,
+}
+
+impl Outgoing {
+    pub(super) fn new(bridge: &Arc<Bridge>, link: &Arc<LinkContext>, outbox: &Outbox) -> Self {
+        Self {
+            bridge: bridge.clone(),
+            link: link.clone(),
+            sender: Sender::new(bridge.version, bridge.messages_per_second_max),
+            unqueued: Unqueued::start(bridge, link),
+            values: Values::new(bridge.mappings.may_share()),
+            last_number: 0,
+            earlier_end: outbox.backlog_end(),
+            values_requested_at: Instant::now(),
+            state_number: 0,
+            statistics: HashMap::new(),
+            refusals: 0,
+        }
+    }
+
+    /// Starts a connection.
+    pub(super) fn begin(&mut self) {
+        self.unqueued.connect();
+        self.statistics.clear();
+    }
+
+    /// Drops the messages that must not outlast an outage.
+    pub(super) fn end(&mut self, outbox: &mut Outbox) {
+        self.unqueued.disconnect();
+        self.sender.drop_unqueued();
+        self.settle(outbox);
+    }
+
+    /// Makes the outbox send the local values, if they are due.
+    pub(super) fn request_values(&mut self, outbox: &mut Outbox) {
+        if self.values.take_request() {
+            self.values_requested_at = Instant::now();
+            outbox.request_values();
+        }
+    }
+
+    /// Takes messages from the outbox.
+    pub(super) fn enqueue(&mut self, messages: Vec<LinkMessage>, outbox: &mut Outbox) {
+        for message in messages {
+            let number = message.number;
+            // The outbox repeats unconfirmed messages on each connection, but the sender still has them.
+            if number <= self.last_number {
+                continue;
+            }
+            self.last_number = number;
+            match self.prepare(message, outbox) {
+                Some(publication) => self.push(publication, outbox),
+                None => outbox.confirm(number, true),
+            }
+        }
+    }
+
+    /// Takes a message that is not in the outbox.
+    pub(super) fn push_unqueued(&mut self, message: LinkMessage, outbox: &mut Outbox) {
+        let message = LinkMessage { number: outbox.reserve_number(), ..message };
+        let Some((publication, _)) = convert::outgoing(&self.bridge.mappings, message) else { return };
+        self.link.status.sent(1);
+        self.push(Publication { is_unqueued: !publication.is_clearing(), ..publication }, outbox);
+    }
+
+    /// Sends the gateway's statistics that have changed. They describe one gateway, so they are not in the mesh.
+    pub(super) fn push_statistics(&mut self, outbox: &mut Outbox) {
+        let hub = self.link.hub.clone();
+        for (topic, value) in hub.service::<Statistics>().sample(&hub).iter() {
+            if self.statistics.insert(topic.clone(), value.clone()).as_ref() != Some(value) {
+                let topic = topic.to_string();
+                let payload = Bytes::from(value.clone());
+                let message = LinkMessage {
+                    topic,
+                    payload,
+                    is_awaited: true,
+                    is_retained: true,
+                    ..LinkMessage::default()
+                };
+                self.push_unqueued(message, outbox);
+            }
+        }
+    }
+
+    /// Sets `state_topic_there`, if there is one.
+    pub(super) fn push_state(&mut self, outbox: &mut Outbox) {
+        let Some(topic) = self.bridge.state_topic_there.clone() else { return };
+        if !self.sender.holds(self.state_number) {
+            self.state_number = outbox.reserve_number();
+            let payload = Bytes::from_static(UP.as_bytes());
+            let number = self.state_number;
+            self.sender.push(Publication {
+                number,
+                topic,
+                payload,
+                retain: true,
+                is_value: true,
+                ..Publication::default()
+            });
+        }
+    }
+
+    /// Removes the messages that have an outcome from the outbox. Returns the accepted changes of shared values.
+    pub(super) fn settle(&mut self, outbox: &mut Outbox) -> Vec<LinkMessage> {
+        let mut changes = Vec::new();
+        while let Some(outcome) = self.sender.next_outcome() {
+            match outcome {
+                Outcome::Done(publication) => {
+                    outbox.confirm(publication.number, true);
+                    if publication.retain {
+                        self.unqueued.sent(&publication.local_topic);
+                    }
+                    if publication.shared_change.is_some() {
+                        self.values.accepted(&publication);
+                    }
+                    changes.extend(publication.shared_change);
+                }
+                Outcome::Refused { publication, why } => self.discard(&publication, &why, outbox),
+                Outcome::Dropped { publication, reason } => {
+                    outbox.discard(publication.number, reason);
+                    if publication.retain {
+                        self.values.dropped(&publication);
+                    }
+                }
+            }
+        }
+        changes
+    }
+
+    /// Drops a message that the broker cannot accept. Reports that less often as the count grows.
+    pub(super) fn discard(&mut self, publication: &Publication, why: &str, outbox: &mut Outbox) {
+        outbox.discard(publication.number, Some(macula::pubsub::durable::DropReason::Rejected));
+        self.refusals += 1;
+        if self.refusals.is_power_of_two() {
+            report!(
+                self.link.hub.events,
+                Warn,
+                "link_dropped",
+                "dropped a message that a bridge's broker cannot accept",
+                link = self.link.status.name(),
+                topic = shown(&publication.topic),
+                reason = why,
+                messages = self.refusals
+            );
+        }
+    }
+
+    /// Converts a message from the outbox. Returns `None` if the broker does not need it.
+    fn prepare(&mut self, message: LinkMessage, outbox: &Outbox) -> Option<Publication> {
+        let LinkMessage { is_awaited, is_echo: is_imported, .. } = message;
+        let (mut publication, mapping) = convert::outgoing(&self.bridge.mappings, message)?;
+        let change = publication.retain.then(|| self.unqueued.change(&publication.local_topic)).flatten();
+        if publication.is_value {
+            let is_outdated = change.is_some_and(|change| change.passed_at >= Some(self.values_requested_at));
+            return (!is_outdated && self.values.is_needed(&publication, is_imported)).then_some(publication);
+        }
+        let (position, age) = outbox.queued(publication.number)?;
+        if !self.bridge.queues(mapping, is_awaited) {
+            // The message has also come unqueued, unless the earlier settings stored it.
+            let local = topics::topic(&publication.local_topic);
+            let is_stored_now =
+                self.bridge.mappings.0.iter().any(|other| other.is_queued && other.sends(&local));
+            if is_stored_now || position.is_none_or(|position| position > self.earlier_end) {
+                return None;
+            }
+        }
+        if change.is_some() {
+            self.values.dropped(&publication);
+            if publication.is_clearing() {
+                return None;
+            }
+            publication.supersede();
+        }
+        publication.deadline = mapping.queue_expiry.map(|expiry| Instant::now() + expiry.saturating_sub(age));
+        publication.displaced_at =
+            position.zip(mapping.queue_messages_max).map(|(position, count)| position + count);
+        Some(publication)
+    }
+
+    fn push(&mut self, publication: Publication, outbox: &mut Outbox) {
+        if !is_portable(&publication.topic) {
+            return self.discard(&publication, "its topic contains a control character", outbox);
+        }
+        if publication.shared_change.is_some() {
+            self.values.changed(&publication);
+        }
+        self.sender.push(publication);
+    }
+}

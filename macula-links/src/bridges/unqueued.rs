@@ -1,0 +1,203 @@
+//! Receives the messages that a bridge forwards only while it is connected. They never touch the disk.
+//!
+//! Their changes of retained values are remembered, so that the broker still ends up with the current ones.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::Message;
+use macula_gateway_core::hash::hash;
+use macula_http::retained::is_clearing;
+use macula_mqtt::topics;
+use macula_proto::erase::boxed;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::config::Bridge;
+use crate::endpoint::LinkContext;
+use crate::frame::{Header, LinkMessage};
+use crate::path::Stamp;
+use crate::source::{BATCH, subscribe_live};
+
+/// Delay before subscribing is tried again, and interval at which a changed policy is noticed.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Number of changed topics at which their record starts over.
+const CHANGES_MAX: usize = 65_536;
+
+/// The unqueued messages of a bridge. Dropping it ends the subscription.
+pub(super) struct Unqueued {
+    messages: mpsc::UnboundedReceiver<Received>,
+    shared: Arc<Mutex<Shared>>,
+    _task: Option<AbortOnDropHandle<()>>,
+}
+
+struct Received {
+    message: LinkMessage,
+    /// The value of [`Shared::outages`] on arrival.
+    outages: u64,
+}
+
+#[derive(Default)]
+struct Shared {
+    is_connected: bool,
+    outages: u64,
+    /// Number and total size of the messages in the channel.
+    messages: usize,
+    bytes: usize,
+    /// The topics whose latest change of the retained value was not queued, by the hash of their local name.
+    changes: HashMap<u64, Change>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Change {
+    is_clearing: bool,
+    /// The time at which it was passed on to a connection.
+    pub(super) passed_at: Option<Instant>,
+    /// Whether the broker has it.
+    pub(super) is_sent: bool,
+}
+
+impl Unqueued {
+    pub(super) fn start(bridge: &Arc<Bridge>, link: &Arc<LinkContext>) -> Self {
+        let (sender, messages) = mpsc::unbounded_channel();
+        let shared = Arc::<Mutex<Shared>>::default();
+        let is_needed =
+            bridge.mappings.0.iter().any(|mapping| mapping.is_out && !bridge.queues(mapping, false));
+        let collecting = collect(bridge.clone(), link.clone(), shared.clone(), sender);
+        Self {
+            messages,
+            shared,
+            _task: is_needed.then(|| AbortOnDropHandle::new(tokio::spawn(boxed(collecting)))),
+        }
+    }
+
+    pub(super) fn connect(&self) {
+        self.shared.lock().is_connected = true;
+    }
+
+    /// Drops the messages that are waiting, and further ones until the next connection.
+    pub(super) fn disconnect(&self) {
+        let mut shared = self.shared.lock();
+        shared.is_connected = false;
+        shared.outages += 1;
+    }
+
+    /// Returns the next message to send, and counts those that are not. Cancel-safe.
+    pub(super) async fn next(&mut self, link: &LinkContext) -> LinkMessage {
+        loop {
+            let Some(Received { message, outages }) = self.messages.recv().await else {
+                return std::future::pending().await;
+            };
+            let mut shared = self.shared.lock();
+            shared.messages -= 1;
+            shared.bytes -= message.payload.len();
+            let is_latest_clearing = message.is_cleared
+                && shared.changes.get(&key(&message.topic)).is_some_and(|change| change.is_clearing);
+            if outages == shared.outages || is_latest_clearing {
+                return message;
+            }
+            link.status.dropped(1);
+        }
+    }
+
+    /// Returns the latest change of a local topic's retained value, unless it was queued.
+    pub(super) fn change(&self, topic: &str) -> Option<Change> {
+        self.shared.lock().changes.get(&key(topic)).copied()
+    }
+
+    /// Records that the broker has a change of this local topic.
+    pub(super) fn sent(&self, topic: &str) {
+        if let Some(change) = self.shared.lock().changes.get_mut(&key(topic)) {
+            change.is_sent = true;
+        }
+    }
+}
+
+async fn collect(
+    bridge: Arc<Bridge>,
+    link: Arc<LinkContext>,
+    shared: Arc<Mutex<Shared>>,
+    sender: mpsc::UnboundedSender<Received>,
+) {
+    let patterns = bridge.mappings.patterns(|mapping| mapping.is_out && !bridge.queues(mapping, false));
+    // The bridge reports a missing right itself.
+    let (mut feed, _interests) = loop {
+        match subscribe_live(&link, &patterns).await {
+            Ok(subscribed) => break subscribed,
+            Err(_) => sleep(RETRY_DELAY).await,
+        }
+    };
+    let stamp = Stamp::of(&link.name);
+    let mut messages = Vec::new();
+    let mut lagged = 0;
+    while feed.recv_many(&mut messages, BATCH).await > 0 {
+        let config = link.hub.node.operator().config();
+        let mut dropped = feed.lagged() - std::mem::replace(&mut lagged, feed.lagged());
+        let mut shared = shared.lock();
+        for message in messages.drain(..) {
+            let Some((_, mapping)) = bridge.mappings.outgoing(&topics::topic(message.topic.as_str())) else {
+                continue;
+            };
+            let is_wanted = !bridge.queues(mapping, message.is_awaited()) && !stamp.is_on(&message.headers);
+            let message = convert(&message);
+            if message.is_retained || message.is_cleared {
+                shared.record(&message, is_wanted);
+            }
+            if !is_wanted {
+                continue;
+            }
+            let has_room = shared.messages < config.gateway.queue_messages_max
+                && shared.bytes < config.gateway.queue_bytes_max;
+            // No later copy of the current values could replace a clearing message, so it waits for the connection.
+            if has_room && (shared.is_connected || message.is_cleared && !link.status.is_standby()) {
+                shared.messages += 1;
+                shared.bytes += message.payload.len();
+                let outages = shared.outages.wrapping_sub(u64::from(!shared.is_connected));
+                let _ = sender.send(Received { message, outages });
+            } else {
+                dropped += 1;
+            }
+        }
+        link.status.dropped(dropped);
+    }
+}
+
+impl Shared {
+    fn record(&mut self, message: &LinkMessage, is_unqueued: bool) {
+        if !is_unqueued {
+            self.changes.remove(&key(&message.topic));
+            return;
+        }
+        if self.changes.len() >= CHANGES_MAX {
+            self.changes.clear();
+        }
+        let passed_at = self.is_connected.then(Instant::now);
+        self.changes.insert(
+            key(&message.topic),
+            Change { is_clearing: message.is_cleared, passed_at, is_sent: false },
+        );
+    }
+}
+
+fn convert(message: &Message) -> LinkMessage {
+    let headers =
+        message.headers.iter().map(|(name, value)| Header { name: name.into(), value: value.clone() });
+    LinkMessage {
+        topic: message.topic.to_string(),
+        payload: message.payload.clone(),
+        content_type: message.content_type.to_string(),
+        headers: headers.collect(),
+        is_awaited: message.is_awaited(),
+        is_retained: message.is_last_value(),
+        is_cleared: !message.is_last_value() && is_clearing(message),
+        ..LinkMessage::default()
+    }
+}
+
+fn key(topic: &str) -> u64 {
+    hash(&[topic.as_bytes()])
+}
