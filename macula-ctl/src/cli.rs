@@ -41,7 +41,7 @@ pub(crate) use groups::{
 };
 pub(crate) use health::{Health, Metrics};
 use help::no_node;
-pub(crate) use import::{ImportCommand, ImportMosquitto};
+pub(crate) use import::{ImportCommand, ImportMosquitto, PathMapping};
 use macula_console::api;
 pub(crate) use mesh::{CertCommand, Invite, InviteCommand, MeshCommand, PassphraseSource, StoppedNodeArgs};
 pub(crate) use monitoring::{DebugCommand, Events, Top};

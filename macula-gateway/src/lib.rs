@@ -30,4 +30,6 @@ pub mod testing;
 pub use check::check_files;
 pub use gateway::{WithGateway, open};
 pub use macula_gateway_core::{GatewayError, UsersError, UsersFile};
-pub use macula_links::{RetainedMessage, RetainedMessages, check_links_file, download_retained};
+pub use macula_links::{
+    RetainedMessage, RetainedMessages, check_links_file, download_retained, download_retained_with,
+};

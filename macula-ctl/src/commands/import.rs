@@ -14,7 +14,9 @@ mod conversion;
 mod directives;
 mod limits;
 mod listeners;
+mod mappings;
 mod passwords;
+mod plugins;
 mod retained;
 #[cfg(test)]
 mod tests;
@@ -35,7 +37,7 @@ use self::conversion::{Conversion, GeneratedFile, Note, Table};
 use self::retained::Snapshot;
 use self::transaction::Transaction;
 use super::start::misconfigured;
-use crate::cli::{ImportCommand, ImportMosquitto};
+use crate::cli::{ImportCommand, ImportMosquitto, PathMapping};
 use crate::error::{CliError, Kind};
 use crate::{output, stderr};
 
@@ -66,14 +68,18 @@ async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {
     let directory = absolute(&args.to).map_err(CliError::io(args.to.display()))?;
     let config_file = directory.join("macula.toml");
     let data_dir = configured_data_dir(&config_file).unwrap_or_else(|| directory.join("data"));
-    let (conversion, plain_listener) = convert(&source, &directory)?;
+    let (mut conversion, plain_listener) = convert(&source, &directory, &args.map_path)?;
     let generated = conversion.files.iter().map(|file| file.path.as_path());
     let paths: Vec<&Path> = [config_file.as_path()].into_iter().chain(generated).collect();
     if !args.force {
         confirm_overwrite(&paths)?;
     }
     let files = paths.iter().map(|path| path.display().to_string()).collect();
-    let snapshot = if args.retained { Some(Snapshot::take(args, plain_listener).await?) } else { None };
+    let snapshot = if args.retained {
+        Some(Snapshot::take(args, plain_listener, &conversion.dollar_levels).await?)
+    } else {
+        None
+    };
 
     let mut transaction = Transaction::default();
     transaction.create_directory(&directory)?;
@@ -81,10 +87,8 @@ async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {
     for file in &conversion.files {
         transaction.write(file)?;
     }
-    // The node would start with an invalid links file, but without any of its bridges.
-    if let Some(path) = &conversion.links_file {
-        macula_gateway::check_links_file(path).map_err(invalid_result)?;
-    }
+    bridges::remove_invalid(&mut conversion, &mut transaction)?;
+    conversion.notes.sort();
     let node = start_private_node(&config_file, &config_text(&conversion, &data_dir, None)).await?;
     // The configuration is written last, so that an interrupted import cannot start a node in an open mesh.
     let content = config_text(&conversion, &data_dir, Some(node.node_id()));
@@ -109,14 +113,18 @@ async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {
 }
 
 /// Converts a configuration without writing anything. Also returns the broker's plain MQTT listener.
-fn convert(source: &Path, directory: &Path) -> Result<(Conversion, Option<SocketAddr>), CliError> {
-    let mut config = MosquittoConfig::read(source)?;
+fn convert(
+    source: &Path,
+    directory: &Path,
+    paths: &[PathMapping],
+) -> Result<(Conversion, Option<SocketAddr>), CliError> {
+    let mut config = MosquittoConfig::read(source, paths)?;
     let mut conversion = Conversion { directory: directory.into(), ..Conversion::default() };
     let listeners = listeners::convert(&mut config, &mut conversion)?;
     let users = passwords::convert(listeners.access.passwords.as_ref(), &mut conversion)?;
-    bridges::convert(config.bridges, &mut conversion)?;
+    bridges::convert(config.bridges, &config.global, &mut conversion);
     acl::convert(&listeners.access, &users, &mut conversion)?;
-    limits::convert(&mut config.global, &mut conversion)?;
+    limits::convert(&mut config.global, &mut conversion);
     conversion.note_rest(&config.global);
     conversion.notes.sort();
     conversion.notes.dedup();

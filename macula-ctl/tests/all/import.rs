@@ -76,7 +76,7 @@ fn files_are_replaced_only_with_consent_and_all_together() {
 }
 
 #[test]
-fn bridges_are_validated_before_files_are_kept() {
+fn invalid_bridge_does_not_take_the_others_with_it() {
     let bridge = "connection cloud\naddress 127.0.0.1:1\nremote_username house\nremote_password secret\n\
                   bridge_protocol_version mqttv50\nkeepalive_interval 30\nbridge_max_packet_size 1000\n\
                   cleansession true\ntry_private false\nbridge_outgoing_retain false\n\
@@ -87,10 +87,43 @@ fn bridges_are_validated_before_files_are_kept() {
     let links = fs::read_to_string(house.path("new/links.toml")).unwrap();
     assert!(links.contains("outgoing_retain = false"), "{links}");
 
-    let house = House::new(&format!("{bridge}topic $share/g/jobs in\n"), None);
-    let outcome = house.import(&[]);
-    assert!(outcome.code() == 2 && outcome.stderr().contains("shared subscriptions"), "{outcome:?}");
-    assert!(!house.path("new").exists());
+    let broken = "connection broken\naddress 127.0.0.1:1\nnotification_topic state/#\ntopic a\n";
+    let house = House::new(&format!("{broken}{bridge}topic $share/g/jobs in\n"), None);
+    let printed = house.import(&[]).stdout();
+    assert!(printed.contains(":4: connection: the bridge is not converted: `state_topic`"), "{printed}");
+    assert!(printed.contains("shared subscription"), "{printed}");
+    assert_eq!(
+        fs::read_to_string(house.path("new/links.toml")).unwrap().lines().count(),
+        links.lines().count()
+    );
+}
+
+#[test]
+fn one_user_can_take_all_connections() {
+    let house = House::new("max_connections 30\n", None);
+    assert_eq!(house.import(&[]).code(), 0);
+    let _node = house.start_node();
+    let devices: Vec<Client> =
+        (0..30).filter_map(|id| connect(house.port, Some("anna"), &id.to_string())).collect();
+    assert_eq!(devices.len(), 30);
+}
+
+#[test]
+fn retained_dollar_topics_are_copied_if_they_are_named_needs_mosquitto() {
+    let house = House::new("connection c\naddress 127.0.0.1:1\ntopic $cloud/# in\n", None);
+    let mosquitto = house.start_mosquitto();
+    let mut publisher = connect(house.port, Some("anna"), "p").unwrap();
+    for topic in ["$aws/a", "$cloud/a", "$named/a", "$hidden/a"] {
+        assert!(publisher.publish(topic, b"on", true).unwrap());
+    }
+    let printed = house.import(&["--retained", "--user", "ben", "--retained-prefix", "$named"]).stdout();
+    assert!(printed.contains("copied 3 retained") && printed.contains("--retained-prefix"), "{printed}");
+    drop(mosquitto);
+
+    let _node = house.start_node();
+    let mut subscriber = connect(house.port, Some("anna"), "s").unwrap();
+    subscriber.subscribe("$named/#", 0).unwrap();
+    assert_eq!(subscriber.receive().unwrap().0, "$named/a");
 }
 
 #[test]
@@ -221,6 +254,38 @@ fn logins_of_the_home_assistant_add_on_keep_their_passwords() {
     {
         assert_eq!(connect(house.port, user, "a").is_some(), is_admitted, "{user:?}");
     }
+}
+
+#[test]
+fn add_on_with_tls_and_a_customize_folder_is_imported_through_mapped_paths_needs_openssl() {
+    let house = House::new("", None);
+    let script = "mkdir -p ssl share/mosquitto && echo 'acl_file /share/mosquitto/acl' >share/mosquitto/acl.conf && \
+                  printf 'user addons\\ntopic home/#\\n' >share/mosquitto/acl && \
+                  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=house \
+                  -keyout ssl/privkey.pem -out ssl/fullchain.pem";
+    assert!(house.user.shell(script).output().unwrap().status.success());
+    fs::write(house.path("pw"), format!("addons:{}\n", HASH.replace("$7$", "PBKDF2$sha512$"))).unwrap();
+    let conf = format!(
+        "protocol mqtt\nauth_plugin /usr/share/mosquitto/go-auth.so\nauth_opt_backends files,http\n\
+         auth_opt_files_password_path /etc/mosquitto/pw\nauth_opt_http_host 127.0.0.1\n\
+         auth_opt_http_superuser_uri /superuser\ninclude_dir /share/mosquitto\nlistener {} 127.0.0.1\n\
+         listener {} 127.0.0.1\ncafile /ssl/fullchain.pem\ncertfile /ssl/fullchain.pem\nkeyfile /ssl/privkey.pem\n",
+        house.port,
+        reserve_port()
+    );
+    fs::write(house.path("mosquitto.conf"), conf).unwrap();
+    let outcome = house.import(&[]);
+    assert!(outcome.code() == 2 && outcome.stderr().contains("--map-path"), "{outcome:?}");
+    let [ssl, share] =
+        ["ssl", "share"].map(|name| format!("--map-path=/{name}={}", house.path(name).display()));
+    let outcome = house.import(&[&ssl, &share]);
+    assert_eq!(outcome.code(), 0, "{outcome:?}");
+    assert!(fs::read_to_string(house.path("new/macula.toml")).unwrap().contains("mqtt_tls"));
+
+    let _node = house.start_node();
+    let mut client = connect(house.port, Some("addons"), "a").unwrap();
+    assert!(client.publish("home/door", b"open", false).unwrap());
+    assert!(!client.publish("other", b"open", false).unwrap());
 }
 
 /// Rules that convert exactly. `admin` publishes the messages that the other users try to read.

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between pings. Mosquitto drops the response while its queue for the client is full.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The packet identifier of the subscription to `#`. Unlike the other one, it must be granted.
+/// The packet identifier of the subscription to `#`. Unlike the others, it must be granted.
 const FIRST_SUBSCRIPTION: u16 = 1;
 
 /// A broker's retained message, in the form that the gateway gives to its clients' messages.
@@ -51,7 +51,19 @@ pub async fn download_retained(
     address: &str,
     login: Option<(&str, &str)>,
 ) -> Result<RetainedMessages, String> {
-    let bridge = bridge_to(address)?;
+    download_retained_with(address, login, &[]).await
+}
+
+/// Like [`download_retained`], but also subscribes to `filters`, because `#` omits topics that start with `$`.
+///
+/// # Errors
+/// Also fails if a filter is invalid. A filter that the broker refuses yields no messages.
+pub async fn download_retained_with(
+    address: &str,
+    login: Option<(&str, &str)>,
+    filters: &[String],
+) -> Result<RetainedMessages, String> {
+    let bridge = bridge_to(address, filters)?;
     let request = ConnectRequest {
         version: Version::V5,
         is_bridge: false,
@@ -74,10 +86,11 @@ pub async fn download_retained(
     timeout(TIMEOUT, download).await.map_err(|_| format!("the broker did not finish within {TIMEOUT:?}"))?
 }
 
-fn bridge_to(address: &str) -> Result<Bridge, String> {
+fn bridge_to(address: &str, filters: &[String]) -> Result<Bridge, String> {
     let (host, port) = parse_authority(address, 1883).ok_or("the address must have the form HOST:PORT")?;
-    let mapping = |filter| Mapping::incoming(filter, QoS::ExactlyOnce);
-    let mappings = Mappings(vec![mapping("#")?, mapping("$SYS/#")?]);
+    let filters = ["#", "$SYS/#"].into_iter().chain(filters.iter().map(String::as_str));
+    let mappings = filters.map(|filter| Mapping::incoming(filter, QoS::ExactlyOnce));
+    let mappings = Mappings(mappings.collect::<Result<_, _>>()?);
     let mut bridge = Bridge::new("download", host, port, mappings);
     bridge.version = Version::V5;
     Ok(bridge)

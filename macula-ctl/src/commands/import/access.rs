@@ -7,7 +7,10 @@ use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
 use super::authorities::Authorities;
-use super::conf::Section;
+use super::conf::{Directive, LineError, Section};
+use super::conversion::Conversion;
+use super::directives;
+use super::plugins::StockPlugin;
 use super::shell_word;
 use crate::error::CliError;
 
@@ -68,6 +71,32 @@ impl Access {
             rules: Rules { acl_file: section.take_path("acl_file")?, is_client_user: false },
             ..Self::default()
         })
+    }
+
+    /// Adds the file of a stock plugin. Fails if the listener already has another one of its kind.
+    pub(super) fn add_plugin(
+        &mut self,
+        line: &Directive,
+        conversion: &mut Conversion,
+    ) -> Result<(), LineError> {
+        let conflicts = match &line.plugin {
+            Some(StockPlugin::PasswordFile(file)) => {
+                self.passwords.get_or_insert_with(|| Passwords::File(file.clone())).file() != Some(file)
+            }
+            Some(StockPlugin::AclFile(file)) => {
+                self.rules.acl_file.get_or_insert_with(|| file.clone()) != file
+            }
+            Some(StockPlugin::Persistence) => {
+                conversion.note(line, directives::consequence("persistence"));
+                false
+            }
+            None => false,
+        };
+        if conflicts {
+            let problem = "gives it a second password file or ACL file";
+            return Err(LineError { hint: "combine the files and import again", ..line.invalid(problem) });
+        }
+        Ok(())
     }
 
     /// Returns the methods for `gateway.listeners`, or none if the listener admits no client.

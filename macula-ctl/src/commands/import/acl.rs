@@ -11,7 +11,7 @@ use macula::authorization::Right;
 use macula::pubsub::spelling::push_level;
 
 use super::access::{Rules, SharedAccess};
-use super::conf::{Directive, read_directives};
+use super::conf::{Directive, LineError, PathLookup, read_directives};
 use super::conversion::{Conversion, Table, quoted};
 use super::passwords::{ANONYMOUS, is_valid_name};
 use crate::error::CliError;
@@ -111,10 +111,10 @@ impl Acl {
         let Some(file) = &rules.acl_file else { return Ok(acl) };
         // `None` while the rules of an invalid user are skipped.
         let mut user = Some(ANONYMOUS.to_owned());
-        for directive in read_directives(file, file)? {
+        for directive in read_directives(file, &PathLookup::default())? {
             match &*directive.name {
                 "user" | "topic" | "pattern" if directive.value.is_empty() => {
-                    return Err(directive.invalid("needs a value"));
+                    return Err(directive.invalid("needs a value").into());
                 }
                 "user" => {
                     user = Some(directive.value.clone()).filter(|name| is_valid_name(name));
@@ -131,7 +131,12 @@ impl Acl {
                 "topic" if user.is_none() => {}
                 "topic" => acl.rules.extend(Rule::parse(&directive, user.as_deref(), false)?),
                 "pattern" => acl.rules.extend(Rule::parse(&directive, None, rules.is_client_user)?),
-                _ => return Err(directive.invalid("is not `user`, `topic` or `pattern`")),
+                _ => return Err(directive.invalid("is not `user`, `topic` or `pattern`").into()),
+            }
+        }
+        for rule in &acl.rules {
+            if let Level::Text(first) = &rule.levels[0] {
+                conversion.mention_topic(first);
             }
         }
         Ok(acl)
@@ -288,7 +293,11 @@ impl Policy {
 
 impl Rule {
     /// Parses `[read|write|readwrite|deny] FILTER` into one rule per right. `user` is `None` for a `pattern`.
-    fn parse(directive: &Directive, user: Option<&str>, is_client_user: bool) -> Result<Vec<Self>, CliError> {
+    fn parse(
+        directive: &Directive,
+        user: Option<&str>,
+        is_client_user: bool,
+    ) -> Result<Vec<Self>, LineError> {
         let (access, filter) =
             directive.value.split_once(' ').unwrap_or(("readwrite", directive.value.as_str()));
         let rights: &[Right] = match access {

@@ -5,8 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::conf::Section;
+use super::conf::{Directive, Section};
 use super::conversion::Conversion;
+use super::directives::{is_plugin, plugin_option};
 
 const PLUGIN: &str = "/usr/share/mosquitto/go-auth.so";
 
@@ -15,19 +16,19 @@ const HASH_PREFIX: &str = "PBKDF2$sha512$";
 
 /// Takes the add-on's plugin and returns its password file, if both exist.
 pub(super) fn take_password_file(global: &mut Section, conversion: &mut Conversion) -> Option<PathBuf> {
-    let find = |name: &str| global.0.iter().rfind(|directive| directive.name == name);
-    let is_set = |name: &str, value: &str| find(name).is_some_and(|directive| directive.value == value);
-    let is_add_on = global.0.iter().filter(|directive| directive.name == "auth_plugin").count() == 1
-        && is_set("auth_plugin", PLUGIN)
-        && is_set("auth_opt_backends", "files,http")
-        && is_set("auth_opt_http_host", "127.0.0.1")
-        && is_set("auth_opt_http_superuser_uri", "/superuser");
+    let find = |option: &str| global.0.iter().rfind(|line| plugin_option(&line.name) == Some(option));
+    let is_set = |option: &str, value: &str| find(option).is_some_and(|line| line.value == value);
+    let plugins: Vec<&Directive> = global.0.iter().filter(|line| is_plugin(&line.name)).collect();
+    let is_add_on = matches!(plugins[..], [plugin] if plugin.value == PLUGIN)
+        && is_set("backends", "files,http")
+        && is_set("http_host", "127.0.0.1")
+        && is_set("http_superuser_uri", "/superuser");
     // These options make the plugin enforce rules of its own.
-    let has_rules = global.has(|name| name == "auth_opt_disable_superuser" || name.ends_with("_register"));
+    let has_rules = find("disable_superuser").is_some() || global.has(|name| name.ends_with("_register"));
     if !is_add_on || has_rules {
         return None;
     }
-    let setting = find("auth_opt_files_password_path")?;
+    let setting = find("files_password_path")?;
     // The configuration has usually been copied out of the add-on's container.
     let copy = setting.file().with_file_name(Path::new(&setting.value).file_name()?);
     let Some(file) = Some(copy).filter(|copy| copy.is_file()).or_else(|| setting.path().ok()) else {
@@ -38,7 +39,7 @@ pub(super) fn take_password_file(global: &mut Section, conversion: &mut Conversi
         );
         return None;
     };
-    let plugin = global.take("auth_plugin")?;
+    let plugin = global.take_all(&["auth_plugin", "plugin", "global_plugin"]).pop()?;
     let consequence = format!(
         "the add-on's own logins are converted, but not the accounts of Home Assistant. Add each account that a \
          device uses with `{}`",
@@ -48,7 +49,11 @@ pub(super) fn take_password_file(global: &mut Section, conversion: &mut Conversi
     for unused in global.take_all(&["password_file", "allow_anonymous"]) {
         conversion.note(&unused, "only the add-on's logins are admitted");
     }
-    global.0.retain(|directive| !directive.name.starts_with("auth_opt_"));
+    if let Some(acl_file) = global.0.iter().rfind(|line| line.name == "acl_file") {
+        conversion
+            .note(acl_file, "its rules apply to all users, so `homeassistant` and `addons` need some too");
+    }
+    global.0.retain(|line| plugin_option(&line.name).is_none());
     Some(file)
 }
 

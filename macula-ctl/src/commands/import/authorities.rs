@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::conf::{self, Section};
+use super::conf::{self, LineError, Section};
 use super::conversion::Conversion;
 use crate::error::CliError;
 
@@ -15,7 +15,7 @@ pub(super) struct Authorities {
 
 impl Authorities {
     /// Takes the directives `{prefix}cafile` and `{prefix}capath`. Returns `None` if there are neither.
-    pub(super) fn take(section: &mut Section, prefix: &str) -> Result<Option<Self>, CliError> {
+    pub(super) fn take(section: &mut Section, prefix: &str) -> Result<Option<Self>, LineError> {
         let file = section.take_path(&format!("{prefix}cafile"))?;
         let directory = section.take_path(&format!("{prefix}capath"))?;
         Ok((file.is_some() || directory.is_some()).then_some(Self { file, directory }))

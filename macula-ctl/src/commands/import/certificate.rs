@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use macula::config::tls_files;
 
 use super::authorities::Authorities;
-use super::conf::Directive;
+use super::conf::{Directive, LineError};
 use super::conversion::Conversion;
 use crate::error::CliError;
 
@@ -24,8 +24,15 @@ pub(super) struct Certificate {
 }
 
 impl Certificate {
-    pub(super) fn new(certfile: Directive, keyfile: &Directive) -> Result<Self, CliError> {
-        Ok(Self { file: certfile.path()?, key_file: keyfile.path()?, directive: certfile })
+    pub(super) fn new(certfile: Directive, keyfile: &Directive) -> Result<Self, LineError> {
+        let file = certfile.path()?;
+        let key_file = keyfile.path()?;
+        // Mosquitto accepts some keys that the gateway does not. Neither starts without any certificate.
+        if tls_files::certificates(&file).is_ok() {
+            tls_files::certified_key(&file, &key_file)
+                .map_err(|error| keyfile.invalid(format!("is unusable: {error}")))?;
+        }
+        Ok(Self { directive: certfile, file, key_file })
     }
 
     pub(super) fn has_same_files(&self, other: &Self) -> bool {

@@ -2,12 +2,15 @@
 
 use std::fmt::Display;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use macula::config::decoded;
 
 use super::directives::{self, Scope};
+use super::plugins::{StockPlugin, StockPlugins};
+use crate::cli::PathMapping;
 use crate::error::CliError;
 
 /// A mosquitto configuration, with each directive in the section that it applies to.
@@ -22,32 +25,34 @@ pub(super) struct MosquittoConfig {
     pub(super) bridges: Vec<Section>,
     /// The value of `per_listener_settings`.
     pub(super) is_per_listener: bool,
+    plugins: StockPlugins,
 }
 
 impl MosquittoConfig {
     /// Reads the main configuration file and the files in its `include_dir` directories.
-    pub(super) fn read(file: &Path) -> Result<Self, CliError> {
+    pub(super) fn read(file: &Path, mappings: &[PathMapping]) -> Result<Self, CliError> {
         let mut config = Self::default();
-        config.read_file(file, file.parent().unwrap_or(file), true)?;
+        let paths = PathLookup { base: file.parent().unwrap_or(file).into(), mappings: mappings.into() };
+        config.read_file(file, &paths, true)?;
         Ok(config)
     }
 
-    fn read_file(&mut self, file: &Path, base: &Path, is_main: bool) -> Result<(), CliError> {
+    fn read_file(&mut self, file: &Path, paths: &PathLookup, is_main: bool) -> Result<(), CliError> {
         // A listener or bridge does not extend into an included file, and continues after it.
         let mut listener = None;
         let mut bridge = None;
-        for directive in read_directives(file, base)? {
+        for directive in self.plugins.resolve(read_directives(file, paths)?)? {
             let scope = directives::scope(&directive.name);
             match &*directive.name {
                 "include_dir" if is_main => {
                     for included in included_files(&directive)? {
-                        self.read_file(&included, base, false)?;
+                        self.read_file(&included, paths, false)?;
                     }
                 }
                 "per_listener_settings" => {
                     self.is_per_listener = directive.flag()?;
                     if self.is_per_listener && self.global.has(directives::is_security) {
-                        return Err(directive.invalid("must precede all security settings"));
+                        return Err(directive.invalid("must precede all security settings").into());
                     }
                 }
                 "listener" => {
@@ -61,7 +66,7 @@ impl MosquittoConfig {
                 "port" | "bind_address" => self.default_listener.0.push(directive),
                 _ if scope == Some(Scope::Bridge) => match bridge {
                     Some(at) => self.bridges[at].0.push(directive),
-                    None => return Err(directive.invalid("must follow a `connection` line")),
+                    None => return Err(directive.invalid("must follow a `connection` line").into()),
                 },
                 _ if scope == Some(Scope::Listener)
                     || (scope == Some(Scope::Security) && self.is_per_listener) =>
@@ -108,13 +113,19 @@ fn unreadable(path: &Path) -> impl FnOnce(std::io::Error) -> CliError {
     }
 }
 
-/// Reads the `NAME VALUE` lines of a configuration or ACL file. `base` is the main file's directory.
-pub(super) fn read_directives(file: &Path, base: &Path) -> Result<Vec<Directive>, CliError> {
-    let source = Rc::new(Source { file: file.into(), base: base.into() });
+/// Reads the `NAME VALUE` lines of a configuration or ACL file.
+pub(super) fn read_directives(file: &Path, paths: &PathLookup) -> Result<Vec<Directive>, CliError> {
+    let source = Rc::new(Source { file: file.into(), paths: paths.clone() });
     let text = read_text(file)?;
     let directives = content_lines(file, &text)?.into_iter().map(|(line, text)| {
         let (name, value) = text.split_once([' ', '\t']).unwrap_or((text, ""));
-        Directive { source: source.clone(), line, name: name.into(), value: value.trim_ascii().into() }
+        Directive {
+            source: source.clone(),
+            line,
+            name: name.into(),
+            value: value.trim_ascii().into(),
+            plugin: None,
+        }
     });
     Ok(directives.collect())
 }
@@ -156,18 +167,23 @@ impl Section {
         self.0.extract_if(.., |directive| names.contains(&directive.name.as_str())).collect()
     }
 
+    /// Removes and returns the directives that apply one of mosquitto's own plugins.
+    pub(super) fn take_stock_plugins(&mut self) -> Vec<Directive> {
+        self.0.extract_if(.., |directive| directive.plugin.is_some()).collect()
+    }
+
     /// Removes the directives with this name, and returns the last one, which overrides the others.
     pub(super) fn take(&mut self, name: &str) -> Option<Directive> {
         self.take_all(&[name]).pop()
     }
 
     /// Like [`take`](Self::take), for a boolean.
-    pub(super) fn take_flag(&mut self, name: &str) -> Result<Option<bool>, CliError> {
+    pub(super) fn take_flag(&mut self, name: &str) -> Result<Option<bool>, LineError> {
         self.take(name).as_ref().map(Directive::flag).transpose()
     }
 
     /// Like [`take`](Self::take), for the path of an existing file or directory.
-    pub(super) fn take_path(&mut self, name: &str) -> Result<Option<PathBuf>, CliError> {
+    pub(super) fn take_path(&mut self, name: &str) -> Result<Option<PathBuf>, LineError> {
         self.take(name).as_ref().map(Directive::path).transpose()
     }
 }
@@ -180,13 +196,63 @@ pub(super) struct Directive {
     pub(super) name: String,
     /// The rest of the line, which may contain spaces and `#`.
     pub(super) value: String,
+    /// The plugin that the line applies, if it is one of mosquitto's own.
+    pub(super) plugin: Option<StockPlugin>,
 }
 
 #[derive(Debug)]
 struct Source {
     file: PathBuf,
+    paths: PathLookup,
+}
+
+/// The places where the files that a configuration names can be.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PathLookup {
     /// The directory of the main configuration file.
     base: PathBuf,
+    mappings: Vec<PathMapping>,
+}
+
+impl PathLookup {
+    /// Returns the location of a path on this machine. The longest matching `--map-path` takes precedence.
+    ///
+    /// A relative path may also start at the main file's directory. Paths in the Docker image's `/mosquitto`
+    /// are also looked up around that directory, which is mounted at `/mosquitto/config`.
+    fn locate(&self, written: &Path) -> PathBuf {
+        let mapped = self
+            .mappings
+            .iter()
+            .filter_map(|mapping| Some((mapping, written.strip_prefix(&mapping.from).ok()?)));
+        if let Some((mapping, rest)) = mapped.min_by_key(|(_, rest)| rest.components().count()) {
+            return mapping.to.components().chain(rest.components()).collect();
+        }
+        let base = &self.base;
+        match (written.strip_prefix("/mosquitto/config"), written.strip_prefix("/mosquitto")) {
+            _ if written.exists() => written.into(),
+            (Ok(rest), _) => base.join(rest),
+            (_, Ok(rest)) => base.parent().unwrap_or(base).join(rest),
+            _ => base.join(written),
+        }
+    }
+}
+
+/// The reason why a line cannot be converted. It becomes a note, unless all other lines depend on this one.
+#[derive(Debug)]
+pub(super) struct LineError {
+    pub(super) directive: Box<Directive>,
+    /// The end of a sentence that starts with the directive's name.
+    pub(super) problem: String,
+    pub(super) hint: &'static str,
+}
+
+impl From<LineError> for CliError {
+    fn from(error: LineError) -> Self {
+        let LineError { directive, problem, hint } = error;
+        let message =
+            format!("{}:{}: `{}` {problem}", directive.file().display(), directive.line, directive.name);
+        Self::usage(message, hint)
+    }
 }
 
 impl Directive {
@@ -204,7 +270,7 @@ impl Directive {
         self.words().next().unwrap_or_default()
     }
 
-    pub(super) fn flag(&self) -> Result<bool, CliError> {
+    pub(super) fn flag(&self) -> Result<bool, LineError> {
         match self.word() {
             "true" | "1" => Ok(true),
             "false" | "0" => Ok(false),
@@ -213,41 +279,35 @@ impl Directive {
     }
 
     /// Parses a limit. Returns `None` for zero and negative numbers, which mean that there is none.
-    pub(super) fn limit(&self) -> Result<Option<u64>, CliError> {
-        let number: i64 = self.word().parse().map_err(|_| self.invalid("must be a whole number"))?;
+    pub(super) fn limit(&self) -> Result<Option<u64>, LineError> {
+        // Mosquitto 2.0 ignores the text after a number, as in `60s`.
+        let digits = self.word().trim_end_matches(|c: char| !c.is_ascii_digit());
+        let number: i64 = digits.parse().map_err(|_| self.invalid("must be a whole number"))?;
         Ok(u64::try_from(number).ok().filter(|number| *number > 0))
     }
 
     /// Finds the file or directory that the value names, and returns its absolute path.
-    ///
-    /// A relative path may also start at the main file's directory. Paths in the Docker image's `/mosquitto`
-    /// are also looked up around that directory, which is mounted at `/mosquitto/config`.
-    pub(super) fn path(&self) -> Result<PathBuf, CliError> {
+    pub(super) fn path(&self) -> Result<PathBuf, LineError> {
         if self.value.is_empty() {
             return Err(self.invalid("needs a path"));
         }
-        let written = Path::new(&self.value);
-        let base = &self.source.base;
-        let on_host = match (written.strip_prefix("/mosquitto/config"), written.strip_prefix("/mosquitto")) {
-            (Ok(rest), _) => base.join(rest),
-            (_, Ok(rest)) => base.parent().unwrap_or(base).join(rest),
-            _ => base.join(written),
-        };
+        let found = self.source.paths.locate(Path::new(&self.value));
         // Symbolic links stay unresolved, because certbot renews a certificate by changing them.
-        let found = if written.exists() { written } else { on_host.as_path() };
-        fs::metadata(found).and_then(|_| std::path::absolute(found)).map_err(|cause| {
-            let hint =
-                "correct the path, or run the import as a user that can read it, for example with sudo";
-            CliError::usage(self.located(format!("names {}: {cause}", self.value)), hint)
+        fs::metadata(&found).and_then(|_| std::path::absolute(&found)).map_err(|cause| LineError {
+            hint: match cause.kind() {
+                ErrorKind::NotFound => "correct the path, or give its location with `--map-path FROM=TO`",
+                _ => "run the import as a user that can read it, for example with sudo",
+            },
+            ..self.invalid(format!("names {}: {cause}", found.display()))
         })
     }
 
-    /// Returns the error for a line that mosquitto would reject too.
-    pub(super) fn invalid(&self, rule: impl Display) -> CliError {
-        CliError::usage(self.located(rule), "correct that line and import again")
-    }
-
-    fn located(&self, message: impl Display) -> String {
-        format!("{}:{}: `{}` {message}", self.file().display(), self.line, self.name)
+    /// Returns the error for a line that breaks `rule`.
+    pub(super) fn invalid(&self, rule: impl Display) -> LineError {
+        LineError {
+            directive: Box::new(self.clone()),
+            problem: rule.to_string(),
+            hint: "correct that line and import again",
+        }
     }
 }

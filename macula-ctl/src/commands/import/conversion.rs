@@ -1,11 +1,13 @@
 //! The result of converting a configuration: settings, files, and notes on what was not converted.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::conf::{Directive, Section};
+use super::bridges::BridgeTable;
+use super::conf::{Directive, LineError, Section};
 use super::{directives, shell_word};
 
 /// Name of the generated users file.
@@ -21,7 +23,9 @@ pub(super) struct Conversion {
     /// The keys of the `[pubsub]` section.
     pub(super) pubsub: Table,
     pub(super) policy_file: Option<PathBuf>,
-    pub(super) links_file: Option<PathBuf>,
+    pub(super) bridges: Vec<BridgeTable>,
+    /// The first levels that start with `$` among the topics of the ACL files and the bridges.
+    pub(super) dollar_levels: BTreeSet<String>,
     pub(super) files: Vec<GeneratedFile>,
     pub(super) notes: Vec<Note>,
 }
@@ -42,6 +46,29 @@ impl Conversion {
             directive: directive.name.clone(),
             consequence: consequence.into(),
         });
+    }
+
+    /// Returns the result of converting some lines, or records its error together with the `consequence`.
+    pub(super) fn or_note<T>(&mut self, result: Result<T, LineError>, consequence: &str) -> Option<T> {
+        let note = |LineError { directive, problem, hint }| {
+            self.note(&directive, format!("{consequence}, because this line {problem}; {hint}"));
+        };
+        result.map_err(note).ok()
+    }
+
+    /// Takes a limit such as `max_connections`. Returns `None` if there is none, or reports an invalid one.
+    pub(super) fn take_limit(&mut self, section: &mut Section, name: &str) -> Option<(Directive, u64)> {
+        let directive = section.take(name)?;
+        let limit = self.or_note(directive.limit(), "it has no effect")??;
+        Some((directive, limit))
+    }
+
+    /// Records a local topic or filter, so that `--retained` can ask for it if wildcards do not match it.
+    pub(super) fn mention_topic(&mut self, topic: &str) {
+        let first = topic.split('/').next().unwrap_or_default();
+        if first.starts_with('$') && !first.contains(char::is_control) {
+            self.dollar_levels.insert(first.to_owned());
+        }
     }
 
     /// Records a note for each directive that remains in a section.

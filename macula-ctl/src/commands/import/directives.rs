@@ -39,7 +39,7 @@ const BRIDGE: &str = "address addresses cleansession clientid connection idle_ti
 /// Returns the scope of a directive, or `None` if it is unknown.
 pub(super) fn scope(name: &str) -> Option<Scope> {
     let is_in = |names: &str| names.split(' ').any(|known| known == name);
-    if is_in(GLOBAL) || is_plugin_option(name) {
+    if is_in(GLOBAL) || plugin_option(name).is_some() {
         Some(Scope::Global)
     } else if is_in(LISTENER) {
         Some(Scope::Listener)
@@ -63,8 +63,9 @@ pub(super) fn is_plugin(name: &str) -> bool {
     matches!(name, "auth_plugin" | "plugin" | "global_plugin" | "plugin_use")
 }
 
-fn is_plugin_option(name: &str) -> bool {
-    name.starts_with("auth_opt_") || name.starts_with("plugin_opt_")
+/// Returns the name under which a plugin receives an option, if the directive is one.
+pub(super) fn plugin_option(name: &str) -> Option<&str> {
+    name.strip_prefix("auth_opt_").or_else(|| name.strip_prefix("plugin_opt_"))
 }
 
 /// Describes the effect of ignoring a directive.
@@ -74,7 +75,7 @@ pub(super) fn consequence(name: &str) -> &'static str {
             "the plugin's users and rules are unknown, so its listeners admit no client. Write a \
              policy if the plugin limited their topics"
         }
-        _ if is_plugin_option(name) => "plugins are not loaded",
+        _ if plugin_option(name).is_some() => "plugins are not loaded",
         "plugin_load" | "auth_plugin_deny_special_chars" | "enable_control_api" => "plugins are not loaded",
         "clientid_prefixes" => {
             "client ids cannot be restricted, so no client is admitted. To admit any id, remove this line \
@@ -101,6 +102,7 @@ pub(super) fn consequence(name: &str) -> &'static str {
         "max_inflight_bytes" | "max_inflight_messages" => {
             "the gateway sets its own limit on messages in flight"
         }
+        "queue_qos0_messages" => "the import applies it to bridges, but not to the sessions of clients",
         "memory_limit" => "`gateway.queue_total_bytes_max` and `state.memory_max` limit memory instead",
         "allow_zero_length_clientid" | "auto_id_prefix" | "listener_auto_id_prefix" => {
             "a client without an id gets one that starts with `auto-`"
@@ -111,7 +113,6 @@ pub(super) fn consequence(name: &str) -> &'static str {
         }
         "psk_file" => "clients cannot use pre-shared keys",
         "http_dir" => "the listener serves no files",
-        "bridge_insecure" => "the bridge always verifies the broker's certificate",
         "bridge_bind_address" => "the operating system chooses the bridge's source address",
         "start_type" | "idle_timeout" | "threshold" => "the bridge is always connected",
         "restart_timeout" | "round_robin" => "the bridge reconnects to one address, at its own intervals",

@@ -2,53 +2,59 @@
 
 use std::ops::RangeInclusive;
 
-use super::conf::{Directive, Section};
+use super::conf::{Directive, LineError, Section};
 use super::conversion::Conversion;
-use crate::error::CliError;
 
 /// The valid values of `pubsub.payload_bytes_max`.
 const MESSAGE_BYTES: RangeInclusive<u64> = (1 << 20)..=(16 << 20);
 
-/// The largest value of `gateway.session_expiry_max`, in hours.
-const EXPIRY_HOURS_MAX: u64 = 3_650 * 24;
+/// The valid values of `queue_messages_max`.
+pub(super) const QUEUE_MESSAGES: RangeInclusive<u64> = 1..=10_000_000;
 
-pub(super) fn convert(global: &mut Section, conversion: &mut Conversion) -> Result<(), CliError> {
+const HOUR_SECS: u64 = 3_600;
+const DAY_SECS: u64 = 24 * HOUR_SECS;
+
+/// The valid values of `gateway.session_expiry_max`.
+const EXPIRY_SECS: RangeInclusive<u64> = 1..=3_650 * DAY_SECS;
+
+pub(super) fn convert(global: &mut Section, conversion: &mut Conversion) {
     // Mosquitto's defaults for sizes and sessions are unlimited, so they become the largest valid values.
     let mut message_bytes = *MESSAGE_BYTES.end();
-    for directive in
-        ["message_size_limit", "max_packet_size"].into_iter().filter_map(|name| global.take(name))
-    {
-        if let Some(limit) = directive.limit()? {
+    for name in ["message_size_limit", "max_packet_size"] {
+        if let Some((directive, limit)) = conversion.take_limit(global, name) {
             message_bytes = message_bytes.min(clamp(&directive, limit, &MESSAGE_BYTES, conversion));
         }
     }
     conversion.pubsub.set("payload_bytes_max", message_bytes);
 
-    let expiry_hours = match global.take("persistent_client_expiration") {
-        Some(directive) => clamp(&directive, hours(&directive)?, &(1..=EXPIRY_HOURS_MAX), conversion),
-        None => EXPIRY_HOURS_MAX,
-    };
-    let expiry = match expiry_hours % 24 {
-        0 => format!("{}d", expiry_hours / 24),
-        _ => format!("{expiry_hours}h"),
+    let mut expiry_secs = *EXPIRY_SECS.end();
+    if let Some(directive) = global.take("persistent_client_expiration")
+        && let Some(secs) = conversion.or_note(seconds(&directive), "sessions last up to ten years")
+    {
+        expiry_secs = clamp(&directive, secs, &EXPIRY_SECS, conversion);
+    }
+    let expiry = match (expiry_secs % DAY_SECS, expiry_secs % HOUR_SECS) {
+        (0, _) => format!("{}d", expiry_secs / DAY_SECS),
+        (_, 0) => format!("{}h", expiry_secs / HOUR_SECS),
+        _ => format!("{expiry_secs}s"),
     };
     conversion.gateway.set_text("session_expiry_max", &expiry);
 
     for (name, key, range) in [
-        ("max_queued_messages", "queue_messages_max", 1..=10_000_000),
+        ("max_queued_messages", "queue_messages_max", QUEUE_MESSAGES),
         ("max_queued_bytes", "queue_bytes_max", (1 << 16)..=(1 << 40)),
     ] {
         let Some(directive) = global.take(name) else { continue };
-        match directive.limit()? {
-            Some(limit) => {
+        let default = format!("queues are bounded, and `gateway.{key}` has its default");
+        match conversion.or_note(directive.limit(), &default) {
+            Some(Some(limit)) => {
                 let limit = clamp(&directive, limit, &range, conversion);
                 conversion.gateway.set(key, limit);
             }
-            None => conversion
-                .note(&directive, format!("queues are bounded, and `gateway.{key}` has its default")),
+            Some(None) => conversion.note(&directive, default),
+            None => {}
         }
     }
-    Ok(())
 }
 
 /// Returns the nearest valid value, and reports it if it differs.
@@ -61,10 +67,17 @@ fn clamp(directive: &Directive, value: u64, valid: &RangeInclusive<u64>, convers
 }
 
 /// Parses a period such as `14d`. The unit `m` means months.
-fn hours(directive: &Directive) -> Result<u64, CliError> {
-    let units = [('h', 1), ('d', 24), ('w', 7 * 24), ('m', 30 * 24), ('y', 365 * 24)];
-    let hours = units.into_iter().find_map(|(unit, hours)| {
-        Some(directive.word().strip_suffix(unit)?.parse::<u64>().ok()?.saturating_mul(hours))
+fn seconds(directive: &Directive) -> Result<u64, LineError> {
+    let units = [
+        ('s', 1),
+        ('h', HOUR_SECS),
+        ('d', DAY_SECS),
+        ('w', 7 * DAY_SECS),
+        ('m', 30 * DAY_SECS),
+        ('y', 365 * DAY_SECS),
+    ];
+    let seconds = units.into_iter().find_map(|(unit, seconds)| {
+        Some(directive.word().strip_suffix(unit)?.parse::<u64>().ok()?.saturating_mul(seconds))
     });
-    hours.ok_or_else(|| directive.invalid("needs a number with the unit h, d, w, m or y"))
+    seconds.ok_or_else(|| directive.invalid("needs a number with the unit s, h, d, w, m or y"))
 }

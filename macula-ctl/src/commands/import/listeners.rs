@@ -8,7 +8,7 @@ use super::access::{Access, Issuers, Passwords, SharedAccess};
 use super::add_on;
 use super::authorities::Authorities;
 use super::certificate::Certificate;
-use super::conf::{Directive, MosquittoConfig, Section};
+use super::conf::{Directive, LineError, MosquittoConfig, Section};
 use super::conversion::{Conversion, quoted};
 use super::directives::is_opaque_restriction;
 use crate::error::CliError;
@@ -42,7 +42,8 @@ struct Listener {
     /// The directive that opens it, unless it is the loopback listener of a configuration without any.
     directive: Option<Directive>,
     kind: ListenerKind,
-    address: SocketAddr,
+    /// At least one address, those for IPv4 first.
+    addresses: Vec<SocketAddr>,
     certificate: Option<Certificate>,
     authorities: Option<Authorities>,
     access: Access,
@@ -55,9 +56,9 @@ pub(super) fn convert(
 ) -> Result<Listeners, CliError> {
     let mut listeners = read_all(config, conversion)?;
     let plain = listeners.iter().find(|listener| listener.kind == ListenerKind::Mqtt);
-    let plain_address = plain.map(|listener| listener.address);
+    let plain_address = plain.map(|listener| listener.addresses[0]);
     // Where listeners conflict, those for other machines win.
-    listeners.sort_by_key(|listener| listener.address.ip().is_loopback());
+    listeners.sort_by_key(Listener::is_loopback);
     let mut accesses: Vec<&mut Access> = listeners.iter_mut().map(|listener| &mut listener.access).collect();
     let access = SharedAccess::select(&mut accesses);
     for listener in &listeners {
@@ -68,7 +69,7 @@ pub(super) fn convert(
     set_addresses(&opened, &access, conversion);
     set_certificates(&opened, &access, conversion)?;
     set_origins(&mut opened, conversion);
-    set_clients_max(&mut opened, &mut config.global, conversion)?;
+    set_clients_max(&mut opened, &mut config.global, conversion);
     opened.iter().for_each(|listener| conversion.note_rest(&listener.rest));
     Ok(Listeners { access, plain_address })
 }
@@ -87,6 +88,7 @@ fn read_all(config: &mut MosquittoConfig, conversion: &mut Conversion) -> Result
             conversion.note(directive, "it follows no `listener` line in its file, so it applies to none");
         }
     }
+    let global_plugins = config.global.take_stock_plugins();
     let add_on_file = add_on::take_password_file(&mut config.global, conversion);
     let mut shared = Access::take(&mut config.global, is_local_only)?;
     if let Some(file) = add_on_file {
@@ -96,10 +98,14 @@ fn read_all(config: &mut MosquittoConfig, conversion: &mut Conversion) -> Result
     let is_broker_restricted = config.global.has(is_opaque_restriction);
     let mut listeners: Vec<Listener> = Vec::new();
     for mut section in sections {
-        let access =
+        let mut access =
             if config.is_per_listener { Access::take(&mut section, is_local_only)? } else { shared.clone() };
+        let own_plugins = section.take_stock_plugins();
         let is_restricted = is_broker_restricted || section.has(is_opaque_restriction);
-        listeners.extend(Listener::read(section, access, is_restricted, conversion)?);
+        let mut plugins = global_plugins.iter().chain(&own_plugins);
+        let added = plugins.try_for_each(|plugin| access.add_plugin(plugin, conversion));
+        let listener = added.and_then(|()| Listener::read(section, access, is_restricted, conversion));
+        listeners.extend(conversion.or_note(listener, "the listener is not opened").flatten());
     }
     Ok(listeners)
 }
@@ -111,20 +117,22 @@ fn set_addresses(opened: &[Listener], access: &SharedAccess, conversion: &mut Co
         && opened.iter().all(|listener| listener.access.methods() == opened[0].access.methods());
     let mut keys: Vec<ListenerKind> = Vec::new();
     let mut entries: Vec<String> = Vec::new();
-    for Listener { kind, address, access, .. } in opened {
-        if !are_alike {
-            entries.push(quoted(&format!("{kind} {address} {}", access.methods().join(" "))));
-        } else if *kind == ListenerKind::MqttWebSocketTls || keys.contains(kind) {
-            entries.push(quoted(&format!("{kind} {address}")));
-        } else {
-            conversion.gateway.set_text(kind.as_str(), &address.to_string());
-            keys.push(*kind);
+    for Listener { kind, addresses, access, .. } in opened {
+        for address in addresses {
+            if !are_alike {
+                entries.push(quoted(&format!("{kind} {address} {}", access.methods().join(" "))));
+            } else if *kind == ListenerKind::MqttWebSocketTls || keys.contains(kind) {
+                entries.push(quoted(&format!("{kind} {address}")));
+            } else {
+                conversion.gateway.set_text(kind.as_str(), &address.to_string());
+                keys.push(*kind);
+            }
         }
     }
     conversion.gateway.set_list("listeners", &entries);
     let anonymous = match are_alike && opened.iter().any(|listener| listener.access.allows_anonymous) {
         false => "never",
-        true if opened.iter().all(|listener| listener.address.ip().is_loopback()) => "local",
+        true if opened.iter().all(Listener::is_loopback) => "local",
         true => "always",
     };
     conversion.gateway.set_text("anonymous", anonymous);
@@ -137,8 +145,8 @@ impl Listener {
         mut access: Access,
         is_restricted: bool,
         conversion: &mut Conversion,
-    ) -> Result<Option<Self>, CliError> {
-        let mut refuse = |directive: &Directive, reason: &str| -> Result<Option<Self>, CliError> {
+    ) -> Result<Option<Self>, LineError> {
+        let mut refuse = |directive: &Directive, reason: &str| -> Result<Option<Self>, LineError> {
             conversion.note(directive, format!("the listener is not opened, because {reason}"));
             Ok(None)
         };
@@ -155,8 +163,8 @@ impl Listener {
             _ => false,
         };
         let binding = Binding::take(&mut section)?;
-        let address = match (binding.address(), &binding.directive) {
-            (Ok(address), _) => address,
+        let addresses = match (binding.addresses(&mut access.changes), &binding.directive) {
+            (Ok(addresses), _) => addresses,
             (Err(reason), Some(directive)) => return refuse(directive, &reason),
             (Err(_), None) => return Ok(None),
         };
@@ -210,12 +218,16 @@ impl Listener {
         Ok(Some(Self {
             directive: binding.directive,
             kind,
-            address,
+            addresses,
             certificate,
             authorities,
             access,
             rest: section,
         }))
+    }
+
+    fn is_loopback(&self) -> bool {
+        self.addresses.iter().all(|address| address.ip().is_loopback())
     }
 
     fn is_websocket(&self) -> bool {
@@ -255,7 +267,7 @@ struct Binding {
 }
 
 impl Binding {
-    fn take(section: &mut Section) -> Result<Self, CliError> {
+    fn take(section: &mut Section) -> Result<Self, LineError> {
         let listener = section.take("listener");
         let bind_address = section.take("bind_address");
         let host = match &listener {
@@ -274,26 +286,33 @@ impl Binding {
         Ok(Self { directive: with_port.or(bind_address), port, host, domain })
     }
 
-    /// Returns the equivalent address, or the reason why there is none.
-    fn address(&self) -> Result<SocketAddr, String> {
-        let is_ipv6_only = self.domain == "ipv6";
-        let ip = match self.host.as_deref() {
+    /// Returns the equivalent addresses, or the reason why there are none. Adds any difference to `changes`.
+    fn addresses(&self, changes: &mut Vec<String>) -> Result<Vec<SocketAddr>, String> {
+        let serves_ipv4 = self.domain != "ipv6";
+        let serves_ipv6 = self.domain != "ipv4" && has_ipv6();
+        let mut ips: Vec<IpAddr> = match self.host.as_deref() {
             _ if self.port == 0 => return Err("Unix sockets are not supported".into()),
-            _ if self.directive.is_none() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            None if self.domain == "ipv4" || !has_ipv6() => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-            None if !is_ipv6_only => return Ok(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), self.port)),
-            None => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+            _ if self.directive.is_none() => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+            // The gateway accepts IPv4 on this address too.
+            None if serves_ipv4 && serves_ipv6 => return Ok(vec![(Ipv6Addr::UNSPECIFIED, self.port).into()]),
+            None => vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()],
             Some(host) => {
-                let found = (host, self.port).to_socket_addrs().into_iter().flatten();
-                let found =
-                    found.filter(|found| found.is_ipv6() || !is_ipv6_only).min_by_key(SocketAddr::is_ipv6);
-                found.ok_or_else(|| format!("`{host}` has no address"))?.ip()
+                (host, self.port).to_socket_addrs().into_iter().flatten().map(|found| found.ip()).collect()
             }
         };
-        if ip.is_unspecified() && (ip.is_ipv6() || is_ipv6_only) {
-            return Err("it would accept IPv4 as well as IPv6".into());
+        ips.retain(|ip| if ip.is_ipv4() { serves_ipv4 } else { serves_ipv6 });
+        ips.sort();
+        ips.dedup();
+        if ips.is_empty() {
+            return Err("it has no address on this machine".into());
         }
-        Ok(SocketAddr::new(ip, self.port))
+        if ips == [Ipv6Addr::UNSPECIFIED] {
+            ips = vec![Ipv6Addr::LOCALHOST.into()];
+            let change = "it serves only ::1, because `::` would accept IPv4 too. To serve both, use one \
+                          listener without an address or `socket_domain`, and import again";
+            changes.push(change.into());
+        }
+        Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, self.port)).collect())
     }
 }
 
@@ -345,15 +364,11 @@ fn set_origins(opened: &mut [Listener], conversion: &mut Conversion) {
 }
 
 /// Converts the limits on connections to one limit for all listeners.
-fn set_clients_max(
-    opened: &mut [Listener],
-    global: &mut Section,
-    conversion: &mut Conversion,
-) -> Result<(), CliError> {
-    let mut limited: Vec<(Directive, u64)> = Vec::new();
-    for directive in opened.iter_mut().filter_map(|listener| listener.rest.take("max_connections")) {
-        limited.extend(directive.limit()?.map(|limit| (directive, limit)));
-    }
+fn set_clients_max(opened: &mut [Listener], global: &mut Section, conversion: &mut Conversion) {
+    let limited: Vec<(Directive, u64)> = opened
+        .iter_mut()
+        .filter_map(|listener| conversion.take_limit(&mut listener.rest, "max_connections"))
+        .collect();
     let mut limits: Vec<u64> = Vec::new();
     if !limited.is_empty() && limited.len() == opened.len() {
         limits.push(limited.iter().fold(0, |sum: u64, (_, limit)| sum.saturating_add(*limit)));
@@ -361,11 +376,12 @@ fn set_clients_max(
     for (directive, _) in limited.iter().filter(|_| opened.len() > 1) {
         conversion.note(directive, "`gateway.clients_max` limits all listeners together");
     }
-    for directive in global.take_all(&["global_max_clients", "global_max_connections"]) {
-        limits.extend(directive.limit()?);
+    for name in ["global_max_clients", "global_max_connections"] {
+        limits.extend(conversion.take_limit(global, name).map(|(_, limit)| limit));
     }
     if let Some(limit) = limits.into_iter().min() {
         conversion.gateway.set("clients_max", limit.min(1_000_000));
+        // Mosquitto lets one user take all connections.
+        conversion.gateway.set("user_share_percent", 100);
     }
-    Ok(())
 }

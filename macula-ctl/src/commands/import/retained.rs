@@ -1,11 +1,12 @@
 //! Copies retained messages from the running broker to the new node's data directory.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use macula::{Node, Publish};
-use macula_gateway::{RetainedMessage, RetainedMessages, download_retained};
+use macula_gateway::{RetainedMessage, RetainedMessages, download_retained_with};
 use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 
@@ -17,19 +18,31 @@ use crate::passphrase;
 /// The topic on which mosquitto reports the number of retained messages, including those in `$SYS`.
 const COUNT_TOPIC: &str = "$SYS/broker/retained messages/count";
 
+/// First levels that are always downloaded, because the bridges to AWS IoT Core and Azure IoT Hub use them.
+const COMMON_DOLLAR_LEVELS: [&str; 2] = ["$aws", "$iothub"];
+
+/// First levels that belong to the broker.
+const RESERVED_LEVELS: [&str; 3] = ["$SYS", "$CONTROL", "$share"];
+
 /// Number of messages that are stored concurrently, so that they share disk writes.
 const CONCURRENCY: usize = 64;
 
 /// The retained messages of a broker.
 pub(super) struct Snapshot {
     messages: RetainedMessages,
-    /// A warning if the broker may have further messages.
-    doubt: Option<String>,
+    /// Warnings about further messages that the broker may have.
+    doubts: Vec<String>,
 }
 
 impl Snapshot {
     /// Downloads the messages from `--broker`, or else from the broker that listens on `listener`.
-    pub(super) async fn take(args: &ImportMosquitto, listener: Option<SocketAddr>) -> Result<Self, CliError> {
+    ///
+    /// `dollar_levels` are the first levels with `$` that the configuration mentions.
+    pub(super) async fn take(
+        args: &ImportMosquitto,
+        listener: Option<SocketAddr>,
+        dollar_levels: &BTreeSet<String>,
+    ) -> Result<Self, CliError> {
         let address = args.broker.clone().or_else(|| listener.map(local_address)).ok_or_else(|| {
             let message =
                 "`--retained` needs a listener for MQTT without TLS, and the configuration has none";
@@ -37,7 +50,12 @@ impl Snapshot {
         })?;
         let password = args.user.as_deref().map(ask_password).transpose()?;
         let progress = crate::commands::progress("downloading retained messages");
-        let downloaded = download_retained(&address, args.user.as_deref().zip(password.as_deref())).await;
+        let named = dollar_levels.iter().chain(&args.retained_prefix).map(String::as_str);
+        let levels = named.chain(COMMON_DOLLAR_LEVELS).filter(|level| !RESERVED_LEVELS.contains(level));
+        let filters: Vec<String> =
+            BTreeSet::from_iter(levels).iter().map(|level| format!("{level}/#")).collect();
+        let login = args.user.as_deref().zip(password.as_deref());
+        let downloaded = download_retained_with(&address, login, &filters).await;
         progress.finish_and_clear();
         let mut messages = downloaded.map_err(|cause| CliError::Local {
             kind: Kind::Unreachable,
@@ -46,14 +64,20 @@ impl Snapshot {
                 "mosquitto must be running; `--user NAME` signs in, and `--broker` sets its address".into(),
             ),
         })?;
-        let doubt = doubt(&messages);
+        // The broker's count can be ten seconds old, so it cannot rule out such topics.
+        let unseen = format!(
+            "mosquitto cannot list the topics that start with `$`, so only those in {} were copied. \
+             `--retained-prefix` adds others",
+            filters.join(", ")
+        );
+        let doubts = doubt(&messages).into_iter().chain([unseen]).collect();
         messages.retain(|topic, _| !topic.starts_with("$SYS/"));
-        Ok(Self { messages, doubt })
+        Ok(Self { messages, doubts })
     }
 
     /// Stores the messages on `node`. Returns how many were stored, and adds a warning for each other one.
     pub(super) async fn store(self, node: &Node, warnings: &mut Vec<String>) -> usize {
-        warnings.extend(self.doubt);
+        warnings.extend(self.doubts);
         let mut waiting = self.messages.into_iter();
         let mut running = JoinSet::new();
         let mut stored = 0;
@@ -89,7 +113,7 @@ fn ask_password(user: &str) -> Result<String, CliError> {
 
 /// Compares the download with the broker's own count, because mosquitto omits messages silently.
 fn doubt(messages: &RetainedMessages) -> Option<String> {
-    let causes = "mosquitto omits topics that the user may not read or that start with `$`, and may drop \
+    let causes = "mosquitto omits topics that the user may not read, and may drop \
                   messages beyond `max_queued_messages`";
     let reported = messages.get(COUNT_TOPIC).and_then(|count| count.as_ref().ok());
     let reported =

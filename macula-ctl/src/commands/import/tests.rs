@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::{config_text, convert, shell_word};
+use crate::cli::PathMapping;
 use crate::error::CliError;
 
 const HASH: &str = "$6$c2FsdA==$aGFzaA==";
@@ -39,7 +40,7 @@ impl Imported {
     }
 }
 
-/// Converts `conf`, with `files` beside it and a password file named `passwd`.
+/// Converts `conf`, with `files` beside it and a password file named `passwd`. `/container` is mapped to them.
 fn try_import(conf: &str, files: &[(&str, &str)]) -> Result<Imported, CliError> {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
@@ -50,7 +51,8 @@ fn try_import(conf: &str, files: &[(&str, &str)]) -> Result<Imported, CliError> 
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content.replace("DIR", shown)).unwrap();
     }
-    let (conversion, _) = convert(&root.join("mosquitto.conf"), root)?;
+    let paths = [PathMapping { from: "/container".into(), to: root.into() }];
+    let (conversion, _) = convert(&root.join("mosquitto.conf"), root, &paths)?;
     let mut files =
         vec![("macula.toml".to_owned(), config_text(&conversion, root, None).replace(shown, "DIR"))];
     for file in &conversion.files {
@@ -75,6 +77,12 @@ fn debian_default_serves_anonymous_clients_on_loopback() {
                 log_dest file /var/log/mosquitto/mosquitto.log\ninclude_dir DIR/conf.d\n";
     let imported = import(conf, &[("conf.d/README", "Any files placed in this directory")]);
     assert_eq!(imported.value("mqtt"), Some("127.0.0.1:1883"));
+    if std::net::UdpSocket::bind("[::1]:0").is_ok() {
+        assert_eq!(imported.listeners(), ["mqtt [::1]:1883"]);
+        let imported = import("listener 1883 ::\nallow_anonymous true\n", &[]);
+        assert_eq!(imported.value("mqtt"), Some("[::1]:1883"));
+        imported.assert_note(":1: listener", "only ::1");
+    }
     assert_eq!(imported.value("anonymous"), Some("local"));
     assert_eq!(imported.value("users_file"), None);
     imported.assert_note("DIR/mosquitto.conf:4: log_dest", "stderr");
@@ -253,14 +261,15 @@ fn client_certificates_neither_replace_nor_admit_passwords() {
 #[test]
 fn certificate_chain_is_completed_from_the_authorities() {
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../macula-transport/src/credential/samples");
-    let [leaf, middle, root] = ["server.pem", "server-intermediate.pem", "server-root.pem"]
-        .map(|name| fs::read_to_string(samples.join(name)).unwrap());
+    let [leaf, key, middle, root] =
+        ["server.pem", "server.key", "server-intermediate.pem", "server-root.pem"]
+            .map(|name| fs::read_to_string(samples.join(name)).unwrap());
     let full = format!("{leaf}{middle}");
     let bundle = format!("{root}{middle}");
     let import_tls = |lines: &str, sibling: &str| {
         let files = [
             ("cert.pem", leaf.as_str()),
-            ("key.pem", ""),
+            ("key.pem", key.as_str()),
             ("chain.pem", bundle.as_str()),
             ("root.pem", root.as_str()),
             ("hashed/0123abcd.0", middle.as_str()),
@@ -288,6 +297,7 @@ fn certificate_chain_is_completed_from_the_authorities() {
         assert!(imported.notes.is_empty(), "{:#?}", imported.notes);
     }
     import_tls("cafile key.pem\n", "").assert_note(":2: certfile", "may be incomplete");
+    import_tls("keyfile root.pem\n", "").assert_note(":4: keyfile", "not opened");
 }
 
 #[test]
@@ -385,15 +395,130 @@ user = "house"
 password_file = "DIR/bridge-my-cloud.password"
 client_id = "h1"
 failover = true
+queue_qos0 = false
 topics = [
+  { filter = "a b", direction = "out", qos = 0, prefix_there = "house/", queue = false },
   { filter = "#", direction = "both", qos = 1, prefix_there = "house/" },
-  { filter = "a b", direction = "out", qos = 0 },
 ]
 "##;
     assert_eq!(imported.file("links.toml"), expected);
     assert_eq!(imported.file("bridge-my-cloud.password"), "a # secret\n");
     imported.assert_note(":2: address", "only the first");
     imported.assert_note(":12: bridge_psk", "not converted");
+}
+
+/// Imports a bridge with these lines.
+fn import_bridge(lines: &str) -> Imported {
+    import(&format!("connection c\naddress broker.example.org\n{lines}"), &[("ca.pem", "")])
+}
+
+#[test]
+fn overlapping_topic_lines_take_the_first_prefix_and_the_most_specific_qos() {
+    for (lines, expected) in [
+        ("topic # both 1\ntopic a/# both 2\n", &["a/# both 2", "# both 1"][..]),
+        ("topic # out 1\ntopic a/# out 2 \"\" x/\n", &["a/# out 2 x/", "# out 1"]),
+        ("topic a/+ out 1\ntopic +/b out 2 \"\" x/\n", &["a/b out 1 x/", "+/b out 2 x/", "a/+ out 1"]),
+        ("topic # out 1 l/ r/\ntopic l/a out 2\n", &["a out 2 l/ r/", "# out 1 l/ r/"]),
+        ("topic a out 2\ntopic a out 1\n", &["a out 1"]),
+        ("topic # out 1\ntopic $SYS/# out 2\ntopic a in 2\n", &["# out 1", "$SYS/# out 2", "a in 2"]),
+    ] {
+        let imported = import_bridge(lines);
+        let values = |table: &str| {
+            let pairs = table.split_once(" }").unwrap().0.split(", ");
+            pairs
+                .map(|pair| pair.split_once(" = ").unwrap().1.trim_matches('"'))
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        let mappings: Vec<String> = imported.file("links.toml").split("{ ").skip(1).map(values).collect();
+        assert_eq!(mappings, expected, "{lines}");
+        assert!(imported.notes.is_empty(), "{:#?}", imported.notes);
+    }
+    import_bridge("topic # in 1\ntopic cmd/# in 0\n").assert_note(":3: topic", "lower QoS");
+}
+
+#[test]
+fn bridges_queue_what_mosquitto_queues() {
+    let unqueued = "queue = false";
+    let no_qos0 = "queue_qos0 = false";
+    let limited = "queue_messages_max = 50";
+    for (lines, expected) in [
+        ("topic a out 0\n", &[unqueued][..]),
+        ("topic a in 0\nmax_queued_messages 50\n", &[]),
+        ("topic a both 1\n", &[no_qos0]),
+        ("topic a out 0\nqueue_qos0_messages true\n", &[]),
+        ("topic a out 1\ncleansession true\nqueue_qos0_messages true\n", &[unqueued]),
+        ("topic a out 1\ncleansession true\nlocal_cleansession false\n", &[no_qos0]),
+        ("topic a out 1\nlocal_cleansession true\nmax_queued_messages 50\n", &[unqueued]),
+        ("topic a out 1\nmax_queued_messages 50\n", &[no_qos0, limited]),
+    ] {
+        let imported = import_bridge(lines);
+        let mut found = vec![unqueued, no_qos0, limited];
+        found.retain(|key| imported.file("links.toml").contains(key));
+        assert_eq!(found, expected, "{lines}");
+    }
+    import_bridge("topic a out 1\nmax_queued_messages 50\n").assert_note(":4: max_queued_messages", "newest");
+}
+
+#[test]
+fn bridges_to_aws_are_paced() {
+    let key = "messages_per_second_max = 100";
+    let aws = import_bridge("address a1b2-ats.iot.eu-west-1.amazonaws.com:8883\ntopic a\n");
+    assert!(aws.file("links.toml").contains(key));
+    let other = import_bridge("address ec2-1.compute.amazonaws.com\ntopic a\n");
+    assert!(!other.file("links.toml").contains(key));
+}
+
+#[test]
+fn insecure_bridge_is_told_how_to_pin() {
+    let tls = "topic a\nbridge_cafile ca.pem\nbridge_insecure";
+    import_bridge(&format!("{tls} true\n")).assert_note(":5: bridge_insecure", "`certificate_file`");
+    assert!(import_bridge(&format!("{tls} false\n")).notes.is_empty());
+}
+
+#[test]
+fn unconvertible_lines_affect_only_their_part() {
+    let conf = "allow_anonymous true\npersistent_client_expiration soon\nlistener 1883 0.0.0.0\n\
+                listener 8883 0.0.0.0\ncertfile /container/missing.pem\nkeyfile passwd\n\
+                connection one\naddress a.example.org\ntopic $share/g/jobs in\ntopic kept\nkeepalive_interval 30s\n\
+                connection two\naddress b.example.org\nbridge_cafile missing.pem\ntopic #\n";
+    let imported = import(conf, &[]);
+    assert_eq!((imported.value("mqtt"), imported.value("mqtt_tls")), (Some("0.0.0.0:1883"), None));
+    let links = imported.file("links.toml");
+    assert!(links.contains("kept") && links.contains("\"30s\"") && !links.contains("b.example"), "{links}");
+    imported.assert_note(":2: persistent_client_expiration", "needs a number");
+    imported.assert_note(":5: certfile", "not opened, because this line names DIR/missing.pem");
+    imported.assert_note(":9: topic", "shared subscription");
+    imported.assert_note(":14: bridge_cafile", "--map-path");
+}
+
+#[test]
+fn plugins_for_password_and_acl_files_equal_the_directives() {
+    let passwords = "/usr/lib/mosquitto_password_file.so\nplugin_opt_password_file passwd\n";
+    let acl = "/usr/lib/mosquitto_acl_file.so\nplugin_opt_acl_file acl\n";
+    let listener = "listener 1883 0.0.0.0\n";
+    let rules = "user anna\ntopic home/#\n";
+    let loaded = format!(
+        "plugin_load pw {passwords}plugin_load rules {acl}{listener}plugin_use pw\nplugin_use rules\n"
+    );
+    for conf in [
+        format!("{listener}plugin {passwords}plugin {acl}"),
+        format!("per_listener_settings true\nglobal_plugin {passwords}{listener}plugin {acl}"),
+        loaded.clone(),
+    ] {
+        let imported = import(&conf, &[("acl", rules)]);
+        assert_eq!(imported.files, import_acl(rules).files, "{conf}");
+        assert!(imported.notes.is_empty(), "{:#?}", imported.notes);
+    }
+
+    let conf = format!("{loaded}listener 1884 127.0.0.1\nlistener_allow_anonymous true\n");
+    let imported = import(&conf, &[("acl", rules)]);
+    assert_eq!(imported.listeners(), ["mqtt 0.0.0.0:1883 password", "mqtt 127.0.0.1:1884 anonymous"]);
+    let imported = import(&format!("{loaded}acl_file other\n"), &[("acl", rules), ("other", "")]);
+    assert_eq!(imported.value("mqtt"), None);
+    imported.assert_note(":7: plugin_use", "second password file or ACL file");
+    let conf = format!("{listener}allow_anonymous true\nplugin /usr/lib/mosquitto_acl_file.so\n");
+    assert_eq!(import(&conf, &[]).value("anonymous"), Some("never"), "the plugin's rules are unknown");
 }
 
 #[test]
@@ -405,13 +530,13 @@ fn limits_are_converted() {
         ["clients_max", "queue_messages_max", "payload_bytes_max", "session_expiry_max", "queue_bytes_max"];
     assert_eq!(keys.map(|key| imported.value(key).unwrap()), ["50", "200", "2000000", "14d", "65536"]);
     imported.assert_note(":6: max_queued_bytes", "out of range");
+    assert_eq!(import("persistent_client_expiration 90s\n", &[]).value("session_expiry_max"), Some("90s"));
 }
 
 #[test]
 fn mistakes_are_reported_with_their_line() {
     for (conf, acl, place) in [
         ("\nallow_anonymous yes\n", "", "mosquitto.conf:2:"),
-        ("listener mqtt\n", "", "mosquitto.conf:1:"),
         ("acl_file missing\n", "", "mosquitto.conf:1:"),
         ("acl_file acl\nper_listener_settings true\n", "", "mosquitto.conf:2:"),
         ("topic #\n", "", "mosquitto.conf:1:"),
