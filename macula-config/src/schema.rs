@@ -145,6 +145,10 @@ schema! {
         /// `port-mapping` feature. See docs/NETWORKS.md.
         port_mapping: bool = Kind::Flag, Some("false"), STARTUP;
 
+        /// Whether the node's uplink is metered. The node then sends less while it is idle, and takes a vote, a replica
+        /// or directory records only if no other node can. See docs/NETWORKS.md for the trade-offs.
+        metered: bool = Kind::Flag, Some("false"), STARTUP;
+
         /// Directory for the node's key, saved peers and coordination data. If unset, it is
         /// `$XDG_STATE_HOME/macula/NAME`, or else `~/.local/state/macula/NAME`. Two running nodes cannot
         /// share a directory.

@@ -80,6 +80,8 @@ pub struct NetworkInfo {
     pub reachability: Reachability,
     /// Whether the node offers to relay for other members.
     pub is_relay: bool,
+    /// Whether the node pays for its traffic, so that it should take a role only if no other node can.
+    pub is_metered: bool,
     /// The external address of the node's NAT, or the /64 prefix of its firewalled IPv6 network. Nodes with
     /// the same site share an uplink.
     pub site: Option<IpAddr>,
@@ -96,6 +98,7 @@ impl NetworkInfo {
                 ("public", _) => info.reachability = Reachability::Public,
                 ("private", _) => info.reachability = Reachability::Private,
                 ("relay", _) => info.is_relay = true,
+                ("metered", _) => info.is_metered = true,
                 ("site", ip) => info.site = ip.parse().ok(),
                 ("via", list) => {
                     let prefixes = list.split(',').filter_map(|hex| u64::from_str_radix(hex, 16).ok());
@@ -119,6 +122,9 @@ impl fmt::Display for NetworkInfo {
         if self.is_relay {
             f.write_str(" relay")?;
         }
+        if self.is_metered {
+            f.write_str(" metered")?;
+        }
         if let Some(site) = self.site {
             write!(f, " site={site}")?;
         }
@@ -135,7 +141,7 @@ mod tests {
 
     #[test]
     fn unknown_and_malformed_words_are_ignored() {
-        let info = NetworkInfo::from_tag("public metered=yes relay site=nowhere via=1,zz,2,3,4");
+        let info = NetworkInfo::from_tag("public solar=yes relay site=nowhere via=1,zz,2,3,4");
         let relays = [1, 2, 3].map(IdPrefix).to_vec();
         assert_eq!(
             info,

@@ -230,7 +230,9 @@ impl Filters {
         for index in 0..self.all.len() {
             let Filter { text, wanted, .. } = &self.all[index];
             let is_wider = |other: &Filter| {
+                // A subscription at QoS 0 may be meant to keep the broker from queueing its messages.
                 other.text != *text
+                    && (*wanted > QoS::AtMostOnce || other.wanted == *wanted)
                     && other.wanted >= *wanted
                     && other.problem.is_none()
                     && covers(&other.text, text)
