@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   proof ──┬─► crashes ────────────────────► chaos            node processes are killed
-//!           ├─► partition, loss, slow ──────► mesh ► network   a relay partitions, drops and delays packets
+//!           ├─► partition, loss, slow ──────► mesh             a relay partitions, drops and delays packets
 //!           ├─► backlogs                                       `cargo xtask torture backlogs`
 //!           ├─► load ───────────────────────► rig              `macula_ctl bench` and the simulator
 //!           ├─► full_size                                      the tests, with more seeds and nodes
@@ -19,7 +19,6 @@ mod growth;
 mod load;
 mod loss;
 mod mesh;
-mod network;
 mod partition;
 mod rig;
 mod slow;

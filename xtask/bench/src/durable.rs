@@ -16,6 +16,7 @@ use macula::{Node, NodeBuilder, Publish};
 use tokio::time::sleep;
 
 use crate::child::Child;
+use crate::report::median;
 use crate::role::{Parent, discover_subscribers, print_line, text};
 
 const TOPIC: &str = "bench.readings";
@@ -114,11 +115,11 @@ async fn compare_acknowledged(dir: &Path) -> Result<(), String> {
             baselines.push(nats::acknowledged_rate(folder.path())?);
         }
     }
-    let rate = median(&mut rates);
+    let rate = median(rates);
     println!("acknowledged durable messages, {IN_FLIGHT} in flight: {rate:.0} per second");
     match version {
         Some(version) => {
-            let baseline = median(&mut baselines);
+            let baseline = median(baselines);
             println!("{version}, syncing every message: {baseline:.0} per second");
             println!("ratio: {:.1}; target: at least 2", rate / baseline);
         }
@@ -167,7 +168,8 @@ async fn compare_unmatched(dir: &Path) -> Result<(), String> {
         slowdowns.push(100.0 * (with.div_duration_f64(without) - 1.0));
     }
     node.shutdown().await;
-    let slowdown = median(&mut slowdowns);
+    let slowdown = median(slowdowns.iter().copied());
+    slowdowns.sort_by(f64::total_cmp);
     // The median's rank has a standard deviation of half the square root of the sample size.
     let low = slowdowns[PAIRS / 2 - PAIRS.isqrt()];
     let high = slowdowns[PAIRS / 2 + PAIRS.isqrt()];
@@ -202,10 +204,4 @@ async fn start_publisher(dir: &Path, subscriber: &mut Child) -> Result<Node, Str
 async fn create_durable(node: &Node, pattern: &str) -> Result<(), String> {
     let options = SubscribeOptions::default().durable("archive").map_err(text)?;
     node.subscribe_durable(node.realm(), pattern, options).await.map(drop).map_err(text)
-}
-
-/// Sorts `values` and returns the middle one.
-fn median(values: &mut [f64]) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }

@@ -7,7 +7,6 @@
 //! ```
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,13 +14,14 @@ use clap::Args;
 use macula::pubsub::{LagPolicy, SubscribeOptions};
 use macula::rpc::RegisterOptions;
 use macula::{Call, Node, Reply};
+use macula_testkit::network::{Conditions, Network};
+use macula_testkit::reserve_addr;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::child::Child;
 use crate::outcome::{SinkReport, SourceReport};
-use crate::relay;
 use crate::role::{Parent, Stopwatch, Tally, print_line, report, text};
 
 const TOPIC: &str = "floor.messages";
@@ -60,6 +60,10 @@ pub(crate) struct Floor {
 /// Arguments of a process that hosts several peers.
 #[derive(Args)]
 pub(crate) struct Peers {
+    /// Address of each node
+    #[arg(long)]
+    listen: Vec<SocketAddr>,
+    /// Address at which each node reaches the hub
     #[arg(long)]
     to: Vec<SocketAddr>,
     /// Messages per second and node
@@ -88,12 +92,22 @@ pub(crate) fn run(floor: &Floor) -> Result<(), String> {
     }
     let mut hub = Child::start(&["floor-hub".to_owned()])?;
     let addr: SocketAddr = hub.line()?.parse().map_err(text)?;
-    let (relays, packets) = relay::start(addr, floor.peers, floor.loss / 100.0).map_err(text)?;
+    let lossy = Conditions { loss: floor.loss / 100.0, ..Conditions::default() };
+    // Each peer has its own relay, because a shared socket would overflow and lose packets uncounted.
+    let mut relays = Vec::new();
+    for _ in 0..floor.peers {
+        let peer = reserve_addr();
+        let relay = Network::between(&[addr, peer]).map_err(text)?;
+        relay.set(lossy);
+        relays.push((peer, relay));
+    }
     let each = |all: u64| (all as f64 / floor.peers as f64).to_string();
     let mut processes = Vec::new();
     for some in relays.chunks(NODES_PER_PROCESS) {
         let mut arguments = vec!["floor-peers".to_owned()];
-        arguments.extend(some.iter().flat_map(|relay| ["--to".into(), relay.to_string()]));
+        for (peer, relay) in some {
+            arguments.extend([format!("--listen={peer}"), format!("--to={}", relay.fronts[0])]);
+        }
         arguments.extend(["--messages".into(), each(floor.messages), "--calls".into(), each(floor.calls)]);
         arguments.extend(["--seconds".into(), floor.seconds.to_string()]);
         processes.push(Child::start(&arguments)?);
@@ -101,14 +115,17 @@ pub(crate) fn run(floor: &Floor) -> Result<(), String> {
     for process in &mut processes {
         process.line()?;
     }
-    let before = (packets.forwarded.load(Relaxed), packets.lost.load(Relaxed));
+    let take_counts = || relays.iter().map(|(_, relay)| relay.set(lossy)).collect::<Vec<_>>();
+    // Packets of the discovery are not part of the result.
+    take_counts();
     processes.iter_mut().try_for_each(Child::go)?;
     let source_report = processes.iter_mut().map(Child::figures).collect::<Result<Vec<PeersReport>, _>>()?;
     std::thread::sleep(GRACE_PERIOD);
     hub.go()?;
     let sink_report: SinkReport = hub.figures()?;
-    let lost = packets.lost.load(Relaxed) - before.1;
-    let came = packets.forwarded.load(Relaxed) - before.0 + lost;
+    let packets = take_counts();
+    let lost: u64 = packets.iter().map(|counts| counts.dropped).sum();
+    let came: u64 = packets.iter().map(|counts| counts.dropped + counts.forwarded).sum();
     show(floor, &source_report, &sink_report, lost as f64 / came.max(1) as f64);
     processes.iter_mut().try_for_each(Child::go)
 }
@@ -173,8 +190,8 @@ pub(crate) async fn hub() -> Result<(), String> {
 /// Runs one peer for each relay address.
 pub(crate) async fn peers(peers: Peers) -> Result<(), String> {
     let mut starting = JoinSet::new();
-    for relay in &peers.to {
-        let builder = Node::builder().listen("127.0.0.1:0").on_this_runtime().seed(&relay.to_string());
+    for (addr, relay) in peers.listen.iter().zip(&peers.to) {
+        let builder = Node::builder().listen(&addr.to_string()).on_this_runtime().seed(&relay.to_string());
         starting.spawn(async move {
             let node = builder.start().await.map_err(text)?;
             discover_hub(&node).await?;

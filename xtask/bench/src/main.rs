@@ -4,8 +4,7 @@
 //!   main ──► case     workloads                 run ──► child     a source process and its sinks
 //!      ├───► report   medians, ratios, table     role ─► raw      quinn with Macula's settings
 //!      ├───► plot     scaling curves                └──► mesh     Macula
-//!      ├───► floor    one node, many peers, packet loss ──► relay
-//!      ├───► growth   marginal cost at scale
+//!      ├───► floor    one node, many peers, packet loss
 //!      ├───► coordination   writes compared with etcd; failover times
 //!      ├───► durable  durable delivery compared with NATS JetStream
 //!      ├───► mqtt     the gateway compared with other brokers
@@ -22,12 +21,12 @@ mod child;
 mod coordination;
 mod durable;
 mod floor;
+#[cfg(test)]
 mod growth;
 mod mqtt;
 mod outcome;
 mod plot;
 mod plugins;
-mod relay;
 mod report;
 mod role;
 mod run;
@@ -76,8 +75,6 @@ struct Options {
 enum Role {
     /// Publish to and call one node from many peers, with packet loss
     Floor(floor::Floor),
-    /// Measure the marginal cost of a procedure, subscription, member, record, election or log at scale
-    Growth(growth::Options),
     /// Measure write throughput of a three-node group compared with etcd, and failover times
     Coordination(coordination::Options),
     /// Node process of `coordination`
@@ -118,7 +115,6 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let outcome = match arguments.role {
         Some(Role::Floor(floor)) => floor::run(&floor),
-        Some(Role::Growth(options)) => growth::run(&options),
         Some(Role::Coordination(options)) => coordination::run(&options),
         Some(Role::CoordinationMember(options)) => role::run(coordination::member(options)),
         Some(Role::Durable(options)) => role::run(durable::run(&options)),

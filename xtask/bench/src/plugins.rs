@@ -14,6 +14,7 @@ use macula::pubsub::{Payload, SubscribeOptions, Subscription};
 use macula_plugin::sandbox::{Environment, Guest, Handler, Input, Limits, Module};
 use macula_testkit::process::status_kib;
 
+use crate::report::median;
 use crate::usage::cpu;
 
 const INPUT: &str = "raw.t";
@@ -83,11 +84,7 @@ async fn compare(options: &Options) -> Result<()> {
             rates.push(measure(path, Duration::from_millis(options.millis)).await?);
         }
     }
-    let median = |rates: &mut Vec<f64>| {
-        rates.sort_by(f64::total_cmp);
-        rates[rates.len() / 2]
-    };
-    let medians: Vec<f64> = rates.iter_mut().map(median).collect();
+    let medians: Vec<f64> = rates.into_iter().map(median).collect();
     println!("| case | messages per CPU second | ratio to native | target |\n|---|---|---|---|");
     for ((name, _, target), rate) in cases.iter().zip(&medians) {
         println!("| {name} | {rate:.0} | {:.2} | {target} |", rate / medians[0]);

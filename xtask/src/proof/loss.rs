@@ -3,9 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use macula_testkit::network::Conditions;
+
 use super::application::{self, Received};
 use super::mesh::wait;
-use super::network::Conditions;
 use super::rig::Rig;
 use crate::admin::Admin;
 use crate::figure::Figure;

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use macula_testkit::blocking::retry;
+use macula_testkit::network::Network;
 use serde_json::Value;
 
-use super::network::Network;
 use super::rig::Rig;
 use super::usage::{self, Usage};
 use crate::mesh::{Mesh, NodeProcess, Settings};

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use macula_testkit::network::Conditions;
+
 use super::application::append;
 use super::mesh::{TIMEOUT, wait};
-use super::network::Conditions;
 use super::rig::Rig;
 use crate::figure::Figure;
 use crate::mesh::traffic::{each, lock};

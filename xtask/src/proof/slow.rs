@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use macula_testkit::network::Conditions;
+
 use super::application::{self, call, publish};
-use super::network::Conditions;
 use super::rig::Rig;
 use crate::figure::{Figure, seconds};
 use crate::mesh::Mesh;

@@ -3,10 +3,7 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use macula_testkit::process::status_kib;
-
-/// The unit of CPU time in `/proc`: `USER_HZ` is 100.
-const TICK: Duration = Duration::from_millis(10);
+use macula_testkit::process::{TICK, cpu_time, status_kib};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
@@ -30,11 +27,7 @@ impl Usage {
 pub(super) fn of_processes(pids: &[u32]) -> Option<Usage> {
     let mut sum = Usage::default();
     for pid in pids {
-        // Fields 14 and 15 in proc_pid_stat(5). Field 2 may contain spaces and ends with `)`.
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        for ticks in stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2) {
-            sum.cpu += TICK * ticks.parse::<u32>().ok()?;
-        }
+        sum.cpu += cpu_time(*pid)?;
         sum.memory_kib += status_kib(*pid, "VmHWM:")?;
     }
     Some(sum)

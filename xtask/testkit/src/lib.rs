@@ -1,4 +1,5 @@
-//! Waiting, port reservation, test nodes, child processes and an MQTT client for the tests and tools of this workspace.
+//! Waiting, port reservation, test nodes, child processes, an MQTT client and a lossy UDP relay for the tests
+//! and tools of this workspace.
 //!
 //! Prefer waiting for an event. Poll with [`blocking`] or the async functions only where there is none, as with
 //! another process or a metric.
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 pub mod blocking;
 pub mod mqtt;
+pub mod network;
 #[cfg(feature = "tokio")]
 mod node;
 mod ports;

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use crate::blocking::retry;
 
+/// The unit of CPU time in `/proc`: `USER_HZ` is 100.
+pub const TICK: Duration = Duration::from_millis(10);
+
 /// A restartable child process that is killed and reaped on drop.
 ///
 /// The default value is not running and has no log file. Methods that act on the child fail while it is not
@@ -133,6 +136,14 @@ pub fn send_signal(name: &str, pid: u32) -> io::Result<()> {
     // The standard library only sends SIGKILL. Unlike `/bin/kill`, the shell builtin is always installed.
     let status = Command::new("sh").args(["-c", &format!("kill -s {name} {pid}")]).status()?;
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("cannot send SIG{name}"))) }
+}
+
+/// Returns the user and system time of all threads of the process `pid`, in multiples of [`TICK`].
+pub fn cpu_time(pid: u32) -> Option<Duration> {
+    // Fields 14 and 15 in proc_pid_stat(5). Field 2 may contain spaces and ends with `)`.
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let fields = stat.rsplit_once(')')?.1.split_whitespace();
+    fields.skip(11).take(2).map(|ticks| Some(TICK * ticks.parse::<u32>().ok()?)).sum()
 }
 
 /// Reads a size in KiB, such as `VmRSS:`, from `/proc/PID/status`.

@@ -6,12 +6,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use macula_testkit::process::Process;
+use macula_testkit::process::{Process, cpu_time};
 use macula_testkit::reserve_addr;
 
 use super::{WriteStats, grpc};
 use crate::role::text;
-use crate::usage;
 
 pub(crate) struct Cluster {
     processes: Vec<Process>,
@@ -59,7 +58,7 @@ impl Cluster {
 
     /// Returns the CPU time of each member, or `None` if it is unavailable.
     pub(crate) fn cpu_times(&self) -> Option<Vec<Duration>> {
-        self.processes.iter().map(|process| usage::cpu_of(process.id()?)).collect()
+        self.processes.iter().map(|process| cpu_time(process.id()?)).collect()
     }
 }
 

@@ -11,7 +11,7 @@ use macula_platform::{
 };
 use macula_proto::{NodeId, UnixMillis};
 
-use super::{AddOne, timed};
+use super::AddOne;
 
 struct Group {
     objects: Objects,
@@ -93,11 +93,9 @@ fn name<N: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> N {
 pub(super) fn sessions() -> AddOne {
     let mut group = Group::new();
     Box::new(move |_| {
-        timed(|| {
-            group.open();
-            let session = group.open();
-            group.apply(Request::CloseSession { session });
-        })
+        group.open();
+        let session = group.open();
+        group.apply(Request::CloseSession { session });
     })
 }
 
@@ -106,11 +104,9 @@ pub(super) fn elections() -> AddOne {
     let session = group.open();
     Box::new(move |number| {
         let election = format!("election.{number}");
-        timed(|| {
-            group.campaign(session, &election);
-            let campaign = group.campaign(session, "guest");
-            group.resign(session, "guest", campaign);
-        })
+        group.campaign(session, &election);
+        let campaign = group.campaign(session, "guest");
+        group.resign(session, "guest", campaign);
     })
 }
 
@@ -120,13 +116,11 @@ pub(super) fn candidates() -> AddOne {
     let mut queue = VecDeque::new();
     Box::new(move |_| {
         let session = group.open();
-        timed(|| {
-            queue.push_back((session, group.campaign(session, "election")));
-            if let Some((leader, campaign)) = queue.pop_front() {
-                group.resign(leader, "election", campaign);
-                queue.push_back((leader, group.campaign(leader, "election")));
-            }
-        })
+        queue.push_back((session, group.campaign(session, "election")));
+        if let Some((leader, campaign)) = queue.pop_front() {
+            group.resign(leader, "election", campaign);
+            queue.push_back((leader, group.campaign(leader, "election")));
+        }
     })
 }
 
@@ -135,11 +129,9 @@ pub(super) fn locks() -> AddOne {
     let session = group.open();
     Box::new(move |number| {
         let lock = format!("lock.{number}");
-        timed(|| {
-            group.acquire(session, &lock);
-            let acquired = group.acquire(session, "guest");
-            group.release(session, "guest", acquired);
-        })
+        group.acquire(session, &lock);
+        let acquired = group.acquire(session, "guest");
+        group.release(session, "guest", acquired);
     })
 }
 
@@ -149,13 +141,11 @@ pub(super) fn waiters() -> AddOne {
     let mut queue = VecDeque::new();
     let session = group.open();
     Box::new(move |_| {
-        timed(|| {
+        queue.push_back(group.acquire(session, "lock"));
+        if let Some(acquired) = queue.pop_front() {
+            group.release(session, "lock", acquired);
             queue.push_back(group.acquire(session, "lock"));
-            if let Some(acquired) = queue.pop_front() {
-                group.release(session, "lock", acquired);
-                queue.push_back(group.acquire(session, "lock"));
-            }
-        })
+        }
     })
 }
 
@@ -164,11 +154,9 @@ pub(super) fn logs() -> AddOne {
     let guest = name::<LogName>("guest");
     Box::new(move |number| {
         let log = name::<LogName>(&format!("log.{number}"));
-        timed(|| {
-            group.create(&log, number + 1);
-            group.create(&guest, 1);
-            group.apply(Request::DropLog { log: guest.clone() });
-        })
+        group.create(&log, number + 1);
+        group.create(&guest, 1);
+        group.apply(Request::DropLog { log: guest.clone() });
     })
 }
 
@@ -178,6 +166,6 @@ pub(super) fn writers() -> AddOne {
     let log = name::<LogName>("log");
     Box::new(move |number| {
         let open = Request::OpenWriter { log: log.clone(), nonce: Nonce(number.into()) };
-        timed(|| _ = group.apply(open))
+        group.apply(open);
     })
 }

@@ -11,7 +11,7 @@ use macula_rpc::{Call, Procedures as _, RegisterOptions, Registration, Rpc, RpcC
 use macula_transport::memory::{MemoryNetwork, MemoryTransport};
 use macula_transport::{TokioClock, Transport as _};
 
-use super::{AddOne, timed};
+use super::AddOne;
 
 /// Polls a future that is expected to complete immediately.
 fn at_once<R>(future: impl Future<Output = R>) -> R {
@@ -41,10 +41,8 @@ pub(super) fn procedures() -> AddOne {
     };
     Box::new(move |number| {
         let name = format!("procedure.{number}");
-        timed(|| {
-            register(&name).keep();
-            at_once(register("guest").unregister());
-        })
+        register(&name).keep();
+        at_once(register("guest").unregister());
     })
 }
 
@@ -62,9 +60,7 @@ pub(super) fn subscriptions() -> AddOne {
     let mut subscriptions = Vec::new();
     Box::new(move |number| {
         let pattern = format!("sensor.{number}.*");
-        timed(|| {
-            subscriptions.push(subscribe(&pattern));
-            at_once(subscribe("sensor.guest.*").unsubscribe()).expect("unsubscribing succeeds");
-        })
+        subscriptions.push(subscribe(&pattern));
+        at_once(subscribe("sensor.guest.*").unsubscribe()).expect("unsubscribing succeeds");
     })
 }

@@ -15,7 +15,7 @@ use macula_proto::{
     Verifier,
 };
 
-use super::{AddOne, timed};
+use super::AddOne;
 
 /// The fixed time used throughout.
 const NOW: Now = Now { at: Timestamp::ZERO, unix: UnixMillis(1_800_000_000_000) };
@@ -75,11 +75,9 @@ pub(super) fn members() -> AddOne {
             vec![(stays.id(), self_report(&mut stays)), (leaves.id(), self_report(&mut leaves))];
         leaves.leave(NOW.at, &mut Effects::new());
         reports.push((leaves.id(), self_report(&mut leaves)));
-        timed(|| {
-            for (from, self_report) in &reports {
-                me.on_sync(NOW.at, *from, self_report, &mut Vec::new(), &mut Effects::new());
-            }
-        })
+        for (from, self_report) in &reports {
+            me.on_sync(NOW.at, *from, self_report, &mut Vec::new(), &mut Effects::new());
+        }
     })
 }
 
@@ -129,11 +127,9 @@ pub(super) fn announced() -> AddOne {
     let guest = record_key("guest");
     Box::new(move |number| {
         let key = record_key(&number.to_string());
-        timed(|| {
-            directory.work(|node, out| node.announce(NOW, Op(0), key, Bytes::from_static(b"here"), out));
-            directory.work(|node, out| node.announce(NOW, Op(0), guest, Bytes::from_static(b"here"), out));
-            directory.work(|node, out| node.withdraw(NOW, Op(0), guest, out));
-        })
+        directory.work(|node, out| node.announce(NOW, Op(0), key, Bytes::from_static(b"here"), out));
+        directory.work(|node, out| node.announce(NOW, Op(0), guest, Bytes::from_static(b"here"), out));
+        directory.work(|node, out| node.withdraw(NOW, Op(0), guest, out));
     })
 }
 
@@ -154,7 +150,7 @@ pub(super) fn held() -> AddOne {
             life: 0,
         };
         let record = SignedRecord::sign(&announcer, body).envelope().clone();
-        timed(|| directory.handle(&from, Request::Store(vec![record])))
+        directory.handle(&from, Request::Store(vec![record]));
     })
 }
 
@@ -163,11 +159,9 @@ pub(super) fn watched() -> AddOne {
     let guest = record_key("guest");
     Box::new(move |number| {
         let key = record_key(&number.to_string());
-        timed(|| {
-            directory.work(|node, out| node.watch(NOW, key, out));
-            directory.work(|node, out| node.watch(NOW, guest, out));
-            directory.work(|node, _| node.unwatch(&guest));
-        })
+        directory.work(|node, out| node.watch(NOW, key, out));
+        directory.work(|node, out| node.watch(NOW, guest, out));
+        directory.work(|node, _| node.unwatch(&guest));
     })
 }
 
@@ -178,6 +172,6 @@ pub(super) fn watchers() -> AddOne {
         let key = record_key(&number.to_string());
         let watch = Some(Duration::from_secs(60));
         let find = Find { key, records: true, watch, after: None };
-        timed(|| directory.handle(&from, Request::Find(find)))
+        directory.handle(&from, Request::Find(find));
     })
 }

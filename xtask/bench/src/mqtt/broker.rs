@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use macula::Node;
 use macula_gateway::WithGateway as _;
-use macula_testkit::process::{Process, status_kib};
+use macula_testkit::process::{Process, cpu_time, status_kib};
 use macula_testkit::reserve_addr;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::client::{Client, Template};
 use super::rabbitmq;
 use crate::role::{Parent, text};
-use crate::usage;
 
 /// Time for a broker to form its cluster and deliver a first message.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -114,7 +113,7 @@ impl Broker {
 
     /// Returns the total CPU time of all nodes.
     pub(super) fn cpu(&self) -> Duration {
-        self.nodes.iter().filter_map(|node| usage::cpu_of(node.id()?)).sum()
+        self.nodes.iter().filter_map(|node| cpu_time(node.id()?)).sum()
     }
 
     pub(super) fn memory(&self) -> Memory {

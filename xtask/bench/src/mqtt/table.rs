@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::report::median;
+
 /// One measurement from one run.
 #[derive(Clone, Copy)]
 pub(super) struct Figure {
@@ -48,11 +50,6 @@ impl Row {
     }
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
 /// Formats a row as `messages a second: macula 250000, mosquitto 120000 (2.08 times)`.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -92,6 +89,6 @@ mod tests {
             [("macula", 1.0), ("other", 100.0), ("macula", 300.0), ("other", 50.0), ("macula", 200.0)];
         let samples = samples.map(|(broker, value)| sample(broker, value));
         let rows = Row::all("QoS 0", &samples);
-        assert_eq!(of(&rows), "QoS 0, messages a second: macula 200, other 100 (2.00 times)\n");
+        assert_eq!(of(&rows), "QoS 0, messages a second: macula 200, other 75.0 (2.67 times)\n");
     }
 }

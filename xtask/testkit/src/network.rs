@@ -4,17 +4,15 @@
 //!   node a ──► front of b ── conditions ──► front of a ──► node b
 //! ```
 //!
-//! Each node advertises its *front*, a socket of the relay. A packet leaves through the front of its sender,
-//! so no node ever learns the real address of another.
+//! Each node is reached through its *front*, a socket of the relay. A packet leaves through the front of its
+//! sender, so nodes that advertise their fronts never learn each other's real addresses.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
-
-use crate::mesh::traffic::lock;
 
 const PACKET_BYTES_MAX: usize = 65_536;
 
@@ -25,27 +23,34 @@ const QUEUE_PACKETS_MAX: usize = 4_096;
 const LINGER: Duration = Duration::from_millis(200);
 
 /// Faults applied to packets in both directions.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Conditions {
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Conditions {
     /// Probability of dropping a packet, from 0 to 1.
-    pub(super) loss: f64,
-    pub(super) delay: Duration,
+    pub loss: f64,
+    /// Time for which each packet is held back.
+    pub delay: Duration,
     /// Indices of the nodes that are partitioned from the rest.
-    pub(super) cut_off: &'static [usize],
+    pub cut_off: &'static [usize],
 }
 
 /// Packet counts since the conditions were last set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
-    pub(super) forwarded: u64,
-    pub(super) dropped: u64,
+pub struct Counts {
+    /// Number of packets passed on.
+    pub forwarded: u64,
+    /// Number of packets dropped by loss or by a partition.
+    pub dropped: u64,
 }
 
-pub(super) struct Network {
+/// A running relay, which stops on drop.
+#[derive(Debug)]
+pub struct Network {
     /// The address of each node's front.
-    pub(super) fronts: Vec<SocketAddr>,
-    state: Arc<Mutex<(Conditions, Counts)>>,
+    pub fronts: Vec<SocketAddr>,
+    state: Arc<Shared>,
 }
+
+type Shared = Mutex<(Conditions, Counts)>;
 
 struct Packet {
     due: Instant,
@@ -56,20 +61,19 @@ struct Packet {
 
 impl Network {
     /// Starts a fault-free relay between the nodes at these addresses.
-    pub(super) fn between(nodes: &[SocketAddr]) -> io::Result<Self> {
+    pub fn between(nodes: &[SocketAddr]) -> io::Result<Self> {
         let state = Arc::default();
         let (queue, packets) = sync_channel::<Packet>(QUEUE_PACKETS_MAX);
-        let mut sockets = Vec::new();
-        let mut fronts = Vec::new();
-        for to in 0..nodes.len() {
-            let front = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let bind = |_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0));
+        let sockets = nodes.iter().map(bind).collect::<io::Result<Arc<[_]>>>()?;
+        let fronts = sockets.iter().map(UdpSocket::local_addr).collect::<io::Result<_>>()?;
+        for (to, front) in sockets.iter().enumerate() {
             front.set_read_timeout(Some(LINGER))?;
-            fronts.push(front.local_addr()?);
-            sockets.push(front.try_clone()?);
+            let sockets = sockets.clone();
             let nodes = nodes.to_vec();
             let state = Arc::downgrade(&state);
             let queue = queue.clone();
-            thread::spawn(move || receive(&front, to, &nodes, &state, &queue));
+            thread::spawn(move || receive(&sockets, to, &nodes, &state, &queue));
         }
         thread::spawn(move || {
             for Packet { due, from, to, bytes } in packets {
@@ -82,22 +86,22 @@ impl Network {
     }
 
     /// Replaces the conditions and returns the counts for the previous ones.
-    pub(super) fn set(&self, conditions: Conditions) -> Counts {
+    pub fn set(&self, conditions: Conditions) -> Counts {
         std::mem::replace(&mut *lock(&self.state), (conditions, Counts::default())).1
     }
 }
 
-/// Queues or drops the packets for the node `to`, until the network is dropped.
+/// Forwards, queues or drops the packets for the node `to`, until the network is dropped.
 fn receive(
-    front: &UdpSocket,
+    sockets: &[UdpSocket],
     to: usize,
     nodes: &[SocketAddr],
-    state: &Weak<Mutex<(Conditions, Counts)>>,
+    state: &Weak<Shared>,
     queue: &SyncSender<Packet>,
 ) {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     while let Some(state) = state.upgrade() {
-        let Ok((length, sender)) = front.recv_from(&mut buffer) else { continue };
+        let Ok((length, sender)) = sockets[to].recv_from(&mut buffer) else { continue };
         let Some(from) = nodes.iter().position(|node| *node == sender) else { continue };
         let mut state = lock(&state);
         let (Conditions { loss, delay, cut_off }, counts) = &mut *state;
@@ -106,13 +110,23 @@ fn receive(
             continue;
         }
         counts.forwarded += 1;
-        let packet =
-            Packet { due: Instant::now() + *delay, from, to: nodes[to], bytes: buffer[..length].to_vec() };
+        let delay = *delay;
         drop(state);
+        let bytes = &buffer[..length];
+        if delay.is_zero() {
+            // Bypassing the queue saves a context switch, which would distort benchmarks.
+            let _ = sockets[from].send_to(bytes, nodes[to]);
+            continue;
+        }
+        let packet = Packet { due: Instant::now() + delay, from, to: nodes[to], bytes: bytes.to_vec() };
         if queue.send(packet).is_err() {
             return;
         }
     }
+}
+
+fn lock(state: &Shared) -> MutexGuard<'_, (Conditions, Counts)> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
