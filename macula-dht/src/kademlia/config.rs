@@ -44,7 +44,8 @@ pub struct KademliaConfig {
     /// Interval at which a node republishes its records. Defaults to 20 min, a third of
     /// [`record_ttl`](Self::record_ttl), so that two consecutive failures are tolerated.
     pub republish_interval: Duration,
-    /// Interval at which a watch repeats its lookup and renews its registration. Defaults to 30 s.
+    /// Interval at which a watch repeats its lookup and renews its registration. Defaults to 30 s. A private member
+    /// renews only every 8 min if its holders report the changes that it has missed.
     pub cache_ttl: Duration,
     /// Time after which a holder drops a watch that was not renewed. Defaults to 60 s, twice
     /// [`cache_ttl`](Self::cache_ttl).

@@ -10,6 +10,7 @@ mod effect;
 mod finding;
 mod hedge;
 mod maintenance;
+mod reminding;
 mod replication;
 mod serving;
 mod watching;
@@ -44,6 +45,7 @@ pub(super) use watching::WATCHES_SCANNED;
 use announcing::{OwnRecord, StoreOp};
 use finding::{Bootstrap, RunningLookup};
 use hedge::HedgeTimer;
+use reminding::Reminders;
 use replication::Handover;
 use serving::{AfterPush, Push};
 use watching::WatchedKey;
@@ -66,6 +68,7 @@ pub struct Node {
     /// Whether to retain persistent records that their announcer has stopped renewing.
     keeps_abandoned: bool,
     watchers: Watchers,
+    reminders: Reminders,
     instances: PeerInstances,
     skew: Skew,
     own: BTreeMap<Key, OwnRecord>,
@@ -132,6 +135,8 @@ enum Timer {
     Maintenance,
     /// The roles must be assigned again.
     Roles,
+    /// Watchers must be reminded to renew their watches.
+    Remind,
 }
 
 #[derive(Debug)]
@@ -148,6 +153,7 @@ enum Purpose {
     Store(StoreOpId),
     Push { push: PushId, key: Key },
     Handover(u64),
+    Reminder { until: Timestamp },
     Probe,
 }
 
@@ -185,6 +191,7 @@ impl Node {
             table: Table::new(local.id, &config, rng.random()),
             store: Store::new(local.id, config.quotas, config.subnets),
             watchers: Watchers::new(config.quotas),
+            reminders: Reminders::default(),
             hedge_timer: HedgeTimer::new(config.hedge_max),
             self_lookup_interval: config.refresh_interval / SELF_LOOKUPS_PER_REFRESH,
             rng,
@@ -325,6 +332,8 @@ impl Node {
         self.silent.remove(id);
         self.store.hide(id);
         self.hide_watched(id, now, out);
+        self.owe_reminder(now, id, Duration::ZERO);
+        self.forget_reminders_of(id);
         self.watchers.forget(id);
         self.handovers.remove(id);
         self.unprobed.retain(|contact| contact.id != *id);
@@ -353,6 +362,7 @@ impl Node {
         if self.instances.set(*id, life) {
             self.store.forget(id, |body| self.instances.is_past(body));
             self.forget_watched(id, now, out);
+            self.forget_reminders_of(id);
             self.forget_persistent_at(id);
             if self.roles.private_members() > 0 {
                 // The peer may have been the only holder.
@@ -391,7 +401,12 @@ impl Node {
         match request {
             Request::Find(find) => self.on_find(now, from, sender, find, to, out),
             Request::Store(records) => self.on_store(now, records, to, out),
-            Request::Notify(records) => self.on_notify(now, records, to, out),
+            Request::Notify(records) => {
+                if records.is_empty() {
+                    self.on_reminder(now, from);
+                }
+                self.on_notify(now, records, to, out);
+            }
         }
         self.gauge();
     }
@@ -424,7 +439,7 @@ impl Node {
             (Purpose::Handover(number), Response::Stored(stored)) => {
                 self.handed_over(now, &sent.to.id, number, stored.outcomes, out);
             }
-            (Purpose::Probe, Response::Found(_)) => {}
+            (Purpose::Probe, Response::Found(_)) | (Purpose::Reminder { .. }, Response::Notified(_)) => {}
             (purpose, _) => {
                 self.metrics.garbage.inc();
                 self.request_failed(now, id, &sent.to, purpose, out);
@@ -563,7 +578,11 @@ impl Node {
         match purpose {
             Purpose::Lookup(lookup) => self.lookup_failed(now, lookup, &to.id, out),
             Purpose::Store(storing) => self.store_failed(now, storing, out),
-            Purpose::Push { push, .. } => self.push_settled(now, push, id, false, out),
+            Purpose::Push { push, .. } => {
+                self.owe_reminder(now, &to.id, self.config.request_timeout);
+                self.push_settled(now, push, id, false, out);
+            }
+            Purpose::Reminder { until } => self.reminder_failed(now, to, until),
             Purpose::Handover(number) => self.handover_failed(now, &to.id, number),
             Purpose::Probe => {
                 self.probing.remove(&to.id);

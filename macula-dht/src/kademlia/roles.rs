@@ -138,6 +138,10 @@ impl Roles {
         self.is_server(id) || self.is_site_holder(id)
     }
 
+    pub(super) fn is_private(&self, id: &NodeId) -> bool {
+        matches!(self.position(id), Some(Position::Private { .. }))
+    }
+
     pub(super) fn is_legacy(&self, id: &NodeId) -> bool {
         self.position(id) == Some(Position::Legacy)
     }

@@ -164,3 +164,37 @@ fn legacy_member_finds_everything_and_is_found() {
         assert_eq!(mesh.nodes[&ids[0]].store().at(&key(n)).count(), 2);
     }
 }
+
+#[test]
+fn client_renews_its_watches_rarely_and_is_reminded_of_what_it_has_missed() {
+    let mut mesh = SimulatedMesh::joined(1, 3);
+    let [server, watcher, announcer] = mesh.ids[..] else { unreachable!() };
+    let sites = [
+        (server, "public"),
+        (watcher, "private site=198.51.100.1"),
+        (announcer, "private site=198.51.100.2"),
+    ];
+    sites.into_iter().for_each(|(id, tag)| publish(&mut mesh, id, Some(tag), None));
+    mesh.run_for(SETTLE);
+    mesh.watch(watcher, key(1));
+    mesh.run_for(Duration::from_mins(30));
+    let before = mesh.requests;
+    mesh.run_for(Duration::from_hours(1));
+    assert!(mesh.requests - before < 40, "{} requests", mesh.requests - before);
+
+    // The server either fails to push the change, or has declared the watcher dead and forgotten its watch.
+    for (value, is_declared_dead) in [("pushed in vain", false), ("never pushed", true)] {
+        mesh.dead.insert(watcher);
+        if is_declared_dead {
+            mesh.with(server, |node, now, _| node.remove_member(now, &watcher));
+            mesh.lose(server, watcher);
+        }
+        mesh.announce(announcer, key(1), value).unwrap();
+        mesh.run_for(Duration::from_secs(20));
+        mesh.dead.remove(&watcher);
+        assert_ne!(mesh.values(watcher, key(1)), [value]);
+        publish(&mut mesh, watcher, Some(sites[1].1), None);
+        mesh.run_for(Duration::from_secs(15));
+        assert_eq!(mesh.values(watcher, key(1)), [value]);
+    }
+}

@@ -8,7 +8,7 @@ use macula_proto::{Contact, Key, NodeId, Timestamp};
 use super::config::Quotas;
 
 /// Maximum time for which a watch stays registered without being renewed.
-const LAPSE_MAX: Duration = Duration::from_mins(10);
+pub(super) const LAPSE_MAX: Duration = Duration::from_mins(10);
 
 /// Number of watches that each client adds to the total quota.
 const WATCHES_PER_CLIENT: usize = 256;
@@ -32,6 +32,8 @@ struct Watcher {
     contact: Contact,
     /// Number of keys that the peer watches.
     watches: usize,
+    /// Whether the peer may rely on reminders.
+    is_reminded: bool,
 }
 
 impl Watchers {
@@ -63,7 +65,8 @@ impl Watchers {
             watches += 1;
         }
         self.watches.insert((key, id), now + lapse.min(LAPSE_MAX));
-        self.peers.insert(id, Watcher { contact, watches });
+        let is_reminded = self.reminded(&id).is_some();
+        self.peers.insert(id, Watcher { contact, watches, is_reminded });
         true
     }
 
@@ -75,6 +78,16 @@ impl Watchers {
     pub(super) fn of(&self, now: Timestamp, key: &Key) -> Vec<Contact> {
         let live = self.at(key).filter(|(_, until)| **until > now);
         live.filter_map(|((_, id), _)| Some(self.peers.get(id)?.contact.clone())).collect()
+    }
+
+    /// Records that a watcher gets reminders. Returns whether it has watches and got none before.
+    pub(super) fn start_reminding(&mut self, id: &NodeId) -> bool {
+        self.peers.get_mut(id).is_some_and(|peer| !std::mem::replace(&mut peer.is_reminded, true))
+    }
+
+    /// Returns the contact of a watcher that gets reminders.
+    pub(super) fn reminded(&self, id: &NodeId) -> Option<&Contact> {
+        self.peers.get(id).filter(|peer| peer.is_reminded).map(|peer| &peer.contact)
     }
 
     /// Removes a peer's watch of a key.

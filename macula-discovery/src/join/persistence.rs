@@ -75,7 +75,7 @@ impl<M: Mesh> Joiner<M> {
         if peers.iter().all(|peer| peer.contact.addrs.is_empty()) {
             return;
         }
-        self.write(file.path().to_owned(), move || file.save(peers)).await;
+        self.write(file.path().to_owned(), move || file.update(peers)).await;
     }
 
     /// Returns the public members to save. Keeps the previous list if none is alive, because a partitioned
@@ -96,7 +96,7 @@ impl<M: Mesh> Joiner<M> {
         };
         // While the node is alone, the previous table is more useful than an empty one.
         if !table.is_empty() {
-            self.write(file.path().to_owned(), move || file.save(&table)).await;
+            self.write(file.path().to_owned(), move || file.update(&table)).await;
         }
     }
 

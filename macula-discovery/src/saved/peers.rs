@@ -83,6 +83,13 @@ impl PeersFile {
         load_or_quarantine(&self.path, "the known peers", FILE_BYTES_MAX, read).unwrap_or_default()
     }
 
+    /// Like [`save`](Self::save), unless the file lists the same contacts in the same order.
+    pub(crate) fn update(&self, peers: Vec<KnownPeer>) -> io::Result<()> {
+        let peers = newest(peers);
+        let is_same = self.load().iter().map(|peer| &peer.contact).eq(peers.iter().map(|peer| &peer.contact));
+        if is_same { Ok(()) } else { self.save(peers) }
+    }
+
     /// Atomically replaces the file, keeping the [`PEERS_MAX`] most recently seen peers.
     ///
     /// # Errors

@@ -71,6 +71,16 @@ impl TableFile {
     pub fn save(&self, table: &[u8]) -> io::Result<()> {
         replace_own(&self.path, &[HEADER, table].concat())
     }
+
+    /// Like [`save`](Self::save), unless the file has the same contacts. Their order changes with every lookup.
+    pub(crate) fn update(&self, table: &[u8]) -> io::Result<()> {
+        let sorted = |mut table: SavedTable| {
+            table.contacts.sort_by_key(|contact| contact.id);
+            table.contacts
+        };
+        let new = read(&[HEADER, table].concat()).ok().map(sorted);
+        if new.is_some() && self.load().map(sorted) == new { Ok(()) } else { self.save(table) }
+    }
 }
 
 pub(crate) fn read(content: &[u8]) -> Result<SavedTable, String> {

@@ -26,6 +26,7 @@ impl Node {
             return;
         }
         self.schedule_review(now);
+        self.remind_returned(now, &contact.id);
         if network.is_none() && self.roles.is_server(&self.local.id) {
             // Its connection was ignored while it was unknown. It is probed because it may be behind a NAT.
             self.add_contact(now, Contact::clone(&contact), out);

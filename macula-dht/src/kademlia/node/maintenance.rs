@@ -23,6 +23,7 @@ impl Node {
             Timer::HandOver(to) => self.hand_over_due(now, &to, out),
             Timer::Neighbours => self.self_lookup(now, out),
             Timer::Maintenance => self.run_maintenance(now, out),
+            Timer::Remind => self.remind(now, out),
             Timer::Roles => self.review_roles(now, out),
         }
     }

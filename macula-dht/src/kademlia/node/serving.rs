@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula_proto::{Access, Action, Contact, Gate, Key, NodeId, Realm, wire};
 use prost::Message;
@@ -57,6 +58,9 @@ impl Node {
         let mut findings = Findings { contacts, unix: now.unix, ..Findings::default() };
         if let (Some(lapse), Some(sender)) = (find.watch, sender) {
             findings.watching = self.watchers.register(now.at, find.key, sender, lapse);
+            if self.roles.is_private(&from) && self.watchers.start_reminding(&from) {
+                self.owe_reminder(now, &from, Duration::ZERO);
+            }
         }
         if find.records {
             let records = self.local_records(&find.key).into_values().collect();

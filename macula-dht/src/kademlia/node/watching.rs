@@ -9,6 +9,7 @@ use macula_proto::{Contact, Distance, Key, NodeId, Timestamp};
 
 use super::super::lookup::{LookupParams, Outcome};
 use super::super::record::SignedRecord;
+use super::super::watchers::LAPSE_MAX;
 use super::announcing::{is_wanted, reach};
 use super::finding::{LookupPurpose, PATHS_MAX, merge, to_found, unreachable};
 use super::serving::may_announce;
@@ -56,6 +57,8 @@ pub(super) struct WatchedKey {
     /// Whether the last lookup gave up waiting for a slow node.
     is_partial: bool,
     is_ready: bool,
+    /// Whether the last lookup asked the holders to keep the watch for as long as they can.
+    is_registered_long: bool,
     failures: u32,
     /// Completion time of the last lookup.
     looked_up: Option<Timestamp>,
@@ -219,7 +222,12 @@ impl Node {
         let cache_ttl = self.config.cache_ttl;
         // If no holder registered the watch, changes will not be pushed, so poll at the base interval.
         let interval_scale = if outcome.watching > 0 { self.interval_scale() } else { 1 };
-        let pause = self.jitter(cache_ttl * interval_scale);
+        let is_registered = outcome.watching >= outcome.closest.len().max(1) && outcome.silent.is_empty();
+        let is_long = self.watched.get(&key).is_some_and(|watched| watched.is_registered_long);
+        let rare = self
+            .rare_renewal(outcome.closest.iter().map(|holder| &holder.id))
+            .filter(|_| is_registered && is_long);
+        let pause = self.jitter((cache_ttl * interval_scale).max(rare.unwrap_or_default()));
         let Some(watched) = self.watched.get_mut(&key) else { return };
         watched.is_looking = false;
         watched.looked_up = Some(now.at);
@@ -265,6 +273,7 @@ impl Node {
         let local = self.local_records(&key);
         let is_alone = self.table.is_empty();
         let is_only_server = self.is_only_server();
+        let is_client = self.roles.is_client();
         let Some(watched) = self.watched.get_mut(&key) else { return };
         if watched.is_looking {
             return;
@@ -283,11 +292,12 @@ impl Node {
             return;
         }
         watched.is_looking = true;
+        watched.is_registered_long = is_client;
         watched.pushed.clear();
         let hints = watched.holders.values().cloned().collect();
         let params = LookupParams {
             records: true,
-            watch: Some(self.config.watch_lapse * self.interval_scale()),
+            watch: Some(if is_client { LAPSE_MAX } else { self.config.watch_lapse * self.interval_scale() }),
             paths: self.config.paths.clamp(1, PATHS_MAX),
             ..self.params(now, key, self.config.watch_holders.max(1))
         };
@@ -336,6 +346,10 @@ fn change(
 }
 
 impl WatchedKey {
+    pub(super) fn may_be_held_by(&self, id: &NodeId) -> bool {
+        self.is_looking || self.holders.contains_key(id)
+    }
+
     /// Returns the records that are visible to users.
     fn found(&self, now: Now) -> Found {
         let is_there = |record: &&Arc<SignedRecord>| {
