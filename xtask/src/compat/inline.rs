@@ -13,7 +13,7 @@ const ID_KEYS: [&str; 7] = ["id", "items", "impls", "implementations", "fields",
 /// Prepares a library for [`inline`], on either side.
 pub(super) fn prepare(library: &mut Value) {
     remove_blanket_impls(library);
-    detach_supertraits(library);
+    detach_signatures(library);
 }
 
 /// Removes the copies of blanket impls that rustdoc makes for each type. They are most of the file, and no lint reads them.
@@ -34,17 +34,29 @@ fn remove_blanket_impls(library: &mut Value) {
     }
 }
 
-/// Keeps supertraits from other crates external. An inlined one that the library does not re-export would make its
-/// subtraits look sealed, and a new method of a sealed trait is not reported.
-fn detach_supertraits(library: &mut Value) {
+/// Keeps the supertraits, parameter types and return types that come from other crates external. An inlined one that the
+/// library does not re-export would make a trait look sealed, and a new method of a sealed trait is not reported.
+fn detach_signatures(library: &mut Value) {
     let local: HashSet<u64> = entries(&library["index"]).map(|(id, _)| id).collect();
+    let traits =
+        entries(&library["index"]).filter_map(|(_, item)| item["inner"]["trait"]["items"].as_array());
+    let methods: HashSet<u64> = traits.flatten().filter_map(Value::as_u64).collect();
     let offset = next_id(library);
     let mut detached = Vec::new();
     for item in library["index"].as_object_mut().into_iter().flat_map(Map::values_mut) {
-        let bounds = item.pointer_mut("/inner/trait/bounds").and_then(Value::as_array_mut);
-        for id in bounds.into_iter().flatten().filter_map(|bound| bound.pointer_mut("/trait_bound/trait/id"))
-        {
-            if let Some(external) = id.as_u64().filter(|id| !local.contains(id)) {
+        let count = |pointer: &str| item.pointer(pointer).and_then(Value::as_array).map_or(0, Vec::len);
+        let bounds = 0..count("/inner/trait/bounds");
+        let mut pointers: Vec<String> =
+            bounds.map(|at| format!("/inner/trait/bounds/{at}/trait_bound/trait/id")).collect();
+        if item["id"].as_u64().is_some_and(|id| methods.contains(&id)) {
+            let inputs = (0..count("/inner/function/sig/inputs")).map(|at| format!("inputs/{at}/1"));
+            let types = inputs.chain(["output".into()]);
+            pointers.extend(types.map(|part| format!("/inner/function/sig/{part}/resolved_path/id")));
+        }
+        for pointer in pointers {
+            if let Some(id) = item.pointer_mut(&pointer)
+                && let Some(external) = id.as_u64().filter(|id| !local.contains(id))
+            {
                 *id = (external + offset).into();
                 detached.push(external);
             }
