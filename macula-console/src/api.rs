@@ -62,7 +62,7 @@ pub use live::*;
 pub use macula_http::durable::Pull;
 pub use macula_http::{Encoding, ErrorBody, ErrorCode, ErrorInfo, JSON, Payload, PayloadError};
 pub use mesh::*;
-pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, WithPath};
+pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, Usage, WithPath};
 pub use plugins::{DeployPlugin, HIDDEN_SETTING, Plugin, PluginCondition, PluginRemoved, TracedPlugin};
 pub use queues::{
     Capture, CapturedMessage, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, Job, JobBatch,

@@ -17,6 +17,12 @@ pub(crate) fn own_network(node: &Node) -> api::Network {
         observed: texts(&network.observed),
         reservations: network.reservations,
         is_udp_blocked: network.is_udp_blocked,
+        usage: node.operator().usage().map(|usage| api::Usage {
+            period_s: usage.period.as_secs(),
+            traffic: usage.traffic.into_iter().map(|(purpose, bytes)| (purpose.into(), bytes)).collect(),
+            internet: usage.internet,
+            disk: usage.disk.into_iter().map(|(purpose, bytes)| (purpose.into(), bytes)).collect(),
+        }),
     }
 }
 

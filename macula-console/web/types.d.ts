@@ -75,6 +75,7 @@ export interface Status {
   relays?: string[];
   observed?: string[];
   reservations?: number;
+  usage?: { period_s: number, traffic: Record<string, number>, internet: number, disk: Record<string, number> };
   join_failure?: string;
   members: number;
   connections: number;

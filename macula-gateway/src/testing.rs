@@ -95,14 +95,7 @@ impl TestMesh {
 
     /// Starts a node with a gateway. To restart a gateway, pass the same data directory again.
     pub async fn gateway(&self, builder: NodeBuilder) -> TestGateway {
-        let node = self.node(builder).await;
-        // The gateway must not keep the node running.
-        let handle = node.downgrade().upgrade().expect("the node is running");
-        let gateway = Gateway::start(handle).await.expect("the gateway should start");
-        let hub = gateway.hub.clone();
-        hub.sessions.expect_clients();
-        tokio::spawn(boxed(gateway.run()));
-        TestGateway { node, hub }
+        TestGateway::start(self.node(builder).await).await
     }
 
     /// Starts a node without a gateway. All running nodes are its seeds, but it may not have joined yet.
@@ -145,6 +138,18 @@ pub struct TestGateway {
 }
 
 impl TestGateway {
+    /// Adds a gateway to a node that runs [on this runtime](NodeBuilder::on_this_runtime), whatever its network.
+    pub async fn start(node: Node) -> Self {
+        macula_gateway_core::clock::simulate();
+        // The gateway must not keep the node running.
+        let handle = node.downgrade().upgrade().expect("the node is running");
+        let gateway = Gateway::start(handle).await.expect("the gateway should start");
+        let hub = gateway.hub.clone();
+        hub.sessions.expect_clients();
+        tokio::spawn(boxed(gateway.run()));
+        Self { node, hub }
+    }
+
     /// Returns the gateway's node.
     pub fn node(&self) -> &Node {
         &self.node

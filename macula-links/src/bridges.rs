@@ -82,7 +82,8 @@ pub(crate) struct RunningBridge {
 
 impl RunningBridge {
     /// Starts queueing messages and dialling the broker.
-    pub(crate) fn start(hub: &Arc<Hub>, bridge: Bridge) -> Self {
+    pub(crate) fn start(hub: &Arc<Hub>, mut bridge: Bridge) -> Self {
+        bridge.traffic = hub.node.operator().link_traffic();
         bridge.warnings().for_each(|warning| tracing::warn!("{warning}"));
         let bridge = Arc::new(bridge);
         let status = Arc::new(Status::new(&format!("bridge.{}", bridge.name), bridge.url()));

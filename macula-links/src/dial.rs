@@ -27,8 +27,8 @@ use crate::endpoint::{LinkContext, LinkEndpoint};
 use crate::file::Link;
 use crate::frame::{Frame, Hello};
 use crate::permit::Permit;
-use crate::quick_ack::QuickAck;
 use crate::status::Status;
+use crate::tcp::{Tcp, TcpOptions};
 use crate::wire::Wire;
 use crate::{subscriptions, tls};
 
@@ -64,7 +64,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
         let hello = end.hello(Hello { link_id: link_id(&hub.node, &link), ..link.hello() });
         let dialling = async {
             context.permit.check()?;
-            dial(&link, hello).await
+            dial(&hub.node, &link, hello).await
         };
         let why = match end.outbox.while_down(dialling).await {
             Ok((mut wire, peer)) => end.exchange(&mut wire, &peer, &CancellationToken::new()).await,
@@ -112,7 +112,7 @@ pub(crate) async fn announce_removal(hub: Arc<Hub>, link: Link) {
     if link_id != 0 {
         let hello = Hello { link_id, is_removed: true, ..Hello::default() };
         // Ignore the result, since the gateway always responds with a refusal.
-        let _ = hub.stop.run_until_cancelled(dial(&link, hello)).await;
+        let _ = hub.stop.run_until_cancelled(dial(&hub.node, &link, hello)).await;
     }
 }
 
@@ -142,9 +142,10 @@ pub(crate) fn note(context: &LinkContext, why: &str) {
 }
 
 /// Connects and exchanges hellos. Returns the connection and the peer's hello.
-async fn dial(link: &Link, hello: Hello) -> Result<(Wire, Hello), String> {
+async fn dial(node: &Node, link: &Link, hello: Hello) -> Result<(Wire, Hello), String> {
+    let options = TcpOptions { traffic: node.operator().link_traffic(), acknowledges_at_once: false };
     let dialling = async {
-        let mut wire = connect(link).await?;
+        let mut wire = connect(link, options).await?;
         wire.writer.write(&mut Frame { hello: Some(hello), ..Frame::default() }).await?;
         match wire.reader.next().await?.hello {
             Some(peer) if peer.refusal.is_empty() => Ok((wire, peer)),
@@ -160,7 +161,7 @@ pub(crate) async fn connect_stream(
     host: &str,
     port: u16,
     tls: Option<&Arc<ClientConfig>>,
-    acknowledges_at_once: bool,
+    options: TcpOptions,
 ) -> Result<Box<dyn Stream>, String> {
     let unreachable = |why: String| format!("{host}:{port} cannot be reached: {why}");
     let stream = connect_tcp(host, port, Proxy::from_env(host)).await.map_err(unreachable)?;
@@ -169,10 +170,9 @@ pub(crate) async fn connect_stream(
     // small.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 * 1024);
-    let stream: Box<dyn Stream> =
-        if acknowledges_at_once { Box::new(QuickAck(stream)) } else { Box::new(stream) };
+    let stream = Tcp(stream, options);
     let stream: Box<dyn Stream> = match tls {
-        None => stream,
+        None => Box::new(stream),
         Some(tls) => {
             let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
             let encrypted = TlsConnector::from(tls.clone()).connect(name, stream).await;
@@ -182,8 +182,8 @@ pub(crate) async fn connect_stream(
     Ok(stream)
 }
 
-async fn connect(link: &Link) -> Result<Wire, String> {
-    let stream = connect_stream(&link.host, link.port, link.tls.as_ref(), false).await?;
+async fn connect(link: &Link, options: TcpOptions) -> Result<Wire, String> {
+    let stream = connect_stream(&link.host, link.port, link.tls.as_ref(), options).await?;
     let mut request = link.url().into_client_request().map_err(|error| error.to_string())?;
     if let Some((user, password)) = &link.login {
         let credentials = format!("Basic {}", BASE64.encode(format!("{user}:{password}").as_bytes()));

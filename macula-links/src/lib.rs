@@ -34,11 +34,11 @@ mod outbox;
 mod path;
 mod permit;
 mod progress;
-mod quick_ack;
 mod snapshot;
 mod source;
 mod status;
 mod subscriptions;
+mod tcp;
 mod tls;
 mod wire;
 

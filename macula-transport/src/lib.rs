@@ -74,6 +74,7 @@ mod clock;
 pub mod conformance;
 mod credential;
 mod deprecated;
+pub mod disk_writes;
 mod durations;
 mod error;
 mod fair_limiter;

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use macula_proto::FrameKind;
+use macula_proto::{FrameKind, Service};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -14,6 +14,10 @@ use crate::{CloseReason, Refusal};
 
 /// Number of frame kinds that have their own counter, which is looked up by index instead of by hash.
 const KINDS: usize = 64;
+
+/// The purposes by which frames are counted.
+const PURPOSES: [&str; 8] =
+    ["connections", "membership", "directory", "messages", "calls", "coordination", "state", "other"];
 
 /// Counters and gauges of one node's transport. Cloning shares them.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +32,9 @@ pub struct TransportMetrics {
     connections_opened: Counter,
     streams_opened: Counter,
     streams_closed: Counter,
+    /// IP bytes in both directions, with all hosts and with those on the internet.
+    wire_bytes: Counter,
+    internet_bytes: Counter,
     pub(crate) paths: PathMetrics,
 }
 
@@ -35,6 +42,8 @@ pub struct TransportMetrics {
 struct Traffic {
     frames: Family<KindLabels, Counter>,
     bytes: Counter,
+    /// The bytes by the index of their purpose.
+    by_purpose: [Counter; PURPOSES.len()],
     by_kind: std::sync::Arc<Kinds>,
 }
 
@@ -108,6 +117,9 @@ impl TransportMetrics {
         r.register("frames_received", "Frames received, by kind", self.received.frames.clone());
         r.register_with_unit("sent", "Frame bytes sent", Unit::Bytes, self.sent.bytes.clone());
         r.register_with_unit("received", "Frame bytes received", Unit::Bytes, self.received.bytes.clone());
+        r.register_with_unit("wire", "IP bytes sent and received", Unit::Bytes, self.wire_bytes.clone());
+        let help = "IP bytes exchanged with public addresses and through tunnels";
+        r.register_with_unit("internet", help, Unit::Bytes, self.internet_bytes.clone());
         r.register("handshakes", "Finished handshakes, by side and result", self.handshakes.clone());
         r.register("refusals", "Peers refused by this node, by reason", self.refusals.clone());
         r.register("closes", "Connections closed, by reason", self.closes.clone());
@@ -140,6 +152,28 @@ impl TransportMetrics {
     /// Counts a received frame of `bytes` bytes.
     pub fn received(&self, kind: FrameKind, bytes: usize) {
         self.received.count(kind, 1, bytes);
+    }
+
+    /// Counts packets in either direction, including their IP headers.
+    pub(crate) fn on_wire(&self, bytes: usize, is_internet: bool) {
+        self.wire_bytes.inc_by(bytes as u64);
+        if is_internet {
+            self.internet_bytes.inc_by(bytes as u64);
+        }
+    }
+
+    /// Returns the IP bytes sent and received so far, by purpose. `connections` includes all that is not a frame:
+    /// handshakes, keep-alives, acknowledgements, headers and packets relayed for others.
+    pub fn bytes_by_purpose(&self) -> [(&'static str, u64); 8] {
+        let frames = |index: usize| self.sent.by_purpose[index].get() + self.received.by_purpose[index].get();
+        let others: u64 = (1..PURPOSES.len()).map(frames).sum();
+        let connections = self.wire_bytes.get().saturating_sub(others).max(frames(0));
+        std::array::from_fn(|index| (PURPOSES[index], if index == 0 { connections } else { frames(index) }))
+    }
+
+    /// Returns the IP bytes exchanged so far with public addresses and through tunnels.
+    pub fn internet_bytes(&self) -> u64 {
+        self.internet_bytes.get()
     }
 
     /// Counts a completed or failed handshake, including its hello. `dialled` is true if this node initiated
@@ -201,6 +235,7 @@ impl TransportMetrics {
 impl Traffic {
     fn count(&self, kind: FrameKind, frames: u64, bytes: usize) {
         self.bytes.inc_by(bytes as u64);
+        self.by_purpose[purpose(kind)].inc_by(bytes as u64);
         match self.by_kind.0.get(kind.0 as usize) {
             Some(slot) => slot.get_or_init(|| self.counter(kind.to_string())).inc_by(frames),
             None => self.counter("other".into()).inc_by(frames),
@@ -209,6 +244,20 @@ impl Traffic {
 
     fn counter(&self, kind: String) -> Counter {
         self.frames.get_or_create(&KindLabels { kind }).clone()
+    }
+}
+
+/// Returns the index of a frame's purpose in [`PURPOSES`].
+const fn purpose(kind: FrameKind) -> usize {
+    match kind.service() {
+        Service::Transport => 0,
+        Service::Membership => 1,
+        Service::Directory => 2,
+        Service::PubSub | Service::Durable => 3,
+        Service::Rpc => 4,
+        Service::Platform if kind.0 < FrameKind::STATE.0 => 5,
+        Service::Platform => 6,
+        _ => 7,
     }
 }
 

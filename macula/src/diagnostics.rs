@@ -16,6 +16,7 @@ pub use macula_diagnostics::events::{Layer, NodeEvent, NodeEvents, UnknownLayer}
 use macula_membership::names::Names;
 use macula_proto::NodeId;
 pub use macula_proto::Severity;
+pub use macula_transport::disk_writes;
 
 pub use macula_diagnostics::text::fill_forecast;
 
@@ -24,6 +25,7 @@ pub use self::health::{Health, HealthCheck, HealthReport};
 pub use self::inspector::MeshInspector;
 pub use self::metrics::MetricsFormat;
 use crate::Operator;
+pub use crate::usage::{LinkTraffic, Usage};
 
 impl Operator<'_> {
     /// Returns a receiver of the last 150 events of each [`Layer`], followed by all future events.
@@ -46,6 +48,17 @@ impl Operator<'_> {
     /// ```
     pub fn events(self) -> NodeEvents {
         self.node.inner.core.feed.subscribe(self.node.closed())
+    }
+
+    /// Returns the node's traffic and disk writes per day. They are updated once a minute, and absent during the first
+    /// minute and with a custom transport.
+    pub fn usage(self) -> Option<Usage> {
+        self.node.inner.usage.latest()
+    }
+
+    /// Returns the counter for the traffic of a gateway's links and bridges.
+    pub fn link_traffic(self) -> LinkTraffic {
+        self.node.inner.usage.links.clone()
     }
 }
 

@@ -133,6 +133,7 @@ pub mod supervisor;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod trace;
+mod usage;
 
 /// The node's data directory and admin socket path. See [`macula_config::data_dir`] for the layout.
 pub mod data_dir {

@@ -136,6 +136,7 @@ pub(crate) struct Inner {
     pub(crate) signer: Arc<dyn Signer>,
     pub(crate) data: Option<DataDir>,
     pub(crate) started: StartTime,
+    pub(crate) usage: Arc<crate::usage::UsageMeter>,
     pub(crate) runtime: Handle,
     /// Cancelled once the node has shut down or its last handle was dropped.
     pub(crate) closed: CancellationToken,

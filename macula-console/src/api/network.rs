@@ -88,4 +88,22 @@ pub struct Network {
     pub reservations: usize,
     /// Whether the node reaches the outside only through tunnels.
     pub is_udp_blocked: bool,
+    /// The node's traffic and disk writes. Absent during its first minute.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Usage>,
+}
+
+/// A node's traffic and disk writes in bytes per day, averaged over up to a day.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The length of the measured period in seconds.
+    pub period_s: u64,
+    /// IP bytes sent and received by purpose, without those of the gateway's clients.
+    pub traffic: BTreeMap<String, u64>,
+    /// The part of the traffic that involves public addresses, tunnels, links or bridges.
+    pub internet: u64,
+    /// Bytes written by purpose. Empty if the system does not report them.
+    pub disk: BTreeMap<String, u64>,
 }

@@ -2,7 +2,7 @@
 
 import { inviteButton, mayAdmit } from '../lib/admission.js';
 import { draw, h } from '../lib/dom.js';
-import { ago, compact, count, number } from '../lib/format.js';
+import { ago, bytes, compact, count, duration, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
 import { map } from '../lib/map.js';
 import { node as nodeLink, nodeLabel } from '../lib/names.js';
@@ -115,7 +115,7 @@ const joinCommand = (addr) => `macula_ctl start --name b --join ${addr}`;
 function nodeCard(status) {
   const mono = (/** @type {string[]} */ texts) => texts.map((text) => h('div', { class: 'mono' }, text));
   const broken = status.tasks.filter(({ state }) => state !== 'running');
-  const { access } = status;
+  const { access, usage } = status;
   return card('This node', facts([
     ['Id', h('span', { class: 'mono wrap' }, status.id, copy(status.id, 'the id'))],
     ['Listens on', mono(status.listen)],
@@ -127,6 +127,15 @@ function nodeCard(status) {
     ['Realms', mono(status.realms)],
     ['Admits', access && (access.closed ? `nodes with a certificate from ${access.name ? `“${access.name}”` : 'its authority'}` : 'any node')],
     ['Uptime', [ago(status.started_ms), `, version ${status.version}, process ${status.pid}`]],
+    ['Traffic', usage && perDay(usage.traffic, `${bytes(usage.internet)} on the internet, measured over ${duration(usage.period_s * 1000)}`)],
+    ['Disk writes', usage && Object.keys(usage.disk).length > 0 && perDay(usage.disk)],
     ['Tasks', broken.length > 0 && broken.map(({ name, state, last_failure }) => h('div', {}, name, ' ', badge(state), ' ', last_failure ?? ''))],
   ]));
+}
+
+/** Renders bytes per day, with the largest purposes first. @param {Record<string, number>} byPurpose @param {string} [note] */
+function perDay(byPurpose, note) {
+  const parts = Object.entries(byPurpose).filter(([, size]) => size > 0).sort(([, one], [, other]) => other - one);
+  const total = parts.reduce((sum, [, size]) => sum + size, 0);
+  return [h('div', {}, `${bytes(total)} a day`, note && ` (${note})`), h('div', { class: 'about' }, parts.map(([purpose, size]) => `${purpose} ${bytes(size)}`).join(', '))];
 }

@@ -1,10 +1,12 @@
 //! Read-only commands that display a node's state.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use macula_console::api::{
     Access, Bucket, ConfigEntry, Lookup, LookupAnswer, LookupQuestion, LookupRecord, Mesh, Peer, Provider,
-    Registration, Seed, StateHeld, Status, StatusWithNetwork, Subscription, Task, Tree, WithPath,
+    Registration, Seed, StateHeld, Status, StatusWithNetwork, Subscription, Task, Tree, Usage, WithPath,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -30,6 +32,7 @@ pub(crate) async fn status(client: &Client) -> Result<(), CliError> {
         let peers: Vec<WithPath<Peer>> = client.get("/v1/peers").await?;
         names::refresh(client).await;
         network = paths::status_facts(&status.network, &peers);
+        network.extend(status.network.usage.iter().flat_map(usage_facts));
     }
     output::one(&status, || status_text(&status.status, network))
 }
@@ -135,6 +138,22 @@ pub(crate) async fn nodes() -> Result<(), CliError> {
         return Ok(());
     }
     output::rows(&rows)
+}
+
+/// Describes the traffic and the disk writes, with the largest purposes first.
+fn usage_facts(usage: &Usage) -> Vec<(&'static str, String)> {
+    let size = |bytes: u64| output::size(usize::try_from(bytes).unwrap_or(usize::MAX));
+    let describe = |by_purpose: &BTreeMap<String, u64>, note: String| {
+        let mut parts: Vec<_> = by_purpose.iter().filter(|(_, bytes)| **bytes > 0).collect();
+        parts.sort_by_key(|(_, bytes)| Reverse(**bytes));
+        let parts: Vec<_> =
+            parts.iter().map(|(purpose, bytes)| format!("{purpose} {}", size(**bytes))).collect();
+        let parts = if parts.is_empty() { String::new() } else { format!(": {}", parts.join(", ")) };
+        format!("{} a day{note}{parts}", size(by_purpose.values().sum::<u64>()))
+    };
+    let note = format!(" over the last {} ({} on the internet)", span(usage.period_s), size(usage.internet));
+    let disk = (!usage.disk.is_empty()).then(|| ("disk writes", describe(&usage.disk, String::new())));
+    [("traffic", describe(&usage.traffic, note))].into_iter().chain(disk).collect()
 }
 
 fn status_text(status: &Status, network: Vec<(&'static str, String)>) -> String {

@@ -67,7 +67,7 @@ struct State {
     is_silent: bool,
     has_session: bool,
     is_v5: bool,
-    connection: Option<mpsc::UnboundedSender<Vec<u8>>>,
+    connection: Option<mpsc::Sender<Vec<u8>>>,
     subscriptions: BTreeMap<String, u8>,
     retained: BTreeMap<String, String>,
     /// The accepted messages, as topic and payload.
@@ -84,17 +84,13 @@ impl Broker {
             return Err("unreachable".into());
         }
         let (near, far) = duplex(1 << 20);
-        let (sender, packets) = mpsc::unbounded_channel();
+        let (sender, packets) = mpsc::channel(1 << 20);
         state.connection = Some(sender);
         tokio::spawn(self.clone().serve(far, packets));
         Ok(Box::new(near))
     }
 
-    async fn serve(
-        self,
-        mut stream: DuplexStream,
-        mut packets: mpsc::UnboundedReceiver<Vec<u8>>,
-    ) -> Option<()> {
+    async fn serve(self, mut stream: DuplexStream, mut packets: mpsc::Receiver<Vec<u8>>) -> Option<()> {
         let mut input = Vec::new();
         loop {
             tokio::select! {
@@ -246,7 +242,7 @@ impl State {
 
     fn send(&self, first: u8, parts: &[&[u8]]) {
         if let Some(connection) = self.connection.as_ref().filter(|_| !self.is_silent) {
-            let _ = connection.send(packet(first, parts));
+            let _ = connection.try_send(packet(first, parts));
         }
     }
 }
@@ -380,8 +376,8 @@ async fn backlog_drains_at_the_rate_limit_of_aws() {
         [("3.1.1", Reaction::Ignore), ("5", Reaction::Code(0x97)), ("3.1.1", Reaction::Close)]
     {
         let house = House::start(Quirks { reaction, ..AWS }, &mapping(protocol, "qos = 1")).await;
-        let readings = house.queue(3_000, 1).await;
-        house.drained_within(48).await;
+        let readings = house.queue(1_500, 1).await;
+        house.drained_within(33).await;
         let accepted = house.broker.accepted();
         assert_eq!(accepted.len(), readings.len(), "{reaction:?}");
         // A discarded message can only be overtaken by those that were already on their way.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use macula::Realm;
 use macula::config::tls_files::{authorities, certified_key};
 use macula::config::{Kind, Rule, Value};
+use macula::diagnostics::LinkTraffic;
 use macula_mqtt::codec::Version;
 use macula_mqtt::topics::is_portable;
 use rustls::pki_types::CertificateDer;
@@ -101,6 +102,8 @@ pub(crate) struct Bridge {
     pub(super) state_topic_there: Option<String>,
     pub(super) mappings: Mappings,
     pub(super) queue: QueueLimits,
+    /// The counter of the node that runs the bridge.
+    pub(super) traffic: LinkTraffic,
     /// A broker that takes the place of the network.
     #[cfg(test)]
     pub(super) scripted: Option<super::brokers_test::Broker>,
@@ -129,6 +132,7 @@ impl Bridge {
             sends_retain_flag: true,
             packet_bytes_max: usize::MAX,
             messages_per_second_max: None,
+            traffic: LinkTraffic::default(),
             #[cfg(test)]
             scripted: None,
             state_topic: None,

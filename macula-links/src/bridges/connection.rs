@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::config::Bridge;
 use super::suspect::Failure;
 use crate::dial::connect_stream;
+use crate::tcp::TcpOptions;
 use crate::tls;
 
 /// Size at which an incoming packet is truncated. It exceeds the largest message that a mesh can accept.
@@ -189,7 +190,13 @@ async fn open_stream(bridge: &Bridge) -> Result<Box<dyn Stream>, String> {
     }
     // At QoS 2, a broker sends PUBCOMP and PUBREC in a row. Nagle's algorithm holds the second until the first is acknowledged.
     let acknowledges_at_once = bridge.mappings.0.iter().any(|mapping| mapping.qos == QoS::ExactlyOnce);
-    connect_stream(&bridge.host, bridge.port, bridge.tls.as_ref(), acknowledges_at_once).await
+    connect_stream(
+        &bridge.host,
+        bridge.port,
+        bridge.tls.as_ref(),
+        TcpOptions { traffic: bridge.traffic.clone(), acknowledges_at_once },
+    )
+    .await
 }
 
 impl From<String> for Refusal {

@@ -25,12 +25,15 @@ use crate::source::{BATCH, subscribe_live};
 /// Delay before subscribing is tried again, and interval at which a changed policy is noticed.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// Capacity of the channel, which allocates as it fills. The limits of the gateway's queues usually apply first.
+const MESSAGES_MAX: usize = 1 << 24;
+
 /// Number of changed topics at which their record starts over.
 const CHANGES_MAX: usize = 65_536;
 
 /// The unqueued messages of a bridge. Dropping it ends the subscription.
 pub(super) struct Unqueued {
-    messages: mpsc::UnboundedReceiver<Received>,
+    messages: mpsc::Receiver<Received>,
     shared: Arc<Mutex<Shared>>,
     _task: Option<AbortOnDropHandle<()>>,
 }
@@ -63,7 +66,7 @@ pub(super) struct Change {
 
 impl Unqueued {
     pub(super) fn start(bridge: &Arc<Bridge>, link: &Arc<LinkContext>) -> Self {
-        let (sender, messages) = mpsc::unbounded_channel();
+        let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         let shared = Arc::<Mutex<Shared>>::default();
         let is_needed =
             bridge.mappings.0.iter().any(|mapping| mapping.is_out && !bridge.queues(mapping, false));
@@ -121,7 +124,7 @@ async fn collect(
     bridge: Arc<Bridge>,
     link: Arc<LinkContext>,
     shared: Arc<Mutex<Shared>>,
-    sender: mpsc::UnboundedSender<Received>,
+    sender: mpsc::Sender<Received>,
 ) {
     let patterns = bridge.mappings.patterns(|mapping| mapping.is_out && !bridge.queues(mapping, false));
     // The bridge reports a missing right itself.
@@ -150,14 +153,14 @@ async fn collect(
             if !is_wanted {
                 continue;
             }
-            let has_room = shared.messages < config.gateway.queue_messages_max
+            let has_room = shared.messages < config.gateway.queue_messages_max.min(MESSAGES_MAX)
                 && shared.bytes < config.gateway.queue_bytes_max;
             // No later copy of the current values could replace a clearing message, so it waits for the connection.
             if has_room && (shared.is_connected || message.is_cleared && !link.status.is_standby()) {
                 shared.messages += 1;
                 shared.bytes += message.payload.len();
                 let outages = shared.outages.wrapping_sub(u64::from(!shared.is_connected));
-                let _ = sender.send(Received { message, outages });
+                let _ = sender.try_send(Received { message, outages });
             } else {
                 dropped += 1;
             }

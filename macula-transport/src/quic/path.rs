@@ -15,8 +15,10 @@
 //! | `verdicts`, `dial_back` | finding out whether this node is reachable |
 //! | `members`, `reservation`, `introduction` | choosing relays, and serving as one |
 //! | `punch`, `fallback` | replacing a connection with a better one, or with one that works |
+//! | `outage` | redialling cheaply while the uplink is down |
 //! | `link_state`, `request`, `upkeep`, `status` | state per connection, requests, the task, the public API |
 
+mod counted;
 mod detour;
 mod dial_back;
 mod fallback;
@@ -26,6 +28,7 @@ mod introduction;
 mod link_state;
 mod members;
 mod metrics;
+mod outage;
 pub(super) mod packet;
 mod probe;
 mod punch;
@@ -46,12 +49,13 @@ use std::sync::Arc;
 use macula_proto::{Capabilities, NetworkInfo, NodeId};
 use parking_lot::Mutex;
 use quinn::{AsyncUdpSocket, TransportConfig};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 
 pub(super) use self::introduction::ALPN as INTRODUCTION_ALPN;
 pub(super) use self::link_state::LinkPath;
 use self::members::Members;
 pub(crate) use self::metrics::PathMetrics;
+use self::outage::Outage;
 pub use self::punch::IndirectReason;
 use self::punch::PunchHistory;
 pub use self::reservation::RelayConfig;
@@ -68,6 +72,9 @@ use super::endpoint;
 
 /// Capacity of the queue of [`Signal`]s.
 const SIGNALS_MAX: usize = 256;
+
+/// Capacity of the queue of unresponsive peers. The oldest are dropped, and reported again if they stay silent.
+const UNRESPONSIVE_MAX: usize = 256;
 
 /// An endpoint's state for reaching peers indirectly.
 pub(crate) struct Paths {
@@ -86,15 +93,20 @@ pub(crate) struct Paths {
     /// The relays that this node advertises.
     relays: Mutex<Vec<NodeId>>,
     punches: Mutex<HashMap<NodeId, PunchHistory>>,
+    outage: Mutex<Outage>,
     info: watch::Sender<NetworkInfo>,
+    /// Reports the peers that left a packet or a dial unanswered.
+    pub(super) unresponsive: broadcast::Sender<NodeId>,
 }
 
 impl Paths {
     pub(super) fn new(config: &QuicConfig, udp: Arc<dyn AsyncUdpSocket>) -> Result<Self, BindError> {
         let (sender, signals) = mpsc::channel(SIGNALS_MAX);
         let me = config.identity.id().into();
+        let udp = Arc::new(counted::Counted { socket: udp, metrics: config.metrics.clone() });
         let mut info = NetworkInfo::default();
         info.is_relay = config.is_relay();
+        info.is_metered = config.is_metered;
         Ok(Self {
             socket: Arc::new(PathSocket::new(udp, me, config.clock.clone(), config.metrics.clone(), sender)),
             is_enabled: config.capabilities.contains(Capabilities::PATHS),
@@ -102,11 +114,13 @@ impl Paths {
             signals: signals.into(),
             changed: Notify::new(),
             jobs: Mutex::default(),
-            verdicts: Mutex::default(),
+            verdicts: Mutex::new(Verdicts::new(config.is_metered)),
             members: Mutex::default(),
             relays: Mutex::default(),
             punches: Mutex::default(),
+            outage: Mutex::new(Outage::new(config.is_metered)),
             info: watch::Sender::new(info),
+            unresponsive: broadcast::Sender::new(UNRESPONSIVE_MAX),
         })
     }
 

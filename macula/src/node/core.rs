@@ -125,6 +125,8 @@ pub(crate) mod task {
     pub(crate) const POLICY: &str = "policy";
     /// Runs only on the QUIC transport.
     pub(crate) const NETWORK: &str = "network";
+    /// Runs only on the QUIC transport.
+    pub(crate) const USAGE: &str = "usage";
     /// Runs only on the built-in transport.
     pub(crate) const ADVERTISE: &str = "advertise";
     /// Runs only if `node.port_mapping` is enabled.

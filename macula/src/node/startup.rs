@@ -14,6 +14,7 @@
 //! | `bridge` | feeds membership events to the address book and routing table | reads a new snapshot |
 //! | `network` | publishes the node's reachability and relays in its tags | publishes them again |
 //! | `advertise`, `port_mapping` | resolve advertised names; renew the router's mapping | start again |
+//! | `usage` | samples traffic and disk writes | start again |
 //! | `tunnel` | accepts tunnels over TCP | open tunnels are redialled |
 //! | `bootstrap` | dials seeds and saved peers | starts a new plan |
 //! | `policy`, `certificates` | reload their files when they change | reload them |
@@ -306,6 +307,7 @@ fn open(
         clock: clock.clone(),
         data,
         started: StartTime::now(),
+        usage: Arc::default(),
         runtime: Handle::current(),
         closed: CancellationToken::new(),
         dropped,
@@ -388,6 +390,14 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     let authorization = inner.authorization.clone();
     supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(stop))?;
     network::spawn(&inner.core, supervisor)?;
+    if let Some(metrics) = inner.core.transport.as_quic().map(|quic| quic.metrics().clone()) {
+        let usage = inner.usage.clone();
+        supervisor.spawn(task::USAGE, move |stop| {
+            let usage = usage.clone();
+            let metrics = metrics.clone();
+            async move { _ = stop.run_until_cancelled(usage.run(&metrics)).await }
+        })?;
+    }
     #[cfg(feature = "port-mapping")]
     network::spawn_port_mapping(inner)?;
     if let Some(advertiser) = inner.advertiser.clone() {
@@ -423,6 +433,7 @@ fn bind(
     let mut quic = QuicConfig::new(identity, config.node.address);
     quic.events = feed.events(Layer::Transport);
     quic.advertise.clone_from(&config.node.advertise);
+    quic.is_metered = config.node.metered;
     quic.relay = network::relay_config(config);
     quic.realms.clone_from(&config.node.realms);
     quic.capabilities = Capabilities::CURRENT;

@@ -77,7 +77,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 33] = [
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 26] = [
+const FACADE: [&str; 27] = [
     "data_dir",
     "descriptors",
     "directory",
@@ -86,6 +86,7 @@ const FACADE: [&str; 26] = [
     "gateway",
     "plugin",
     "supervisor",
+    "usage",
     "testing",
     "payload Decode Json MsgPack Protobuf reply",
     "config Config",

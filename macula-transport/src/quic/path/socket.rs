@@ -132,12 +132,17 @@ impl PathSocket {
                 }
             }
             PathKind::Tunnelled => {
+                batch.packets().for_each(|packet| self.count_tunnelled(packet));
                 let tunnels = self.tunnels.lock();
                 for _ in batch.packets().filter(|packet| !tunnels.send(hop.addr, packet)) {
                     self.metrics.dropped(Dropped::TunnelQueue);
                 }
             }
         }
+    }
+
+    pub(super) fn count_tunnelled(&self, packet: &[u8]) {
+        self.metrics.on_wire(packet.len() + super::counted::TUNNEL_OVERHEAD_BYTES, true);
     }
 
     /// Copies packets onto a detour. They are still sent directly too, in case that path recovers.

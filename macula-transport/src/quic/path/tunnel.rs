@@ -70,6 +70,7 @@ impl Tunnel {
     /// Passes a received packet to the transport. Oversized packets are ignored.
     pub fn receive(&self, packet: &[u8]) {
         if let Some(socket) = self.socket.upgrade().filter(|_| packet.len() <= PACKET_BYTES_MAX) {
+            socket.count_tunnelled(packet);
             socket.receive(self.addr.into(), Batch::new(packet, None));
         }
     }

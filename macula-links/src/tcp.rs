@@ -1,35 +1,53 @@
-//! A TCP stream that does not delay its acknowledgements, on the systems that allow this.
+//! The TCP stream of a dialled link or a bridge.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use macula::diagnostics::LinkTraffic;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-pub(crate) struct QuickAck(pub(crate) TcpStream);
+/// Estimate of the IP and TCP headers of one read or write, with its acknowledgement.
+const OVERHEAD_BYTES: usize = 2 * 52;
 
-impl AsyncRead for QuickAck {
+/// The settings of a [`Tcp`] stream.
+#[derive(Clone, Default)]
+pub(crate) struct TcpOptions {
+    pub(crate) traffic: LinkTraffic,
+    /// Whether acknowledgements are not delayed, on the systems that allow this.
+    pub(crate) acknowledges_at_once: bool,
+}
+
+pub(crate) struct Tcp(pub(crate) TcpStream, pub(crate) TcpOptions);
+
+impl AsyncRead for Tcp {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
         ready!(Pin::new(&mut self.0).poll_read(context, buffer))?;
+        self.1.traffic.add(buffer.filled().len() - before + OVERHEAD_BYTES);
         // The kernel clears the option by itself, and setting it sends a pending acknowledgement.
         #[cfg(target_os = "linux")]
-        let _ = self.0.set_quickack(true);
+        if self.1.acknowledges_at_once {
+            let _ = self.0.set_quickack(true);
+        }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for QuickAck {
+impl AsyncWrite for Tcp {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        let written = ready!(Pin::new(&mut self.0).poll_write(context, bytes))?;
+        self.1.traffic.add(written + OVERHEAD_BYTES);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

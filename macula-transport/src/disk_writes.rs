@@ -1,0 +1,33 @@
+//! Counts this process's disk writes by purpose, as the kernel accounts them. Only Linux reports them.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+static BY_PURPOSE: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
+
+/// Runs blocking `work`, and attributes the disk writes that it causes to `purpose`. Calls must not be nested.
+pub fn attribute<T>(purpose: &'static str, work: impl FnOnce() -> T) -> T {
+    let before = write_bytes("thread-self");
+    let result = work();
+    if let Some((before, after)) = before.and_then(|before| Some((before, write_bytes("thread-self")?))) {
+        *BY_PURPOSE.lock().entry(purpose).or_default() += after.saturating_sub(before);
+    }
+    result
+}
+
+/// Returns the bytes written so far by purpose, with the rest under `other`. Empty if the system does not report them.
+pub fn by_purpose() -> Vec<(&'static str, u64)> {
+    let mut all: Vec<_> = BY_PURPOSE.lock().iter().map(|(purpose, bytes)| (*purpose, *bytes)).collect();
+    let Some(total) = write_bytes("self") else { return Vec::new() };
+    all.push(("other", total.saturating_sub(all.iter().map(|(_, bytes)| bytes).sum())));
+    all
+}
+
+fn write_bytes(of: &str) -> Option<u64> {
+    if !cfg!(target_os = "linux") {
+        return None;
+    }
+    let counters = std::fs::read_to_string(format!("/proc/{of}/io")).ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+}
