@@ -19,6 +19,7 @@
 //!  ├── groups.redb.stamp      records their version, so that a restored backup is detected
 //!  ├── groups.redb.reserve    empty space that is released when the disk is full
 //!  ├── state.redb             shared state, including replicas held for other nodes
+//!  ├── state.redb.journal     recent writes; empty after a graceful stop
 //!  ├── state.blobs/           the payloads of large retained values
 //!  ├── state.role             whether a node behind a NAT is a replica of shared state
 //!  ├── durable/               the outbox, and the queues of durable subscriptions

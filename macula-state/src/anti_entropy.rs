@@ -7,7 +7,8 @@
 //!
 //! A replica first compares each of its shards with all other live replicas, after which it considers its
 //! copy complete. From then on, the replicas form a ring and each compares only with its neighbour, which is
-//! enough for a difference to reach all of them. The interval grows while a shard does not change.
+//! enough for a difference to reach all of them. The interval grows while a shard does not change. It
+//! can grow to hours, because a replica that has an update which the others lack has itself changed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
+use super::backoff;
 use super::message::{LIST_MAX, Message, PARTS};
 use super::object::ObjectId;
 use super::object_table::{ObjectEntry, tag};
@@ -24,8 +26,11 @@ use super::replica::{Now, Replica};
 /// Comparison interval of a shard that is changing. It doubles each time the shard is found unchanged.
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// Maximum number of times the interval doubles, which caps it at 16 minutes.
-const DOUBLINGS_MAX: u32 = 5;
+/// Maximum number of times the interval doubles, which caps it at about four hours.
+const DOUBLINGS_MAX: u32 = 9;
+
+/// The same while comparisons fail or leave a difference, which caps the interval at 16 minutes.
+const UNSETTLED_DOUBLINGS_MAX: u32 = 5;
 
 /// Delay before retrying an incomplete comparison.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -55,6 +60,8 @@ pub(crate) struct ShardSync {
     sum: u64,
     /// Number of consecutive comparisons at which the digest was unchanged.
     quiet: u32,
+    /// Whether the last comparison has ended, and found equal digests.
+    is_settled: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +80,8 @@ struct Comparison {
     result: Option<CompareDone>,
     /// Whether this node skipped some of the peer's data.
     is_partial: bool,
+    /// Whether the digests differed.
+    has_difference: bool,
 }
 
 /// The result that a peer reports at the end of a comparison.
@@ -128,11 +137,13 @@ impl ShardSync {
     /// Starts the next comparison if one is due, and returns its peer.
     fn next(&mut self, now: Timestamp, others: &[NodeId], sum: u64) -> Option<NodeId> {
         let quiet = if self.is_memory_full {
-            DOUBLINGS_MAX
-        } else if sum == self.sum {
+            UNSETTLED_DOUBLINGS_MAX
+        } else if sum != self.sum {
+            0
+        } else if self.is_settled {
             self.quiet
         } else {
-            0
+            self.quiet.min(UNSETTLED_DOUBLINGS_MAX)
         };
         let is_due = |node: &&NodeId| match self.compared.get(*node) {
             None => true,
@@ -141,13 +152,15 @@ impl ShardSync {
         let synced_at =
             |node| self.compared.get(node).filter(|compared| compared.is_synced).map(|with| with.at);
         let neighbour = others.iter().find_map(|node| Some((node, synced_at(node)?)));
-        let neighbour = neighbour.filter(|(_, at)| now.since(*at) >= PERIOD * 2_u32.pow(quiet));
+        let neighbour = neighbour.filter(|(_, at)| backoff::is_due(now, *at, PERIOD, quiet));
         let with = *others.iter().find(is_due).or(neighbour.map(|(node, _)| node))?;
         self.quiet = if sum == self.sum { (quiet + 1).min(DOUBLINGS_MAX) } else { 0 };
         self.sum = sum;
         self.is_memory_full = false;
+        self.is_settled = false;
         self.compared.entry(with).or_insert(LastComparison { at: now, is_synced: false }).at = now;
-        self.comparison = Some(Comparison { with, since: now, result: None, is_partial: false });
+        self.comparison =
+            Some(Comparison { with, since: now, result: None, is_partial: false, has_difference: false });
         Some(with)
     }
 
@@ -161,6 +174,7 @@ impl ShardSync {
         others: &[NodeId],
     ) {
         let is_synced = result.is_all && !comparison.is_partial || self.is_memory_full;
+        self.is_settled = is_synced && !comparison.has_difference;
         self.has_synced_with_complete |= is_synced && result.is_complete;
         if is_synced || sum == self.sum {
             self.compared.insert(comparison.with, LastComparison { at: now, is_synced });
@@ -244,6 +258,9 @@ impl Replica {
 
     /// Replies to a peer's partition digests with a list of the objects in the partitions that differ.
     pub(super) fn on_parts(&mut self, from: NodeId, shard: Shard, theirs: &[u64; PARTS]) {
+        if let Some(comparison) = &mut self.shard_sync[shard.index()].comparison {
+            comparison.has_difference = true;
+        }
         let own = self.table.part_sums(shard);
         let parts =
             (0..PARTS).filter(|part| own[*part] != theirs[*part]).fold(0, |parts, part| parts | 1 << part);

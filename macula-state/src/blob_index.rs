@@ -205,7 +205,14 @@ mod tests {
         let id = ObjectId { name: "camera".parse().unwrap(), kind: Kind::Sealed };
         for (second, content) in [(0, "first"), (1, "second")] {
             let written = Written { at: at(second).unix, by: node(0), number: 1, until: Some(at(10).unix) };
-            replica.put(at(second), &id, &written.to_change(Bytes::from(content))).unwrap();
+            replica
+                .put(
+                    at(second),
+                    &id,
+                    &written.to_change(Bytes::from(content)),
+                    crate::write_acks::Durability::Synced,
+                )
+                .unwrap();
         }
         let second = BTreeSet::from([BlobKey::of(&id.name, &BlobRef::of(b"second"))]);
         assert_eq!(replica.referenced_blobs(at(2)), second);

@@ -93,7 +93,6 @@ impl<T: Transport> SharedState<T> {
         if self.inner.store.is_durable() {
             // A crash would restore the values that are on disk, so keep their blobs until they are overwritten.
             // If the disk is full, that may never happen unless the blobs are deleted.
-            self.inner.to_save.notify_one();
             let _ = realm_state.until_saved(save).await;
         }
         realm_state.blobs.finish_collection().await;

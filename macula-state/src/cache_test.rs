@@ -109,3 +109,87 @@ fn read_is_unconfirmed_while_no_replica_answers() {
     net.settle(30);
     assert!(net.replica(home).is_confirmed(&mode));
 }
+
+/// Returns a mesh whose first node is a server, and whose last node is behind a NAT and has cached 100 objects.
+/// The other nodes are in other sites.
+fn mesh_with_cached_objects(count: u8) -> (Net, NodeId, NodeId) {
+    let mut net = Net::new(count, 1);
+    let nodes = net.ids();
+    let home = nodes[nodes.len() - 1];
+    net.standby = (count > 5).then_some(home);
+    net.replica(home).cache.is_enabled = true;
+    net.replica(home).in_other_sites = nodes[1..].iter().copied().collect();
+    net.settle(5);
+    for number in 0..100 {
+        net.edit(home, &id(Kind::Lww, &format!("lamp.{number}")), Edit::Write(text("on")));
+        net.flow();
+        net.settle(1);
+    }
+    (net, nodes[0], home)
+}
+
+/// Lets `hours` pass, with one sweep of all shards every half hour. Returns the number of seconds in which `node`
+/// sent something.
+fn idle(net: &mut Net, node: NodeId, hours: usize) -> usize {
+    let mut active = 0;
+    for _ in 0..2 * hours {
+        net.pass(1_800 - 64);
+        for _ in 0..64 {
+            let before = net.sent.get(&node).copied();
+            net.settle(1);
+            active += usize::from(net.sent.get(&node).copied() != before);
+        }
+    }
+    active
+}
+
+#[test]
+fn idle_private_node_is_almost_silent() {
+    // The home is a replica among five nodes, and a follower among six.
+    for (count, active_max) in [(5, 20), (6, 200)] {
+        let (mut net, _, home) = mesh_with_cached_objects(count);
+        idle(&mut net, home, 12);
+        net.sent.clear();
+        let active = idle(&mut net, home, 24);
+        let (_, bytes) = net.sent[&home];
+        println!("{count} nodes: {bytes} bytes a day, in {active} seconds");
+        assert!(bytes < 20_000 && active <= active_max);
+    }
+}
+
+#[test]
+fn private_node_follows_through_the_server() {
+    let (mut net, server, home) = mesh_with_cached_objects(6);
+    net.settle(300);
+    for node in net.ids() {
+        assert_eq!(net.replica(node).followers.len(), if node == server { 100 } else { 0 });
+    }
+    assert_eq!(net.replica(server).peer(home).follows.len(), 100);
+}
+
+#[test]
+fn follower_that_has_not_noticed_an_outage_is_told_to_resynchronize() {
+    let (mut net, server, home) = mesh_with_cached_objects(6);
+    let lamp = id(Kind::Lww, "lamp.0");
+    let now = net.time(home);
+    // Each answer doubles the interval of the refresh.
+    for _ in 0..12 {
+        net.replica(home).on_missed(now.into(), server);
+        net.flow();
+    }
+    // The update and the first notices are lost, and only the server notices.
+    net.edit(server, &lamp, Edit::Write(text("off")));
+    net.replica(server).lost(now.into(), &home);
+    for _ in 0..10 {
+        net.replica(server).lost(now.into(), &home);
+        net.flow();
+        net.tick();
+    }
+    net.replica(server).lost(now.into(), &home);
+    assert_eq!(net.view(home, &lamp), value("on"));
+    net.settle(20);
+    assert_eq!(net.view(home, &lamp), value("off"));
+    net.sent.clear();
+    net.settle(30);
+    assert!(!net.sent.contains_key(&home), "the notice is not repeated once it is confirmed");
+}

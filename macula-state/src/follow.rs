@@ -17,6 +17,7 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 
 use super::anti_entropy::ShardSync;
+use super::backoff;
 use super::message::{FollowStatus, Message};
 use super::object::{Delta, Kind, Object, ObjectId};
 use super::object_table::ObjectEntry;
@@ -34,6 +35,11 @@ const ROUNDS_MAX: u32 = 5;
 /// Initial interval at which a follow request is repeated. It doubles with each response, up to 16 minutes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const DOUBLINGS_MAX: u32 = 4;
+
+/// The limit for a node behind a NAT, which may pay for its traffic: about eight hours. Updates are pushed, and
+/// a replica reports when it has dropped any (`resync.rs`).
+const PRIVATE_DOUBLINGS_MAX: u32 = 9;
+pub(super) const REFRESH_INTERVAL_MAX: Duration = REFRESH_INTERVAL.saturating_mul(1 << PRIVATE_DOUBLINGS_MAX);
 
 /// How long an unused object stays cached.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -109,17 +115,29 @@ impl Following {
         self.is_partial |= self.at == Some(*from);
     }
 
-    fn is_answer_old(&self, now: Timestamp) -> bool {
-        now.since(self.requested_at) >= REFRESH_INTERVAL * 2_u32.pow(self.answers.min(DOUBLINGS_MAX))
+    fn is_answer_old(&self, now: Timestamp, is_frugal: bool) -> bool {
+        let doublings_max =
+            if is_frugal && self.failures == 0 { PRIVATE_DOUBLINGS_MAX } else { DOUBLINGS_MAX };
+        backoff::is_due(now, self.requested_at, REFRESH_INTERVAL, self.answers.min(doublings_max))
     }
 }
 
 impl Replica {
     /// Returns the replica to contact for a shard. The choice depends on this node's id, to spread the load.
+    /// Replicas in other sites come last.
     pub(super) fn preferred_replica(&self, shard: Shard, tried: usize) -> Option<NodeId> {
         let others = self.placement.others(shard);
         let own = usize::from(self.me.as_bytes()[31]);
-        (!others.is_empty()).then(|| others[(own + tried) % others.len()])
+        let position = tried.checked_rem(others.len())?;
+        let near = self.near_replicas(shard);
+        let is_remote = position >= near;
+        let group = others.iter().filter(|node| self.in_other_sites.contains(node) == is_remote);
+        group.cycle().nth(own % others.len() + position).copied()
+    }
+
+    /// Returns the number of a shard's other replicas that are public or in this node's site.
+    fn near_replicas(&self, shard: Shard) -> usize {
+        self.placement.others(shard).iter().filter(|node| !self.in_other_sites.contains(node)).count()
     }
 
     fn following(&self, id: &ObjectId) -> Option<&Following> {
@@ -460,6 +478,8 @@ impl Replica {
         if replicas.iter().any(|node| self.placement.is_durable(node)) {
             replicas.retain(|node| self.placement.is_durable(node));
         }
+        let others = self.placement.others(shard).len().max(1);
+        let near = self.near_replicas(shard);
         let ids: Vec<_> = self.following[shard.index()].keys().cloned().collect();
         for id in ids {
             let digest = self.digest_of(&id);
@@ -467,8 +487,10 @@ impl Replica {
             let Some(following) = self.following[shard.index()].get_mut(&id) else { continue };
             let (Some(at), true) = (following.at, following.is_answered) else { continue };
             if is_used || now.clock.since(following.used) < IDLE_MAX {
-                if following.is_answer_old(now.clock) {
-                    let tried = following.tried + 1;
+                let is_misplaced = near > 0 && self.in_other_sites.contains(&at);
+                if following.is_answer_old(now.clock, self.cache.is_enabled && !is_misplaced) {
+                    let next = following.tried + 1;
+                    let tried = if near > 0 && next % others >= near { 0 } else { next };
                     self.request_follow(now, &id, tried);
                 }
                 continue;

@@ -123,7 +123,9 @@ fn expired_sealed_values_are_retained_like_tombstones() {
         let stamp = Stamp::at(unix, Actor::new(&me, 1));
         let value = Register::sealed(vec![7; bytes].into(), stamp, until);
         let change = Delta { epoch: Stamp::default(), part: DeltaPayload::Register(value) };
-        net.replica(me).put((clock, unix).into(), &id(Kind::Sealed, name), &change).unwrap();
+        net.replica(me)
+            .put((clock, unix).into(), &id(Kind::Sealed, name), &change, Durability::Synced)
+            .unwrap();
     }
     net.pass(29 * 86_400);
     net.settle(70);
@@ -161,7 +163,9 @@ fn sealed_value_is_collected_early_if_it_hides_no_older_one() {
     for (name, value) in [("new", until.0.to_string()), ("old", "unknown".into())] {
         let value = Register::sealed(value.into(), Stamp::at(unix, Actor::new(&me, 1)), Some(until));
         let change = Delta { epoch: Stamp::default(), part: DeltaPayload::Register(value) };
-        net.replica(me).put((clock, unix).into(), &id(Kind::Sealed, name), &change).unwrap();
+        net.replica(me)
+            .put((clock, unix).into(), &id(Kind::Sealed, name), &change, Durability::Synced)
+            .unwrap();
     }
     net.settle(3);
     // This node misses the expiry while it is offline.

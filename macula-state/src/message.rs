@@ -37,6 +37,9 @@ pub(crate) enum Message {
     Whole { id: ObjectId, change: Delta, wants_reply: bool },
     /// Requests an acknowledgement once all earlier messages have been persisted.
     Save(u64),
+    /// Allows the receiver to acknowledge a [`Save`](Self::Save) that follows immediately before it has synced
+    /// its disk. This is encoded as an [`Unfollow`](Self::Unfollow) without objects, which older releases ignore.
+    SkipSync,
     /// Acknowledges the [`Save`](Self::Save) with this number.
     Saved(u64),
     /// Subscribes to objects, giving the sender's digest of each.
@@ -183,6 +186,7 @@ impl Message {
             | Self::Find { .. } => true,
             Self::Changed { .. }
             | Self::Save(_)
+            | Self::SkipSync
             | Self::Saved(_)
             | Self::Unfollow(_)
             | Self::Followed(_)
@@ -221,6 +225,7 @@ impl Message {
                 found.objects.iter().map(|object| name(&object.id) + 10 + content(&object.content)).sum()
             }
             Self::Save(_)
+            | Self::SkipSync
             | Self::Saved(_)
             | Self::Missed
             | Self::Leaving
@@ -264,6 +269,7 @@ impl Encode for Message {
             }
             Self::Whole { id, change, wants_reply } => put(out, kind::WHOLE, &[id, wants_reply, change]),
             Self::Save(number) => put(out, kind::SAVE, &[number]),
+            Self::SkipSync => put(out, kind::UNFOLLOW, &[&Vec::<ObjectId>::new()]),
             Self::Saved(number) => put(out, kind::SAVED, &[number]),
             Self::Follow(objects) => put(out, kind::FOLLOW, &[objects]),
             Self::Unfollow(ids) => put(out, kind::UNFOLLOW, &[ids]),
@@ -311,7 +317,10 @@ impl Decode for Message {
             kind::SAVE => Self::Save(u64::decode(from)?),
             kind::SAVED => Self::Saved(u64::decode(from)?),
             kind::FOLLOW => Self::Follow(list(from, 4)?),
-            kind::UNFOLLOW => Self::Unfollow(list(from, 3)?),
+            kind::UNFOLLOW => match list(from, 3)? {
+                ids if ids.is_empty() => Self::SkipSync,
+                ids => Self::Unfollow(ids),
+            },
             kind::FOLLOWED => Self::Followed(list(from, 4)?),
             kind::MISSED => Self::Missed,
             kind::SUMS => Self::Sums(list(from, 2)?),

@@ -240,5 +240,8 @@ impl<T: Transport> SharedState<T> {
         if !is_all_delivered {
             self.lost(id);
         }
+        if matches!(reason, CloseReason::Shutdown) {
+            self.inner.realms.values().for_each(|realm_state| realm_state.replica.lock().resync.cancel(id));
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::message::Message;
 use super::object::{Delta, DeltaPayload, ObjectId};
+use super::write_acks::Durability;
 
 /// Maximum size of a coalesced delta.
 const COALESCED_BYTES_MAX: usize = 256 << 10;
@@ -38,8 +39,8 @@ pub(crate) struct Outbox {
     has_missed: bool,
     /// Sequence number of the latest `Save` request.
     save: u64,
-    /// Whether the latest `Save` request has yet to be sent.
-    wants_save: bool,
+    /// The durability that the latest `Save` request asks for, if it has yet to be sent.
+    unsent_save: Option<Durability>,
     bytes: usize,
 }
 
@@ -52,7 +53,7 @@ impl Outbox {
             messages: Vec::new(),
             has_missed: false,
             save: u64::from(run) << 32,
-            wants_save: false,
+            unsent_save: None,
             bytes: 0,
         }
     }
@@ -122,11 +123,16 @@ impl Outbox {
 
     /// Requests an acknowledgement that everything queued has been persisted. Returns the request's number.
     pub(crate) fn want_saved(&mut self) -> u64 {
-        if !self.wants_save {
-            self.wants_save = true;
+        self.want_stored(Durability::Synced)
+    }
+
+    /// Like [`want_saved`](Self::want_saved), for at least this `durability`.
+    pub(crate) fn want_stored(&mut self, durability: Durability) -> u64 {
+        if self.unsent_save.is_none() {
             self.save += 1;
             self.bytes += 16;
         }
+        self.unsent_save = self.unsent_save.max(Some(durability));
         self.save
     }
 
@@ -140,9 +146,10 @@ impl Outbox {
         let changes = std::mem::take(&mut self.changes).into_iter();
         let changes = changes.flat_map(|(id, waiting)| waiting.into_messages(&id));
         let missed = std::mem::take(&mut self.has_missed).then_some(Message::Missed);
-        let save = std::mem::take(&mut self.wants_save).then_some(Message::Save(self.save));
+        let skip_sync = (self.unsent_save == Some(Durability::Written)).then_some(Message::SkipSync);
+        let save = self.unsent_save.take().map(|_| Message::Save(self.save));
         self.bytes = 0;
-        changes.chain(std::mem::take(&mut self.messages)).chain(missed).chain(save).collect()
+        changes.chain(std::mem::take(&mut self.messages)).chain(missed).chain(skip_sync).chain(save).collect()
     }
 }
 

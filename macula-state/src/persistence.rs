@@ -6,6 +6,9 @@
 //!        └──── requeued ◀───────────────────┘ waiters get the error, and the write is retried
 //! ```
 //!
+//! A write is synced at once if a caller or a peer waits for that. Otherwise, the writes of `SYNC_DELAY` share a
+//! sync, since each one costs at least a page.
+//!
 //! The handle of the write in progress is stored in the service rather than in the task, so that a restarted
 //! task can resume waiting for it.
 //!
@@ -20,18 +23,22 @@ use std::time::Duration;
 use macula_proto::{Realm, report};
 use macula_transport::Transport;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::object::ObjectId;
 use super::object_table::SaveNumber;
 use super::replica::Replica;
 use super::service::{RealmState, SharedState, StateError};
 use super::store::{Loaded, Saved, StateStoreError};
+use super::write_acks::Durability;
 use macula_storage::Compactor;
 
 /// Initial delay before retrying a failed write. It doubles after each failure, up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+
+/// Time after which a write is synced although nothing waits for it.
+const SYNC_DELAY: Duration = Duration::from_secs(15);
 
 /// How long a caller waits for its change to reach the disk.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,13 +60,23 @@ pub(super) struct Progress {
 /// The content of a write batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BatchKind {
-    Changes,
+    Changes(Durability),
     /// Changes that only remove data.
     Removals,
     /// One part of a full rewrite into a new file.
     Everything {
         is_last: bool,
     },
+}
+
+impl BatchKind {
+    /// Returns whether this batch and all earlier ones are synced once it has been written.
+    const fn syncs(self) -> bool {
+        matches!(
+            self,
+            Self::Changes(Durability::Synced) | Self::Removals | Self::Everything { is_last: true }
+        )
+    }
 }
 
 type Changes = Vec<(Realm, Vec<Saved>)>;
@@ -75,6 +92,8 @@ type SavedUpTo = Vec<(Realm, SaveNumber)>;
 pub(super) struct Saving {
     in_flight: Option<PendingWrite>,
     rewrite: Option<Rewrite>,
+    /// When the oldest write that has not been synced was completed.
+    unsynced_since: Option<Instant>,
 }
 
 /// A write in progress.
@@ -121,6 +140,8 @@ impl Rewrite {
 impl RealmState {
     /// Waits until a change is on the disk.
     pub(super) async fn until_saved(&self, change: SaveNumber) -> Result<(), StateError> {
+        self.replica.lock().want_sync(change);
+        self.to_save.notify_one();
         let mut progress = self.saved.subscribe();
         let is_over = |progress: &Progress| progress.saved >= change || progress.refused >= change;
         let wait_max =
@@ -175,19 +196,23 @@ impl<T: Transport> SharedState<T> {
             return true;
         }
         let mut saving = inner.saving.lock().await;
-        let Saving { in_flight, rewrite } = &mut *saving;
+        let Saving { in_flight, rewrite, unsynced_since } = &mut *saving;
         if !self.retry_load().await {
             return false;
         }
         loop {
             if in_flight.is_none() {
-                *in_flight = self.begin_writing(rewrite);
+                *in_flight = self.begin_writing(rewrite, *unsynced_since);
             }
             let Some(writing) = in_flight else { break };
             let outcome = (&mut writing.task).await.map_err(|cause| cause.to_string());
             let outcome = outcome.and_then(|written| written.map_err(|cause| cause.to_string()));
             if outcome.is_err() || writing.kind == (BatchKind::Everything { is_last: true }) {
                 *rewrite = None;
+            }
+            if outcome.is_ok() {
+                *unsynced_since =
+                    (!writing.kind.syncs()).then(|| unsynced_since.unwrap_or_else(Instant::now));
             }
             if let Some(done) = in_flight.take()
                 && !self.on_written(&done, outcome)
@@ -204,7 +229,11 @@ impl<T: Transport> SharedState<T> {
         true
     }
 
-    fn begin_writing(&self, rewrite: &mut Option<Rewrite>) -> Option<PendingWrite> {
+    fn begin_writing(
+        &self,
+        rewrite: &mut Option<Rewrite>,
+        unsynced_since: Option<Instant>,
+    ) -> Option<PendingWrite> {
         let store = self.inner.store.clone();
         let realms = &self.inner.realms;
         let (kind, until, changes) = if store.is_lost() {
@@ -218,19 +247,33 @@ impl<T: Transport> SharedState<T> {
             let removals =
                 store.is_full().then(|| self.take_changes(BatchKind::Removals, Replica::take_removals));
             let removals = removals.filter(|(.., changes)| !changes.is_empty());
-            removals.unwrap_or_else(|| self.take_changes(BatchKind::Changes, Replica::take_unsaved))
+            removals.unwrap_or_else(|| {
+                let kind = BatchKind::Changes(self.durability_due(unsynced_since));
+                self.take_changes(kind, Replica::take_unsaved)
+            })
         };
-        if changes.is_empty() && until.is_empty() {
+        if changes.is_empty() && until.is_empty() && !(kind.syncs() && unsynced_since.is_some()) {
             return None;
         }
         let changes = Arc::new(changes);
         let written = changes.clone();
         let write = move || match kind {
-            BatchKind::Changes => store.save(&written),
+            BatchKind::Changes(durability) => store.put(&written, durability),
             BatchKind::Removals => store.save_removals(&written),
             BatchKind::Everything { is_last } => store.replace(&written, is_last),
         };
         Some(PendingWrite { changes, until, kind, task: spawn_blocking(write) })
+    }
+
+    /// Returns the durability that the next write needs.
+    fn durability_due(&self, unsynced_since: Option<Instant>) -> Durability {
+        let is_wanted = |realm_state: &RealmState| realm_state.replica.lock().is_sync_wanted();
+        let is_overdue = unsynced_since.is_some_and(|since| since.elapsed() >= SYNC_DELAY);
+        if is_overdue || self.inner.realms.values().any(is_wanted) {
+            Durability::Synced
+        } else {
+            Durability::Written
+        }
     }
 
     /// Takes one batch from each realm.
@@ -253,9 +296,10 @@ impl<T: Transport> SharedState<T> {
         let Err(cause) = outcome else {
             self.inner.metrics.saves.inc();
             for (realm, until) in &done.until {
-                let realm_state = of(realm);
-                realm_state.replica.lock().saved(*until);
-                realm_state.saved.send_modify(|progress| progress.saved = progress.saved.max(*until));
+                of(realm).replica.lock().mark_written(*until);
+            }
+            if done.kind.syncs() {
+                self.inner.realms.values().for_each(RealmState::mark_synced);
             }
             self.inner.to_send.notify_one();
             return true;
@@ -337,6 +381,13 @@ impl<T: Transport> SharedState<T> {
 }
 
 impl RealmState {
+    /// Marks all written changes as synced, and notifies their waiters.
+    fn mark_synced(&self) {
+        let Some(until) = self.replica.lock().unsynced() else { return };
+        self.replica.lock().saved(until);
+        self.saved.send_modify(|progress| progress.saved = progress.saved.max(until));
+    }
+
     /// Marks all changes as saved, for a node without a disk.
     fn skip_disk(&self) {
         let mut replica = self.replica.lock();

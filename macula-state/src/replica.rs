@@ -35,12 +35,13 @@ use super::outdated::has_long_name;
 use super::placement::{Placement, ReplicaNode, Shard};
 use super::pull::Pull;
 use super::register::SUPERSEDES_ALL;
+use super::resync::ResyncNotices;
 use super::sealed::Sealed;
 use super::search::Search;
 use super::stamp::Stamp;
 use super::store::Saved;
 use super::wall_clock::{WallClock, horizon};
-use super::write_acks::{WriteAcks, WriteId};
+use super::write_acks::{Durability, WriteAcks, WriteId};
 
 /// A reading of the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
@@ -103,6 +104,8 @@ pub(crate) struct Replica {
     /// Followed objects with an outstanding request.
     pub(super) unanswered: BTreeSet<ObjectId>,
     pub(super) cache: OfflineCache,
+    /// The replica nodes that are behind the uplinks of other sites.
+    pub(super) in_other_sites: BTreeSet<NodeId>,
     pub(super) pulls: BTreeMap<(ObjectId, NodeId), Pull>,
     pub(super) copies: WriteAcks,
     pub(super) sealed: Sealed,
@@ -112,8 +115,14 @@ pub(crate) struct Replica {
     /// Whether this node has had an object whose name is too long for those peers.
     pub(super) has_long_names: bool,
     /// Peers' `Save` requests, each waiting for a local change to reach the disk before it is acknowledged.
-    saves: Vec<(SaveNumber, NodeId, u64)>,
+    saves: Vec<SaveRequest>,
+    /// All changes up to this number have been written to the store.
+    written: SaveNumber,
+    /// All changes up to this number have also been synced.
     saved: SaveNumber,
+    /// The latest change for whose sync a caller or a peer waits.
+    sync_wanted: SaveNumber,
+    pub(super) resync: ResyncNotices,
     /// Deferred register deltas with future timestamps, ordered by time, each with its sender.
     pub(super) deferred: BTreeMap<(UnixMillis, ObjectId), (NodeId, Delta)>,
     pub(super) wall_clock: WallClock,
@@ -135,6 +144,15 @@ pub(crate) struct Replica {
     pub(super) sweep: Shard,
 }
 
+#[derive(Debug)]
+struct SaveRequest {
+    from: NodeId,
+    number: u64,
+    /// The latest local change when the request arrived.
+    change: SaveNumber,
+    durability: Durability,
+}
+
 /// The protocol state for one peer.
 #[derive(Debug)]
 pub(crate) struct Peer {
@@ -143,6 +161,8 @@ pub(crate) struct Peer {
     pub(super) saved: u64,
     /// Whether a message from the peer was rejected, in which case its next `Save` is not acknowledged.
     is_refused: bool,
+    /// Whether the peer's last message was `SkipSync`.
+    skips_sync: bool,
     pub(super) last_heard: Timestamp,
     /// Size of the last batch taken from the outbox, which may still be in flight.
     taken: usize,
@@ -170,6 +190,7 @@ impl Replica {
             following: Shard::all().map(|_| BTreeMap::new()).collect(),
             unanswered: BTreeSet::new(),
             cache: OfflineCache::default(),
+            in_other_sites: BTreeSet::new(),
             pulls: BTreeMap::new(),
             copies: WriteAcks::default(),
             sealed: Sealed::default(),
@@ -177,7 +198,10 @@ impl Replica {
             outdated: BTreeSet::new(),
             has_long_names: false,
             saves: Vec::new(),
+            written: 0,
             saved: 0,
+            sync_wanted: 0,
+            resync: ResyncNotices::default(),
             deferred: BTreeMap::new(),
             wall_clock: WallClock::default(),
             handover: None,
@@ -235,19 +259,25 @@ impl Replica {
         }
         let time = if id.kind == Kind::Lww { now.unix } else { self.wall_clock.plausible(now.unix) };
         let change = self.table.edit(id, time, actor, edit)?;
-        Ok(self.on_local_write(now, id, &change, wants_copies))
+        Ok(self.on_local_write(now, id, &change, wants_copies.then_some(Durability::Synced)))
     }
 
     /// Deletes an object. The deletion wins over concurrent updates.
     pub(crate) fn delete(&mut self, now: Now, id: &ObjectId, wants_copies: bool) -> LocalWrite {
         let actor = self.author.for_change(id, self.table.get(id).map(|entry| &entry.object));
         let change = self.table.delete(id, self.wall_clock.plausible(now.unix), actor);
-        self.on_local_write(now, id, &change, wants_copies)
+        self.on_local_write(now, id, &change, wants_copies.then_some(Durability::Synced))
     }
 
     /// Applies a local delta that already has a stamp, and requests acknowledgements from the replicas. If
     /// the register has a newer value, that value is kept.
-    pub(crate) fn put(&mut self, now: Now, id: &ObjectId, change: &Delta) -> Result<LocalWrite, EditError> {
+    pub(crate) fn put(
+        &mut self,
+        now: Now,
+        id: &ObjectId,
+        change: &Delta,
+        copies: Durability,
+    ) -> Result<LocalWrite, EditError> {
         if !self.has_room(now, id, change) {
             return Err(EditError::Full { bytes_max: self.bytes_max });
         }
@@ -255,7 +285,7 @@ impl Replica {
         if let Err(cause) = self.table.join(id, change) {
             tracing::error!(object = %id, %cause, "failed to apply a local update");
         }
-        Ok(self.on_local_write(now, id, change, true))
+        Ok(self.on_local_write(now, id, change, Some(copies)))
     }
 
     /// Returns whether the memory limit permits a delta. Deltas that shrink an object or barely grow it are
@@ -279,13 +309,14 @@ impl Replica {
         now: Now,
         id: &ObjectId,
         change: &Delta,
-        wants_copies: bool,
+        copies: Option<Durability>,
     ) -> LocalWrite {
         self.note(id);
         self.mark_unreplicated(id);
-        let copies = wants_copies.then(|| self.want_copies(now, id, change));
-        self.spread(id, change, None, wants_copies);
+        let copies = copies.map(|durability| self.want_copies(now, id, change, durability));
+        self.spread(id, change, None, copies.is_some());
         self.follow(now, id);
+        self.want_sync(self.table.last_save());
         LocalWrite { save: self.table.last_save(), copies }
     }
 
@@ -394,14 +425,16 @@ impl Replica {
         self.forget_follower(node, &follows);
         if !follows.is_empty() {
             // If the peer is alive, it may not know that its subscriptions were dropped.
-            self.post(*node, Outbox::miss);
+            self.request_resync(now.clock, *node, now.clock);
         }
     }
 
     /// Handles a message from a peer.
     pub(crate) fn on_message(&mut self, now: Now, from: NodeId, message: Message) {
+        let mut skips_sync = false;
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.last_heard = now.clock;
+            skips_sync = std::mem::take(&mut peer.skips_sync);
         }
         self.observe_in_handover(now, from, &message);
         match message {
@@ -409,7 +442,8 @@ impl Replica {
                 self.on_changed(now, from, id, &change, is_forwarded);
             }
             Message::Whole { id, change, wants_reply } => self.on_whole(now, from, &id, &change, wants_reply),
-            Message::Save(number) => self.on_save(from, number),
+            Message::SkipSync => self.peer(from).skips_sync = true,
+            Message::Save(number) => self.on_save(from, number, skips_sync),
             Message::Saved(number) => self.on_saved(from, number),
             Message::Follow(objects) => self.on_follow(now, from, objects),
             Message::Unfollow(ids) => self.on_unfollow(from, &ids),
@@ -582,23 +616,55 @@ impl Replica {
     /// Records that all changes up to `number` are on disk, and sends the acknowledgements that are due.
     pub(crate) fn saved(&mut self, number: SaveNumber) {
         self.saved = self.saved.max(number);
+        self.mark_written(number);
+    }
+
+    /// Like [`saved`](Self::saved), for changes that may not have been synced.
+    pub(crate) fn mark_written(&mut self, number: SaveNumber) {
+        self.written = self.written.max(number);
         self.send_due_acks();
     }
 
-    /// Handles a peer's request to acknowledge its earlier messages once they are on disk.
-    fn on_save(&mut self, from: NodeId, number: u64) {
+    /// Returns the number of the latest change that has been written, if it has not been synced.
+    pub(crate) fn unsynced(&self) -> Option<SaveNumber> {
+        (self.written > self.saved).then_some(self.written)
+    }
+
+    /// Requests that the changes up to `number` are synced without delay.
+    pub(crate) fn want_sync(&mut self, number: SaveNumber) {
+        self.sync_wanted = self.sync_wanted.max(number);
+    }
+
+    pub(crate) const fn is_sync_wanted(&self) -> bool {
+        self.sync_wanted > self.saved
+    }
+
+    /// Handles a peer's request to acknowledge its earlier messages once they are stored.
+    fn on_save(&mut self, from: NodeId, number: u64, skips_sync: bool) {
+        let change = self.table.last_save();
+        // A follower takes an acknowledgement as covering its earlier requests, so it must not overtake them.
+        let awaits_sync =
+            |earlier: &SaveRequest| earlier.from == from && earlier.durability == Durability::Synced;
+        let mut durability = Durability::Written;
+        if !skips_sync || self.saves.iter().any(awaits_sync) {
+            durability = Durability::Synced;
+            self.want_sync(change);
+        }
         let is_refused = self.peers.get_mut(&from).is_some_and(|peer| std::mem::take(&mut peer.is_refused));
         if !is_refused && self.saves.len() < SAVES_MAX {
-            self.saves.push((self.table.last_save(), from, number));
+            self.saves.push(SaveRequest { from, number, change, durability });
             self.send_due_acks();
         }
     }
 
     fn send_due_acks(&mut self) {
-        let saved = self.saved;
-        let due: Vec<_> = self.saves.extract_if(.., |(number, ..)| *number <= saved).collect();
-        for (_, node, number) in due {
-            self.send(node, Message::Saved(number));
+        let is_due = |request: &mut SaveRequest| match request.durability {
+            Durability::Written => request.change <= self.written,
+            Durability::Synced => request.change <= self.saved,
+        };
+        let due: Vec<_> = self.saves.extract_if(.., is_due).collect();
+        for SaveRequest { from, number, .. } in due {
+            self.send(from, Message::Saved(number));
         }
     }
 
@@ -624,6 +690,7 @@ impl Replica {
         self.expire_pulls(now);
         self.compare(now);
         self.ask_again(now);
+        self.repeat_resync_notices(now.clock);
         self.sweep_next_shard(now);
         self.plan_handover(now);
         self.copies.forget_old(now.clock);
@@ -676,6 +743,7 @@ impl Peer {
             outbox: Outbox::new(run),
             saved: 0,
             is_refused: false,
+            skips_sync: false,
             last_heard,
             taken: 0,
             follows,

@@ -40,6 +40,8 @@ pub(crate) struct Net {
     pub(crate) random: StdRng,
     /// A node that acknowledges requests without storing anything.
     pub(crate) liar: Option<NodeId>,
+    /// A node that does not offer to be a replica.
+    pub(crate) standby: Option<NodeId>,
     /// Number of messages and bytes sent by each node.
     pub(crate) sent: BTreeMap<NodeId, (u64, u64)>,
 }
@@ -71,6 +73,7 @@ impl Net {
             starts: seed << 32,
             random: StdRng::seed_from_u64(seed),
             liar: None,
+            standby: None,
             sent: BTreeMap::new(),
         };
         (1..=count).for_each(|number| net.add(node(number)));
@@ -205,7 +208,7 @@ impl Net {
     /// Advances time by one second and ticks all nodes.
     pub(crate) fn tick(&mut self) {
         self.pass(1);
-        let all = self.nodes.iter().filter(|(_, up)| up.is_some());
+        let all = self.nodes.iter().filter(|(node, up)| up.is_some() && self.standby != Some(**node));
         let all: Vec<_> = all.map(|(node, _)| ReplicaNode { node: *node, is_durable: true }).collect();
         self.notices.clone().into_iter().for_each(|(me, other)| self.notice(me, other));
         for me in self.ids() {

@@ -27,7 +27,7 @@ use super::search::SearchScope;
 use super::service::{RealmState, Result, SharedState, StateError};
 use super::stamp::Stamp;
 use super::wall_clock::horizon;
-use super::write_acks::WriteId;
+use super::write_acks::{Durability, WriteId};
 
 /// How long a writer waits for all replicas to acknowledge a value.
 pub(super) const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -226,6 +226,9 @@ impl<T: Transport> SharedState<T> {
     /// acknowledge in time. Replicas that are [silent](Transport::silent_for) count as failed, so that a site
     /// without an uplink does not wait for them. If all are, this node's disk counts as the only replica.
     ///
+    /// The value is synced to this node's disk, and the other replicas sync it within seconds of their
+    /// acknowledgement. If this node cannot store it, they sync it first.
+    ///
     /// # Errors
     /// - [`StateError::NotInRealm`] if this node is not in the realm.
     /// - [`StateError::Edit`] if the memory limit is reached.
@@ -235,7 +238,10 @@ impl<T: Transport> SharedState<T> {
         let realm_state = self.realm_state(realm)?;
         self.update_placement(realm, realm_state);
         let id = id(name);
-        let write = realm_state.replica.lock().put(self.inner.now(), &id, &written.to_change(value))?;
+        let change = written.to_change(value);
+        let has_disk = self.inner.store.is_durable() && realm_state.saved.borrow().disk_error.is_none();
+        let durability = if has_disk { Durability::Written } else { Durability::Synced };
+        let write = realm_state.replica.lock().put(self.inner.now(), &id, &change, durability)?;
         realm_state.notify_watchers();
         self.inner.to_send.notify_one();
         self.inner.to_save.notify_one();
@@ -254,7 +260,13 @@ impl<T: Transport> SharedState<T> {
                 None => (0, 0),
             }
         };
-        let (saved, (copies, others)) = tokio::join!(saved, copied);
+        let (saved, (mut copies, mut others)) = tokio::join!(saved, copied);
+        if saved.is_err() && has_disk && copies > 0 {
+            let synced =
+                realm_state.replica.lock().want_copies(self.inner.now(), &id, &change, Durability::Synced);
+            self.inner.to_send.notify_one();
+            (copies, others) = self.until_copied(realm_state, synced).await;
+        }
         let is_mine = others == 0 || realm_state.replica.lock().placement.is_mine(id.shard());
         match (copies + usize::from(saved.is_ok() && is_mine), saved) {
             (0, Err(unsaved)) if others == 0 => Err(unsaved),

@@ -50,6 +50,12 @@ pub trait StatePeers: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether `node` is behind the uplink of another site. This node follows objects through such a
+    /// replica only if the others do not answer.
+    fn is_in_other_site(&self, _node: &NodeId) -> bool {
+        false
+    }
+
     /// Returns whether this node is separated from the main part of its mesh. The replicas that it can reach
     /// are then substitutes, which may lack objects.
     fn is_cut_off(&self) -> bool {
@@ -165,7 +171,7 @@ pub(super) struct Inner<T> {
     /// Wakes the sending task.
     pub(super) to_send: Notify,
     /// Wakes the persistence task.
-    pub(super) to_save: Notify,
+    pub(super) to_save: Arc<Notify>,
     /// Wakes the maintenance of blobs.
     pub(super) ticked: Notify,
     pub(super) transfers: TransferLimits,
@@ -185,6 +191,8 @@ pub(super) struct RealmState {
     /// Incremented on each incoming message and each tick, to wake tasks that are waiting for a reply.
     pub(super) activity: watch::Sender<u64>,
     pub(super) saved: watch::Sender<Progress>,
+    /// Wakes the persistence task.
+    pub(super) to_save: Arc<Notify>,
     /// Whether the realm has been loaded from the disk.
     pub(super) is_loaded: AtomicBool,
     /// The last known incarnation number of each replica node.
@@ -214,6 +222,7 @@ impl<T: Transport> SharedState<T> {
         let me = transport.local().id;
         let blob_bytes_max =
             if store.is_durable() { config.disk_max } else { config.disk_max.min(config.memory_max) };
+        let to_save = Arc::new(Notify::new());
         let mut realm_states = BTreeMap::new();
         for (number, realm) in realms.into_iter().enumerate() {
             let replica =
@@ -223,6 +232,7 @@ impl<T: Transport> SharedState<T> {
                 watched: Mutex::default(),
                 activity: watch::Sender::new(0),
                 saved: watch::Sender::default(),
+                to_save: to_save.clone(),
                 is_loaded: AtomicBool::default(),
                 runs: Mutex::default(),
                 unreplicated_seconds: AtomicU32::default(),
@@ -251,7 +261,7 @@ impl<T: Transport> SharedState<T> {
             under_replicated: Gauge::default(),
             events: Events::default(),
             to_send: Notify::new(),
-            to_save: Notify::new(),
+            to_save,
             ticked: Notify::new(),
             transfers: TransferLimits::default(),
             links: Mutex::default(),
@@ -407,6 +417,10 @@ impl<T: Transport> SharedState<T> {
             realm_state.failed_replicas.store(failed, Relaxed);
             let is_behind_nat = self.inner.peers.is_behind_nat();
             realm_state.replica.lock().cache.is_enabled = is_behind_nat;
+            // With more candidates, the private ones are about to withdraw.
+            let few = replica_nodes.iter().map(|replica_node| replica_node.node).take(4 * REPLICATION_FACTOR);
+            let remote = few.filter(|node| self.inner.peers.is_in_other_site(node)).collect();
+            realm_state.replica.lock().in_other_sites = remote;
             realm_state.replica.lock().tick(self.inner.now(), &replica_nodes);
             realm_state.notify_watchers();
             realm_state.activity.send_modify(|activity| *activity += 1);

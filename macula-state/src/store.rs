@@ -3,7 +3,12 @@
 //! ```text
 //!   heads   realm, object        ──▶ epoch, and a register, a counter or the causal context of its rows
 //!   rows    realm, object, row   ──▶ content of the row
+//!   journal (empty key)          ──▶ id of the journal that continues the database
+//!           realm, object        ──▶ nothing; the journal's records of this object are obsolete
 //! ```
+//!
+//! Small writes go to a [journal](super::journal), and their patches stay in memory. The first write that does not
+//! fit in it *folds* them into the database, in the same transaction. Opening the store writes nothing.
 //!
 //! All objects are also held in memory and replicated on other nodes. An unreadable object is therefore
 //! dropped, and a damaged file is quarantined at startup and rewritten in the background. Failed writes are
@@ -22,26 +27,42 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use macula_proto::Realm;
-use parking_lot::Mutex;
-use redb::{Database, Error, ReadableDatabase as _, ReadableTableMetadata as _, TableDefinition};
+use parking_lot::{Mutex, MutexGuard};
+use redb::{
+    Database, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, TableDefinition,
+    TableError, WriteTransaction,
+};
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::context::CausalContext;
 use super::counter::Counter;
+use super::journal::{Journal, JournalId};
 use super::object::{Content, Kind, Object, ObjectId};
 use super::object_table::SaveNumber;
+use super::patches::{Patch, Patches};
 use super::register::Register;
 use super::rows::{Key, Row, Rows};
 use super::stamp::Stamp;
+use super::write_acks::Durability;
 #[cfg(test)]
-use macula_storage::disk::{Disk, TABLES};
+use macula_storage::disk::{Disk, JOURNAL, TABLES};
 use macula_storage::{
     Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, discard_staged, is_damage,
-    is_disk_full, quarantine, staging_path, verifying_builder,
+    is_disk_full, quarantine, staging_path, verifying_builder, with_suffix,
 };
 
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
 const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
+const JOURNAL_MARKS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("journal");
+
+/// The key of the journal's id in [`JOURNAL_MARKS`].
+const JOURNAL_ID_KEY: &[u8] = &[];
+
+/// Maximum size of a write that goes to the journal.
+const JOURNALLED_BYTES_MAX: usize = 32 << 10;
+
+/// Free space below which the journal is bypassed, so that it accepts no changes that cannot be folded.
+const JOURNAL_FREE_BYTES_MIN: u64 = 16 << 20;
 
 /// Disk space reserved so that deletions succeed on a full disk.
 const SPARE_BYTES: u64 = 1 << 20;
@@ -108,6 +129,8 @@ type OpenFn = Box<dyn Fn(&Path) -> Result<Database, Error> + Send + Sync>;
 struct StateFile {
     path: PathBuf,
     open: OpenFn,
+    /// Locked before `database`.
+    unfolded: Mutex<Unfolded>,
     /// `None` if the database must be opened before its next use.
     database: Mutex<Option<Database>>,
     /// Inode number of the file that was last opened or created.
@@ -123,18 +146,39 @@ struct StateFile {
     compactor: Mutex<Compactor>,
 }
 
+/// The changes that the database lacks.
+struct Unfolded {
+    journal: Journal,
+    /// The content of the journal.
+    patches: Patches,
+    /// Whether `patches` includes the records of an earlier run.
+    is_replayed: bool,
+}
+
+impl Unfolded {
+    /// Forgets the journal, because its database is closed or replaced.
+    fn reset(&mut self) {
+        self.journal.close();
+        self.patches = Patches::default();
+        self.is_replayed = false;
+    }
+}
+
 impl StateStore {
     /// Creates a store that persists nothing.
     pub fn in_memory() -> Self {
         Self::default()
     }
 
-    /// Creates a store backed by the file at `path`, which is opened or created on the first read.
+    /// Creates a store backed by the file at `path`, which is opened or created on the first read. Its
+    /// journal is a second file, whose name has the suffix `.journal`.
     pub fn at(path: &Path) -> Self {
-        Self::opened_by(path, Box::new(open), SpareSpace::beside(path, SPARE_BYTES))
+        let journal = Journal::at(with_suffix(path, ".journal"));
+        Self::opened_by(path, Box::new(open), journal, SpareSpace::beside(path, SPARE_BYTES))
     }
 
-    fn opened_by(path: &Path, open: OpenFn, spare: SpareSpace) -> Self {
+    fn opened_by(path: &Path, open: OpenFn, journal: Journal, spare: SpareSpace) -> Self {
+        let unfolded = Mutex::new(Unfolded { journal, patches: Patches::default(), is_replayed: false });
         let database = Mutex::default();
         let file = Mutex::default();
         let new = Mutex::default();
@@ -142,7 +186,18 @@ impl StateStore {
         let is_full = AtomicBool::default();
         let compactor = Mutex::new(Compactor::new(path));
         let path = path.to_owned();
-        Self(Some(StateFile { path, open, database, file, new, is_lost, is_full, spare, compactor }))
+        Self(Some(StateFile {
+            path,
+            open,
+            unfolded,
+            database,
+            file,
+            new,
+            is_lost,
+            is_full,
+            spare,
+            compactor,
+        }))
     }
 
     /// Creates a store on a simulated disk.
@@ -153,11 +208,13 @@ impl StateStore {
             let is_new = redb::StorageBackend::len(&file)? == 0;
             let database = verifying_builder().create_with_backend(file.clone())?;
             if is_new {
-                write(&database, &[])?;
+                write(&database, &[], |_| Ok(()))?;
             }
             Ok(database)
         };
-        Self::opened_by(Path::new("disk"), Box::new(open), SpareSpace::new(disk.clone()))
+        let journal = disk.file(JOURNAL);
+        let journal = Journal::opened_by(Box::new(move |_| Ok(Box::new(journal.clone()))));
+        Self::opened_by(Path::new("disk"), Box::new(open), journal, SpareSpace::new(disk.clone()))
     }
 
     /// Returns whether the store persists data across restarts.
@@ -173,12 +230,16 @@ impl StateStore {
     /// Loads all objects of a realm, and logs those that are unreadable. A damaged file is quarantined.
     pub(crate) fn load(&self, realm: &Realm) -> Result<Loaded, StateStoreError> {
         let Some(state_file) = &self.0 else { return Ok(Loaded::default()) };
-        let load = || state_file.with(|database| read(database, &prefix(realm)));
+        let load = || {
+            let unfolded = state_file.unfolded()?;
+            state_file.with(|database| read(database, &prefix(realm), &unfolded.patches))
+        };
         let loaded = load().or_else(|cause| {
             if !is_damage(&cause) {
                 return Err(cause);
             }
             let aside = quarantine(&state_file.path)?;
+            state_file.unfolded.lock().reset();
             tracing::error!(
                 file = %state_file.path.display(), aside = %aside.display(), %cause,
                 "cannot read the shared state file; it was set aside, and the state will be fetched from other nodes"
@@ -190,20 +251,23 @@ impl StateStore {
         loaded.inspect(|loaded| loaded.log(realm)).map_err(|cause| state_file.failed(&cause))
     }
 
-    /// Writes the changes atomically. Blocks until they are on disk.
+    /// Writes the changes atomically. Blocks until they and all earlier ones are on disk.
     pub(crate) fn save(&self, changes: &[(Realm, Vec<Saved>)]) -> Result<(), StateStoreError> {
+        self.put(changes, Durability::Synced)
+    }
+
+    /// Writes the changes atomically, and blocks until they and all earlier ones have this `durability`.
+    pub(crate) fn put(
+        &self,
+        changes: &[(Realm, Vec<Saved>)],
+        durability: Durability,
+    ) -> Result<(), StateStoreError> {
         let Some(state_file) = &self.0 else { return Ok(()) };
         if state_file.is_displaced() {
             state_file.is_lost.store(true, Relaxed);
             return Err(state_file.failed(&Error::Io(ErrorKind::NotFound.into())));
         }
-        state_file
-            .with(|database| write(database, changes))
-            .map_err(|cause| state_file.write_failed(&cause))?;
-        state_file.compactor.lock().changed();
-        state_file.is_full.store(false, Relaxed);
-        state_file.spare.refill();
-        Ok(())
+        state_file.put(changes, durability).map_err(|cause| state_file.write_failed(&cause))
     }
 
     /// Like [`save`](Self::save), for changes that only remove data. If the disk is full, the reserved space
@@ -212,7 +276,8 @@ impl StateStore {
         let Some(state_file) = self.0.as_ref().filter(|state_file| !state_file.is_displaced()) else {
             return self.save(changes);
         };
-        let save = || state_file.with(|database| write(database, changes));
+        let removals = Patches::of(changes);
+        let save = || state_file.commit_apart(&removals);
         let saved = save().or_else(|cause| match is_disk_full(&cause) && state_file.spare.release() {
             true => save(),
             false => Err(cause),
@@ -258,9 +323,10 @@ impl StateStore {
         self.0.as_ref().is_some_and(|state_file| state_file.is_full.load(Relaxed))
     }
 
-    /// Closes the file. Blocks on disk I/O.
+    /// Folds the journal if possible, and closes the files. Blocks on disk I/O.
     pub(crate) fn close(&self) {
         if let Some(state_file) = &self.0 {
+            state_file.close_journal();
             state_file.close_database();
             if state_file.new.lock().take().is_some() {
                 discard_staged(&state_file.path);
@@ -280,6 +346,7 @@ impl StateStore {
     /// After an error, the next call starts another file. Blocks on disk I/O.
     pub(crate) fn replace(&self, part: &[(Realm, Vec<Saved>)], is_last: bool) -> Result<(), StateStoreError> {
         let Some(state_file) = &self.0 else { return Ok(()) };
+        state_file.unfolded.lock().reset();
         state_file.close_database();
         guard(|| state_file.add_to_new(part, is_last)).map_err(|cause| {
             discard_staged(&state_file.path);
@@ -295,6 +362,19 @@ impl Loaded {
         match ObjectId::decode(&mut Reader(Bytes::copy_from_slice(key))) {
             Ok(id) => _ = self.damaged.entry(id).or_insert(cause),
             Err(_) => self.unknown += 1,
+        }
+    }
+
+    /// Decodes the object `id` from its stored `head` and `rows`, after applying its patch.
+    fn add(&mut self, id: &[u8], head: Option<&[u8]>, rows: Vec<(Key, Bytes)>, patch: Option<&Patch>) {
+        let (head, rows) = match patch {
+            Some(patch) => (patch.head.as_deref(), patch.apply_to(rows)),
+            None => (head, rows),
+        };
+        match head.map(|head| read_object(id, head, rows)) {
+            Some(Ok(object)) => self.objects.push(object),
+            Some(Err(cause)) => self.mark_damaged(id, cause),
+            None => {}
         }
     }
 
@@ -336,6 +416,118 @@ impl StateFile {
         })
     }
 
+    /// Locks the unfolded changes, and replays the journal on first use.
+    fn unfolded(&self) -> Result<MutexGuard<'_, Unfolded>, Error> {
+        let mut unfolded = self.unfolded.lock();
+        if !unfolded.is_replayed {
+            unfolded.patches = self.with(|database| replay(database, &unfolded.journal))?;
+            unfolded.is_replayed = true;
+        }
+        Ok(unfolded)
+    }
+
+    fn put(&self, changes: &[(Realm, Vec<Saved>)], durability: Durability) -> Result<(), Error> {
+        let mut unfolded = self.unfolded()?;
+        let patches = Patches::of(changes);
+        let mut append = || {
+            let journal = &mut unfolded.journal;
+            let is_appended =
+                patches.is_empty() || self.suits_journal(changes) && journal.append(&patches.to_bytes())?;
+            if is_appended && durability == Durability::Synced {
+                journal.sync()?;
+            }
+            Ok::<_, std::io::Error>(is_appended)
+        };
+        match append() {
+            Ok(true) => unfolded.patches.extend(patches),
+            Ok(false) => self.fold_and_restart(&mut unfolded, &patches)?,
+            Err(cause) => {
+                tracing::debug!(%cause, "failed to write the journal of shared state");
+                unfolded.journal.close();
+                // The journal's records may not be on the disk, so only a fold can save them.
+                self.fold_and_restart(&mut unfolded, &patches)
+                    .inspect_err(|_| self.is_lost.store(true, Relaxed))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether changes should go to the journal. Deletions do not, so that their space is freed.
+    fn suits_journal(&self, changes: &[(Realm, Vec<Saved>)]) -> bool {
+        let all = || changes.iter().flat_map(|(_, saved)| saved);
+        all().all(|saved| !saved.is_new)
+            && all().map(Saved::bytes).sum::<usize>() <= JOURNALLED_BYTES_MAX
+            && self.has_room_for_journal()
+    }
+
+    fn has_room_for_journal(&self) -> bool {
+        self.spare.free_bytes().is_none_or(|free| free >= JOURNAL_FREE_BYTES_MIN)
+    }
+
+    fn fold_and_restart(&self, unfolded: &mut Unfolded, later: &Patches) -> Result<(), Error> {
+        let next = self.fold(unfolded, later)?;
+        self.compactor.lock().changed();
+        self.is_full.store(false, Relaxed);
+        self.spare.refill();
+        if !self.has_room_for_journal() {
+            unfolded.journal.clear();
+        } else if let Err(cause) = unfolded.journal.restart(next) {
+            tracing::debug!(%cause, "failed to create the journal of shared state");
+        }
+        Ok(())
+    }
+
+    /// Commits the journal's content and `later`. Returns the id of the next journal.
+    ///
+    /// After an error, the journal is synced and accepts no records, since the commit may have taken effect.
+    fn fold(&self, unfolded: &mut Unfolded, later: &Patches) -> Result<JournalId, Error> {
+        unfolded.journal.stop();
+        let next = JournalId::random();
+        let name_journal = |transaction: &WriteTransaction| {
+            let mut marks = transaction.open_table(JOURNAL_MARKS)?;
+            marks.retain(|key, _| key == JOURNAL_ID_KEY)?;
+            marks.insert(JOURNAL_ID_KEY, next.0.as_slice())?;
+            Ok(())
+        };
+        let folded = self.with(|database| write(database, &[&unfolded.patches, later], name_journal));
+        if folded.is_err() && unfolded.journal.sync().is_err() {
+            self.is_lost.store(true, Relaxed);
+        }
+        folded?;
+        unfolded.patches = Patches::default();
+        Ok(next)
+    }
+
+    /// Commits `later` and folds only the objects that it changes, since the disk may lack space for the others.
+    fn commit_apart(&self, later: &Patches) -> Result<(), Error> {
+        let mut unfolded = self.unfolded()?;
+        unfolded.journal.stop();
+        unfolded.journal.sync().inspect_err(|_| self.is_lost.store(true, Relaxed))?;
+        let journalled = later.0.keys().filter_map(|key| unfolded.patches.0.get_key_value(key));
+        let earlier = Patches(journalled.map(|(key, patch)| (key.clone(), patch.clone())).collect());
+        let mark_obsolete = |transaction: &WriteTransaction| {
+            for key in earlier.0.keys() {
+                transaction.open_table(JOURNAL_MARKS)?.insert(key.as_ref(), [].as_slice())?;
+            }
+            Ok(())
+        };
+        self.with(|database| write(database, &[&earlier, later], mark_obsolete))?;
+        unfolded.patches.0.retain(|key, _| !earlier.0.contains_key(key));
+        Ok(())
+    }
+
+    /// Folds and empties the journal, so that the database is complete by itself. A journal that cannot be folded
+    /// is replayed at the next start.
+    fn close_journal(&self) {
+        let mut unfolded = self.unfolded.lock();
+        let is_intact = !self.is_lost.load(Relaxed) && !self.is_displaced();
+        if is_intact && (unfolded.patches.is_empty() || self.fold(&mut unfolded, &Patches::default()).is_ok())
+        {
+            unfolded.journal.clear();
+        }
+        unfolded.reset();
+    }
+
     fn close_database(&self) {
         let mut database = self.database.lock();
         // Closing writes to the file, so it can also hit a corrupt page. The next open detects that.
@@ -348,7 +540,7 @@ impl StateFile {
             Some(begun) => begun,
             None => create_staged(&self.path)?,
         };
-        write(&database, part)?;
+        write(&database, &[&Patches::of(part)], |_| Ok(()))?;
         if !is_last {
             *new = Some(database);
             return Ok(());
@@ -421,7 +613,7 @@ fn create_staged(path: &Path) -> Result<Database, Error> {
     }
     let database = verifying_builder().create(&new)?;
     macula_transport::file::adopt(&new);
-    write(&database, &[])?;
+    write(&database, &[], |_| Ok(()))?;
     Ok(database)
 }
 
@@ -431,7 +623,7 @@ fn install_staged(path: &Path, new: Database) -> Result<(), Error> {
     Ok(commit_staged(path)?)
 }
 
-fn prefix(realm: &Realm) -> Vec<u8> {
+pub(super) fn prefix(realm: &Realm) -> Vec<u8> {
     Bytes::copy_from_slice(realm.as_str().as_bytes()).to_bytes().into()
 }
 
@@ -447,45 +639,64 @@ fn prefix_range(prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     (Bound::Included(prefix.to_vec()), if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) })
 }
 
-fn write(database: &Database, changes: &[(Realm, Vec<Saved>)]) -> Result<(), Error> {
+/// Commits the layers of `patches` in order, together with the changes that `mark` makes.
+fn write(
+    database: &Database,
+    patches: &[&Patches],
+    mark: impl FnOnce(&WriteTransaction) -> Result<(), Error>,
+) -> Result<(), Error> {
     let transaction = database.begin_write()?;
     {
         let mut heads = transaction.open_table(HEADS)?;
         let mut rows = transaction.open_table(ROWS)?;
-        for (realm, saved) in changes {
-            let realm = prefix(realm);
-            for Saved { id, is_new, head, rows: changed, .. } in saved {
-                let mut key = realm.clone();
-                id.encode(&mut key);
-                if *is_new && !rows.is_empty()? {
-                    let (from, until) = prefix_range(&key);
-                    let range = (from.as_ref().map(Vec::as_slice), until.as_ref().map(Vec::as_slice));
-                    rows.retain_in::<&[u8], _>(range, |_, _| false)?;
-                }
-                match head {
-                    None => drop(heads.remove(key.as_slice())?),
-                    Some(Head { epoch, content }) => {
-                        let mut value = epoch.to_bytes().to_vec();
-                        value.extend_from_slice(content);
-                        heads.insert(key.as_slice(), value.as_slice())?;
-                    }
-                }
-                for (row, value) in changed {
-                    let key = [&key, row.as_ref()].concat();
-                    match value {
-                        None => drop(rows.remove(key.as_slice())?),
-                        Some(value) => drop(rows.insert(key.as_slice(), value.as_ref())?),
-                    }
+        for (key, Patch { is_new, head, rows: changed }) in patches.iter().flat_map(|patches| &patches.0) {
+            let key = key.as_ref();
+            if *is_new && !rows.is_empty()? {
+                let (from, until) = prefix_range(key);
+                let range = (from.as_ref().map(Vec::as_slice), until.as_ref().map(Vec::as_slice));
+                rows.retain_in::<&[u8], _>(range, |_, _| false)?;
+            }
+            match head {
+                None => drop(heads.remove(key)?),
+                Some(head) => drop(heads.insert(key, head.as_ref())?),
+            }
+            for (row, value) in changed {
+                let key = [key, row.as_ref()].concat();
+                match value {
+                    None => drop(rows.remove(key.as_slice())?),
+                    Some(value) => drop(rows.insert(key.as_slice(), value.as_ref())?),
                 }
             }
         }
     }
+    mark(&transaction)?;
     transaction.commit()?;
     Ok(())
 }
 
-/// Reads the objects of a realm by merging the two tables, which are sorted in the same order.
-fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
+/// Returns the changes that are in the database's journal and have not been folded.
+fn replay(database: &Database, journal: &Journal) -> Result<Patches, Error> {
+    let mut patches = Patches::default();
+    let marks = match database.begin_read()?.open_table(JOURNAL_MARKS) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(patches),
+        opened => opened?,
+    };
+    let id = marks.get(JOURNAL_ID_KEY)?.and_then(|id| id.value().try_into().ok());
+    let Some(id) = id.map(JournalId) else { return Ok(patches) };
+    for body in journal.replay(id)? {
+        let record =
+            Patches::from_bytes(body).map_err(|cause| Error::Corrupted(format!("journal: {cause}")))?;
+        patches.extend(record);
+    }
+    for mark in marks.iter()? {
+        patches.0.remove(mark?.0.value());
+    }
+    Ok(patches)
+}
+
+/// Reads the objects of a realm by merging the two tables, which are sorted in the same order, and applies
+/// the journal's `patches`.
+fn read(database: &Database, realm: &[u8], patches: &Patches) -> Result<Loaded, Error> {
     let transaction = database.begin_read()?;
     let heads = transaction.open_table(HEADS)?;
     let rows = transaction.open_table(ROWS)?;
@@ -500,6 +711,8 @@ fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
         None => Ok(None),
     };
     let mut loaded = Loaded::default();
+    let of_realm = patches.0.iter().filter(|(key, _)| key.starts_with(realm));
+    let mut patches: BTreeMap<&[u8], &Patch> = of_realm.map(|(key, patch)| (key.as_ref(), patch)).collect();
     let mut row = next_row()?;
     for entry in heads.range::<&[u8]>(range)? {
         let (key, head) = entry?;
@@ -512,15 +725,18 @@ fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
             }
             row = next_row()?;
         }
-        let id = &key[realm.len()..];
-        match read_object(id, head.value(), own) {
-            Ok(object) => loaded.objects.push(object),
-            Err(cause) => loaded.mark_damaged(id, cause),
-        }
+        loaded.add(&key[realm.len()..], Some(head.value()), own, patches.remove(key));
     }
     while let Some((at, _)) = row {
         loaded.mark_damaged(&at[realm.len()..], HEADLESS);
         row = next_row()?;
+    }
+    for (key, patch) in patches {
+        let id = &key[realm.len()..];
+        if !ObjectId::from_bytes(Bytes::copy_from_slice(id)).is_ok_and(|id| loaded.damaged.contains_key(&id))
+        {
+            loaded.add(id, None, Vec::new(), Some(patch));
+        }
     }
     Ok(loaded)
 }

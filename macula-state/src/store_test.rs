@@ -62,7 +62,9 @@ fn views(store: &StateStore) -> Vec<(ObjectId, View)> {
         let view = view(object.content(), id.kind, &[], UnixMillis(1));
         (id, view)
     };
-    store.load(&realm()).unwrap().objects.into_iter().map(shown).collect()
+    let mut all: Vec<_> = store.load(&realm()).unwrap().objects.into_iter().map(shown).collect();
+    all.sort_by_key(|(id, _)| id.to_bytes());
+    all
 }
 
 fn held(table: &ObjectTable) -> Vec<(ObjectId, View)> {
@@ -326,6 +328,137 @@ fn page_corrupted_after_opening_fails_the_write_and_is_rewritten() {
     assert!(store.is_lost());
     rewrite(&store, &mut table, |_, _| {});
     assert_eq!(views(&store), held(&table));
+}
+
+/// Writes the pending changes without syncing them.
+fn write_unsynced(store: &StateStore, table: &mut ObjectTable) {
+    let (_, changes) = table.take_unsaved().unwrap();
+    store.put(&[(realm(), changes)], Durability::Written).unwrap();
+}
+
+/// Returns a store on `disk` whose database has a set, and whose journal has changes to it and a counter.
+fn with_journal(disk: &Disk) -> (StateStore, ObjectTable) {
+    let store = StateStore::on_disk(disk);
+    let mut table = ObjectTable::new();
+    insert(&mut table, "hall".into());
+    insert(&mut table, "attic".into());
+    save(&store, &mut table).unwrap();
+    let commits = disk.syncs(TABLES);
+    edit(&mut table, Kind::Set, Edit::Remove(vec!["hall".into()]));
+    insert(&mut table, "kitchen".into());
+    edit(&mut table, Kind::Counter, Edit::Count(1));
+    save(&store, &mut table).unwrap();
+    assert_eq!(disk.syncs(TABLES), commits);
+    (store, table)
+}
+
+#[test]
+fn journal_is_replayed_on_a_full_disk() {
+    let disk = Disk::default();
+    let (store, table) = with_journal(&disk);
+    drop(store);
+    disk.set_room(0);
+    assert_eq!(views(&StateStore::on_disk(&disk)), held(&table));
+}
+
+#[test]
+fn removal_is_not_undone_by_a_journal_that_is_not_folded() {
+    let disk = Disk::default();
+    let (store, mut table) = with_journal(&disk);
+    table.forget(&id(Kind::Set));
+    let (_, removals) = table.take_removals(UnixMillis(1)).unwrap();
+    store.save_removals(&[(realm(), removals)]).unwrap();
+    let (left, _) = disk.power_cut(disk.events(), 0);
+    assert_eq!(views(&StateStore::on_disk(&left)), [(id(Kind::Counter), View::Counter(1))]);
+
+    for element in ["cellar", "porch"] {
+        insert(&mut table, element.into());
+        save(&store, &mut table).unwrap();
+    }
+    let (left, _) = disk.power_cut(disk.events(), 0);
+    assert_eq!(views(&StateStore::on_disk(&left)), held(&table));
+}
+
+#[test]
+fn damaged_record_ends_the_replay() {
+    let disk = Disk::default();
+    let (store, mut table) = with_journal(&disk);
+    let before = held(&table);
+    for element in ["cellar", "porch"] {
+        insert(&mut table, element.into());
+        save(&store, &mut table).unwrap();
+    }
+    drop(store);
+    disk.file(JOURNAL).flip(512 + 30);
+    assert_eq!(views(&StateStore::on_disk(&disk)), before);
+}
+
+#[test]
+fn journal_belongs_to_its_database() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state.redb");
+    let journal = folder.path().join("state.redb.journal");
+    let mut table = ObjectTable::new();
+    let count = |store: &StateStore, table: &mut ObjectTable| {
+        for _ in 0..3 {
+            edit(table, Kind::Counter, Edit::Count(1));
+            write_unsynced(store, table);
+        }
+    };
+    let store = StateStore::at(&path);
+    count(&store, &mut table);
+    fs::remove_file(&journal).unwrap();
+    count(&store, &mut table);
+    drop(store);
+    let store = StateStore::at(&path);
+    assert_eq!(views(&store), held(&table), "after a crash, although the journal was deleted once");
+
+    count(&store, &mut table);
+    store.close();
+    fs::remove_file(&journal).unwrap();
+    let store = StateStore::at(&path);
+    assert_eq!(views(&store), held(&table), "a closed database is complete");
+
+    count(&store, &mut table);
+    drop(store);
+    fs::remove_file(&path).unwrap();
+    assert_eq!(views(&StateStore::at(&path)), []);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// The writes fill the journal twice. A power loss leaves the state of the last sync or of a later write.
+    #[test]
+    fn power_loss_leaves_a_prefix_of_the_unsynced_writes(cut: prop::sample::Index, seed: u64) {
+        let disk = Disk::default();
+        let (store, mut table) = with_journal(&disk);
+        let made = disk.events();
+        let mut after_each = vec![held(&table)];
+        for number in 1..=40 {
+            insert(&mut table, format!("{number}"));
+            edit(&mut table, Kind::Lww, Edit::Write(vec![number; 15_000].into()));
+            write_unsynced(&store, &mut table);
+            after_each.push(held(&table));
+            if number % 5 == 0 {
+                store.save(&[]).unwrap();
+                disk.acknowledge(number.into());
+            }
+        }
+        let (left, acked) = disk.power_cut(made + cut.index(disk.events() - made + 1), seed);
+        let store = StateStore::on_disk(&left);
+        prop_assert!(after_each[acked..].contains(&views(&store)));
+
+        // Records beyond a gap must not reappear behind new ones.
+        let mut table = ObjectTable::new();
+        store.load(&realm()).unwrap().objects.into_iter().for_each(|(id, object)| table.restore(id, object));
+        for _ in 0..2 {
+            edit(&mut table, Kind::Lww, Edit::Write(vec![0; 15_000].into()));
+            save(&store, &mut table).unwrap();
+        }
+        let (left, _) = left.power_cut(left.events(), seed);
+        prop_assert!(views(&StateStore::on_disk(&left)) == held(&table));
+    }
 }
 
 proptest! {

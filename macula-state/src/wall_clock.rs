@@ -159,7 +159,7 @@ impl Replica {
                 Delta { epoch: whole.epoch, part: DeltaPayload::Register(register.backdated(written)) };
             self.table.discard_future_value(&id, now.unix, &change);
             if self.table.join(&id, &change).is_ok() {
-                self.on_local_write(now, &id, &change, false);
+                self.on_local_write(now, &id, &change, None);
                 self.wall_clock.backdated.insert(id);
             }
         }

@@ -12,6 +12,16 @@ use super::replica::{Now, Replica};
 /// Age at which an entry is dropped, in case the caller stopped waiting without removing it.
 const PENDING_AGE_MAX: Duration = Duration::from_secs(60);
 
+/// The extent to which a change must be stored before it is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Durability {
+    /// The operating system has the change, which therefore survives a crash of the process. It is synced within
+    /// seconds.
+    Written,
+    /// The change survives a power loss.
+    Synced,
+}
+
 /// The id of an update that is awaiting acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WriteId(u64);
@@ -27,6 +37,7 @@ struct PendingAcks {
     since: Timestamp,
     object: ObjectId,
     change: Delta,
+    durability: Durability,
     /// The `Saved` number expected from each replica.
     requested: BTreeMap<NodeId, u64>,
     at: BTreeSet<NodeId>,
@@ -41,11 +52,18 @@ impl WriteAcks {
 impl Replica {
     /// Sends a delta to all other replicas and requests acknowledgements from the durable ones. Sealed values
     /// are acknowledged by every replica, since a reader may query any of them.
-    pub(super) fn want_copies(&mut self, now: Now, id: &ObjectId, change: &Delta) -> WriteId {
+    pub(super) fn want_copies(
+        &mut self,
+        now: Now,
+        id: &ObjectId,
+        change: &Delta,
+        durability: Durability,
+    ) -> WriteId {
         let mut requested = BTreeMap::new();
         for replica_node in self.placement.others(id.shard()).to_vec() {
             if self.placement.is_durable(&replica_node) || id.kind == Kind::Sealed {
-                requested.extend(self.copy_to(replica_node, id, change).map(|number| (replica_node, number)));
+                let number = self.copy_to(replica_node, id, change, durability);
+                requested.extend(number.map(|number| (replica_node, number)));
             } else {
                 self.send_change(replica_node, id, change, true);
             }
@@ -56,13 +74,19 @@ impl Replica {
         let object = id.clone();
         let change = change.clone();
         let at = BTreeSet::new();
-        self.copies.waited.insert(waited, PendingAcks { since, object, change, requested, at });
+        self.copies.waited.insert(waited, PendingAcks { since, object, change, durability, requested, at });
         waited
     }
 
     /// Queues a delta and returns the expected `Saved` number, or `None` if the outbox is full.
-    fn copy_to(&mut self, node: NodeId, id: &ObjectId, change: &Delta) -> Option<u64> {
-        self.post(node, |outbox| outbox.change(id, change, true).then(|| outbox.want_saved()))
+    fn copy_to(
+        &mut self,
+        node: NodeId,
+        id: &ObjectId,
+        change: &Delta,
+        durability: Durability,
+    ) -> Option<u64> {
+        self.post(node, |outbox| outbox.change(id, change, true).then(|| outbox.want_stored(durability)))
     }
 
     /// Records that these objects were not sent to `node` because the access policy forbids it, so that its
@@ -102,6 +126,7 @@ impl Replica {
     }
 
     pub(super) fn on_saved(&mut self, from: NodeId, number: u64) {
+        self.resync.on_saved(&from, number);
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.outbox.has_requested(number)) else {
             return;
         };
@@ -136,9 +161,11 @@ impl Replica {
 
     fn copy_if(&mut self, node: NodeId, lacks: impl Fn(&PendingAcks) -> bool) {
         let lacking = self.copies.waited.iter().filter(|(_, copied)| lacks(copied));
-        let lacking = lacking.map(|(waited, copied)| (*waited, copied.object.clone(), copied.change.clone()));
-        for (waited, object, change) in lacking.collect::<Vec<_>>() {
-            if let Some(number) = self.copy_to(node, &object, &change) {
+        let lacking = lacking.map(|(waited, copied)| {
+            (*waited, copied.object.clone(), copied.change.clone(), copied.durability)
+        });
+        for (waited, object, change, durability) in lacking.collect::<Vec<_>>() {
+            if let Some(number) = self.copy_to(node, &object, &change, durability) {
                 self.copies
                     .waited
                     .entry(waited)

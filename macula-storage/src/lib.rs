@@ -3,8 +3,8 @@
 //! This crate covers opening a database, classifying its errors, replacing, quarantining or compacting its
 //! file, and reserving disk space. Each store has its own tables and its own way of batching writes.
 //!
-//! Batching is not shared because the needs differ: Raft needs a journal, shared state coalesces by object,
-//! and the gateway orders by session.
+//! Batching is not shared because the needs differ: Raft syncs every record of its journal, shared state
+//! coalesces by object and may defer a sync, and the gateway orders by session.
 
 mod compactor;
 mod database;

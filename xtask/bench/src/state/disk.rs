@@ -24,10 +24,12 @@ pub(super) async fn measure(values: usize) -> Result<(), String> {
     for first in (0..values).step_by(CONCURRENCY) {
         write(&node, first..values.min(first + CONCURRENCY)).await.map_err(|error| error.to_string())?;
     }
-    // A copy of the open database is equivalent to the file left by a crash.
+    // A copy of the open database and its journal is equivalent to the files left by a crash.
     let killed = folder.path().join("killed");
     std::fs::create_dir(&killed).map_err(|cause| cause.to_string())?;
-    std::fs::copy(dir.join("state.redb"), killed.join("state.redb")).map_err(|cause| cause.to_string())?;
+    for file in ["state.redb", "state.redb.journal"] {
+        std::fs::copy(dir.join(file), killed.join(file)).map_err(|cause| cause.to_string())?;
+    }
     node.shutdown().await;
     drop(node);
     for (how, dir) in [("a clean shutdown", dir), ("a crash", killed)] {
