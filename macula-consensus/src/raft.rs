@@ -11,6 +11,7 @@ mod network;
 mod pace;
 mod panicked;
 mod propose;
+mod quiet;
 pub(crate) mod recovery;
 mod restore;
 mod server;

@@ -82,6 +82,9 @@ pub struct NetworkInfo {
     pub is_relay: bool,
     /// Whether the node pays for its traffic, so that it should take a role only if no other node can.
     pub is_metered: bool,
+    /// Whether other private nodes probably need a relay to reach the node, because its NAT changes ports or its
+    /// network blocks UDP.
+    pub is_relayed: bool,
     /// The external address of the node's NAT, or the /64 prefix of its firewalled IPv6 network. Nodes with
     /// the same site share an uplink.
     pub site: Option<IpAddr>,
@@ -99,6 +102,7 @@ impl NetworkInfo {
                 ("private", _) => info.reachability = Reachability::Private,
                 ("relay", _) => info.is_relay = true,
                 ("metered", _) => info.is_metered = true,
+                ("relayed", _) => info.is_relayed = true,
                 ("site", ip) => info.site = ip.parse().ok(),
                 ("via", list) => {
                     let prefixes = list.split(',').filter_map(|hex| u64::from_str_radix(hex, 16).ok());
@@ -125,6 +129,9 @@ impl fmt::Display for NetworkInfo {
         if self.is_metered {
             f.write_str(" metered")?;
         }
+        if self.is_relayed {
+            f.write_str(" relayed")?;
+        }
         if let Some(site) = self.site {
             write!(f, " site={site}")?;
         }
@@ -145,7 +152,7 @@ mod tests {
         let relays = [1, 2, 3].map(IdPrefix).to_vec();
         assert_eq!(
             info,
-            NetworkInfo { reachability: Reachability::Public, is_relay: true, site: None, relays }
+            NetworkInfo { reachability: Reachability::Public, is_relay: true, relays, ..NetworkInfo::default() }
         );
         assert_eq!(NetworkInfo::from_tag(&info.to_string()), info);
         assert_eq!(NetworkInfo::from_tag(""), NetworkInfo::default());

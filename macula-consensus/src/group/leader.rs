@@ -1,5 +1,6 @@
 //! The leader's responsibilities: sessions, membership and version upgrades.
 
+mod idle;
 mod location;
 pub(crate) mod manage;
 mod placement;

@@ -6,6 +6,7 @@ pub(crate) mod damage;
 pub(crate) mod founding;
 pub(crate) mod participation;
 pub(crate) mod recover;
+pub(crate) mod refresh;
 pub(crate) mod replica;
 pub(crate) mod resume;
 pub(crate) mod rival_groups;

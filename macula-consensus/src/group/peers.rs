@@ -10,8 +10,8 @@ pub trait Peers: Liveness {
     /// Returns the other live nodes of the realm, connected ones first.
     fn others(&self, realm: &Realm) -> Vec<NodeId>;
 
-    /// Returns the position of each live node that is known to be public or private, including this one. The
-    /// leader uses it to spread the voters over sites. It is empty by default and in a mesh on one LAN.
+    /// Returns the position of each live node that is known to be public, private or metered, including this
+    /// one. The leader uses it to spread the voters over sites. It is empty by default and in a mesh on one LAN.
     fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
         BTreeMap::new()
     }
@@ -35,4 +35,9 @@ pub trait Peers: Liveness {
     fn reconnect(&self, id: &NodeId) {
         self.insist(id);
     }
+}
+
+/// Returns whether traffic to a node crosses a private site's uplink or is paid for.
+pub(crate) fn is_costly(network: &NetworkInfo) -> bool {
+    network.is_private() || network.is_metered
 }

@@ -564,3 +564,6 @@ mod sites;
 
 #[path = "queue_test.rs"]
 mod queues;
+
+#[path = "quiet_test.rs"]
+mod quiet;

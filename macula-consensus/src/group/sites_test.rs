@@ -7,7 +7,7 @@ use super::*;
 const HOME: &str = "private site=198.51.100.20";
 
 impl Mesh {
-    fn locate(&self, at: usize, tag: &str) {
+    pub(super) fn locate(&self, at: usize, tag: &str) {
         self.membership.roster.lock().networks.insert(self.node(at).me(), NetworkInfo::from_tag(tag));
     }
 
@@ -25,7 +25,7 @@ impl Mesh {
         self.locate(at, "public");
     }
 
-    async fn until_voters(&self, expected: &[usize]) {
+    pub(super) async fn until_voters(&self, expected: &[usize]) {
         let agrees = |at: &usize| votes(&self.hosts[*at]) && self.hosts[*at].voters() == expected.len();
         self.until(|mesh| {
             expected.iter().all(agrees) && mesh.group_leader().is_some_and(|at| expected.contains(&at))

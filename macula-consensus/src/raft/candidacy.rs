@@ -23,10 +23,12 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::codec::NO_NODE;
 use super::group::Timing;
+use super::quiet::Quiet;
 use super::server::ServeError;
 use super::ticker::Raft;
 use super::types::{Ballot, Position, Types, VoterId};
@@ -64,6 +66,8 @@ pub(crate) struct ElectionState {
     /// Time at which the member started.
     since: Instant,
     state: Arc<Mutex<State>>,
+    /// Notified when a quiet leader wakes.
+    pub(super) resumed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -85,6 +89,28 @@ struct State {
     claims: Vec<Claim>,
     /// Whether a leader's log conflicted with locally committed entries.
     is_contradicted: bool,
+    quiet: Quiet,
+    /// Time of the last activity that kept this member awake.
+    woken: Option<Instant>,
+}
+
+impl State {
+    /// Returns the last contact with the leader, real or assumed, and the end of its lease.
+    fn leader_contact(&self) -> Option<(Instant, Instant)> {
+        let assumed = self.quiet.suspended_until();
+        assumed.map(|until| (until.min(Instant::now()), until + self.timing.lease())).or(self.leader)
+    }
+}
+
+/// The kind of a leader's message, which determines when its followers may campaign.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Contact {
+    /// An append or heartbeat, which starts a lease.
+    Append,
+    /// An append that suspends the election timer.
+    QuietAppend,
+    /// A leadership transfer, which ends the lease.
+    Transfer,
 }
 
 /// Guard that times a vote write.
@@ -93,7 +119,8 @@ pub(super) struct Writing<'a>(&'a ElectionState, Instant);
 /// Observations of other members.
 impl ElectionState {
     pub(super) fn new(timing: Timing) -> Self {
-        Self { since: Instant::now(), state: Arc::new(Mutex::new(State { timing, ..State::default() })) }
+        let state = Arc::new(Mutex::new(State { timing, ..State::default() }));
+        Self { since: Instant::now(), state, resumed: Arc::default() }
     }
 
     pub(super) fn timing(&self) -> Timing {
@@ -104,14 +131,32 @@ impl ElectionState {
         self.state.lock().timing = timing;
     }
 
-    /// Records contact from a leader, unless its ballot is stale. `continues` is `false` if the leader is
-    /// transferring leadership, which ends its lease.
-    pub(super) fn note<S: LogStore>(&self, raft: &Raft<S>, ballot: &Ballot, continues: bool) {
+    /// Records contact from a leader, unless its ballot is stale.
+    pub(super) fn note<S: LogStore>(&self, raft: &Raft<S>, ballot: &Ballot, contact: Contact) {
         if *ballot >= raft.server_metrics().borrow_watched().vote {
             let now = Instant::now();
             let mut state = self.state.lock();
-            state.leader = Some((now, if continues { now + state.timing.lease() } else { now }));
+            let lease = if contact == Contact::Transfer { Duration::ZERO } else { state.timing.lease() };
+            state.leader = Some((now, now + lease));
+            state.quiet.on_leader(contact == Contact::QuietAppend);
         }
+    }
+
+    pub(super) fn with_quiet<R>(&self, access: impl FnOnce(&mut Quiet) -> R) -> R {
+        access(&mut self.state.lock().quiet)
+    }
+
+    pub(super) fn wake(&self) {
+        let mut state = self.state.lock();
+        state.woken = Some(Instant::now());
+        if state.quiet.is_announced() {
+            self.resumed.notify_one();
+        }
+        state.quiet.wake();
+    }
+
+    pub(super) fn woken(&self) -> Instant {
+        self.state.lock().woken.unwrap_or(self.since)
     }
 
     pub(super) fn note_voter(&self, voter: VoterId) {
@@ -135,7 +180,7 @@ impl ElectionState {
 
     /// Returns the time since the last contact with the leader.
     pub(super) fn age(&self) -> Option<Duration> {
-        self.state.lock().leader.map(|(at, _)| at.elapsed())
+        self.state.lock().leader_contact().map(|(at, _)| at.elapsed())
     }
 
     /// Returns the time since the last contact with the leader, or since startup if there was none.
@@ -155,10 +200,12 @@ impl ElectionState {
     fn trusts_leader<S: LogStore>(&self, raft: &Raft<S>) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
+        let state = self.state.lock();
         if metrics.current_leader == Some(metrics.id) {
-            return metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < self.timing().lease());
+            let age = metrics.last_quorum_acked.map(|acked| state.quiet.quorum_age(acked.elapsed()));
+            return age.is_some_and(|age| age < state.timing.lease());
         }
-        self.state.lock().leader.is_some_and(|(_, until)| Instant::now() < until)
+        state.leader_contact().is_some_and(|(_, until)| Instant::now() < until)
     }
 
     pub(super) fn note_claims(&self, claims: Vec<Claim>) {
@@ -191,7 +238,7 @@ impl ElectionState {
     /// any earlier election is over.
     pub(super) fn due(&self, drawn: Duration) -> Instant {
         let state = self.state.lock();
-        let missed = state.leader.map_or(self.since, |(_, until)| until);
+        let missed = state.leader_contact().map_or(self.since, |(_, until)| until);
         let written = match state.last {
             _ if state.is_written => Some(Instant::now()),
             last => last.map(|(at, took)| at + took * VOTE_WRITE_FACTOR),
@@ -233,6 +280,7 @@ pub(super) async fn vote<S: LogStore>(
     request: VoteRequest<Types>,
     trial: bool,
 ) -> Result<VoteResponse<Types>, ServeError> {
+    election_state.wake();
     let is_free = (request.leadership_transfer || !election_state.trusts_leader(raft))
         && election_state.may_lead(request.last_log_id);
     if is_free && !trial {

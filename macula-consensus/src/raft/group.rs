@@ -18,6 +18,7 @@ use super::error::GroupError;
 use super::log::RaftLog;
 use super::network::{APPEND_TIMEOUT, Links, LocalMember, VOTE_TIMEOUT};
 use super::panicked::{PanicCell, Panicked};
+use super::quiet::Quiet;
 use super::state::{LogEntries, LogEntry, State, View};
 use super::ticker::Ticker;
 use super::types::{Lead, Position, Types, VoterId};
@@ -507,8 +508,19 @@ impl<S: LogStore> Group<S> {
     }
 
     /// Returns the time since the last contact with each other member. On the leader, `None` means no
-    /// response in this term.
+    /// response in this term. Time during which the group was quiet counts as contact.
     pub(crate) fn heard(&self) -> BTreeMap<VoterId, Option<Duration>> {
+        let mut ages = self.answered();
+        self.with_quiet(|quiet| {
+            for (member, age) in &mut ages {
+                *age = age.map(|age| quiet.member_age(member, age));
+            }
+        });
+        ages
+    }
+
+    /// Like [`heard`](Self::heard), but a leader counts only real responses.
+    pub(crate) fn answered(&self) -> BTreeMap<VoterId, Option<Duration>> {
         let answered = self.raft.metrics().borrow_watched().heartbeat.clone();
         let ages: BTreeMap<_, _> = match answered {
             Some(answered) => {
@@ -552,8 +564,30 @@ impl<S: LogStore> Group<S> {
             _ if metrics.running_state.is_err() => Duration::MAX,
             leader if leader != Some(self.me) => self.election_state.leader_silence(),
             _ if is_alone() => Duration::ZERO,
-            _ => metrics.last_quorum_acked.map_or(Duration::ZERO, |acked| acked.elapsed()),
+            _ => {
+                let age = metrics.last_quorum_acked.map_or(Duration::ZERO, |acked| acked.elapsed());
+                self.with_quiet(|quiet| quiet.quorum_age(age))
+            }
         }
+    }
+
+    /// Returns whether this member's heartbeats or election timer are suspended.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.with_quiet(|quiet| quiet.is_quiet())
+    }
+
+    /// Records activity, and resumes this member's heartbeats or election timer.
+    pub(crate) fn wake(&self) {
+        self.election_state.wake();
+    }
+
+    /// Returns the time of the last call to [`wake`](Self::wake).
+    pub(crate) fn last_activity(&self) -> tokio::time::Instant {
+        self.election_state.woken()
+    }
+
+    pub(crate) fn with_quiet<R>(&self, access: impl FnOnce(&mut Quiet) -> R) -> R {
+        self.election_state.with_quiet(access)
     }
 
     /// Subscribes to changes of this member's role, the leader and the membership.

@@ -153,6 +153,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
             before: request.prev_log_id.as_ref().map(position_out),
             committed: request.leader_commit.as_ref().map(position_out),
             storage: self.to.storage,
+            quiet: self.local.election_state.with_quiet(|quiet| quiet.is_announced()),
         };
         Frame::new(FrameKind::RAFT_APPEND, &header, entries_out(&request.entries)).map_err(broken)
     }
@@ -161,6 +162,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
     pub(super) fn appended(&self, frame: &Frame) -> Rpc<StreamAppendResult<Types>> {
         let answer: wire::RaftAppended = frame.header().map_err(broken)?;
         self.local.election_state.note_disk(self.to, answer.full);
+        self.local.election_state.with_quiet(|quiet| quiet.on_answer(self.to, &answer));
         let last = answer.last.map(position_in);
         match answer.outcome() {
             wire::RaftOutcome::Matched => Ok(Ok(last)),

@@ -9,6 +9,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 
+use super::candidacy::Contact;
 use super::codec::{
     CodecError, ballot_in, ballot_out, entries_in, group_of, image_in, position_in, position_out, voter_in,
 };
@@ -97,7 +98,7 @@ fn outcome_out(
 ) -> wire::RaftAppended {
     let last = last.as_ref().map(position_out);
     let ballot = ballot.as_ref().map(ballot_out);
-    wire::RaftAppended { outcome: outcome.into(), last, ballot, full: false }
+    wire::RaftAppended { outcome: outcome.into(), last, ballot, ..Default::default() }
 }
 
 impl<S: LogStore> Group<S> {
@@ -127,7 +128,7 @@ impl<S: LogStore> Group<S> {
             && let Ok(wire::RaftAppend { ballot, .. }) = first.header()
             && let Ok(ballot) = own_ballot(from, ballot)
         {
-            self.election_state.note(&self.raft, &ballot, true);
+            self.election_state.note(&self.raft, &ballot, Contact::Append);
         }
     }
 
@@ -212,7 +213,8 @@ impl<S: LogStore> Group<S> {
             let vote = own_ballot(from, header.ballot)?;
             let before = header.before.map(position_in);
             let entries = entries_in(frame.into_payload())?;
-            self.election_state.note(&self.raft, &vote, true);
+            let contact = if header.quiet { Contact::QuietAppend } else { Contact::Append };
+            self.election_state.note(&self.raft, &vote, contact);
             let sent = || before.into_iter().chain(entries.iter().map(|entry| entry.log_id));
             self.check_no_conflict(&vote, sent())?;
             let last = sent().last();
@@ -230,7 +232,13 @@ impl<S: LogStore> Group<S> {
                 }
             };
             let full = self.log_entries.store.is_disk_full();
-            let answer = wire::RaftAppended { full, ..outcome_out(outcome, last, ballot) };
+            let quiet = header.quiet && outcome == wire::RaftOutcome::Matched;
+            let answer = wire::RaftAppended {
+                full,
+                supports_quiet: true,
+                quiet,
+                ..outcome_out(outcome, last, ballot)
+            };
             tx.send(Frame::new(FrameKind::RAFT_APPENDED, &answer, Bytes::new())?).await?;
             next = if outcome == wire::RaftOutcome::Matched { rx.recv().await? } else { None };
         }
@@ -258,7 +266,7 @@ impl<S: LogStore> Group<S> {
         let header: wire::RaftTransfer = frame.header()?;
         let leader = own_ballot(from, header.ballot)?;
         let to = voter_in(header.to)?;
-        self.election_state.note(&self.raft, &leader, false);
+        self.election_state.note(&self.raft, &leader, Contact::Transfer);
         self.check_storage_id(to.storage)?;
         let request = TransferLeaderRequest::new(leader, to, header.last.map(position_in));
         Ok(match self.raft.handle_transfer_leader(request).await? {

@@ -50,19 +50,26 @@ impl<S: LogStore> Ticker<S> {
         }
     }
 
-    /// Sends heartbeats. Pauses them while the disk is stalled, so that another voter can take over.
+    /// Sends heartbeats. Pauses them while the group is quiet, and while the disk is stalled so that another voter
+    /// can take over.
     async fn send_heartbeats(&self) {
         let mut beats = interval(self.election_state.timing().heartbeat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut full_since = None;
         loop {
-            let now = beats.tick().await;
+            let now = tokio::select! {
+                biased;
+                now = beats.tick() => now,
+                // The engine refuses writes until a quorum has answered again.
+                () = self.election_state.resumed.notified() => Instant::now(),
+            };
             let has_room = self.log_entries.store.room().now_or_never().is_some();
             full_since = if has_room { None } else { full_since.or(Some(now)) };
             if full_since.is_some_and(|since| now - since >= DISK_STALL_MAX) {
                 continue;
             }
-            if self.raft.trigger().heartbeat().await.is_err() {
+            let is_needed = self.election_state.with_quiet(|quiet| quiet.needs_heartbeat());
+            if is_needed && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
         }
@@ -73,12 +80,15 @@ impl<S: LogStore> Ticker<S> {
         loop {
             let factor = 1.0 + random_fraction();
             loop {
-                let due =
-                    self.election_state.due(self.election_state.timing().election_timeout.mul_f64(factor));
-                if due <= Instant::now() {
+                let timing = self.election_state.timing();
+                let delay = timing.election_timeout.mul_f64(factor);
+                let due = self.election_state.due(delay);
+                let now = Instant::now();
+                if due <= now {
                     break;
                 }
-                sleep_until(due).await;
+                // A quiet member may wake at any time, and is then due after a lease and the delay.
+                sleep_until(due.min(now + timing.lease() + delay)).await;
             }
             if candidacy::campaign(&self.raft, &self.election_state).await.is_err() {
                 return;

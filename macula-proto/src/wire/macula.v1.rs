@@ -1771,6 +1771,9 @@ pub struct RaftAppend {
     /// id of the receiver's store; a node that has lost that store does not respond
     #[prost(fixed64, tag = "6")]
     pub storage: u64,
+    /// the group is idle, and the next heartbeat may be 5 minutes away
+    #[prost(bool, tag = "7")]
+    pub quiet: bool,
 }
 /// RAFT_APPENDED: the result of an append, a snapshot or a transfer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1786,6 +1789,12 @@ pub struct RaftAppended {
     /// after an append: the receiver's disk has no space for application log entries
     #[prost(bool, tag = "4")]
     pub full: bool,
+    /// after an append: the receiver understands `quiet`
+    #[prost(bool, tag = "5")]
+    pub supports_quiet: bool,
+    /// after an append with `quiet`: the receiver has suspended its election timer
+    #[prost(bool, tag = "6")]
+    pub quiet: bool,
 }
 /// RAFT_VOTE (§5.2, and §9.6 of the dissertation for `trial`).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

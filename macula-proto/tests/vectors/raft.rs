@@ -25,6 +25,7 @@ fn log() -> Vec<Vector> {
         before: position(2, 16),
         committed: position(2, 15),
         storage: 2,
+        quiet: false,
     };
     let entry =
         wire::RaftEntry { term: 3, index: 17, command: Some(Bytes::from_static(b"command")), members: None };
@@ -34,7 +35,7 @@ fn log() -> Vec<Vector> {
         outcome: wire::RaftOutcome::Matched.into(),
         last: position(3, 17),
         ballot: None,
-        full: false,
+        ..Default::default()
     };
     vec![
         frame("append", "A heartbeat: no entries.", FrameKind::RAFT_APPEND, append.clone(), b""),

@@ -147,6 +147,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         let client = &self.client;
         let opened = timeout(REQUEST_TIMEOUT, client.open_session()).await;
         let session = opened.map_err(|_| client.no_session(REQUEST_TIMEOUT))??;
+        // Closing the session would redeliver the entries while the worker still has time to process them.
+        client.use_session_for(consumer.timeout.saturating_add(REQUEST_TIMEOUT));
         let average_bytes = log.bytes / log.next.0.saturating_sub(log.first.0).max(1);
         let count = (count.min(PAGE_MAX) as u64).min(BATCH_BYTES / average_bytes.max(1)).max(1) as u32;
         let request = client.next_request();

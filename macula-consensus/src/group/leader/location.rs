@@ -20,6 +20,9 @@ const UNTESTED_MAX: Duration = Duration::from_secs(30);
 pub(super) struct Location {
     pub(super) is_reported: bool,
     pub(super) is_private: bool,
+    pub(super) is_metered: bool,
+    /// Whether other private nodes probably need a relay to reach the node.
+    pub(super) is_relayed: bool,
     /// The uplink that the node shares with others, if any.
     pub(super) site: Option<IpAddr>,
 }
@@ -28,11 +31,22 @@ impl Location {
     pub(super) fn is_public(self) -> bool {
         self.is_reported && !self.is_private
     }
+
+    /// Returns whether the node should vote only if no other node can take its place.
+    pub(super) const fn is_last_resort(self) -> bool {
+        self.is_metered || self.is_relayed
+    }
 }
 
 impl From<&NetworkInfo> for Location {
     fn from(info: &NetworkInfo) -> Self {
-        Self { is_reported: true, is_private: info.is_private(), site: info.site }
+        Self {
+            is_reported: true,
+            is_private: info.is_private(),
+            is_metered: info.is_metered,
+            is_relayed: info.is_relayed,
+            site: info.site,
+        }
     }
 }
 

@@ -237,7 +237,7 @@ async fn has_quorum_of<S: LogStore>(group: &Group<S>, voters: &BTreeSet<VoterId>
     let _ = tokio::time::timeout(timeout, group.next_round(true)).await;
     let is_followed = |_: &GroupStatus| {
         let since = started.elapsed();
-        let heard = group.heard();
+        let heard = group.answered();
         let has_answered = |voter: &&VoterId| {
             let age = heard.get(*voter).copied().flatten();
             **voter == group.me() || age.is_some_and(|age| age <= since)

@@ -1,7 +1,8 @@
 //! Chooses the voters of a group whose members are in several sites.
 //!
 //! Nodes behind one NAT share an uplink and fail together. A set of voters is therefore rated first by the
-//! impact of a single-site outage, and only then by its size and by its number of private nodes:
+//! impact of a single-site outage, and only then by its size and by its numbers of metered, private and
+//! relayed nodes:
 //!
 //! | Nodes | Voters |
 //! |---|---|
@@ -95,7 +96,9 @@ struct Rating {
     exposure: Exposure,
     size: Reverse<usize>,
     lost: usize,
+    metered: usize,
     private: usize,
+    relayed: usize,
     /// Number of ordered pairs of voters that share a site.
     crowding: usize,
 }
@@ -112,7 +115,13 @@ impl Placement {
     /// Returns the next change towards the best voters among the members that have caught up.
     pub(super) fn next_move(&self) -> Option<Step> {
         let voters = self.voters();
-        let target = self.best(|candidate| candidate.votes() || candidate.seat == Seat::Ready)?;
+        let goal = self.goal();
+        let has_vacancy = voters.iter().any(Candidate::is_lost);
+        // A metered or relayed learner does not take a vote just because it caught up first.
+        let is_welcome = |learner: &Candidate| {
+            has_vacancy || !learner.location.is_last_resort() || goal.contains(&learner.id)
+        };
+        let target = self.best(|node| node.votes() || (node.seat == Seat::Ready && is_welcome(node)))?;
         let incoming: Vec<_> = target.iter().filter(|candidate| !candidate.votes()).copied().collect();
         let outgoing = voters.iter().filter(|voter| !target.contains(voter) && voter.seat != Seat::Leader);
         let swaps = outgoing.flat_map(|old| incoming.iter().map(move |new| (old, new)));
@@ -199,7 +208,9 @@ impl Placement {
             exposure,
             size: Reverse(voters.len()),
             lost: voters.len() - live.len(),
+            metered: live.iter().filter(|voter| voter.location.is_metered).count(),
             private: live.iter().filter(|voter| voter.location.is_private).count(),
+            relayed: live.iter().filter(|voter| voter.location.is_relayed).count(),
             crowding,
         }
     }
@@ -217,8 +228,10 @@ fn choose(mut available: Vec<Candidate>, size: usize, stays: fn(&Candidate) -> b
                 !stays(candidate),
                 candidate.is_lost(),
                 makes_majority,
+                candidate.location.is_metered,
                 candidate.is_unreported_newcomer(),
                 candidate.location.is_private,
+                candidate.location.is_relayed,
                 !candidate.location.is_reported,
                 neighbours,
                 candidate.seat,

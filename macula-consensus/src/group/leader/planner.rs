@@ -192,6 +192,7 @@ impl Planner {
 
     /// Records a node's offer to join. Returns whether the node is needed.
     pub(crate) fn on_offer(&mut self, now: Timestamp, voter: VoterId, status: &GroupStatus) -> bool {
+        self.sites.on_offer(&voter.node);
         if self.offers.len() >= OFFERS_MAX {
             self.offers.retain(|_, (_, at)| now.since(*at) < OFFER_TTL);
         }

@@ -9,7 +9,7 @@ use crate::VoterId;
 
 /// A member counts as silent if its last response is older than this. Spans many heartbeats, even with WAN
 /// timing.
-const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Delay before silence is reported, so that a restart does not produce a warning.
 const REPORT_AFTER: Duration = Duration::from_secs(2);

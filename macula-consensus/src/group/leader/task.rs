@@ -18,9 +18,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::group::config::Founding;
 use crate::group::injected_bug::CoordinationBug;
+use crate::group::leader::idle::Idleness;
 use crate::group::leader::manage::{ManageError, ReplySender, TRANSFER_TIMEOUT};
 use crate::group::leader::planner::{Planner, Presence, Step};
-use crate::group::leader::silence::{ReachabilityChange, Silence};
+use crate::group::leader::silence::{ANSWER_AGE_MAX, ReachabilityChange, Silence};
 use crate::group::member::agent::{Agent, Member};
 use crate::group::wire::message::{Manage, RequestBody};
 use crate::lease::{KeepAlive, KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket};
@@ -93,6 +94,7 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     begun: Instant,
     pub(super) planner: Planner,
     silence: Silence,
+    idleness: Idleness,
     /// Reply channels of pending keep-alives.
     waiting: BTreeMap<Ticket, oneshot::Sender<KeptAlive>>,
     tickets: u64,
@@ -130,6 +132,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             begun: Instant::now(),
             planner,
             silence: Silence::default(),
+            idleness: Idleness::default(),
             waiting: Default::default(),
             tickets: 0,
             work: JoinSet::new(),
@@ -215,6 +218,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             return;
         }
         self.leading = leads;
+        self.group.wake();
         self.silence = Silence::default();
         self.stop_lease_table();
         if let Some(term) = leads {
@@ -366,8 +370,15 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     }
 
     pub(super) fn propose(&mut self, command: Command) {
+        self.group.wake();
         let group = self.group.clone();
-        self.work.spawn(boxed(async move { Done::Proposed(group.propose(&command).await.map(drop)) }));
+        self.work.spawn(boxed(async move {
+            // A leader that has just woken refuses writes until a quorum has answered.
+            if group.with_quiet(|quiet| quiet.assumes_contact(ANSWER_AGE_MAX)) {
+                let _ = group.next_round(true).await;
+            }
+            Done::Proposed(group.propose(&command).await.map(drop))
+        }));
     }
 
     fn on_request(&mut self, request: LeaderRequest) {
@@ -442,6 +453,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         self.probe_silent_members();
         let networks = self.agent.env.peers.networks();
         self.adapt_timing(&networks);
+        self.idleness.review(&self.agent, &self.group, &networks);
         if self.leading.is_none() {
             return;
         }
@@ -460,7 +472,13 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 false => Presence::Dead,
             };
             if let Some(step) = self.planner.plan(env.clock.now(), &status, presence) {
-                self.step(step);
+                self.group.wake();
+                // A change that relies on a member which died while the group was quiet could stall it.
+                if self.group.with_quiet(|quiet| quiet.assumes_contact(ANSWER_AGE_MAX + PLAN_PERIOD)) {
+                    self.planner.postpone(&step);
+                } else {
+                    self.step(step);
+                }
             }
             self.prompt_candidates();
         }

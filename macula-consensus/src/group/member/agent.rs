@@ -72,6 +72,8 @@ pub(crate) struct State<S: LogStore> {
     storage: u64,
     /// A peer to query because it reported a different group.
     pub(crate) rival_hint: Option<NodeId>,
+    /// A peer to query because it may be a new leader that wants this node to join.
+    pub(crate) prompted_by: Option<NodeId>,
     /// Nodes that identified themselves as potential founders in the last discovery round.
     pub(crate) founders: Vec<NodeId>,
     /// The store error that currently prevents this node from being a member.
@@ -116,6 +118,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             member: None,
             storage: new_storage(&mut rng),
             rival_hint: None,
+            prompted_by: None,
             founders: Vec::new(),
             store_error: None,
             invited_by: None,
@@ -286,14 +289,20 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             info.leader.is_some_and(|leader| leader.node == from)
                 || may_lead && info.voters.iter().any(|voter| voter.node == from)
         });
+        // A client that rarely refreshes its information may not even know the leader as a voter.
+        let may_lead =
+            theirs.is_none() && self.replica().is_none() && self.known().is_some() && self.saves_traffic();
         let rival = self.rival().map(|rival| rival.group);
         let mut state = self.state.lock();
+        if may_lead {
+            state.prompted_by = Some(from);
+        }
         let is_unknown_group = theirs
             .is_some_and(|theirs| Some(theirs) != rival && state.participation.is_unknown_group(theirs));
         if is_unknown_group {
             state.rival_hint = Some(from);
         }
-        if leads || is_unknown_group {
+        if leads || may_lead || is_unknown_group {
             self.called.notify_one();
         }
     }

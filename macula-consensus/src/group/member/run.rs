@@ -18,6 +18,7 @@ use crate::group::error::{CoordinationError, Result};
 use crate::group::leader::task::LeaderTask;
 use crate::group::member::agent::{Agent, Member};
 use crate::group::member::recover::GroupLineage;
+use crate::group::member::refresh::Refresh;
 use crate::group::member::replica::Replica;
 use crate::group::member::rival_groups::{RIVAL_SCAN_INTERVAL, RivalScan};
 use crate::group::session::query::Query;
@@ -91,6 +92,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let mut running: Option<Running<S>> = None;
         let mut pause = SEARCH_PAUSE;
         let mut rival_groups = RivalScan::at(self.env.clock.now());
+        let mut refresh = Refresh::default();
         let mut warned = None;
         let mut was_called = false;
         if matches!(self.stored_replica(), Ok(None)) {
@@ -117,6 +119,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 None if self.is_served() => RIVAL_SCAN_INTERVAL,
                 None => (pause * 2).min(SEARCH_PAUSE_MAX),
             };
+            let is_spare =
+                running.is_none() && self.is_served() && self.replica().is_none() && self.saves_traffic();
             let mut changed = self.changes();
             changed.mark_unchanged();
             tokio::select! {
@@ -124,7 +128,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 () = stop.cancelled() => {}
                 _ = changed.changed(), if running.is_none() => {}
                 () = self.called.notified() => was_called = running.is_some(),
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(pause), if !is_spare => {}
+                () = refresh.until_due(&self), if is_spare => {}
             }
         }
         if let Some(running) = running {
@@ -209,6 +214,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let has_vote = status.voters.contains(&status.me);
         if has_vote {
             self.state.lock().invited_by = None;
+        }
+        // The leader has confirmed this member's place, and the disks do not change until the group wakes.
+        if running.group.is_quiet() {
+            self.scan_while_quiet(&status, rival_groups).await;
+            return Ok(());
         }
         if let Some(info) = self.removed(running, was_called, &status).await {
             report!(
@@ -315,8 +325,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(None);
         }
         let may_found = !self.had_replica()?;
-        let targets =
-            if may_found { self.founder_candidates() } else { self.discovery_targets(DISCOVERY_FANOUT) };
+        let targets = match self.refresh_targets() {
+            Some(targets) => targets,
+            None if may_found => self.founder_candidates(),
+            None => self.discovery_targets(DISCOVERY_FANOUT),
+        };
         let replies = self.discover(targets).await;
         let Some(known) = self.known() else {
             return match may_found.then(|| self.founders(&replies)).flatten() {

@@ -9,8 +9,10 @@ use futures_util::StreamExt as _;
 use macula_proto::erase::boxed;
 use macula_proto::{Object, Timestamp, report};
 use macula_transport::Transport;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::LogStore;
@@ -34,6 +36,13 @@ const CONCURRENT_CAMPAIGNS_MAX: usize = 32;
 /// Timeout for closing the session on shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time after which an unused session is closed in a mesh with private or metered nodes, so that the keep-alives
+/// stop and the group can become quiet.
+const SESSION_IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// Interval at which a node checks whether its session is in use.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The current session and its lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct SessionView {
@@ -48,6 +57,8 @@ pub(crate) struct Client<T: Transport, S: LogStore> {
     /// The last request id used in the session.
     requests: AtomicU64,
     is_session_wanted: watch::Sender<bool>,
+    /// Time until which the session counts as used. Locked while the session is handed out or given up.
+    used_until: Mutex<Instant>,
     /// Error from the last attempt to open a session.
     unopened: watch::Sender<Option<CoordinationError>>,
     pub(crate) watched: Watched,
@@ -60,6 +71,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             session: watch::Sender::new(SessionView::default()),
             requests: AtomicU64::new(0),
             is_session_wanted: watch::Sender::new(false),
+            used_until: Mutex::new(Instant::now()),
             unopened: watch::Sender::default(),
             watched: Watched::default(),
         })
@@ -98,9 +110,9 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     /// # Errors
     /// Fails if this node has left the mesh or its group was superseded.
     pub(crate) async fn open_session(&self) -> Result<SessionId> {
-        self.is_session_wanted.send_replace(true);
         let mut session = self.session();
         loop {
+            self.use_session_for(Duration::ZERO);
             let view = *session.borrow_and_update();
             if let Some(session) = view.session.filter(|_| view.lease.valid(self.now())) {
                 return Ok(session);
@@ -108,6 +120,30 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             self.agent.check_can_call()?;
             // Poll, since there is no notification for `check_can_call`.
             let _ = tokio::time::timeout(RETRY_DELAY, session.changed()).await;
+        }
+    }
+
+    /// Requests a session, and prevents it from being closed as unused for at least `duration`.
+    pub(crate) fn use_session_for(&self, duration: Duration) {
+        let mut used_until = self.used_until.lock();
+        *used_until = (Instant::now() + duration).max(*used_until);
+        self.is_session_wanted.send_if_modified(|is_wanted| !std::mem::replace(is_wanted, true));
+    }
+
+    /// Completes once the session has been unused for [`SESSION_IDLE_MAX`], and withdraws it from callers.
+    async fn give_up_unused_session(&self) {
+        loop {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+            let is_idle = self.used_until.lock().elapsed() >= SESSION_IDLE_MAX;
+            if self.watched.needs_session() || (is_idle && !self.agent.saves_traffic()) {
+                self.use_session_for(Duration::ZERO);
+            }
+            let used_until = self.used_until.lock();
+            if is_idle && used_until.elapsed() >= SESSION_IDLE_MAX {
+                self.is_session_wanted.send_replace(false);
+                self.unopened.send_replace(None);
+                return self.publish_view(SessionView::default());
+            }
         }
     }
 
@@ -135,18 +171,23 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// Maintains a session from its first use until `stop` is cancelled, then closes it.
+    /// Maintains a session while it is needed, and closes it when `stop` is cancelled.
     pub(crate) async fn maintain_session(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let wanted = async {
                 let _ = self.is_session_wanted.subscribe().wait_for(|is_wanted| *is_wanted).await;
-                self.new_session().await
+                tokio::select! {
+                    biased;
+                    holder = self.new_session() => Some(holder),
+                    () = self.give_up_unused_session() => None,
+                }
             };
             let holder = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 holder = wanted => holder,
             };
+            let Some(holder) = holder else { continue };
             let session = holder.session();
             tokio::select! {
                 biased;
@@ -158,6 +199,12 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                     return;
                 }
                 () = self.hold(holder) => {}
+                () = self.give_up_unused_session() => {
+                    self.watched.lose_holds(session);
+                    // If this fails, the session expires.
+                    let _ = self.agent.request(Request::CloseSession { session }, CLOSE_TIMEOUT).await;
+                    continue;
+                }
                 // Session ids are log positions, so in another group the same id may belong to any node.
                 () = self.agent.wait_for_group_change() => {}
             }

@@ -91,18 +91,22 @@ impl<K, V> Default for Names<K, V> {
 }
 
 impl<K: Ord, V> Names<K, V> {
-    fn insert(&mut self, name: K, value: V, is_used: impl Fn(&V) -> bool, mut forget: impl FnMut(&V)) {
+    fn insert(&mut self, name: K, value: V, is_used: impl Fn(&V) -> bool, forget: impl FnMut(&V)) {
         if self.entries.len() >= self.sweep_at {
-            self.entries.retain(|_, value| {
-                let is_used = is_used(value);
-                if !is_used {
-                    forget(value);
-                }
-                is_used
-            });
-            self.sweep_at = (self.entries.len() * 2).max(SWEEP_THRESHOLD);
+            self.sweep(is_used, forget);
         }
         self.entries.insert(name, value);
+    }
+
+    fn sweep(&mut self, is_used: impl Fn(&V) -> bool, mut forget: impl FnMut(&V)) {
+        self.entries.retain(|_, value| {
+            let is_used = is_used(value);
+            if !is_used {
+                forget(value);
+            }
+            is_used
+        });
+        self.sweep_at = (self.entries.len() * 2).max(SWEEP_THRESHOLD);
     }
 }
 
@@ -115,6 +119,26 @@ impl Watched {
             elections: self.elections.lock().names.entries.keys().cloned().collect(),
             logs: self.logs.lock().entries.keys().cloned().collect(),
         }
+    }
+
+    /// Drops the unused subscriptions, and returns whether any remain.
+    pub(crate) fn retain_used(&self) -> bool {
+        let has_elections = {
+            let Elections { names, resigned } = &mut *self.elections.lock();
+            names.sweep(Observed::is_used, |forgotten| {
+                *resigned = (*resigned).max(*forgotten.resigned.lock())
+            });
+            !names.entries.is_empty()
+        };
+        let mut logs = self.logs.lock();
+        logs.sweep(|bounds| bounds.receiver_count() > 0, |_| {});
+        has_elections || !logs.entries.is_empty()
+    }
+
+    /// Returns whether this node has a lock request or a candidacy.
+    pub(crate) fn needs_session(&self) -> bool {
+        let has_holds = !self.holds.lock().is_empty();
+        has_holds || self.elections.lock().names.entries.values().any(|observed| observed.is_candidate())
     }
 
     /// Returns a receiver that is notified of new subscriptions.
@@ -189,9 +213,8 @@ impl Watched {
             if let Some(observed) = names.entries.get(election) {
                 return observed.clone();
             }
-            let is_used = |entries: &Arc<Observed>| Arc::strong_count(entries) > 1 || entries.is_candidate();
             let observed = Arc::new(Observed::default());
-            names.insert(election.clone(), observed.clone(), is_used, |forgotten| {
+            names.insert(election.clone(), observed.clone(), Observed::is_used, |forgotten| {
                 *resigned = (*resigned).max(*forgotten.resigned.lock());
             });
             // An earlier entry for this election may have been dropped while stale grants were still in
@@ -267,6 +290,10 @@ impl Default for Observed {
 }
 
 impl Observed {
+    fn is_used(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1 || self.is_candidate()
+    }
+
     /// Starts the candidacy or updates its value.
     pub(crate) fn start_candidacy(&self, value: Bytes) {
         self.candidacy.lock().value = Some(value);

@@ -30,6 +30,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time that a watch on a draining connection overlaps with its replacement.
 const OVERLAP: Duration = Duration::from_secs(1);
 
+/// Interval at which a node checks whether it still needs its watch.
+const USE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Maximum number of watch streams per node. A node needs one, or briefly two while it reconnects.
 const STREAMS_OF_NODE_MAX: usize = 4;
 
@@ -107,7 +110,7 @@ async fn wait_for_lost_contact<S: LogStore>(group: &Group<S>) {
             return;
         }
         // A sole voter is always up to date and needs no timer.
-        let is_alone = silence.is_zero() && group.lead().voters.len() == 1;
+        let is_alone = silence.is_zero() && group.lead().voters == [group.me()];
         tokio::select! {
             changed = roles.changed() => if !changed { return },
             () = tokio::time::sleep(CONTACT_TIMEOUT - silence), if !is_alone => {}
@@ -157,13 +160,29 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             let watching = async {
                 let mut fresh = self.watched.fresh();
                 while self.interest().is_empty() && fresh.changed().await.is_ok() {}
-                self.watch_once().await;
+                tokio::select! {
+                    () = self.watch_once() => {}
+                    () = self.until_unwatched() => {}
+                }
                 tokio::time::sleep(PAUSE).await;
             };
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
                 () = watching => {}
+            }
+        }
+    }
+
+    /// Completes when nothing is watched any more, in a mesh where an open stream costs traffic.
+    async fn until_unwatched(&self) {
+        loop {
+            tokio::time::sleep(USE_CHECK_INTERVAL).await;
+            if self.session_now().session.is_none()
+                && self.agent.saves_traffic()
+                && !self.watched.retain_used()
+            {
+                return;
             }
         }
     }

@@ -62,6 +62,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let mut open: Option<String> = None;
         loop {
             self.check_can_call()?;
+            if let Some(member) = self.member().filter(|_| !matches!(body, RequestBody::Offer(..))) {
+                member.group.wake();
+            }
             let target = self.target(&tried);
             tried.retain(|node| Some(*node) != target);
             tried.extend(target);

@@ -56,6 +56,10 @@ const WATCH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of reachability checks that a watcher makes between two active probes.
 const CHECKS_PER_PROBE: u32 = 20;
 
+/// Factor by which a watcher's probes are rarer in a mesh with private or metered nodes, unless the membership
+/// layer doubts the source.
+const RARE_PROBE_FACTOR: u64 = 60;
+
 /// The latest result of probing a node.
 #[derive(Clone, Copy, Debug)]
 struct ProbeResult {
@@ -199,14 +203,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Completes when `node` becomes unreachable. Probes periodically, since a passive watcher would not
     /// notice.
     pub(crate) async fn until_lost(&self, node: NodeId) {
-        loop {
+        let peers = &self.env.peers;
+        for round in 1_u64.. {
             for _ in 0..CHECKS_PER_PROBE {
                 if self.is_unreachable(&node) && !self.probe(node).await {
                     return;
                 }
                 tokio::time::sleep(WATCH_CHECK_INTERVAL).await;
             }
-            self.probe(node).await;
+            let is_doubted = peers.is_suspect(&node) || peers.is_gone(&node);
+            if is_doubted || round.is_multiple_of(RARE_PROBE_FACTOR) || !self.saves_traffic() {
+                self.probe(node).await;
+            }
         }
     }
 

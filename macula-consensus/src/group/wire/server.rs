@@ -45,6 +45,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if self.superseded().is_some() || envelope.group.is_some_and(|group| group != member.group.id()) {
             return self.reply(Outcome::OtherGroup);
         }
+        // Nodes repeat their offers to an idle leader. An offer to a follower suggests that the leader is gone.
+        let is_offer = matches!(envelope.body, RequestBody::Offer(..));
+        if !is_offer || member.group.leader() != Some(member.group.me()) {
+            member.group.wake();
+        }
         match envelope.body {
             RequestBody::Request(request) => {
                 let proposed = self.propose_request(from, &member, request).await;

@@ -224,7 +224,13 @@ impl Peers for PeerView {
     fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
         let members = self.membership.members();
         let networks = members.iter().filter_map(|member| Some((member.id(), member.network()?)));
-        networks.filter(|(_, info)| info.reachability != Reachability::Local).collect()
+        let mut networks: BTreeMap<_, _> = networks.collect();
+        let is_local = |info: &NetworkInfo| info.reachability == Reachability::Local;
+        // On one LAN or VPN, positions matter only to keep votes away from metered nodes.
+        if !(networks.values().all(is_local) && networks.values().any(|info| info.is_metered)) {
+            networks.retain(|_, info| !is_local(info));
+        }
+        networks
     }
 
     fn insist(&self, id: &NodeId) {

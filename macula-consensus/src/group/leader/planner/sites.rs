@@ -21,8 +21,10 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between searches for better voters outside the group.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Delay before prompting a node again if it has not offered to join.
+/// Delay before prompting a node again if it has not offered to join. It doubles with each unanswered prompt,
+/// since the node is probably not eligible.
 const PROMPT_INTERVAL: Duration = Duration::from_secs(60);
+const PROMPT_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 
 /// The planner's knowledge of sites and of the stability of nodes.
 #[derive(Debug, Default)]
@@ -43,7 +45,23 @@ pub(super) struct Sites {
     /// The candidates of the latest planning pass, until the next search uses them.
     placement: Option<Placement>,
     searched: Option<Timestamp>,
-    prompted: BTreeMap<NodeId, Timestamp>,
+    prompted: BTreeMap<NodeId, Prompt>,
+}
+
+/// The last prompt to a node.
+#[derive(Clone, Copy, Debug)]
+struct Prompt {
+    at: Timestamp,
+    /// Time until the next one.
+    interval: Duration,
+}
+
+impl Sites {
+    pub(super) fn on_offer(&mut self, node: &NodeId) {
+        if let Some(prompt) = self.prompted.get_mut(node) {
+            prompt.interval = PROMPT_INTERVAL;
+        }
+    }
 }
 
 impl Planner {
@@ -77,11 +95,11 @@ impl Planner {
         let is_due = sites.searched.is_none_or(|at| now.since(at) >= SEARCH_INTERVAL);
         let Some(mut placement) = sites.placement.take().filter(|_| is_due) else { return Vec::new() };
         sites.searched = Some(now);
-        sites.prompted.retain(|_, at| now.since(*at) < PROMPT_INTERVAL);
         let mut unasked: BTreeSet<_> = others().into_iter().collect();
+        sites.prompted.retain(|node, _| unasked.contains(node));
         unasked.retain(|node| {
             !sites.locations.contains(node)
-                && !sites.prompted.contains_key(node)
+                && sites.prompted.get(node).is_none_or(|prompt| now.since(prompt.at) >= prompt.interval)
                 && !self.dismissed.contains(node)
         });
         placement.candidates.extend(unasked.iter().map(|node| Candidate {
@@ -93,8 +111,19 @@ impl Planner {
         }));
         let goal = placement.goal().into_iter().map(|voter| voter.node);
         let nodes: Vec<_> = goal.filter(|node| unasked.contains(node)).collect();
-        sites.prompted.extend(nodes.iter().map(|node| (*node, now)));
+        for node in &nodes {
+            let doubled =
+                sites.prompted.get(node).map(|prompt| (prompt.interval * 2).min(PROMPT_INTERVAL_MAX));
+            sites.prompted.insert(*node, Prompt { at: now, interval: doubled.unwrap_or(PROMPT_INTERVAL) });
+        }
         nodes
+    }
+
+    /// Records that the step which was just planned is not carried out yet.
+    pub(crate) const fn postpone(&mut self, step: &Step) {
+        if matches!(step, Step::Transfer(_)) {
+            self.sites.transferred = None;
+        }
     }
 
     /// Updates the locations and the probation of members and candidates.
@@ -133,7 +162,7 @@ impl Planner {
         let placement = self.placement(now, status, presence)?;
         let step = placement
             .next_move()
-            .or_else(|| self.public_leader(status, &placement))
+            .or_else(|| self.better_leader(status, &placement))
             .filter(|step| !matches!(step, Step::Transfer(to) if !self.may_transfer(now, status, to)))
             .or_else(|| better_learner(status, &placement));
         if matches!(step, Some(Step::Transfer(_))) {
@@ -188,14 +217,14 @@ impl Planner {
     }
 
     /// Transfers leadership from a private node to a public voter, which every client reaches without a
-    /// relay.
-    fn public_leader(&self, status: &GroupStatus, placement: &Placement) -> Option<Step> {
-        if !self.is_private(&status.me) {
-            return None;
-        }
-        let public =
-            placement.candidates.iter().filter(|node| node.seat == Seat::Voter && node.location.is_public());
-        let successor = public.min_by_key(|voter| self.sites.last_gone.get(&voter.id.node))?;
+    /// relay, and away from a metered or relayed node.
+    fn better_leader(&self, status: &GroupStatus, placement: &Placement) -> Option<Step> {
+        let cost = |location: Location| (location.is_metered, location.is_private, location.is_relayed);
+        let own = cost(self.sites.locations.get(&status.me.node)?);
+        let voters = placement.candidates.iter().filter(|node| node.seat == Seat::Voter);
+        let better = voters.filter(|voter| voter.location.is_reported && cost(voter.location) < own);
+        let successor =
+            better.min_by_key(|voter| (self.sites.last_gone.get(&voter.id.node), cost(voter.location)))?;
         Some(Step::Transfer(successor.id))
     }
 
