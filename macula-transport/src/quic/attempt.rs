@@ -184,7 +184,7 @@ impl Attempt {
         let inner = self.inner.clone();
         let connector = inner.config.connector().filter(|_| inner.paths.is_enabled)?;
         sleep(delay).await;
-        if inner.has_udp_as_far_as(addr) {
+        if inner.has_udp_as_far_as(addr) || !inner.may_tunnel(addr, self.expected) {
             return None;
         }
         let tunnel = inner.paths.socket.open_tunnel(addr);
@@ -246,6 +246,9 @@ impl Attempt {
         let addr = inner.paths.next_hop(to);
         if !is_virtual(to) && !inner.can_send_to(to) {
             return Err(TransportError::Family { addr, listen: inner.bound });
+        }
+        if !is_virtual(to) {
+            inner.wait_until_dialable(to, *expected).await;
         }
         let verdict = Arc::new(Mutex::new(None));
         let begun = Instant::now();

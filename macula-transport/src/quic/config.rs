@@ -32,6 +32,9 @@ pub struct QuicConfig {
     pub advertise: Vec<SocketAddr>,
     /// Whether to advertise any addresses. A short-lived client can disable this. Defaults to `true`.
     pub is_reachable: bool,
+    /// Whether the node pays for its traffic. It tells other members so, and tests its reachability and redials
+    /// less often. Defaults to `false`.
+    pub is_metered: bool,
     /// The peers to trust. Defaults to [`Trust::Open`].
     pub trust: Trust,
     /// The realms to join, at least one. Peers must share a realm. Defaults to the default realm.
@@ -183,6 +186,7 @@ impl QuicConfig {
             listen,
             advertise: Vec::new(),
             is_reachable: true,
+            is_metered: false,
             trust: Trust::Open,
             realms: vec![Realm::default()],
             capabilities: Capabilities::default(),

@@ -470,6 +470,7 @@ impl Inner {
                 let cause = error.to_string();
                 let now = self.config.clock.now();
                 backoff.failed(id, addrs, cause, now, &mut *self.rng.lock());
+                let _ = self.paths.unresponsive.send(id);
             }
         }
     }

@@ -29,6 +29,7 @@ const GRACE_RTTS: u32 = 3;
 impl Inner {
     pub(super) fn fall_back_if_silent(self: &Arc<Self>, link: &Arc<Link>) {
         if link.path.token.is_some() && link.is_silent() {
+            let _ = self.paths.unresponsive.send(link.id);
             let link = link.clone();
             self.spawn_job(Job::Fallback(link.id), move |inner| async move {
                 if inner.fall_back(&link).await.is_none() {

@@ -96,6 +96,12 @@ impl QuicTransport {
         self.inner.paths.info.subscribe()
     }
 
+    /// Subscribes to the peers that have left packets or a dial unanswered, so that a failure detector can probe
+    /// them. A silent peer is reported about once a second.
+    pub fn watch_unresponsive(&self) -> tokio::sync::broadcast::Receiver<NodeId> {
+        self.inner.paths.unresponsive.subscribe()
+    }
+
     /// Records a live member and its published network information, which is `None` if its version does not
     /// support relays. Call [`forget_member`](Self::forget_member) when the member dies or leaves.
     pub fn learn_member(&self, id: NodeId, info: Option<NetworkInfo>) {

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use macula_proto::{NetworkInfo, NodeId, Timestamp, report};
+use macula_proto::{NetworkInfo, NodeId, Reachability, Timestamp, report};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::PathKind;
@@ -139,6 +139,7 @@ impl Inner {
         self.paths.verdicts.lock().invalidate();
         self.paths.punches.lock().values_mut().for_each(|history| history.retry_at = Timestamp::ZERO);
         self.backoff.lock().forget();
+        self.paths.outage.lock().end();
         let links = self.pool.lock().every();
         links.iter().for_each(|link| _ = link.ping());
         self.paths.changed.notify_one();
@@ -148,6 +149,7 @@ impl Inner {
         let links = self.pool.lock().all();
         let legs: Vec<_> = links.iter().filter(|link| link.path.leg().is_some()).cloned().collect();
         let conclusion = self.paths.verdicts.lock().conclusion();
+        self.review_uplink(&links, conclusion.reachability == Reachability::Private, now);
         self.test_reachability(&legs);
         self.choose_relays(&legs, conclusion.relays_at);
         self.hold_legs(&links, conclusion.relays_at.is_some());
@@ -188,11 +190,23 @@ impl Inner {
         table.rates = self.config.is_relay().then(|| self.config.relay.rates(is_open));
     }
 
+    /// Returns whether hole punching is unlikely to work from behind `site`. The result is kept during an outage.
+    fn needs_relay(&self, site: Option<std::net::IpAddr>) -> bool {
+        let mut seen = self.observed_addrs();
+        seen.retain(|addr| Some(addr.ip()) == site);
+        if seen.is_empty() {
+            return self.is_udp_blocked() || (site.is_some() && self.paths.info.borrow().is_relayed);
+        }
+        seen.iter().all(|addr| addr.port() != self.bound.port())
+    }
+
     fn publish_network(&self, conclusion: Conclusion, links: &[Arc<Link>]) {
         let mut info = NetworkInfo::default();
         info.reachability = conclusion.reachability;
         info.is_relay = self.config.is_relay() && !info.is_private();
+        info.is_metered = self.config.is_metered;
         info.site = conclusion.site;
+        info.is_relayed = info.is_private() && self.needs_relay(info.site);
         info.relays = self.paths.relays.lock().iter().map(|id| (*id).into()).collect();
         self.advertised_addrs.write().confirmed = conclusion.confirmed;
 

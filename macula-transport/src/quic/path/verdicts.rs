@@ -19,6 +19,9 @@ const TESTERS: usize = 3;
 /// it.
 const REFRESH_AFTER: Duration = Duration::from_secs(600);
 
+/// Replaces [`REFRESH_AFTER`] on a metered uplink.
+const METERED_REFRESH_AFTER: Duration = Duration::from_secs(3_600);
+
 /// A peer's topological distance from this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Distance {
@@ -78,19 +81,29 @@ pub(super) struct Verdicts {
     results: Vec<Verdict>,
     /// Number of consecutive port mapping renewals at which this node was private.
     private_renewals: u32,
+    is_metered: bool,
 }
 
 impl Verdicts {
+    pub(super) fn new(is_metered: bool) -> Self {
+        Self { is_metered, ..Self::default() }
+    }
+
+    const fn refresh_after(&self) -> Duration {
+        if self.is_metered { METERED_REFRESH_AFTER } else { REFRESH_AFTER }
+    }
+
     /// Returns whether a test by this peer would add information.
     pub(super) fn wants(&self, tester: IpAddr, distance: Distance, now: Timestamp) -> bool {
-        let fresh = || self.results.iter().filter(|verdict| verdict.is_younger(REFRESH_AFTER, now));
+        let fresh = || self.results.iter().filter(|verdict| verdict.is_younger(self.refresh_after(), now));
         fresh().all(|verdict| source(verdict.tester) != source(tester))
             && fresh().filter(|verdict| verdict.distance >= distance).count() < TESTERS
     }
 
     pub(super) fn record(&mut self, new: Verdict, now: Timestamp) {
+        let lifetime = self.refresh_after() * 2;
         self.results.retain(|old| {
-            let still_counts = old.distance > new.distance || old.is_younger(REFRESH_AFTER * 2, now);
+            let still_counts = old.distance > new.distance || old.is_younger(lifetime, now);
             still_counts && source(old.tester) != source(new.tester)
         });
         self.results.push(new);

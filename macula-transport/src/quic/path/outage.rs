@@ -1,0 +1,278 @@
+//! Limits the cost of redialling while a private or metered node has no uplink.
+//!
+//! A handshake that gets no answer sends about 8 kB, and several layers retry one every few seconds. During an
+//! outage, a dial therefore waits until its address has answered a probe of 45 bytes. Dials to live members
+//! and within the LAN are never delayed.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::{NodeId, Timestamp};
+use tokio::time::{sleep, timeout};
+
+use super::PathKind;
+use super::probe::Prober;
+use super::verdicts::Distance;
+use crate::quic::interfaces::is_global;
+use crate::quic::link::Link;
+use crate::quic::transport::Inner;
+
+/// Time without an uplink after which dials are limited.
+const GRACE: Duration = Duration::from_secs(20);
+
+/// The interval between attempts is this fraction of the outage so far, up to the limits below.
+const OUTAGE_SHARE: u32 = 10;
+
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const METERED_PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+/// Maximum interval between tunnels to one address, if the lost uplink was a tunnel and if it was not.
+const TUNNEL_INTERVAL_MAX: Duration = Duration::from_secs(40);
+const SPARE_TUNNEL_INTERVAL_MAX: Duration = Duration::from_secs(300);
+
+/// Interval between probes of all addresses together that are unlikely to lead to a relay.
+const OTHERS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Interval between handshakes with an address that ignores probes. Only the expected node answers a probe,
+/// and another one may have taken its place.
+const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(30 * 60);
+
+/// Maximum interval between handshakes with an address that cannot be probed, because its node is unknown.
+const UNKNOWN_HANDSHAKE_INTERVAL_MAX: Duration = Duration::from_secs(45);
+
+/// Time for which an address is dialled freely after it has answered.
+const ANSWER_LIFETIME: Duration = Duration::from_secs(10);
+
+/// Interval at which a waiting dial checks whether it may proceed.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Maximum number of tracked addresses. All are forgotten when it is exceeded.
+const ADDRS_MAX: usize = 4_096;
+
+/// The state of a node's uplink, and its attempts to restore it. Performs no I/O.
+#[derive(Debug, Default)]
+pub(super) struct Outage {
+    is_metered: bool,
+    /// Start of the current outage.
+    since: Option<Timestamp>,
+    /// The peers that formed the uplink when it last worked.
+    uplink: Vec<NodeId>,
+    was_tunnelled: bool,
+    addrs: HashMap<SocketAddr, Attempts>,
+    others_probed_at: Option<Timestamp>,
+}
+
+/// The latest attempts to reach one address.
+#[derive(Debug, Default)]
+struct Attempts {
+    /// The node that was last expected there, for dials that know only the address.
+    node: Option<NodeId>,
+    probed_at: Option<Timestamp>,
+    answered_at: Option<Timestamp>,
+    handshake_at: Option<Timestamp>,
+    tunnel_at: Option<Timestamp>,
+}
+
+/// The next step of a dial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Handshake,
+    Probe(NodeId),
+    Wait,
+}
+
+impl Outage {
+    pub(super) fn new(is_metered: bool) -> Self {
+        Self { is_metered, ..Self::default() }
+    }
+
+    /// Lifts the limits, because the uplink works or this node's network has changed.
+    pub(super) fn end(&mut self) {
+        self.since = None;
+        self.addrs.clear();
+    }
+
+    /// Returns the duration of the outage, once it exceeds [`GRACE`].
+    fn duration(&self, now: Timestamp) -> Option<Duration> {
+        self.since.map(|since| now.since(since)).filter(|duration| *duration >= GRACE)
+    }
+
+    fn attempts(&mut self, addr: SocketAddr, expected: Option<NodeId>) -> &mut Attempts {
+        if self.addrs.len() >= ADDRS_MAX && !self.addrs.contains_key(&addr) {
+            self.addrs.clear();
+        }
+        let attempts = self.addrs.entry(addr).or_default();
+        attempts.node = expected.or(attempts.node);
+        attempts
+    }
+
+    /// Returns whether a relay may listen at `addr`. Private members have global IPv6 addresses too.
+    fn may_be_relay(&self, addr: SocketAddr, node: Option<NodeId>) -> bool {
+        addr.is_ipv4() && is_global(addr.ip()) || node.is_none_or(|node| self.uplink.contains(&node))
+    }
+
+    fn next_step(&mut self, addr: SocketAddr, expected: Option<NodeId>, now: Timestamp) -> Step {
+        let Some(duration) = self.duration(now) else { return Step::Handshake };
+        let interval = duration / OUTAGE_SHARE;
+        let interval_max = if self.is_metered { METERED_PROBE_INTERVAL_MAX } else { PROBE_INTERVAL_MAX };
+        let node = self.attempts(addr, expected).node;
+        let may_be_relay = self.may_be_relay(addr, node);
+        let attempts = self.attempts(addr, expected);
+        if attempts.answered_at.is_some_and(|at| now.since(at) < ANSWER_LIFETIME) {
+            return Step::Handshake;
+        }
+        let Some(node) = node else {
+            let is_due =
+                take_turn(&mut attempts.handshake_at, interval.min(UNKNOWN_HANDSHAKE_INTERVAL_MAX), now);
+            return if is_due { Step::Handshake } else { Step::Wait };
+        };
+        if may_be_relay && take_turn(&mut attempts.handshake_at, HANDSHAKE_INTERVAL, now) {
+            return Step::Handshake;
+        }
+        let is_due = if may_be_relay {
+            take_turn(&mut attempts.probed_at, interval.min(interval_max), now)
+        } else {
+            take_turn(&mut self.others_probed_at, OTHERS_INTERVAL, now)
+        };
+        if is_due { Step::Probe(node) } else { Step::Wait }
+    }
+
+    fn may_tunnel(&mut self, addr: SocketAddr, expected: Option<NodeId>, now: Timestamp) -> bool {
+        let Some(duration) = self.duration(now) else { return true };
+        // A node that has never had an uplink may be in a network that blocks UDP.
+        let needs_tunnel = self.was_tunnelled || self.uplink.is_empty();
+        let interval_max = if needs_tunnel { TUNNEL_INTERVAL_MAX } else { SPARE_TUNNEL_INTERVAL_MAX };
+        let interval = (duration / OUTAGE_SHARE).min(interval_max);
+        self.may_be_relay(addr, expected)
+            && take_turn(&mut self.attempts(addr, expected).tunnel_at, interval, now)
+    }
+}
+
+/// Sets `last` to `now` and returns `true`, unless it is more recent than `interval`.
+fn take_turn(last: &mut Option<Timestamp>, interval: Duration, now: Timestamp) -> bool {
+    let is_due = last.is_none_or(|last| now.since(last) >= interval);
+    if is_due {
+        *last = Some(now);
+    }
+    is_due
+}
+
+impl Inner {
+    /// Records whether any of `links` leads to a peer outside the LAN that is not private.
+    pub(super) fn review_uplink(&self, links: &[Arc<Link>], is_private: bool, now: Timestamp) {
+        if !is_private && !self.config.is_metered {
+            return self.paths.outage.lock().end();
+        }
+        let is_uplink = |link: &&Arc<Link>| {
+            link.path.kind != PathKind::Relayed
+                && self.distance_to(link) > Distance::OnLink
+                && !self.is_private_member(link.id)
+        };
+        let uplinks: Vec<_> = links.iter().filter(is_uplink).collect();
+        let mut outage = self.paths.outage.lock();
+        if uplinks.is_empty() {
+            outage.since.get_or_insert(now);
+            return;
+        }
+        outage.end();
+        outage.uplink = uplinks.iter().map(|link| link.id).collect();
+        outage.was_tunnelled = uplinks.iter().any(|link| link.path.kind == PathKind::Tunnelled);
+    }
+
+    /// Waits until a handshake with `addr` is worth its cost. The caller must apply a timeout.
+    pub(crate) async fn wait_until_dialable(&self, addr: SocketAddr, expected: Option<NodeId>) {
+        let mut prober = None;
+        while !self.is_always_dialable(addr, expected) {
+            let step = self.paths.outage.lock().next_step(addr, expected, self.config.clock.now());
+            match step {
+                Step::Handshake => return,
+                Step::Probe(node) => {
+                    prober.insert(Prober::new(&self.paths.socket, node.into(), rand::random())).send(addr);
+                }
+                Step::Wait => {}
+            }
+            let Some(prober) = &mut prober else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            if timeout(POLL_INTERVAL, prober.answers.recv()).await.is_ok() {
+                self.paths.outage.lock().attempts(addr, expected).answered_at = Some(self.config.clock.now());
+                return;
+            }
+        }
+    }
+
+    /// Returns whether a tunnel to `addr` may be opened now, and counts it if so.
+    pub(crate) fn may_tunnel(&self, addr: SocketAddr, expected: Option<NodeId>) -> bool {
+        self.is_always_dialable(addr, expected)
+            || self.paths.outage.lock().may_tunnel(addr, expected, self.config.clock.now())
+    }
+
+    fn is_always_dialable(&self, addr: SocketAddr, expected: Option<NodeId>) -> bool {
+        let is_member = expected.is_some_and(|id| self.paths.members.lock().resolve(id.into()).is_some());
+        is_member || addr.ip().is_loopback() || self.advertised_addrs.read().interfaces.is_on_link(addr.ip())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SERVER: NodeId = NodeId::from_bytes([1; 32]);
+    const HOUR: u64 = 3_600;
+
+    fn at(seconds: u64) -> Timestamp {
+        Timestamp::from_start(Duration::from_secs(seconds))
+    }
+
+    fn outage(is_metered: bool) -> Outage {
+        Outage { since: Some(at(0)), uplink: vec![SERVER], ..Outage::new(is_metered) }
+    }
+
+    fn server() -> SocketAddr {
+        ([8, 8, 8, 8], 4_000).into()
+    }
+
+    #[test]
+    fn long_outage_costs_a_few_probes_however_often_the_node_dials() {
+        for (is_metered, server_probes) in [(false, 360), (true, 120)] {
+            let mut outage = outage(is_metered);
+            let mut steps = Vec::new();
+            for second in HOUR..2 * HOUR {
+                // The seed's address is dialled without an id.
+                steps.extend([Some(SERVER), None].map(|id| outage.next_step(server(), id, at(second))));
+                for site in 2..20 {
+                    let id = NodeId::from_bytes([site; 32]);
+                    steps.push(outage.next_step(([192, 168, site, 1], 4_000).into(), Some(id), at(second)));
+                }
+            }
+            let count = |wanted: Step| steps.iter().filter(|step| **step == wanted).count();
+            assert_eq!((count(Step::Handshake), count(Step::Probe(SERVER))), (2, server_probes));
+            assert_eq!(steps.len() - count(Step::Wait), 2 + server_probes + 120);
+        }
+    }
+
+    #[test]
+    fn dials_are_free_early_in_an_outage_after_an_answer_and_afterwards() {
+        let mut outage = outage(false);
+        let is_free = |outage: &mut Outage, second| {
+            (0..3).all(|_| outage.next_step(server(), Some(SERVER), at(second)) == Step::Handshake)
+        };
+        assert!(is_free(&mut outage, 19) && !is_free(&mut outage, 100));
+        outage.attempts(server(), None).answered_at = Some(at(100));
+        assert!(is_free(&mut outage, 101) && !is_free(&mut outage, 200));
+        outage.end();
+        assert!(is_free(&mut outage, 200));
+    }
+
+    #[test]
+    fn node_that_needs_a_tunnel_tries_one_every_minute() {
+        let tunnels = |mut outage: Outage| {
+            (HOUR..2 * HOUR).filter(|second| outage.may_tunnel(server(), Some(SERVER), at(*second))).count()
+        };
+        assert_eq!(tunnels(Outage { was_tunnelled: true, ..outage(true) }), 90);
+        assert_eq!(tunnels(outage(true)), 12);
+    }
+}
