@@ -7,12 +7,14 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 
 use crate::effect::{Effect, Effects};
+use crate::feed::Feed;
 use crate::machine::{Machine, first_timers};
 use crate::message::{PacketKind, Update};
 use crate::overlay::{Overlay, positions};
 use crate::roster::Entry;
 use crate::suspicion::Suspicions;
 use crate::sync::SyncBackoff;
+use crate::tiers::Tiers;
 use crate::{Incarnation, MemberState, Statement};
 
 /// Maximum number of times a leave is sent once any neighbour has acknowledged it. That neighbour gossips it
@@ -42,6 +44,9 @@ impl Machine {
         let statement = Arc::new(Statement::leave(&*self.signer, self.me, incarnation, self.unix(now)));
         self.roster.put(statement.clone(), MemberState::Left, now);
         self.gossip_queue.push(now, Update::Statement(statement.clone()), None);
+        self.feed = Feed::default();
+        self.feed(&Update::Statement(statement.clone()), None);
+        self.flush_feed(out);
         self.probes.clear();
         self.relays.clear();
         let sequence = self.next_sequence();
@@ -67,6 +72,7 @@ impl Machine {
         let others: Vec<NodeId> = present.map(Entry::id).filter(|id| *id != self.me).collect();
         others.iter().for_each(|id| self.roster.remove(id));
         self.overlay = Overlay::new(self.me, positions(&self.me), self.config.rings);
+        self.tiers = Tiers::default();
         self.suspicions = Suspicions::default();
         self.checks.clear();
         self.rtts.clear();

@@ -125,6 +125,7 @@ mod effect;
 mod event;
 mod exchange;
 mod expulsion;
+mod feed;
 mod gossip;
 mod health;
 mod inbox;
@@ -150,6 +151,7 @@ mod static_membership;
 mod suspicion;
 mod swim;
 mod sync;
+mod tiers;
 mod updates;
 
 pub use accusation::Accusation;
@@ -175,3 +177,4 @@ pub use statement::{Statement, StatementError};
 #[cfg(feature = "testing")]
 pub use static_membership::{StaticHub, StaticMembership};
 pub use swim::{Swim, SwimOptions};
+pub use tiers::TIERS_TAG;

@@ -10,6 +10,7 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
 use crate::admission::UnvouchedMembers;
 use crate::effect::{Effect, Effects};
+use crate::feed::Feed;
 use crate::gossip::{GossipQueue, Recipients};
 use crate::health::LocalHealth;
 use crate::leave::Leaving;
@@ -23,6 +24,7 @@ use crate::roster::{Entry, Roster};
 use crate::statement::Presence;
 use crate::suspicion::{SuspicionTimer, Suspicions, TimeoutScale};
 use crate::sync::SyncBackoff;
+use crate::tiers::Tiers;
 use crate::updates::mass_suspicion_scale;
 use crate::{Incarnation, Member, MemberState, Statement, SwimConfig, Tags, TagsError};
 
@@ -78,6 +80,8 @@ pub struct Machine {
 
     pub(crate) roster: Roster,
     pub(crate) overlay: Overlay,
+    pub(crate) tiers: Tiers,
+    pub(crate) feed: Feed,
     pub(crate) suspicions: Suspicions,
     pub(crate) gossip_queue: GossipQueue,
     pub(crate) health: LocalHealth,
@@ -151,6 +155,8 @@ impl Machine {
             origin: (unix, now),
             roster: Roster::new(hash_key),
             overlay: Overlay::new(me, positions(&me), config.rings),
+            tiers: Tiers::default(),
+            feed: Feed::default(),
             suspicions: Suspicions::default(),
             gossip_queue: GossipQueue::new(config.news_max, hash_key),
             health: LocalHealth::new(config.health_max),
@@ -256,7 +262,7 @@ impl Machine {
         }
         let timers = self.timers;
         let periodic = timers.probe.min(timers.sync).min(timers.recontact);
-        let gossip = (!self.gossip_queue.is_empty() && !self.links.is_empty()).then_some(timers.gossip);
+        let gossip = (self.has_news() && !self.links.is_empty()).then_some(timers.gossip);
         let probes = self.probes.values().map(|probe| probe.deadline).min();
         let relays = self.relays.values().map(Relay::deadline).min();
         let timers =
@@ -288,12 +294,15 @@ impl Machine {
             self.timers.probe = now + self.health.scale(self.config.protocol_period);
             self.forget(now);
             self.gossip_queue.expire(now, self.gossip_age_max());
+            self.review_tiers(now, out);
             self.expedite_sync(now);
             self.probe_next(now, out);
+            self.probe_across_uplinks(now, out);
         }
-        if now >= self.timers.gossip && !self.gossip_queue.is_empty() {
+        if now >= self.timers.gossip && self.has_news() {
             self.timers.gossip = now + self.config.gossip_interval;
             self.gossip(out);
+            self.flush_feed(out);
         }
         if now >= self.timers.sync {
             self.sync_next(now, out);
@@ -312,6 +321,7 @@ impl Machine {
     /// Handles a datagram from the authenticated peer `from`.
     pub fn on_packet(&mut self, now: Timestamp, from: NodeId, packet: &Packet, out: &mut Effects) {
         self.received.inc(&self.metrics.received, packet.kind);
+        self.on_heard(now, from);
         let mut corrections = Vec::new();
         for update in &packet.updates {
             self.on_update(now, Some(from), update, out);
@@ -324,6 +334,7 @@ impl Machine {
             PacketKind::Ping => {
                 corrections.extend(self.updates_to_refute(&from));
                 self.send(from, PacketKind::Ack, packet.sequence, None, corrections, out);
+                self.send_list_hash(from, out);
             }
             PacketKind::Ack => self.on_ack(now, from, packet.sequence, out),
             PacketKind::PingReq => {
@@ -332,7 +343,7 @@ impl Machine {
                 }
             }
             PacketKind::Nack => self.on_nack(from, packet.sequence),
-            PacketKind::Gossip => {}
+            PacketKind::Gossip => self.on_list_hash(now, from, packet.sequence, out),
         }
     }
 
@@ -340,6 +351,10 @@ impl Machine {
     pub fn on_link_up(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         if self.links.insert(id) {
             self.gossip_queue.on_link(&id);
+            if self.tiers.is_hub(&id) {
+                // This node has missed the hub's updates, or the hub has restarted without a member list.
+                self.restart_syncs(now);
+            }
         }
         self.dials.remove(&id);
         self.probes_linked(now, id, out);
@@ -348,9 +363,10 @@ impl Machine {
         }
     }
 
-    /// Handles the loss of the connection to `id`. If it is a neighbour, it is probed promptly.
+    /// Handles the loss of the connection to `id`. If this node monitors it, it is probed promptly.
     pub fn on_link_down(&mut self, now: Timestamp, id: NodeId) {
         self.links.remove(&id);
+        self.tiers.expedite(now, &id);
         if self.leaving.is_none() && self.overlay.contains(&id) {
             self.check_soon(now, id);
         }
@@ -438,16 +454,37 @@ impl Machine {
         let used: usize = updates.iter().map(Update::wire_len).sum();
         let room = crate::message::UPDATES_BYTES_MAX.saturating_sub(used);
         let recipients = recipients(&self.config, &self.overlay);
-        self.gossip_queue.take(&to, room, recipients, &mut updates);
+        // A dependant receives the same updates through the feed.
+        if !self.tiers.is_dependant(&to) {
+            self.gossip_queue.take(&to, room, recipients, &mut updates);
+        }
+        self.send_exactly(to, kind, sequence, target, updates, out);
+    }
+
+    /// Sends a packet without adding updates from the gossip queue.
+    pub(crate) fn send_exactly(
+        &mut self,
+        to: NodeId,
+        kind: PacketKind,
+        sequence: u64,
+        target: Option<NodeId>,
+        updates: Vec<Update>,
+        out: &mut Effects,
+    ) {
         self.sent.inc(&self.metrics.sent, kind);
         self.metrics.gossip_transmitted.inc_by(updates.len() as u64);
         tracing::trace!(to = %to.short(), ?kind, updates = updates.len(), "gossip transmitted");
         out.push(Effect::Send { to, packet: Packet { kind, sequence, target, updates } });
     }
 
+    fn has_news(&self) -> bool {
+        !self.gossip_queue.is_empty() || !self.feed.is_empty()
+    }
+
     /// Sends one gossip packet to each partner, and a second one if unsent updates remain.
     fn gossip(&mut self, out: &mut Effects) {
-        let partners = self.gossip_partners(self.config.gossip_fanout);
+        let mut partners = self.gossip_partners(self.config.gossip_fanout);
+        partners.retain(|id| self.overlay.contains(id) || !self.is_across_uplink(id));
         for packet in 0..GOSSIP_PACKETS_MAX {
             for to in &partners {
                 if self.gossip_queue.is_empty() || packet > 0 && !self.gossip_queue.has_fresh() {
@@ -497,8 +534,15 @@ impl Machine {
     }
 
     pub(crate) fn spread(&mut self, now: Timestamp, update: Update, source: Option<NodeId>) {
-        if self.gossip_queue.push(now, update, source) {
+        self.feed(&update, source);
+        if self.gossip_queue.push(now, update.clone(), source) {
             self.metrics.gossip_dropped.inc();
+        }
+        // The hubs pass updates to each other without this node's help.
+        if source.is_some_and(|source| self.tiers.is_hub(&source)) {
+            for hub in self.tiers.hubs() {
+                self.gossip_queue.mark_known(&hub, &update, recipients(&self.config, &self.overlay));
+            }
         }
     }
 

@@ -4,6 +4,8 @@
 //! each ring and is probed by its predecessors. It therefore keeps two connections per ring regardless of
 //! mesh size, and every member has one monitor per ring. This follows Rapid §4.1, with fewer rings.
 
+use std::net::IpAddr;
+
 use macula_proto::NodeId;
 use sha2::{Digest, Sha256};
 
@@ -24,13 +26,36 @@ pub(crate) fn positions(id: &NodeId) -> [u64; RINGS_MAX] {
     })
 }
 
+/// The members that are on this node's rings. See the `tiers` module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    All,
+    /// The members that are not private.
+    Core,
+    /// The private members of one site, or none if the site is unknown.
+    Site(Option<IpAddr>),
+}
+
+impl Scope {
+    fn includes(self, member: &Statement) -> bool {
+        match self {
+            Self::All => true,
+            Self::Core => !member.is_private(),
+            Self::Site(site) => member.is_private() && site.is_some() && member.site() == site,
+        }
+    }
+}
+
 /// This node's neighbours on each ring, chosen among the live and suspected members.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     me: NodeId,
     here: [u64; RINGS_MAX],
     rings: Vec<Ring>,
-    /// Successors and predecessors, deduplicated and sorted by id.
+    scope: Scope,
+    /// Neighbours that are not on the rings.
+    hubs: Vec<NodeId>,
+    /// Successors, predecessors and hubs, deduplicated and sorted by id.
     neighbours: Vec<NodeId>,
 }
 
@@ -49,7 +74,34 @@ struct Neighbour {
 
 impl Overlay {
     pub(crate) fn new(me: NodeId, here: [u64; RINGS_MAX], rings: usize) -> Self {
-        Self { me, here, rings: vec![Ring::default(); rings], neighbours: Vec::new() }
+        Self {
+            me,
+            here,
+            rings: vec![Ring::default(); rings],
+            scope: Scope::All,
+            hubs: Vec::new(),
+            neighbours: Vec::new(),
+        }
+    }
+
+    pub(crate) const fn scope(&self) -> Scope {
+        self.scope
+    }
+
+    /// Replaces the neighbours with `hubs` and the nearest of the `members` that are within `scope`.
+    pub(crate) fn rebuild<'a>(
+        &mut self,
+        scope: Scope,
+        hubs: Vec<NodeId>,
+        members: impl Iterator<Item = &'a Statement>,
+    ) {
+        self.scope = scope;
+        self.hubs = hubs;
+        self.rings.fill(Ring::default());
+        for member in members {
+            self.consider(member);
+        }
+        self.list();
     }
 
     /// Adds a member, which may be nearer than a current neighbour. Returns whether it became a neighbour.
@@ -64,7 +116,7 @@ impl Overlay {
     /// Installs `member` wherever it is nearer than the current neighbour. Returns whether anything changed.
     fn consider(&mut self, member: &Statement) -> bool {
         let id = member.id();
-        if id == self.me {
+        if id == self.me || !self.scope.includes(member) {
             return false;
         }
         let there = member.positions();
@@ -80,6 +132,7 @@ impl Overlay {
         let both = self.rings.iter().flat_map(|ring| [ring.successor, ring.predecessor]);
         self.neighbours.clear();
         self.neighbours.extend(both.flatten().map(|neighbour| neighbour.id));
+        self.neighbours.extend(&self.hubs);
         self.neighbours.sort_unstable();
         self.neighbours.dedup();
     }
@@ -90,11 +143,8 @@ impl Overlay {
         if !self.contains(gone) {
             return false;
         }
-        self.rings.fill(Ring::default());
-        for member in rest {
-            self.consider(member);
-        }
-        self.list();
+        let hubs = self.hubs.iter().copied().filter(|hub| hub != gone).collect();
+        self.rebuild(self.scope, hubs, rest);
         true
     }
 
@@ -108,7 +158,7 @@ impl Overlay {
         self.rings[probe_round % self.rings.len()].successor.map(|neighbour| neighbour.id)
     }
 
-    /// Returns the successors and predecessors, deduplicated and sorted by id.
+    /// Returns the successors, predecessors and hubs, deduplicated and sorted by id.
     pub(crate) fn neighbours(&self) -> &[NodeId] {
         &self.neighbours
     }

@@ -60,7 +60,7 @@ impl Machine {
     fn redial_targets(&self) -> Vec<Arc<Contact>> {
         let dead = self.tombstones.iter().filter_map(|(at, id)| {
             let entry = self.roster.get(id)?;
-            let is_dead = entry.state() == MemberState::Dead && entry.is_gone_since(*at);
+            let is_dead = entry.state() == MemberState::Dead && entry.is_gone_since(*at) && self.redials(id);
             entry.statement().presence().filter(|_| is_dead).map(|presence| presence.contact.clone())
         });
         let mut targets: Vec<Arc<Contact>> = dead.collect();

@@ -36,6 +36,11 @@ const INDIRECT_TIMEOUTS: f64 = 1.2;
 /// within 1.5 s, and a failed direct path falls back to a relay within 3 s.
 const PATH_CHANGE_MAX: Duration = Duration::from_secs(3);
 
+/// Minimum direct and indirect probe timeouts across an uplink. A mobile radio takes hundreds of milliseconds to
+/// wake up, and every needless retry is paid for.
+const UPLINK_DIRECT_TIMEOUT: Duration = Duration::from_secs(2);
+const UPLINK_INDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Maximum number of concurrent probes on behalf of other members.
 pub(crate) const RELAYS_MAX: usize = 128;
 
@@ -200,6 +205,7 @@ impl Machine {
             self.send(origin, PacketKind::Ack, origin_sequence, None, Vec::new(), out);
             return;
         }
+        self.check_dependant(now, target, out);
         let linked = self.links.contains(&target);
         let asked = |relay: &Relay| relay.origin == origin && relay.origin_sequence == origin_sequence;
         if let Some((sequence, relay)) = self.relays.iter_mut().find(|(_, relay)| asked(relay)) {
@@ -303,21 +309,23 @@ impl Machine {
         }
     }
 
+    /// Starts a probe unless one is running. Returns `false` if there is no capacity for it.
     pub(crate) fn start_probe(
         &mut self,
         now: Timestamp,
         target: NodeId,
         notice: Option<Incarnation>,
         out: &mut Effects,
-    ) {
+    ) -> bool {
         let probed = self.probes.values().any(|probe| probe.target == target);
         if probed || self.probes.len() >= PROBES_MAX {
-            return;
+            return probed;
         }
         let linked = self.links.contains(&target);
         if !linked && !self.dial(target, out) {
-            return;
+            return false;
         }
+        self.tiers.unanswered_since.get_or_insert(now);
         let sequence = self.next_sequence();
         let (phase, timeout) = if linked {
             (Phase::Direct, self.direct_timeout(&target) / 2)
@@ -338,6 +346,7 @@ impl Machine {
         if linked {
             self.ping(target, sequence, notice, out);
         }
+        true
     }
 
     /// Dials `target` unless a dial is already in progress. Returns `false` if it cannot be dialled now.
@@ -380,14 +389,7 @@ impl Machine {
         let target = probe.target;
         let notice = probe.notice;
         self.metrics.probes_failed.inc();
-        let can_help = |id: &NodeId| *id != target && self.state_of(id) == Some(MemberState::Alive);
-        let helpers = self.links.iter().copied().filter(can_help);
-        // A private helper would need a new relayed connection, and may depend on the relay that has failed.
-        let (mut private, mut helpers): (Vec<NodeId>, Vec<NodeId>) =
-            helpers.partition(|id| self.is_private(id));
-        sample(&mut helpers, self.config.indirect_count, &mut self.rng);
-        sample(&mut private, self.config.indirect_count - helpers.len(), &mut self.rng);
-        helpers.extend(private);
+        let helpers = self.choose_helpers(&target);
         let wait = self.indirect_timeout(&target) / 2;
         let may_change_path = self.is_private(&target) || self.is_private(&self.me);
         if let Some(probe) = self.probes.get_mut(&sequence) {
@@ -400,6 +402,29 @@ impl Machine {
             probe.helpers = helpers;
         }
         self.send_ping_reqs(sequence, target, notice, out);
+    }
+
+    /// Chooses the helpers of an indirect probe: the target's hubs, then members that are not private, then
+    /// private ones. Those would need a new relayed connection, and may depend on the relay that has failed.
+    fn choose_helpers(&mut self, target: &NodeId) -> Vec<NodeId> {
+        let Some(subject) = self.roster.get(target).map(Entry::statement) else { return Vec::new() };
+        let hubs = self.hubs_of(subject);
+        let mut ranks: [Vec<NodeId>; 3] = Default::default();
+        let linked = self.links.iter().filter(|id| *id != target).filter_map(|id| self.roster.get(id));
+        for helper in linked.filter(|entry| entry.state() == MemberState::Alive).map(Entry::statement) {
+            if !helper.is_private() {
+                ranks[usize::from(!hubs.contains(&helper.id()))].push(helper.id());
+            } else if hubs.is_empty() || helper.shares_site(subject) {
+                // One site does not pay for probing another.
+                ranks[2].push(helper.id());
+            }
+        }
+        let mut helpers = Vec::new();
+        for mut rank in ranks {
+            sample(&mut rank, self.config.indirect_count - helpers.len(), &mut self.rng);
+            helpers.extend(rank);
+        }
+        helpers
     }
 
     /// Resends the ping requests after half the indirect timeout.
@@ -435,7 +460,8 @@ impl Machine {
     /// Returns the indirect probe timeout, which is at least four round trips and is scaled by local health.
     fn indirect_timeout(&self, target: &NodeId) -> Duration {
         let rtt = self.rtts.get(target).copied().unwrap_or_default();
-        self.health.scale(self.config.probe_timeout.mul_f64(INDIRECT_TIMEOUTS).max(rtt * 4))
+        let min = if self.is_across_uplink(target) { UPLINK_INDIRECT_TIMEOUT } else { Duration::ZERO };
+        self.health.scale(self.config.probe_timeout.mul_f64(INDIRECT_TIMEOUTS).max(rtt * 4)).max(min)
     }
 
     /// Fails a probe and accuses its target. Missing nacks suggest a local problem and raise the local health
@@ -443,7 +469,9 @@ impl Machine {
     fn fail_probe(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
         let Some(probe) = self.probes.remove(&sequence) else { return };
         let asked = probe.helpers.len() as u32;
-        self.health.worsen(if asked == 0 { 1 } else { asked - probe.nacks });
+        // A lone hub never has helpers, so their absence says nothing about its health.
+        let is_isolated = asked == 0 && !self.tiers.is_dependant(&probe.target);
+        self.health.worsen(if is_isolated { 1 } else { asked - probe.nacks });
         if self.incarnation_of(&probe.target) == Some(probe.incarnation) {
             self.accuse(now, probe.target, out);
         }
@@ -452,7 +480,8 @@ impl Machine {
     /// Returns the direct probe timeout, which is at least three round trips and is scaled by local health.
     fn direct_timeout(&self, target: &NodeId) -> Duration {
         let rtt = self.rtts.get(target).copied().unwrap_or_default();
-        self.health.scale(self.config.probe_timeout.max(rtt * 3))
+        let min = if self.is_across_uplink(target) { UPLINK_DIRECT_TIMEOUT } else { Duration::ZERO };
+        self.health.scale(self.config.probe_timeout.max(rtt * 3)).max(min)
     }
 
     fn learn_rtt(&mut self, id: NodeId, sample: Duration) {
@@ -474,7 +503,8 @@ impl Machine {
             let entry = self.roster.at(self.rng.random_range(0..self.roster.len()));
             let id = entry.id();
             let is_cheap = !self.is_private(&id) || self.links.contains(&id);
-            (entry.state().is_present() && id != self.me && is_cheap).then_some(id)
+            let is_eligible = entry.state().is_present() && id != self.me && !self.is_across_uplink(&id);
+            (is_eligible && is_cheap).then_some(id)
         })
     }
 }

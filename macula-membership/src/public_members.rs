@@ -14,7 +14,6 @@ use crate::Incarnation;
 use crate::effect::Effects;
 use crate::machine::Machine;
 use crate::roster::Entry;
-use crate::sync::SyncBackoff;
 
 /// Maximum number of dead public members that are remembered.
 const LOST_MAX: usize = 4;
@@ -51,8 +50,7 @@ impl Machine {
             // The other sites have declared this node dead. A relay that has restarted does not know that, so
             // it would not ask for a refutation.
             self.raise_incarnation(now, Incarnation::default());
-            self.sync_backoff = SyncBackoff::new(self.config.protocol_period);
-            self.timers.sync = self.timers.sync.min(now + self.config.protocol_period);
+            self.restart_syncs(now);
         }
     }
 

@@ -1,11 +1,12 @@
 //! The member list, indexed by id, with incrementally maintained hashes for anti-entropy.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as Slot;
-use macula_proto::{Contact, NodeId, Timestamp};
+use macula_proto::{Contact, NodeId, Reachability, Timestamp};
 
 use crate::message::BUCKETS;
 use crate::statement::Presence;
@@ -36,7 +37,19 @@ pub(crate) struct Roster {
     hash_key: u64,
     buckets: Box<[u64; BUCKETS]>,
     present: usize,
+    census: Census,
+    /// The live and suspected members that support tiers and are not private.
+    core: BTreeSet<NodeId>,
     version: u64,
+}
+
+/// Numbers of live and suspected members, including this node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Census {
+    pub(crate) private: usize,
+    pub(crate) public: usize,
+    /// Members that do not publish [`TIERS_TAG`](crate::TIERS_TAG).
+    pub(crate) untiered: usize,
 }
 
 impl Entry {
@@ -127,7 +140,16 @@ impl Roster {
         let entries = Vec::new();
         let indices = HashTable::new();
         let buckets = Box::new([0; BUCKETS]);
-        Self { entries, indices, hash_key, buckets, present: 0, version: 0 }
+        Self {
+            entries,
+            indices,
+            hash_key,
+            buckets,
+            present: 0,
+            census: Census::default(),
+            core: BTreeSet::new(),
+            version: 0,
+        }
     }
 
     pub(crate) fn get(&self, id: &NodeId) -> Option<&Entry> {
@@ -148,6 +170,20 @@ impl Roster {
     /// Returns the number of live and suspected members, including this node.
     pub(crate) const fn present(&self) -> usize {
         self.present
+    }
+
+    pub(crate) const fn census(&self) -> Census {
+        self.census
+    }
+
+    /// Returns the members that could be hubs.
+    pub(crate) fn core(&self) -> impl Iterator<Item = &NodeId> {
+        self.core.iter()
+    }
+
+    /// Returns a hash of all live and suspected members and their incarnations. It is never zero.
+    pub(crate) fn list_hash(&self) -> u64 {
+        self.buckets.iter().fold(0, |sum: u64, bucket| sum.wrapping_add(*bucket)).max(1)
     }
 
     /// Returns a counter that increases with every change.
@@ -249,14 +285,32 @@ impl Roster {
         let entry = &self.entries[index];
         let bucket = &mut self.buckets[usize::from(entry.bucket)];
         *bucket = bucket.wrapping_add(entry.hash());
-        self.present += usize::from(entry.state.is_present());
+        if !entry.state.is_present() {
+            return;
+        }
+        let statement = &entry.statement;
+        self.present += 1;
+        self.census.private += usize::from(statement.is_private());
+        self.census.public += usize::from(statement.reachability() == Reachability::Public);
+        self.census.untiered += usize::from(!statement.supports_tiers());
+        if statement.supports_tiers() && !statement.is_private() {
+            self.core.insert(statement.id());
+        }
     }
 
     fn uncount(&mut self, index: usize) {
         let entry = &self.entries[index];
         let bucket = &mut self.buckets[usize::from(entry.bucket)];
         *bucket = bucket.wrapping_sub(entry.hash());
-        self.present -= usize::from(entry.state.is_present());
+        if !entry.state.is_present() {
+            return;
+        }
+        let statement = &entry.statement;
+        self.present -= 1;
+        self.census.private -= usize::from(statement.is_private());
+        self.census.public -= usize::from(statement.reachability() == Reachability::Public);
+        self.census.untiered -= usize::from(!statement.supports_tiers());
+        self.core.remove(&statement.id());
     }
 
     fn hash(&self, id: &NodeId) -> u64 {

@@ -3,19 +3,20 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::net::IpAddr;
 use std::sync::atomic::{self, AtomicBool};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use macula_proto::{
-    Contact, ContactError, Domain, KeyError, MessageError, NETWORK_TAG, NetworkInfo, NodeId, PublicKey,
-    Reachability, SignedError, Signer, UnixMillis, Verifier, decode, open, seal, wire,
+    Contact, ContactError, Domain, IdPrefix, KeyError, MessageError, NETWORK_TAG, NetworkInfo, NodeId,
+    PublicKey, Reachability, SignedError, Signer, UnixMillis, Verifier, decode, open, seal, wire,
 };
 use prost::Message as _;
 
 use crate::member::{TagsError, check_tags};
 use crate::overlay::{self, RINGS_MAX};
-use crate::{Incarnation, Tags};
+use crate::{Incarnation, TIERS_TAG, Tags};
 
 /// Maximum size of a statement body, enough for eight addresses, the largest tags and the numeric fields.
 const BODY_BYTES_MAX: usize = 1_000;
@@ -27,8 +28,9 @@ pub struct Statement {
     id: NodeId,
     incarnation: Incarnation,
     content: Content,
-    /// Parsed from the tags. `Local` if the member does not publish it.
-    reachability: Reachability,
+    /// Parsed from the tags. The default if the member does not publish it.
+    network: NetworkInfo,
+    supports_tiers: bool,
     signed: wire::Signed,
     verified: AtomicBool,
     positions: OnceLock<[u64; RINGS_MAX]>,
@@ -157,7 +159,33 @@ impl Statement {
     }
 
     pub(crate) const fn reachability(&self) -> Reachability {
-        self.reachability
+        self.network.reachability
+    }
+
+    pub(crate) fn is_private(&self) -> bool {
+        self.network.is_private()
+    }
+
+    pub(crate) const fn is_metered(&self) -> bool {
+        self.network.is_metered
+    }
+
+    pub(crate) const fn site(&self) -> Option<IpAddr> {
+        self.network.site
+    }
+
+    /// Returns whether both members are private and behind the same NAT or firewall.
+    pub(crate) fn shares_site(&self, other: &Self) -> bool {
+        self.is_private() && other.is_private() && self.site().is_some() && self.site() == other.site()
+    }
+
+    pub(crate) fn relays(&self) -> &[IdPrefix] {
+        &self.network.relays
+    }
+
+    /// Returns whether the member publishes [`TIERS_TAG`].
+    pub(crate) const fn supports_tiers(&self) -> bool {
+        self.supports_tiers
     }
 
     /// Returns the member's position on each overlay ring.
@@ -191,12 +219,22 @@ impl Statement {
     fn claimed(id: NodeId, incarnation: Incarnation, content: Content, signed: wire::Signed) -> Self {
         let verified = AtomicBool::new(false);
         let positions = OnceLock::new();
-        let network = match &content {
-            Content::Alive(presence) => presence.tags.get(NETWORK_TAG),
+        let tag = |name: &str| match &content {
+            Content::Alive(presence) => presence.tags.get(name),
             Content::Leave => None,
         };
-        let reachability = network.map(|tag| NetworkInfo::from_tag(tag).reachability).unwrap_or_default();
-        Self { id, incarnation, content, reachability, signed: compact(signed), verified, positions }
+        let network = tag(NETWORK_TAG).map(|tag| NetworkInfo::from_tag(tag)).unwrap_or_default();
+        let supports_tiers = tag(TIERS_TAG).is_some();
+        Self {
+            id,
+            incarnation,
+            content,
+            network,
+            supports_tiers,
+            signed: compact(signed),
+            verified,
+            positions,
+        }
     }
 }
 

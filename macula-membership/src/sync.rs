@@ -74,7 +74,7 @@ impl Machine {
     ) {
         match message {
             SyncMessage::Buckets(theirs) => self.answer_buckets(theirs, replies),
-            SyncMessage::Digest { buckets, last } => self.answer_digest(now, buckets, *last, replies),
+            SyncMessage::Digest { buckets, last } => self.answer_digest(now, buckets, *last, replies, out),
             SyncMessage::Exchange { updates, wants, last } => {
                 self.merge(now, from, updates, out);
                 let mut updates = Vec::new();
@@ -112,17 +112,25 @@ impl Machine {
     }
 
     /// Starts the periodic sync with a random neighbour. Intervals start short, because a new member has an
-    /// incomplete list and is known to few others.
+    /// incomplete list and is known to few others. After that, a hub is only asked if its hash differs.
     pub(crate) fn sync_next(&mut self, now: Timestamp, out: &mut Effects) {
         let jitter = self.rng.random_range(0.75..1.25);
         self.timers.sync = now + self.sync_backoff.pause.mul_f64(jitter);
+        let is_catching_up = self.sync_backoff.pause < self.config.sync_interval;
         let pause = (self.sync_backoff.pause * 2).min(self.sync_pause_max());
         self.sync_backoff = SyncBackoff { pause, version: self.roster.version() };
-        let neighbours = self.overlay.neighbours();
+        let mut neighbours = self.overlay.neighbours().to_vec();
+        neighbours.retain(|id| is_catching_up || !self.tiers.is_hub(id));
         if !neighbours.is_empty() {
             let partner = neighbours[self.rng.random_range(0..neighbours.len())];
             self.sync_with(partner, out);
         }
+    }
+
+    /// Resets the sync interval to that of a new member.
+    pub(crate) fn restart_syncs(&mut self, now: Timestamp) {
+        self.sync_backoff = SyncBackoff::new(self.config.protocol_period);
+        self.timers.sync = self.timers.sync.min(now + self.config.protocol_period);
     }
 
     /// Schedules the next sync earlier if gossip is backlogged, such as when thousands of nodes join at once.
@@ -147,7 +155,7 @@ impl Machine {
     pub(crate) fn recontact_next(&mut self, now: Timestamp, out: &mut Effects) {
         let jitter = self.rng.random_range(0.75..1.25);
         self.timers.recontact = now + self.config.recontact_interval.mul_f64(jitter);
-        if self.roster.present() <= 1 {
+        if self.roster.present() <= 1 || self.is_tiered() && self.has_no_hub() {
             out.push(Effect::RetrySeeds);
         }
         let candidates = self.tombstones.len() + self.lost_contacts.len();
@@ -156,7 +164,9 @@ impl Machine {
         }
         let drawn = self.rng.random_range(0..candidates);
         match self.tombstones.get(drawn).copied() {
-            Some((_, id)) if self.state_of(&id) == Some(MemberState::Dead) => self.sync_with(id, out),
+            Some((_, id)) if self.state_of(&id) == Some(MemberState::Dead) && self.redials(&id) => {
+                self.sync_with(id, out)
+            }
             Some(_) => {}
             None => {
                 let contact = self.lost_contacts[drawn - self.tombstones.len()].1.clone();
@@ -179,7 +189,7 @@ impl Machine {
             let empty = BucketDigest { index: bucket as u8, complete: true, entries: Vec::new() };
             (mine[bucket] != theirs[bucket]).then_some(empty)
         });
-        for entry in self.roster.iter() {
+        for entry in self.roster.iter().filter(|entry| !self.tiers.presumed_dead.contains(&entry.id())) {
             let Some(digest) = &mut digests[usize::from(entry.bucket())] else { continue };
             if digest.entries.len() < ENTRIES_PER_PAGE {
                 digest.entries.push(digest_of(entry));
@@ -207,6 +217,7 @@ impl Machine {
         buckets: &[BucketDigest],
         last: bool,
         replies: &mut Vec<SyncMessage>,
+        out: &mut Effects,
     ) {
         let mut complete = [false; BUCKETS];
         for bucket in buckets {
@@ -227,6 +238,7 @@ impl Machine {
                 Difference::RemoteNewer => wants.push(entry.id),
                 Difference::LocalNewer => mine.iter().for_each(|it| self.updates_about(it, &mut lacking)),
                 Difference::RemoteSuspects => self.on_unconfirmed_suspicion(now, entry.id, entry.incarnation),
+                Difference::RemoteVouches => self.revive(now, entry.id, out),
             }
         }
         wants.sort_unstable();
@@ -252,6 +264,7 @@ impl Machine {
             std::cmp::Ordering::Equal => match (mine.state(), theirs.state) {
                 (mine, theirs) if mine == theirs => Difference::None,
                 (_, theirs) if theirs == left => Difference::RemoteNewer,
+                _ if self.tiers.presumed_dead.contains(&theirs.id) => Difference::RemoteVouches,
                 (mine, _) if mine == left || mine == dead => Difference::LocalNewer,
                 (_, theirs) if theirs == dead => Difference::RemoteSuspects,
                 // Suspicions spread by gossip. If this node is the suspect, it refutes at once.
@@ -264,7 +277,7 @@ impl Machine {
     /// Appends a member's statement, followed by an [`UnconfirmedSuspicion`] if this node considers it dead.
     fn updates_about(&self, entry: &Entry, updates: &mut Vec<Update>) {
         updates.push(Update::Statement(entry.statement().clone()));
-        if entry.state() == MemberState::Dead {
+        if entry.state() == MemberState::Dead && !self.tiers.presumed_dead.contains(&entry.id()) {
             updates.push(Update::Doubt(UnconfirmedSuspicion {
                 id: entry.id(),
                 incarnation: entry.incarnation(),
@@ -314,6 +327,8 @@ enum Difference {
     LocalNewer,
     /// The peer considers the member dead, but this node considers it alive.
     RemoteSuspects,
+    /// The peer considers the member alive, and this node has only presumed it dead.
+    RemoteVouches,
 }
 
 fn digest_of(entry: &Entry) -> DigestEntry {

@@ -184,6 +184,7 @@ impl Machine {
         } else if self.suspicions.confirm(id, by) {
             self.spread(now, Update::Suspect(accusation.clone()), source);
         }
+        self.check_dependant(now, id, out);
         true
     }
 
@@ -192,6 +193,7 @@ impl Machine {
         let rings = self.config.rings;
         let present = self.roster.present();
         is_monitor(accuser.statement(), subject.statement(), rings, present)
+            || self.is_tier_monitor(accuser.statement(), subject.statement())
     }
 
     /// Refutes a suspicion of this node by raising its incarnation.
@@ -293,7 +295,10 @@ impl Machine {
     /// Gossips an accusation again halfway through the minimum timeout, so that members with a newer
     /// statement [reply with it](Self::correct).
     pub(crate) fn repeat_accusation(&mut self, now: Timestamp, accusation: Arc<Accusation>) {
-        self.spread(now, Update::Suspect(accusation), None);
+        // Dependants are left out, because they know no more than their hubs.
+        if self.gossip_queue.push(now, Update::Suspect(accusation), None) {
+            self.metrics.gossip_dropped.inc();
+        }
     }
 
     /// If `update` is a stale accusation, appends the subject's newer statement to `corrections`, space
@@ -375,6 +380,7 @@ impl Machine {
     fn forget_if_gone_since(&mut self, now: Timestamp, at: Timestamp, id: &NodeId) -> bool {
         let Some(entry) = self.roster.get(id).filter(|entry| entry.is_gone_since(at)) else { return false };
         if entry.state() == MemberState::Dead
+            && self.redials(id)
             && let Some(member) = entry.member()
         {
             if self.lost_contacts.len() >= LOST_CONTACTS_MAX {
@@ -383,6 +389,7 @@ impl Machine {
             self.lost_contacts.push_back((now, member.contact));
         }
         self.roster.remove(id);
+        self.tiers.presumed_dead.remove(id);
         true
     }
 
@@ -418,6 +425,7 @@ impl Machine {
         }
         if !was.is_some_and(MemberState::is_present) {
             self.lost_contacts.retain(|(_, contact)| contact.id != id);
+            self.tiers.presumed_dead.remove(&id);
             self.on_member_back(now, &id);
             self.metrics.joined.inc();
             out.push(Effect::Event(Event::Joined(after)));
@@ -442,6 +450,7 @@ impl Machine {
     /// Cancels the suspicion and probes of a dead or departed member, and queues its tombstone.
     fn stop_tracking(&mut self, now: Timestamp, id: NodeId) {
         self.suspicions.end(&id);
+        self.tiers.presumed_dead.remove(&id);
         self.probes.retain(|_, probe| probe.target != id);
         self.rtts.remove(&id);
         if self.overlay.remove(&id, self.roster.present_statements()) {
@@ -464,7 +473,9 @@ impl Machine {
     fn bounds(&self, entry: &Entry) -> TimeoutBounds {
         let present = self.roster.present();
         let min = self.shortest_suspicion();
-        let watchers = if present <= COUNTED_MONITORS_MAX {
+        let watchers = if self.is_tiered() {
+            self.tier_monitors(entry.statement())
+        } else if present <= COUNTED_MONITORS_MAX {
             monitors(entry.statement(), self.config.rings, self.roster.present_statements())
         } else {
             self.config.rings

@@ -1,5 +1,6 @@
 //! Connects the join loop of `macula-discovery` to a node's layers, and leaves the mesh on request.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use macula_discovery::{
     Joined, Joiner, Mesh, PeerSources, SavedFiles, Seed, SeedList, SeedOrigin, TargetStatus,
 };
 use macula_membership::{Event, EventReceiver, Membership, MembershipError};
-use macula_proto::{Clock, Contact, NodeId, Reachability, report};
+use macula_proto::{Clock, Contact, NodeId, Reachability, Timestamp, report};
 use macula_transport::{AddressBook, AnyTransport, Target, Transport as _};
 use macula_trust::Ticket;
 use parking_lot::Mutex;
@@ -47,7 +48,14 @@ impl Discovery {
     ) -> Self {
         let sources = PeerSources { seeds: Arc::new(Mutex::new(seeds)), ..PeerSources::default() };
         let events = core.events.clone();
-        let joiner = Joiner::new(Layers { core, groups }, sources, files, clock, events, rng_seed);
+        let joiner = Joiner::new(
+            Layers { core, groups, synced: Mutex::default() },
+            sources,
+            files,
+            clock,
+            events,
+            rng_seed,
+        );
         Self { joiner, started: Instant::now() }
     }
 
@@ -139,7 +147,7 @@ impl Discovery {
 
     /// Leaves the coordination groups and the mesh, and drops the state held for the other members.
     pub(crate) async fn leave(&self) {
-        let Layers { core, groups } = self.joiner.mesh();
+        let Layers { core, groups, .. } = self.joiner.mesh();
         report!(core.events, Info, "mesh_left", "leaving the mesh, as an operator or the program asked");
         self.joiner.begin_leave();
         // Groups go first, because peers ignore a node once it has announced its departure.
@@ -181,6 +189,23 @@ impl DerefMut for Discovery {
 struct Layers {
     core: Core,
     groups: Groups,
+    /// The members through which this node has joined, each with the time since which it had been alive.
+    synced: Mutex<BTreeMap<NodeId, Timestamp>>,
+}
+
+impl Layers {
+    /// Returns whether this node is private, has joined through `peer`, and has not lost it since. Joining again
+    /// would then only cost traffic.
+    fn is_still_joined_through(&self, peer: NodeId) -> bool {
+        let mut synced = self.synced.lock();
+        synced.retain(|id, since| self.alive_since(*id) == Some(*since));
+        synced.contains_key(&peer) && self.core.membership.local().network().is_some_and(|it| it.is_private())
+    }
+
+    fn alive_since(&self, id: NodeId) -> Option<Timestamp> {
+        let members = self.core.membership.members();
+        members.iter().find(|member| member.id() == id).map(|member| member.since)
+    }
 }
 
 impl Mesh for Layers {
@@ -231,6 +256,9 @@ impl Mesh for Layers {
     }
 
     async fn sync(&self, peer: NodeId) -> Result<(), String> {
+        if self.is_still_joined_through(peer) {
+            return Ok(());
+        }
         let was_alone = self.peer_count() == 0;
         self.core.membership.join(vec![Target::Id(peer)]).await.map_err(|error| error.to_string())?;
         self.core.directory.bootstrap(peer).await.map_err(|error| error.to_string())?;
@@ -239,6 +267,7 @@ impl Mesh for Layers {
         if was_alone {
             self.core.pubsub.mesh_joined();
         }
+        self.synced.lock().extend(self.alive_since(peer).map(|since| (peer, since)));
         Ok(())
     }
 

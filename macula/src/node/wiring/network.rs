@@ -43,7 +43,7 @@ pub(crate) fn learn_member(core: &Core, member: &Member) {
     }
 }
 
-/// Starts the task that publishes this node's reachability and relays.
+/// Starts the task that publishes this node's reachability and relays, and has unresponsive peers probed.
 pub(crate) fn spawn(core: &Core, supervisor: &Supervisor) -> Result<(), SpawnError> {
     let Some(quic) = core.transport.as_quic().filter(|_| core.membership.supports_tags()).cloned() else {
         return Ok(());
@@ -77,11 +77,22 @@ pub(crate) fn spawn_port_mapping(inner: &crate::node::Inner) -> Result<(), Spawn
 
 async fn publish(core: Core, quic: QuicTransport, stop: CancellationToken) {
     let mut network = quic.watch_network();
+    let mut unresponsive = quic.watch_unresponsive();
+    network.mark_changed();
     loop {
-        let value = network.borrow_and_update().to_string();
-        tags::set_reserved(&core, NETWORK_TAG, Some(value));
-        if !matches!(stop.run_until_cancelled(network.changed()).await, Some(Ok(()))) {
-            return;
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            Ok(()) = network.changed() => {
+                let value = network.borrow_and_update().to_string();
+                tags::set_reserved(&core, NETWORK_TAG, Some(value));
+            }
+            // `quic` keeps the channel open, so an error only means that reports were dropped.
+            reported = unresponsive.recv() => {
+                if let (Ok(id), Some(swim)) = (reported, core.membership.as_swim()) {
+                    swim.probe(id);
+                }
+            }
         }
     }
 }

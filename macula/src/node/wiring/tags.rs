@@ -2,7 +2,7 @@
 
 use macula_config::check;
 use macula_membership::names::NAME_TAG;
-use macula_membership::{Membership, TAGS_BYTES_MAX, TAGS_MAX, Tags};
+use macula_membership::{Membership, TAGS_BYTES_MAX, TAGS_MAX, TIERS_TAG, Tags};
 use macula_proto::NETWORK_TAG;
 
 use crate::config::{Config, ConfigError, Origin, Tag};
@@ -20,6 +20,9 @@ const VERSION_TAG: &str = "@ver";
 /// The reserved tag with which a node behind a NAT says that it could be a replica of shared state.
 pub(crate) const STANDBY_TAG: &str = "@standby";
 
+/// The reserved tag that identifies the realm of the node's gateway. It is empty on other nodes.
+pub(crate) const GATEWAY_TAG: &str = "@gw";
+
 /// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
 pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static str, String)>) {
     if !core.membership.supports_tags() {
@@ -32,11 +35,21 @@ pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static 
     let policy = current.get(POLICY_TAG).cloned();
     let version = core.transport.as_quic().map(|_| env!("CARGO_PKG_VERSION").to_owned());
     let standby = current.get(STANDBY_TAG).cloned();
-    let reserved =
-        [(NETWORK_TAG, network), (POLICY_TAG, policy), (STANDBY_TAG, standby), (VERSION_TAG, version)];
+    // Only the QUIC transport reports unanswered traffic.
+    let tiers = core.transport.as_quic().and(core.membership.as_swim()).map(|_| String::new());
+    let reserved = [
+        (NETWORK_TAG, network),
+        (TIERS_TAG, tiers),
+        (POLICY_TAG, policy),
+        (STANDBY_TAG, standby),
+        (VERSION_TAG, version),
+    ];
     for (name, value) in reserved {
         value.into_iter().for_each(|value| _ = add(&mut tags, name, value));
     }
+    let gateway =
+        current.get(GATEWAY_TAG).cloned().or_else(|| core.transport.as_quic().map(|_| String::new()));
+    gateway.into_iter().for_each(|value| _ = add(&mut tags, GATEWAY_TAG, value));
     set(core, tags);
 }
 

@@ -1,0 +1,155 @@
+use std::sync::Arc;
+
+use macula_proto::{Contact, NETWORK_TAG, SecretKey, UnixMillis};
+
+use super::*;
+use crate::machine::tests::{id, receive, sends, with_peer};
+use crate::message::{BucketDigest, DigestEntry, Packet, PacketKind};
+use crate::statement::Presence;
+use crate::{Incarnation, SyncMessage, Tags, Update};
+
+const HUB: u8 = 2;
+const SECOND: Duration = Duration::from_secs(1);
+
+fn tags(network: &str) -> Tags {
+    Tags::from([(NETWORK_TAG.to_owned(), network.to_owned()), (TIERS_TAG.to_owned(), String::new())])
+}
+
+fn alive(n: u8, incarnation: u64, tags: Tags) -> Update {
+    let contact = Arc::new(Contact::new(id(n), ([10, 0, 0, n], 4_000).into()));
+    let presence = Presence { contact, tags: Arc::new(tags), instance: 1 };
+    let key = SecretKey::from_seed([n; 32]);
+    Update::Statement(Arc::new(Statement::alive(&key, Incarnation(incarnation), presence, UnixMillis(0))))
+}
+
+/// Creates node 1 in a mesh with one public member and the private members 10 to 29, each in its own site.
+/// Only the public member is connected.
+fn node(network: &str) -> (Machine, Timestamp) {
+    let (mut machine, mut now) = with_peer(&[HUB]);
+    machine.set_tags(now, tags(network), &mut Effects::new()).unwrap();
+    receive(&mut machine, now, vec![alive(HUB, 6, tags("public relay"))]);
+    receive(
+        &mut machine,
+        now,
+        (10..30).map(|n| alive(n, 6, tags(&format!("private site=8.8.8.{n}")))).collect(),
+    );
+    run(&mut machine, &mut now, 120, true);
+    (machine, now)
+}
+
+/// Runs the timers for `seconds`. Syncs end at once, and pings are answered if `is_answered`.
+fn run(machine: &mut Machine, now: &mut Timestamp, seconds: u32, is_answered: bool) -> Effects {
+    let end = *now + SECOND * seconds;
+    let mut all = Effects::new();
+    while machine.deadline() <= end {
+        *now = machine.deadline().max(*now);
+        let mut out = Effects::new();
+        machine.on_timeout(*now, &mut out);
+        for (to, kind, sequence) in sends(&out) {
+            if kind == PacketKind::Ping && is_answered {
+                let ack = Packet { kind: PacketKind::Ack, sequence, target: None, updates: Vec::new() };
+                machine.on_packet(*now, to, &ack, &mut all);
+            }
+        }
+        synced(&out).into_iter().for_each(|id| machine.on_sync_end(id, is_answered));
+        all.extend(out);
+    }
+    *now = end;
+    all
+}
+
+fn synced(out: &[Effect]) -> Vec<NodeId> {
+    out.iter().filter_map(|it| if let Effect::Sync(contact) = it { Some(contact.id) } else { None }).collect()
+}
+
+fn dials(out: &[Effect]) -> usize {
+    out.iter().filter(|effect| matches!(effect, Effect::Connect(_))).count()
+}
+
+#[test]
+fn idle_private_node_sends_only_heartbeats() {
+    for (network, heartbeats) in [("private", 33..=34), ("private metered", 10..=11)] {
+        let (mut machine, mut now) = node(network);
+        let out = run(&mut machine, &mut now, 600, true);
+        assert!(heartbeats.contains(&out.len()), "{network}: {out:?}");
+        assert_eq!(
+            sends(&out).iter().filter(|it| (it.0, it.1) == (id(HUB), PacketKind::Ping)).count(),
+            out.len()
+        );
+    }
+}
+
+#[test]
+fn members_of_one_site_probe_each_other_every_period() {
+    let (mut machine, mut now) = node("private site=8.8.8.10");
+    machine.on_link_up(now, id(10), &mut Effects::new());
+    run(&mut machine, &mut now, 120, true);
+    receive(&mut machine, now, vec![alive(10, 7, tags("private site=8.8.8.10"))]);
+    let out = run(&mut machine, &mut now, 60, true);
+    let pings = sends(&out).iter().filter(|it| (it.0, it.1) == (id(10), PacketKind::Ping)).count();
+    assert!(pings >= 55, "{pings}");
+}
+
+#[test]
+fn member_of_an_earlier_release_restores_the_common_rings() {
+    let (mut machine, mut now) = node("private");
+    assert_eq!(machine.neighbours(), [id(HUB)]);
+    receive(&mut machine, now, vec![alive(3, 1, Tags::new())]);
+    run(&mut machine, &mut now, 2, true);
+    assert!(machine.neighbours().iter().any(|id| machine.is_private(id)));
+}
+
+#[test]
+fn unanswered_traffic_starts_a_probe_only_across_an_uplink() {
+    let (mut machine, now) = node("private");
+    let mut out = Effects::new();
+    machine.on_unanswered(now, id(10), &mut out);
+    assert_eq!(dials(&out), 1);
+
+    let (mut machine, now) = with_peer(&[2]);
+    let mut out = Effects::new();
+    machine.on_unanswered(now, id(2), &mut out);
+    assert_eq!(out, []);
+}
+
+#[test]
+fn differing_hashes_start_syncs_with_backoff() {
+    let (mut machine, mut now) = node("private");
+    let mut syncs = |machine: &mut Machine, hash: u64, heartbeats: u32| {
+        let mut out = Effects::new();
+        for _ in 0..heartbeats {
+            now = now + SECOND * HEARTBEAT_PERIODS;
+            let packet =
+                Packet { kind: PacketKind::Gossip, sequence: hash, target: None, updates: Vec::new() };
+            machine.on_packet(now, id(HUB), &packet, &mut out);
+            machine.on_sync_end(id(HUB), true);
+        }
+        synced(&out).len()
+    };
+    let own = machine.roster.list_hash();
+    assert_eq!(syncs(&mut machine, own, 10), 0);
+    assert_eq!(syncs(&mut machine, !own, 1), 0);
+    assert_eq!(syncs(&mut machine, !own, 200), 8);
+    assert_eq!(syncs(&mut machine, own, 1), 0);
+    assert_eq!(syncs(&mut machine, !own, 2), 1);
+}
+
+#[test]
+fn stranded_node_gives_up_on_other_sites_and_takes_them_back_without_accusing_them() {
+    let (mut machine, mut now) = node("private");
+    let out = run(&mut machine, &mut now, 120, false);
+    assert_eq!((machine.members_len(), dials(&out)), (1, 0));
+    assert!(synced(&out).iter().all(|to| *to == id(HUB)));
+
+    receive(&mut machine, now, vec![alive(HUB, 7, tags("public relay"))]);
+    let bucket = |n: u8| {
+        let state = if n == 10 { MemberState::Dead } else { MemberState::Alive };
+        let entries = vec![DigestEntry { id: id(n), incarnation: Incarnation(6), state }];
+        BucketDigest { index: id(n).as_bytes()[0], complete: false, entries }
+    };
+    let digest = SyncMessage::Digest { buckets: (10..30).map(bucket).collect(), last: true };
+    let mut replies = Vec::new();
+    machine.on_sync(now, id(HUB), &digest, &mut replies, &mut Effects::new());
+    assert_eq!(replies, [SyncMessage::Exchange { updates: Vec::new(), wants: Vec::new(), last: true }]);
+    assert_eq!((machine.members_len(), machine.state_of(&id(10))), (21, Some(MemberState::Dead)));
+}
