@@ -27,6 +27,8 @@ pub struct MemberNetwork {
     pub reachability: Reachability,
     /// Whether the member offers to relay for others.
     pub is_relay: bool,
+    /// Whether the member pays for its traffic.
+    pub is_metered: bool,
     /// The external address of the member's NAT. Members with the same site share an uplink.
     pub site: Option<IpAddr>,
     /// The live members through which it can be reached.
@@ -108,8 +110,8 @@ fn networks_of(members: &[Member], live: &[Member]) -> BTreeMap<NodeId, MemberNe
     let resolve = |member: &Member| {
         let info = member.network()?;
         let relays = info.relays.iter().filter_map(|prefix| by_prefix.get(prefix).copied()).collect();
-        let NetworkInfo { reachability, is_relay, site, .. } = info;
-        Some((member.id(), MemberNetwork { reachability, is_relay, site, relays }))
+        let NetworkInfo { reachability, is_relay, is_metered, site, .. } = info;
+        Some((member.id(), MemberNetwork { reachability, is_relay, is_metered, site, relays }))
     };
     members.iter().filter_map(resolve).collect()
 }

@@ -4,7 +4,7 @@
 //!   owner: the gateway that the client uses, or used last
 //!     │ notes: subscriptions and completed messages
 //!     ▼
-//!   two replicas, which also subscribe ──► one becomes the owner when the owner fails or the client connects to it
+//!   0–2 replicas, which also subscribe ──► one becomes the owner when the owner fails or the client connects to it
 //! ```
 //!
 //! A publisher that waits for an acknowledgement also waits until each replica has the message on disk.
@@ -18,6 +18,7 @@ mod note;
 mod peer;
 mod ranking;
 mod reconcile;
+mod roster;
 mod snapshot;
 mod stored_lapses;
 mod trust;
@@ -50,7 +51,8 @@ pub(crate) use snapshot::Snapshot;
 
 use self::note::Request;
 use self::peer::{EncodedNote, Peer};
-use self::ranking::Ranking;
+use self::ranking::{Location, Ranking};
+use self::roster::{Members, Roster};
 use self::stored_lapses::StoredLapses;
 use self::trust::Gateway;
 use crate::client_requests;
@@ -60,10 +62,10 @@ use crate::protocol::{Duty, Epoch, EpochClock};
 use crate::session::Sessions;
 use crate::store::SavedDelivery;
 
-/// Number of other gateways that replicate a gateway's sessions.
+/// Maximum number of other gateways that replicate a gateway's sessions.
 const REPLICAS: usize = 2;
 
-/// Interval between lookups of the other gateways.
+/// Interval between reviews of the other gateways. Most of them need no [lookup](Roster).
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval between lookups while the directory does not answer.
@@ -72,6 +74,9 @@ const DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before looking up a new gateway. It lets the directory catch up, and limits the lookups that peers can trigger
 /// to ten per second.
 const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
+
+/// Maximum number of unknown callers that are remembered between two reviews.
+const UNKNOWN_CALLERS_MAX: usize = 1_024;
 
 /// Time after which a gateway that has found no other node continues alone.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -97,7 +102,7 @@ pub(crate) struct Replication(Arc<Inner>);
 
 struct Inner {
     node: Node,
-    /// All other gateways, in order of preference for this one's sessions.
+    /// All other gateways, starting with this one's replicas.
     gateways: watch::Sender<Vec<NodeId>>,
     /// The members that have been seen to run a gateway, including dead ones.
     seen: Mutex<BTreeSet<NodeId>>,
@@ -111,6 +116,8 @@ struct Inner {
     is_wanted: Notify,
     /// Signalled by a request from a node that is not in `gateways`, or when a report is due.
     has_newcomer: Notify,
+    /// The senders of those requests since the last review.
+    unknown_callers: Mutex<BTreeSet<NodeId>>,
     /// Whether the first lookup of the other gateways has finished.
     has_discovered: watch::Sender<bool>,
     /// Whether a live gateway runs an older release.
@@ -161,6 +168,7 @@ impl Replication {
             rest: Mutex::default(),
             is_wanted: Notify::new(),
             has_newcomer: Notify::new(),
+            unknown_callers: Mutex::default(),
             has_discovered: watch::Sender::new(false),
         }))
     }
@@ -227,8 +235,9 @@ impl Replication {
         let asked = (node.clone(), sessions.clone());
         let handler = move |call: Call| answer(asked.0.clone(), asked.1.clone(), call);
         let registered = node.register_in(node.realm(), SESSIONS_PROCEDURE, options, handler).await;
-        if let Err(error) = &registered {
-            tracing::warn!(%error, "could not register the procedure for session takeover");
+        match &registered {
+            Ok(_) => node.operator().proxy().advertise(),
+            Err(error) => tracing::warn!(%error, "could not register the procedure for session takeover"),
         }
         if timeout_at(self.0.started + find::JOIN_TIMEOUT, node.arrived()).await.is_err() {
             // Local clients must not wait for the uplink.
@@ -238,9 +247,9 @@ impl Replication {
         let closed = node.closed();
         let mut events = node.member_events();
         let begun = Instant::now();
-        let mut listed = BTreeMap::new();
+        let mut roster = Roster::default();
         while !closed.is_cancelled() {
-            let has_found = self.discover(&sessions, &mut listed).await;
+            let has_found = self.discover(&sessions, &mut roster).await;
             let may_begin = has_found || begun.elapsed() > ARRIVAL_TIMEOUT;
             if may_begin && !self.0.has_discovered.send_replace(true) {
                 tokio::spawn(boxed(sessions.clone().query_owners(reclaiming.take())));
@@ -266,50 +275,54 @@ impl Replication {
         }
     }
 
-    /// Updates the set of gateways, and returns whether the directory answered.
-    ///
-    /// `listed` holds the gateways that the directory has named, with their instances. They stay listed while they are
-    /// alive, because the directory may briefly omit some when another node leaves.
-    async fn discover(&self, sessions: &Sessions, listed: &mut BTreeMap<NodeId, u64>) -> bool {
+    /// Updates the set of gateways. Returns `false` if the directory was needed and did not answer.
+    async fn discover(&self, sessions: &Sessions, roster: &mut Roster) -> bool {
         let node = &self.0.node;
-        // A member without network information is treated as an older release. Read the networks both before
+        let me = node.node_id();
+        // A member without network information or a gateway tag is treated as an older release. Read both before
         // and after the member list, so that a member that joins or dies in between is still covered.
         let mut networks = node.operator().member_networks();
-        let members = node.members();
-        networks.extend(node.operator().member_networks());
-        let providers = if members.len() < 2 {
-            Ok(Vec::new())
-        } else {
-            node.operator().providers(SESSIONS_PROCEDURE).await
-        };
-        let has_found = providers.is_ok();
+        let mut advertised = node.operator().proxy().advertised();
         let instances: BTreeMap<NodeId, u64> =
-            members.iter().map(|member| (member.id(), member.instance)).collect();
-        listed.retain(|id, instance| instances.get(id) == Some(instance));
-        let named = providers.into_iter().flatten().map(|provider| provider.contact.id);
-        listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
-        listed.remove(&node.node_id());
+            node.members().iter().map(|member| (member.id(), member.instance)).collect();
+        networks.extend(node.operator().member_networks());
+        advertised.extend(node.operator().proxy().advertised());
+        let mut members = Members { instances: instances.clone(), advertised };
+        members.instances.remove(&me);
+        let is_lookup_due = roster.update(&members);
+        let callers = std::mem::take(&mut *self.0.unknown_callers.lock());
+        let is_unlisted = |id| members.instances.contains_key(id) && !roster.listed().contains_key(id);
+        let mut has_found = true;
+        if is_lookup_due || callers.iter().any(is_unlisted) {
+            match node.operator().providers(SESSIONS_PROCEDURE).await {
+                Ok(providers) => roster.confirm(providers.iter().map(|it| it.contact.id), &members),
+                Err(_) => has_found = false,
+            }
+        }
+        let listed = roster.listed();
         sessions.remember_gateways(&listed.keys().copied().collect::<Vec<_>>());
         // A node that is leaving loses its members, which must not count as an outage.
         let has_newcomer = !node.operator().is_shutting_down()
             && self.0.lapses.with(|lapses| lapses.update(listed, self.uptime()));
-        let live = listed.keys().copied().chain([node.node_id()]);
-        let gateways = {
+        let live = listed.keys().copied().chain([me]);
+        let mut chosen = {
             let mut ranking = self.0.ranking.lock();
-            ranking.update(live.map(|id| (id, networks.get(&id).cloned())));
+            ranking.update(
+                live.map(|id| (id, Location::new(networks.get(&id), members.advertised.contains_key(&id)))),
+            );
             let has_older = node.operator().older_members().iter().any(|id| listed.contains_key(id));
             if self.0.has_older.swap(has_older, Relaxed) != has_older {
                 sessions.inbox().update();
             }
-            ranking.replicas_for(&node.node_id())
+            ranking.replicas_for(&me)
         };
-        let (chosen, rest) = gateways.split_at(REPLICAS.min(gateways.len()));
-        self.0.gateways.send_replace(gateways.clone());
-        self.choose(chosen, &instances, sessions);
-        self.follow(&mut self.0.rest.lock(), rest, &instances, sessions);
+        chosen.truncate(REPLICAS);
+        let rest: Vec<NodeId> = listed.keys().copied().filter(|id| !chosen.contains(id)).collect();
+        self.0.gateways.send_replace([&chosen[..], &rest].concat());
+        self.choose(&chosen, &instances, sessions);
+        self.follow(&mut self.0.rest.lock(), &rest, &instances, sessions);
         // If this gateway is private and has lost all public members, its own uplink has probably failed. In
         // that case, only take over sessions from gateways on the same uplink.
-        let me = node.node_id();
         let reachability = |id: &NodeId| networks.get(id).map(|network| network.reachability);
         let is_cut_off = reachability(&me) == Some(Reachability::Private)
             && !instances.keys().any(|id| reachability(id) == Some(Reachability::Public));
@@ -449,6 +462,10 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
     }
     let replication = &sessions.replication().0;
     if !replication.gateways.borrow().contains(&call.caller) {
+        let mut callers = replication.unknown_callers.lock();
+        if callers.len() < UNKNOWN_CALLERS_MAX {
+            callers.insert(call.caller);
+        }
         replication.has_newcomer.notify_one();
     }
     let gateway = Gateway::new(node, call.caller);

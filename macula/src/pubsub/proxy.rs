@@ -2,12 +2,15 @@
 //!
 //! A *proxy* has one durable subscription on behalf of all its clients, which may move to other proxies.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use macula_proto::NodeId;
+use macula_membership::Membership as _;
+use macula_proto::{Key, NodeId};
 use macula_pubsub::{Group, Pattern};
 use macula_stream::DurableSubscription;
 
+use crate::node::wiring::tags::{GATEWAY_TAG, set_reserved};
 use crate::{Answer, Node, Operator, Publish};
 
 /// A node in its role as a proxy. Its methods use the node's first realm.
@@ -24,6 +27,30 @@ impl<'a> Operator<'a> {
 }
 
 impl Proxy<'_> {
+    /// Tells all members that this node is a proxy, until it stops.
+    pub fn advertise(self) {
+        let core = &self.node.inner.core;
+        if core.membership.supports_tags() {
+            set_reserved(core, GATEWAY_TAG, Some(self.tag()));
+        }
+    }
+
+    /// Returns for each live member whether it has [advertised](Self::advertise) itself as a proxy in this realm. Any
+    /// member can claim that. Members that do not say, such as those of older releases, are left out.
+    pub fn advertised(self) -> BTreeMap<NodeId, bool> {
+        let tag = self.tag();
+        let members = self.node.inner.core.membership.members();
+        members
+            .iter()
+            .filter_map(|member| Some((member.id(), *member.tags.get(GATEWAY_TAG)? == tag)))
+            .collect()
+    }
+
+    fn tag(self) -> String {
+        let key = Key::derive("gateway", &self.node.realm(), "");
+        key.as_bytes()[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
     /// Sets the patterns of the proxy's subscription, and creates it if necessary. It matches only acknowledged
     /// messages.
     ///

@@ -127,9 +127,10 @@ impl Replication {
         }
         let mut found: Vec<(NodeId, Snapshot)> = Vec::new();
         while !silent.is_empty() {
-            // Each session is stored on three gateways, so it cannot exist if only one has yet to answer and
-            // none has it.
-            let is_nowhere = !is_known && found.is_empty() && silent.len() == 1;
+            // If only one gateway has yet to answer, its replicas would have had the session.
+            let has_replicas = |id: &NodeId| !self.0.ranking.lock().replicas_for(id).is_empty();
+            let is_nowhere =
+                !is_known && found.is_empty() && silent.len() == 1 && silent.iter().all(has_replicas);
             let is_enough = is_complete
                 || is_nowhere
                 || found.iter().any(|(_, found)| !found.may_be_stale && !found.is_partial);

@@ -1,8 +1,9 @@
 //! Ranks the gateways that may replicate another gateway's sessions.
 //!
-//! Public gateways come first, then those of other sites, and then those that share the owner's uplink. The
-//! XOR distance to the owner breaks ties. Each gateway derives its own part from the same ranking, so
-//! locations are ignored while any gateway runs a release that ranks by distance alone.
+//! A replica receives all messages of its sessions, so only public gateways and those of the owner's site qualify, in
+//! that order. Nothing is replicated to or from a metered gateway outside its site. The XOR distance to the owner breaks
+//! ties. Each gateway derives its own part from the same ranking, so all use the [`Placement`] of the oldest release
+//! among them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,81 +23,133 @@ const FAILED_TOGETHER_WITHIN: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub(super) struct Ranking {
     gateways: BTreeMap<NodeId, Location>,
-    /// Whether a live gateway ranks by distance alone.
-    has_older: bool,
-    /// When a gateway that ranks by distance alone was last considered live.
-    had_older: Option<Instant>,
+    /// The oldest placement among the live gateways.
+    placement: Placement,
+    /// When each placement was last in use.
+    last_used: BTreeMap<Placement, Instant>,
 }
 
+/// The rules by which releases choose replicas, oldest first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Placement {
+    /// Locations are ignored.
+    ByDistance,
+    /// Public gateways, then those of other sites, and then those of the owner's site.
+    AcrossSites,
+    /// Public gateways, and then those of the owner's site.
+    #[default]
+    WithinSite,
+}
+
+/// A gateway's position in the network.
 #[derive(Clone, Copy)]
-struct Location {
-    is_older: bool,
-    is_public: bool,
+pub(super) struct Location {
+    placement: Placement,
+    reachability: Reachability,
+    is_metered: bool,
     site: Option<IpAddr>,
     departed: Option<Instant>,
 }
 
+/// A gateway's suitability as a replica for one owner, best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Suitability {
+    Best,
+    Second,
+    Third,
+    /// It is never chosen. It can still succeed a failed owner, with a session that it has just handed over.
+    Excluded,
+}
+
+impl Location {
+    /// Describes a gateway. The oldest releases publish no `network`, and only the latest advertise their gateway.
+    pub(super) fn new(network: Option<&MemberNetwork>, is_advertised: bool) -> Self {
+        let placement = match network {
+            None => Placement::ByDistance,
+            Some(_) if is_advertised => Placement::WithinSite,
+            Some(_) => Placement::AcrossSites,
+        };
+        let MemberNetwork { reachability, is_metered, site, .. } = network.cloned().unwrap_or_default();
+        Self { placement, reachability, is_metered, site, departed: None }
+    }
+
+    fn shares_uplink_with(&self, other: &Self) -> bool {
+        self.site.is_some() && self.site == other.site
+    }
+
+    fn suitability(&self, owner: Option<&Self>, placement: Placement) -> Suitability {
+        let is_public = self.reachability == Reachability::Public;
+        match (placement, owner) {
+            (Placement::ByDistance, _) => Suitability::Best,
+            (Placement::WithinSite, Some(owner)) => {
+                let are_local = [self, owner].iter().all(|it| it.reachability == Reachability::Local);
+                let is_same_site = are_local || self.shares_uplink_with(owner);
+                match (is_same_site, self.is_metered) {
+                    (_, false) if is_public && !owner.is_metered => Suitability::Best,
+                    (true, false) => Suitability::Second,
+                    (true, true) => Suitability::Third,
+                    (false, _) => Suitability::Excluded,
+                }
+            }
+            _ if is_public => Suitability::Best,
+            (_, Some(owner)) if self.shares_uplink_with(owner) => Suitability::Third,
+            _ => Suitability::Second,
+        }
+    }
+}
+
 impl Ranking {
-    /// Replaces the live gateways. Older releases publish no network information.
-    pub(super) fn update(&mut self, live: impl IntoIterator<Item = (NodeId, Option<MemberNetwork>)>) {
+    /// Replaces the live gateways.
+    pub(super) fn update(&mut self, live: impl IntoIterator<Item = (NodeId, Location)>) {
         let now = Instant::now();
         self.gateways.retain(|_, location| now - *location.departed.get_or_insert(now) < REMEMBERED_FOR);
-        if self.has_older {
-            self.had_older = Some(now);
-        }
-        self.has_older = false;
-        for (id, network) in live {
-            let is_older = network.is_none();
-            let network = network.unwrap_or_default();
-            let is_public = network.reachability == Reachability::Public;
-            self.gateways.insert(id, Location { is_older, is_public, site: network.site, departed: None });
-            self.has_older |= is_older;
+        self.last_used.insert(std::mem::take(&mut self.placement), now);
+        for (id, location) in live {
+            self.placement = self.placement.min(location.placement);
+            self.gateways.insert(id, location);
         }
     }
 
-    /// Returns the live gateways other than `owner`, in order of preference for its sessions.
+    /// Returns the live gateways that may replicate the sessions of `owner`, in order of preference.
     pub(super) fn replicas_for(&self, owner: &NodeId) -> Vec<NodeId> {
-        let mut keys: Vec<_> = self.keys(owner).collect();
+        let mut keys: Vec<_> = self.keys(owner).filter(|((it, _), _)| *it != Suitability::Excluded).collect();
         keys.sort_unstable();
         keys.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Returns the number of live gateways that are preferred to `gateway` for the sessions of `owner`.
+    /// Returns the number of live gateways that are preferred to `gateway` for the sessions of `owner`, or
+    /// `usize::MAX` if a live owner never chooses it.
     pub(super) fn rank(&self, owner: &NodeId, gateway: &NodeId) -> usize {
         let own = self.keys(owner).find(|(_, id)| id == gateway);
+        let is_owner_live = self.gateways.get(owner).is_some_and(|owner| owner.departed.is_none());
+        if is_owner_live && matches!(own, Some(((Suitability::Excluded, _), _))) {
+            return usize::MAX;
+        }
         self.keys(owner).filter(|other| own.is_none_or(|own| *other < own)).count()
     }
 
     /// Returns whether two gateways are known to share an uplink.
     pub(super) fn are_neighbours(&self, one: &NodeId, other: &NodeId) -> bool {
-        let site = |id| self.gateways.get(id)?.site;
-        site(one).is_some() && site(one) == site(other)
+        let locations = self.gateways.get(one).zip(self.gateways.get(other));
+        locations.is_some_and(|(one, other)| one.shares_uplink_with(other))
     }
 
-    /// Returns whether `owner` chose its replicas by distance, either because it runs an older release or
-    /// because an older gateway was still live around the time `owner` left.
-    fn chose_by_distance(&self, owner: &Location) -> bool {
-        let times = owner.departed.zip(self.had_older);
-        owner.is_older || times.is_some_and(|(departed, older)| departed <= older + FAILED_TOGETHER_WITHIN)
+    /// Returns the placement by which `owner` chose its replicas: that of its own release, or of an older gateway that
+    /// was still live around the time `owner` left.
+    fn placement_of(&self, owner: &Location) -> Placement {
+        let was_in_use = |(_, used): &(&Placement, &Instant)| {
+            owner.departed.is_some_and(|departed| departed <= **used + FAILED_TOGETHER_WITHIN)
+        };
+        let recent = self.last_used.iter().filter(was_in_use).map(|(placement, _)| *placement);
+        recent.fold(owner.placement.min(self.placement), Placement::min)
     }
 
     /// Returns each live gateway other than `owner`, with its sort key.
-    fn keys(&self, owner: &NodeId) -> impl Iterator<Item = ((u8, [u8; 32]), NodeId)> {
+    fn keys(&self, owner: &NodeId) -> impl Iterator<Item = ((Suitability, [u8; 32]), NodeId)> {
         let owner_location = self.gateways.get(owner);
-        let is_by_distance =
-            self.has_older || owner_location.is_some_and(|owner| self.chose_by_distance(owner));
-        let owner_site = owner_location.and_then(|location| location.site);
+        let placement = owner_location.map_or(self.placement, |owner| self.placement_of(owner));
         let live = self.gateways.iter().filter(move |(id, it)| *id != owner && it.departed.is_none());
-        live.map(move |(id, location)| {
-            let class = if is_by_distance || location.is_public {
-                0
-            } else if owner_site.is_none() || location.site != owner_site {
-                1
-            } else {
-                2
-            };
-            ((class, distance(owner, id)), *id)
-        })
+        live.map(move |(id, it)| ((it.suitability(owner_location, placement), distance(owner, id)), *id))
     }
 }
 
@@ -121,22 +174,58 @@ mod tests {
         let info = NetworkInfo::from_tag(tag);
         let mut network = MemberNetwork::default();
         network.reachability = info.reachability;
+        network.is_metered = info.is_metered;
         network.site = info.site;
         network
     }
 
-    /// Numbers gateways from `first`, given their network tags. The distance to gateway 0 is the number.
-    fn gateways(first: u8, tags: &[Option<&str>]) -> Vec<(NodeId, Option<MemberNetwork>)> {
-        tags.iter().zip(first..).map(|(tag, number)| (id(number), tag.map(network))).collect()
+    /// Numbers gateways from `first`, given their network tags. The distance to gateway 0 is the number. The word
+    /// `unadvertised` marks a release that replicates across sites.
+    fn gateways(first: u8, tags: &[Option<&str>]) -> Vec<(NodeId, Location)> {
+        let location = |tag: &Option<&str>| {
+            Location::new(tag.map(network).as_ref(), tag.is_some_and(|tag| !tag.contains("unadvertised")))
+        };
+        tags.iter().zip(first..).map(|(tag, number)| (id(number), location(tag))).collect()
+    }
+
+    fn replicas(tags: &[Option<&str>]) -> Vec<NodeId> {
+        let mut ranking = Ranking::default();
+        ranking.update(gateways(0, tags));
+        ranking.replicas_for(&id(0))
     }
 
     #[test]
-    fn public_gateways_come_first_and_the_own_site_last() {
+    fn sessions_go_to_public_gateways_and_then_to_the_own_site() {
         let mut ranking = Ranking::default();
-        ranking.update(gateways(0, &[HOME, HOME, SHOP, Some("public")]));
+        ranking.update(gateways(0, &[HOME, SHOP, HOME, Some("public")]));
+        assert_eq!(ranking.replicas_for(&id(0)), [3, 2].map(id));
+        assert_eq!([3, 2, 1].map(|number| ranking.rank(&id(0), &id(number))), [0, 1, usize::MAX]);
+        ranking.update(gateways(1, &[SHOP, HOME, Some("public")]));
+        assert_eq!([3, 2, 1].map(|number| ranking.rank(&id(0), &id(number))), [0, 1, 2]);
+    }
+
+    #[test]
+    fn no_session_is_copied_to_another_private_site() {
+        for owner in [Some("public"), Some("private"), Some("private site=198.51.100.3")] {
+            assert_eq!(replicas(&[owner, HOME, SHOP, Some("private"), Some("local")]), []);
+        }
+        assert_eq!(replicas(&[Some("local"), HOME, Some("local"), Some("public")]), [3, 2].map(id));
+    }
+
+    #[test]
+    fn replication_does_not_cross_a_metered_uplink() {
+        let metered = Some("private metered site=198.51.100.1");
+        assert_eq!(replicas(&[metered, Some("public"), metered, SHOP]), [id(2)]);
+        assert_eq!(replicas(&[HOME, Some("public metered"), metered, HOME]), [3, 2].map(id));
+    }
+
+    #[test]
+    fn other_sites_precede_the_own_while_a_gateway_replicates_across_sites() {
+        let mut ranking = Ranking::default();
+        ranking.update(gateways(0, &[HOME, HOME, SHOP, Some("public unadvertised")]));
         assert_eq!(ranking.replicas_for(&id(0)), [3, 2, 1].map(id));
         // The ranks stay the same once the owner is gone, so that its successor has a replica.
-        ranking.update(gateways(1, &[HOME, SHOP, Some("public")]));
+        ranking.update(gateways(1, &[HOME, SHOP, Some("public unadvertised")]));
         assert_eq!([3, 2, 1].map(|number| ranking.rank(&id(0), &id(number))), [0, 1, 2]);
     }
 
