@@ -3,6 +3,8 @@
 //! Sessions record their changes in a pending batch, which a single thread writes in one transaction. A
 //! message that its client acknowledges before then is never written. A publisher only gets an
 //! acknowledgement once its message is on disk or has reached the client.
+//!
+//! Messages that an outbox holds for this gateway are [deferred](Receipt::InOutbox), so that many share a transaction.
 
 mod record;
 mod spill;
@@ -23,7 +25,7 @@ pub(crate) use tables::Done;
 pub(crate) use tables::{
     LoadedSession, SavedDelivery, read_message, read_queued, write_message, write_queued,
 };
-use writer::{Queued, Shared};
+use writer::{Queued, Shared, Urgency};
 
 /// Number of completed messages that are remembered per session, to suppress duplicates.
 pub(crate) const DONE_MAX: u64 = 1_024;
@@ -44,6 +46,23 @@ pub(crate) trait StoredSession: Send + Sync {
 
     /// Takes a page that was read from the spill.
     fn unspill(&self, page: SpillPage);
+}
+
+/// The party that waits for a message to be written.
+pub(crate) enum Receipt {
+    /// The publisher, if any. The message is acknowledged to it when it is on disk.
+    Publisher(Option<Message>),
+    /// The gateway's durable subscription, which delivers the message again after a crash. The write can be deferred.
+    InOutbox,
+}
+
+impl Receipt {
+    fn into_parts(self) -> (Urgency, Option<Message>) {
+        match self {
+            Self::Publisher(promised) => (Urgency::Prompt, promised),
+            Self::InOutbox => (Urgency::Deferred, None),
+        }
+    }
 }
 
 /// The session database. The file is closed on drop, or earlier by [`close`](Self::close).
@@ -94,14 +113,24 @@ impl Store {
         self.0.is_writable()
     }
 
+    /// Waits until the changes so far need no further write, without hastening the deferred ones.
+    pub(crate) async fn written_eventually(&self) {
+        self.0.written_eventually().await;
+    }
+
     /// Returns the reason why the last write has failed, if it has.
     pub(crate) fn failure(&self) -> Option<String> {
         self.0.failure()
     }
 
-    /// Writes the [completed positions](SessionWriter::completed) even if nothing else has changed.
-    pub(crate) fn write_progress(&self) {
-        self.0.change(|pending| pending.is_progress_due = !pending.completed.is_empty());
+    /// Writes the [completed positions](SessionWriter::completed) even if nothing else has changed. Returns whether
+    /// there are any.
+    pub(crate) fn write_progress(&self) -> bool {
+        let has_progress = self.0.change_with(Urgency::None, |pending| !pending.completed.is_empty());
+        if has_progress {
+            self.0.change(|pending| pending.is_progress_due = true);
+        }
+        has_progress
     }
 
     /// Flushes pending changes and closes the file.
@@ -138,17 +167,12 @@ impl SessionWriter {
             .change(|pending| pending.subscriptions.entry(self.session).or_default().insert(place, wanted));
     }
 
-    /// Stores a queued delivery. Once it is on disk, `promised` is acknowledged to its publisher and the
-    /// session `then` is notified.
-    pub(crate) fn queued(
-        &self,
-        delivery: Delivery,
-        promised: Option<Message>,
-        then: Option<Weak<dyn StoredSession>>,
-    ) {
+    /// Stores a queued delivery. Once it is on disk, the session `then` is notified.
+    pub(crate) fn queued(&self, delivery: Delivery, receipt: Receipt, then: Option<Weak<dyn StoredSession>>) {
+        let (urgency, promised) = receipt.into_parts();
         let place = (self.session, delivery.number);
         let queued = Queued { delivery, is_received: false, may_be_stored: false, promised, then };
-        self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
+        self.shared.change_with(urgency, |pending| pending.queues.insert(place, Some(queued)));
     }
 
     /// Stores a delivery that was moved here from another queue.
@@ -159,9 +183,10 @@ impl SessionWriter {
         self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
     }
 
-    /// Adds an entry to the session's spill. Once it is on disk, `promised` is acknowledged to its publisher.
-    pub(crate) fn spill(&self, offset: SpillOffset, entry: SpillEntry, promised: Option<Message>) {
-        self.shared.change(|pending| {
+    /// Adds an entry to the session's spill.
+    pub(crate) fn spill(&self, offset: SpillOffset, entry: SpillEntry, receipt: Receipt) {
+        let (urgency, promised) = receipt.into_parts();
+        self.shared.change_with(urgency, |pending| {
             pending.spills.entry(self.session).or_default().appended.push((offset, entry));
             pending.promised.extend(promised);
         });
@@ -202,7 +227,7 @@ impl SessionWriter {
 
     /// Deletes a delivery that the client has completed.
     pub(crate) fn taken(&self, number: u64) {
-        self.shared.change(|pending| pending.take((self.session, number)));
+        self.shared.change_with(Urgency::None, |pending| pending.take((self.session, number)));
     }
 
     /// Like [`taken`](Self::taken), and remembers the message so that it is not delivered again after a
@@ -218,7 +243,8 @@ impl SessionWriter {
     /// duplicates.
     pub(crate) fn completed(&self, source: u64, spans: &[Span]) {
         let ranges = spans.iter().map(|span| (span.first, span.last)).collect();
-        self.shared.change(|pending| pending.completed.insert((self.session, source), ranges));
+        self.shared
+            .change_with(Urgency::None, |pending| pending.completed.insert((self.session, source), ranges));
     }
 
     /// Acknowledges `message` to its publisher once all changes so far are on disk.

@@ -115,8 +115,11 @@ impl Store {
         let mut ledger = self.ledger();
         let messages = ledger.advance(reader, offset, next_stored_at);
         // A forwarder's cursor need not be persisted immediately, because the peer discards duplicates.
-        if ledger.reader(reader).is_some_and(|reader| reader.destination.is_local()) {
-            self.has_acknowledgements.store(true, Relaxed);
+        if let Some(local) = ledger.reader(reader).map(|it| &it.destination).filter(|it| it.is_local()) {
+            match local.definition.is_proxy() {
+                true => ledger.sync_soon(),
+                false => self.has_acknowledgements.store(true, Relaxed),
+            }
             self.wake_writer();
         }
         drop(ledger);

@@ -11,6 +11,7 @@
 //! restores its sessions.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -26,9 +27,13 @@ use super::cover::{cover, fit_groups, group_bytes, includes};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use crate::delivery::Subscription;
+use crate::store::Store;
 
-/// Interval at which unused patterns are removed and the sessions' progress is written to disk.
+/// Interval at which unused patterns are removed.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Minimum interval between writes that only record the sessions' progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Delay before retrying after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -42,11 +47,18 @@ const BATCH_MAX: usize = 256;
 /// Maximum number of batches waiting to be written to disk.
 const UNWRITTEN_BATCHES_MAX: usize = 16;
 
+/// Number and size of routed messages at which their writes are no longer deferred. After a crash, clients may receive
+/// them again.
+const DEFERRED_MESSAGES_MAX: usize = 128;
+const DEFERRED_BYTES_MAX: usize = 256 * 1024;
+
 /// The patterns of the durable subscription.
 #[derive(Default)]
 pub(super) struct Inbox {
     announced: watch::Sender<Announced>,
     is_outdated: Notify,
+    /// Number of messages that are routed, and stay in the subscription only until their deferred write.
+    deferred: AtomicU64,
 }
 
 #[derive(Default)]
@@ -104,6 +116,11 @@ impl Inbox {
         self.announced.borrow().is_disabled
     }
 
+    /// Returns how many of the subscription's messages wait for nothing but their deferred write.
+    pub(super) fn deferred(&self) -> u64 {
+        self.deferred.load(Relaxed)
+    }
+
     pub(super) fn is_in_use(&self) -> bool {
         !self.announced.borrow().patterns.is_empty()
     }
@@ -158,6 +175,7 @@ impl Sessions {
         let inbox = self.inbox();
         let mut was_created = operator.proxy().subscription().is_some();
         let mut last_problem = None;
+        let mut progress_due = Instant::now();
         loop {
             inbox.announced.send_modify(|announced| announced.begun += 1);
             // Disable the subscription while older gateways are present. They identify messages by the live
@@ -211,7 +229,9 @@ impl Sessions {
                 // Withdraw a group promptly, or its next member would get messages from before it subscribed.
                 () = self.router().group_left.notified(), if has_groups => {}
                 () = sleep(MAINTENANCE_INTERVAL) => {
-                    self.store().inspect(|store| store.write_progress());
+                    if progress_due <= Instant::now() && self.store().is_some_and(Store::write_progress) {
+                        progress_due = Instant::now() + PROGRESS_INTERVAL;
+                    }
                 }
             }
         }
@@ -359,12 +379,45 @@ impl Sessions {
 
     /// Acknowledges each batch once the sessions have it on disk.
     async fn acknowledge(&self, mut unwritten: mpsc::Receiver<Unwritten>) {
-        while let Some(mut batch) = unwritten.recv().await {
-            batch.lookups.wait().await;
+        while let Some(first) = unwritten.recv().await {
+            let mut batches = vec![first];
+            self.defer(&mut batches, &mut unwritten).await;
+            for batch in &batches {
+                batch.lookups.wait().await;
+            }
             while !self.is_stored().await {
                 sleep(RETRY_DELAY).await;
             }
-            batch.messages.clear();
+            self.inbox().deferred.store(0, Relaxed);
+            batches.iter_mut().for_each(|batch| batch.messages.clear());
+        }
+    }
+
+    /// Collects further batches until the store has written its deferred changes, or they should not wait any longer.
+    async fn defer(&self, batches: &mut Vec<Unwritten>, unwritten: &mut mpsc::Receiver<Unwritten>) {
+        let Some(store) = self.store() else { return };
+        let me = self.node().node_id();
+        let mut written = std::pin::pin!(store.written_eventually());
+        let mut messages = 0;
+        let mut bytes = 0;
+        while let Some(newest) = batches.last() {
+            messages += newest.messages.len();
+            bytes += newest.messages.iter().map(|message| message.payload.len()).sum::<usize>();
+            // This node's publishers wait for the subscription.
+            let is_awaited = newest.messages.iter().any(|message| message.publisher == me);
+            let is_full = messages.max(batches.len()) >= DEFERRED_MESSAGES_MAX || bytes >= DEFERRED_BYTES_MAX;
+            if is_awaited || is_full || !newest.lookups.is_empty() {
+                return;
+            }
+            self.inbox().deferred.store(messages as u64, Relaxed);
+            tokio::select! {
+                biased;
+                () = &mut written => return,
+                next = unwritten.recv() => match next {
+                    Some(next) => batches.push(next),
+                    None => return,
+                },
+            }
         }
     }
 }

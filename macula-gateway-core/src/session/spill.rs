@@ -28,7 +28,7 @@ use super::state::{Session, SessionState};
 use crate::delivery::Incoming;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
-use crate::store::{SessionWriter, SpillEntry, SpillOffset, SpillPage};
+use crate::store::{Receipt, SessionWriter, SpillEntry, SpillOffset, SpillPage};
 
 /// How long the gateway's durable subscription waits for a client without room to drain a tenth of its queue. The
 /// wait blocks other sessions too, so a slower client loses messages instead.
@@ -178,6 +178,7 @@ impl SessionState {
     }
 
     fn spill_with(&mut self, writer: &SessionWriter, incoming: Incoming, message: &Message) -> bool {
+        let receipt = self.receipt(&incoming.message, incoming.quality, message);
         let entry = SpillEntry::new(incoming.clone());
         let has_quota = self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_ok();
         if !has_quota && !self.spill.is_in_use() {
@@ -201,7 +202,7 @@ impl SessionState {
         spill.cursor.entries.end = offset.after(entry.size());
         spill.charge.set(spill.bytes());
         spill.cursor.is_unshared = true;
-        writer.spill(offset, entry, message.is_awaited().then(|| message.clone()));
+        writer.spill(offset, entry, receipt);
         self.refill_from_spill();
         true
     }
@@ -283,7 +284,7 @@ impl SessionState {
         let Some((offset, writer)) = offset.zip(self.stored.writer.as_ref()) else { return false };
         spill.cursor.entries.start = offset;
         spill.charge.set(spill.bytes());
-        writer.spill(offset, entry, None);
+        writer.spill(offset, entry, Receipt::Publisher(None));
         true
     }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::pubsub::Sequence;
-use macula::pubsub::durable::DropReason;
-use macula::pubsub::durable::Span;
+use macula::pubsub::durable::{DropReason, DurableCopy, OutboxPosition, Span};
 use macula::pubsub::spelling::Spelling;
 use macula::{Message, Name};
 use macula_mqtt::QoS;
@@ -36,7 +35,7 @@ use crate::publish::Will;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
 use crate::session::replication::{Note, Of, Replication};
-use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
+use crate::store::{Receipt, SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
 
 /// Maximum number of a session's own messages that are tracked in transit for `no_local`.
@@ -456,7 +455,7 @@ impl SessionState {
         let value = Incoming { message, quality: wanted.quality_of(quality), retain: true, identifiers };
         let delivery = self.queue.push_retained(&wanted.pattern, value).clone();
         if let Some(writer) = self.stored.writer.as_ref().filter(|_| delivery.number > 0) {
-            writer.queued(delivery, None, None);
+            writer.queued(delivery, Receipt::Publisher(None), None);
         }
     }
 
@@ -520,12 +519,36 @@ impl SessionState {
                 promised.into_iter().for_each(|mut message| message.decline());
             }
             Promise::Confirmed => self.pending.promised.extend(promised.map(|message| (number, message))),
-            Promise::Written => self.store_newest(promised),
+            Promise::Written => {
+                let receipt = self.queue.newest().map(|it| self.receipt(&it.message, it.quality, message));
+                receipt.into_iter().for_each(|receipt| self.store_newest_with(receipt));
+            }
+        }
+    }
+
+    /// Returns the party that waits for `routed`, which has arrived as `message`, to be written.
+    ///
+    /// Another node's outbox keeps a message until the gateway's durable subscription has it on disk, and that keeps it
+    /// until the sessions have. A QoS 2 delivery cannot rely on this, because its number has to be stored too.
+    pub(super) fn receipt(&self, routed: &Routed, quality: QoS, message: &Message) -> Receipt {
+        let position = OutboxPosition::of(message, &self.replication.node().node_id());
+        let is_in_outbox = position.is_some_and(|position| matches!(position.copy, DurableCopy::Queued(_)))
+            && routed.position.is_some_and(|position| !position.is_local)
+            && routed.mesh_group().is_none();
+        let is_stored =
+            self.is_persistent() && self.stored.writer.as_ref().is_some_and(SessionWriter::is_writable);
+        match is_in_outbox && is_stored && quality == QoS::AtLeastOnce {
+            true => Receipt::InOutbox,
+            false => Receipt::Publisher(message.is_awaited().then(|| message.clone())),
         }
     }
 
     /// Persists the newest delivery and replicates its number. `promised` is acknowledged once it is on disk.
     pub(super) fn store_newest(&mut self, promised: Option<Message>) {
+        self.store_newest_with(Receipt::Publisher(promised));
+    }
+
+    fn store_newest_with(&mut self, receipt: Receipt) {
         let Some(delivery) = self.queue.newest().cloned() else { return };
         let number = delivery.number;
         let is_owner = self.ownership.follows().is_none();
@@ -547,7 +570,7 @@ impl SessionState {
             if is_held {
                 self.queue.hold(number);
             }
-            writer.queued(delivery, promised, is_held.then(|| self.stored.session.clone() as _));
+            writer.queued(delivery, receipt, is_held.then(|| self.stored.session.clone() as _));
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use macula::Message;
@@ -33,6 +33,9 @@ mod simulated;
 /// Time to collect further changes before a write. Messages that clients acknowledge meanwhile need not be
 /// written.
 const BATCH_DELAY: Duration = Duration::from_millis(2);
+
+/// Time for which [deferred](Urgency::Deferred) changes are collected. Even a small commit writes about 24 kB.
+const DEFERRAL: Duration = Duration::from_secs(30);
 
 /// Delay before retrying a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -70,11 +73,25 @@ pub(super) struct Shared {
     pub(super) headroom_bytes: AtomicU64,
 }
 
+/// How soon a change has to be written.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Urgency {
+    /// It causes no write by itself.
+    #[default]
+    None,
+    /// After [`DEFERRAL`], or with the next prompt change.
+    Deferred,
+    /// After [`BATCH_DELAY`].
+    Prompt,
+}
+
 /// The changes since the last batch.
 #[derive(Default)]
 pub(super) struct Pending {
     /// Sequence number of this batch.
     number: u64,
+    /// The highest urgency among the changes, including those that have cancelled each other.
+    urgency: Urgency,
     /// Changed sessions, with `None` for those that have ended.
     pub(super) sessions: BTreeMap<SessionId, Option<Weak<dyn StoredSession>>>,
     /// Changed subscriptions, with `None` for removed ones.
@@ -161,8 +178,9 @@ impl Shared {
         }
         let served = shared.clone();
         let body = move || {
+            let mut deferred_at = None;
             loop {
-                match served.next(writer.is_failing) {
+                match served.next(writer.is_failing, &mut deferred_at) {
                     Next::Write(batch) => served.put(&mut writer, *batch),
                     Next::Idle => {}
                     Next::Close => break,
@@ -180,23 +198,49 @@ impl Shared {
         Ok(shared)
     }
 
+    /// Records a change that is written promptly.
     pub(super) fn change<R>(&self, change: impl FnOnce(&mut Pending) -> R) -> R {
+        self.change_with(Urgency::Prompt, change)
+    }
+
+    pub(super) fn change_with<R>(&self, urgency: Urgency, change: impl FnOnce(&mut Pending) -> R) -> R {
         let mut pending = self.pending.lock();
         pending.has_news = true;
+        pending.urgency = pending.urgency.max(urgency);
         let changed = change(&mut pending);
         drop(pending);
+        self.wake_writer();
+        changed
+    }
+
+    fn wake_writer(&self) {
         self.filled.notify_one();
         #[cfg(feature = "testing")]
         self.wake_task.notify_one();
-        changed
     }
 
     /// Waits until all changes so far are on disk, or the attempt to write them has failed.
     pub(super) async fn written(&self) {
-        let number = {
-            let pending = self.pending.lock();
-            pending.number - u64::from(pending.is_empty())
+        self.wait_for_batch(Urgency::Prompt).await;
+    }
+
+    /// Like [`written`](Self::written), but lets deferred changes wait.
+    pub(super) async fn written_eventually(&self) {
+        self.wait_for_batch(Urgency::Deferred).await;
+    }
+
+    async fn wait_for_batch(&self, urgency: Urgency) {
+        let (number, is_hastened) = {
+            let mut pending = self.pending.lock();
+            let is_hastened = !pending.is_empty() && pending.urgency < urgency;
+            if is_hastened {
+                pending.urgency = urgency;
+            }
+            (pending.number - u64::from(pending.is_empty()), is_hastened)
         };
+        if is_hastened {
+            self.wake_writer();
+        }
         // This cannot fail, because `self` owns the sender.
         let _ = self.done.subscribe().wait_for(|done| *done >= number).await;
     }
@@ -222,34 +266,48 @@ impl Shared {
     }
 
     /// Waits for the next batch. After a failure it may be empty, since only a successful write ends the failure.
-    fn next(&self, is_failing: bool) -> Next {
+    ///
+    /// `deferred_at` is the time since which the pending batch has been deferred, and is kept between calls.
+    fn next(&self, is_failing: bool, deferred_at: &mut Option<Instant>) -> Next {
         let mut pending = self.pending.lock();
         loop {
-            while pending.is_empty() {
+            let is_due = if is_failing && !pending.is_closing {
+                true
+            } else if pending.is_empty() {
+                *deferred_at = None;
+                self.skip_empty(&mut pending);
                 if pending.is_closing {
                     return Next::Close;
                 }
-                if is_failing {
-                    break;
-                }
+                false
+            } else {
+                pending.is_closing
+                    || pending.urgency == Urgency::Prompt
+                    || deferred_at.get_or_insert_with(Instant::now).elapsed() >= DEFERRAL
+            };
+            if !is_due {
                 if self.filled.wait_for(&mut pending, Compactor::INTERVAL).timed_out() {
                     return Next::Idle;
                 }
+                continue;
             }
             if !pending.is_closing {
                 drop(pending);
                 thread::sleep(BATCH_DELAY);
                 pending = self.pending.lock();
             }
-            let number = pending.number;
-            let is_closing = pending.is_closing;
             if !pending.is_empty() || is_failing {
-                let next = Pending { number: number + 1, is_closing, ..Pending::default() };
-                return Next::Write(Box::new(mem::replace(&mut *pending, next)));
+                *deferred_at = None;
+                return Next::Write(Box::new(pending.take_batch()));
             }
-            // Clients acknowledged everything during the delay.
+        }
+    }
+
+    /// Ends an empty batch. Callers may be waiting for it, if clients have acknowledged all that it contained.
+    fn skip_empty(&self, pending: &mut Pending) {
+        if mem::take(&mut pending.urgency) != Urgency::None {
+            self.done.send_replace(pending.number);
             pending.number += 1;
-            self.done.send_replace(number);
         }
     }
 
@@ -327,6 +385,12 @@ impl Pending {
             && promised.is_empty()
     }
 
+    /// Returns this batch, and starts the next one.
+    fn take_batch(&mut self) -> Self {
+        let next = Self { number: self.number + 1, is_closing: self.is_closing, ..Self::default() };
+        mem::replace(self, next)
+    }
+
     /// Removes and returns the sessions to notify after the write, each with its delivery number.
     fn take_waiters(&mut self) -> Vec<(u64, Weak<dyn StoredSession>)> {
         let queued =
@@ -349,6 +413,7 @@ impl Pending {
         let queued = self.queues.remove(&key).flatten();
         if queued.as_ref().is_none_or(|queued| queued.may_be_stored) {
             self.queues.insert(key, None);
+            self.urgency = Urgency::Prompt;
         }
         queued
     }
@@ -402,6 +467,7 @@ impl Pending {
             self.completed.entry(key).or_insert(ranges);
         }
         self.is_progress_due |= earlier.is_progress_due;
+        self.urgency = Urgency::Prompt;
         let ended: Vec<SessionId> =
             self.sessions.iter().filter(|(_, saved)| saved.is_none()).map(|(session, _)| *session).collect();
         ended.into_iter().flat_map(|session| self.end(session)).collect()

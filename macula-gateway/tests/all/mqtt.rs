@@ -2,6 +2,7 @@
 
 mod access;
 mod conformance;
+mod deferred_writes;
 mod disconnect;
 mod download;
 mod durable;

@@ -12,6 +12,8 @@ use super::record::{Change, ProgressChange, Reader, ReaderId};
 
 /// Number of unsynced bytes at which a sync is forced. Unsynced data is retained in memory in case the sync fails.
 const UNSYNCED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Number of ticks for which a proxy's acknowledgements wait for the sync of the next message.
+const SYNC_SOON_TICKS: u8 = 5;
 /// How long written entries are cached, in milliseconds.
 const RECENT_MILLIS: u64 = 2_000;
 /// Amount of reclaimable space allowed before compaction starts, in segments.
@@ -71,6 +73,7 @@ impl Ledger {
             || self.buffer.unsynced_bytes() >= UNSYNCED_BYTES_MAX
             || !obsolete.is_empty()
             || compaction.is_some();
+        self.ticks_until_sync.take_if(|_| is_synced);
         let writes = mem::take(&mut self.buffer.writes);
         let mark = self.buffer.logged;
         (is_synced || !writes.is_empty()).then_some(Commit { writes, is_synced, obsolete, compaction, mark })
@@ -97,6 +100,12 @@ impl Ledger {
         self.disk_bytes = self.state.segments.values().map(|segment| segment.bytes).sum();
     }
 
+    /// Schedules a sync within a few seconds. Each sync costs a page, so a steady flow of messages should need no second
+    /// one for its acknowledgements.
+    pub(super) fn sync_soon(&mut self) {
+        self.ticks_until_sync.get_or_insert(SYNC_SOON_TICKS);
+    }
+
     /// Runs periodic maintenance, and requests a sync if a power failure would lose queued messages or consumer
     /// acknowledgements. Messages that have already been forwarded only trigger a sync if `is_sync_due` is set.
     pub(super) fn tick(&mut self, now: UnixMillis, is_sync_due: bool) {
@@ -106,6 +115,8 @@ impl Ledger {
         // After the clock has stepped back, old entries have timestamps in the future.
         self.buffer.evict(|stored_at| now.0.abs_diff(stored_at) > RECENT_MILLIS);
         self.wants_compaction = self.failure.is_none() && self.plan_compaction().is_some();
+        self.ticks_until_sync = self.ticks_until_sync.map(|ticks| ticks.saturating_sub(1));
+        let is_sync_due = self.ticks_until_sync.take_if(|ticks| *ticks == 0).is_some() || is_sync_due;
         let synced = self.buffer.synced.index;
         let is_at_risk = |reader: &Reader| reader.tail.index > synced && !reader.is_drained();
         if self.failure.is_none() && (is_sync_due || self.state.readers.values().any(is_at_risk)) {

@@ -51,6 +51,8 @@ pub(crate) struct Ledger {
     /// Readers whose progress has not been logged.
     pub(super) changed: BTreeSet<ReaderId>,
     pub(super) wants_sync: bool,
+    /// Number of ticks after which the log is synced, unless that happens earlier for another reason.
+    pub(super) ticks_until_sync: Option<u8>,
     pub(super) wants_compaction: bool,
     /// The error of the last write, if it failed.
     pub(super) failure: Option<String>,
@@ -90,6 +92,7 @@ impl Ledger {
             run,
             changed: BTreeSet::new(),
             wants_sync: false,
+            ticks_until_sync: None,
             wants_compaction: false,
             failure: None,
             recent_ids,

@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use macula::rpc::CallError;
 use macula::{Error, NodeId};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::PEER_TIMEOUT;
 use super::find::request_to;
 use super::note::{Of, Request};
+use super::{PEER_TIMEOUT, SAVE_TIMEOUT};
 use crate::session::{Session, Sessions};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,6 +36,8 @@ impl Sessions {
     /// for which none has, with the number of missing messages.
     pub async fn depart(&self, within: Duration) -> Vec<(String, u64)> {
         let deadline = Instant::now() + within;
+        // Deferred writes keep their messages in the durable subscription, which would repeat them after a restart.
+        let _ = timeout(SAVE_TIMEOUT.min(within / 2), self.is_stored()).await;
         let mut pending = self.pending_sessions();
         let mut progressed_at = Instant::now();
         let mut least = u64::MAX;

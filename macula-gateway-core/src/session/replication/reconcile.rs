@@ -89,7 +89,7 @@ impl Replication {
         if wills.is_empty() {
             return true;
         }
-        let has_caught_up = has_caught_up(&self.0.node, true, BACKLOG_AGE_MAX);
+        let has_caught_up = has_caught_up(sessions, true, BACKLOG_AGE_MAX);
         apply_wills(sessions, sender, &wills, has_caught_up.then(|| self.uptime()));
         has_caught_up
     }
@@ -108,7 +108,7 @@ async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
     topics.shorten(TOPICS_MAX);
     let latest_will = due.wills.keys.iter().map(|(_, age)| *age).chain(due.wills.any).min();
     let holds_wills_back =
-        latest_will.is_some_and(|age| !has_caught_up(node, false, Duration::from_millis(age)));
+        latest_will.is_some_and(|age| !has_caught_up(sessions, false, Duration::from_millis(age)));
     let wills = if holds_wills_back { Excerpt::default() } else { due.wills.clone() };
     // Only request a report if there are sessions, so that an idle gateway need not connect to all the others.
     let request_ms = due.request.filter(|_| !sessions.is_empty()).map(|period| period.as_millis() as u64);
@@ -138,8 +138,10 @@ async fn call(node: &Node, to: NodeId, report: Report) -> Option<bool> {
 /// `is_local` is set, and otherwise its backlogs for reachable gateways.
 ///
 /// A will message still in a backlog would arrive after the client's next announcement.
-fn has_caught_up(node: &Node, is_local: bool, age: Duration) -> bool {
-    let mut backlogs = node.operator().backlogs().into_iter().filter(|backlog| backlog.is_local == is_local);
+fn has_caught_up(sessions: &Sessions, is_local: bool, age: Duration) -> bool {
+    let routed = if is_local { sessions.inbox().deferred() } else { 0 };
+    let backlogs = sessions.node().operator().backlogs().into_iter();
+    let mut backlogs = backlogs.filter(|backlog| backlog.is_local == is_local && backlog.messages > routed);
     !backlogs
         .any(|backlog| backlog.name == GATEWAY_SUBSCRIPTION && backlog.is_active && backlog.age >= Some(age))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use macula::{Node, NodeBuilder, Publish};
@@ -27,8 +28,12 @@ impl Sites {
         Self { mesh: TestMesh::default(), directory: tempfile::tempdir().unwrap(), queue_messages_max }
     }
 
+    pub(super) fn data_dir(&self, index: usize) -> PathBuf {
+        self.directory.path().join(index.to_string())
+    }
+
     pub(super) fn builder(&self, index: usize) -> NodeBuilder {
-        let builder = Node::builder().data_dir(self.directory.path().join(index.to_string()));
+        let builder = Node::builder().data_dir(self.data_dir(index));
         builder.set("gateway.queue_messages_max", self.queue_messages_max.to_string())
     }
 
