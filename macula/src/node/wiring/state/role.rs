@@ -21,7 +21,7 @@ use macula_transport::{Transport as _, is_global};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::selection::{CHANGE_DELAY, Candidate, Change, Status, change_for};
+use super::selection::{CHANGE_DELAY, Candidate, Change, DURABLE_MIN, Status, Uplink, change_for};
 use super::{REPLICA_TAG, offer, offered_durability, realm_hash, replica_durability};
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -32,6 +32,10 @@ use crate::node::wiring::tags::{self, STANDBY_TAG};
 /// The first character of the `@standby` tag. The rest has the format of the `@state` tag.
 const ESTABLISHED: char = 'e';
 const PROVISIONAL: char = 'p';
+
+/// The last character of the `@standby` tag of a durable node with an expensive uplink. The tag describes it as an
+/// in-memory node, so that older releases also rank it last.
+const HAS_DISK: char = '+';
 
 /// Interval between reviews of the role.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,6 +106,12 @@ impl ReplicaRole {
         // The status of a node that stores nothing is irrelevant, so avoid gossiping its changes.
         let is_volunteer = self.realms.iter().any(|realm| !standby.contains(realm));
         let status = if is_volunteer && role.is_established { ESTABLISHED } else { PROVISIONAL };
+        if self.is_durable
+            && !self.realms.is_empty()
+            && Uplink::of_private(&self.own_network()).is_expensive()
+        {
+            return Some(format!("{status}{}{HAS_DISK}", offer(&self.realms, false)));
+        }
         Some(format!("{status}{}", offer(&self.realms, self.is_durable)))
     }
 
@@ -183,7 +193,8 @@ impl ReplicaRole {
             (false, false) => Status::Provisional,
         };
         let id = self.peers.transport.local().id;
-        let me = Candidate { id, status, is_durable: self.is_durable, site: network.site };
+        let uplink = Uplink::of_private(network);
+        let me = Candidate { id, status, is_durable: self.is_durable, uplink, site: network.site };
         let hash = realm_hash(realm);
         let may_store = |candidate: &Candidate| {
             self.gate.check_further(Access { peer: candidate.id, realm, action: Action::Keep }).is_ok()
@@ -232,8 +243,32 @@ impl StatePeers for ReplicaRole {
         self.peers.keepers(realm)
     }
 
+    /// Omits the volunteers whose places are not meant to be filled again.
     fn failed_keepers(&self, realm: &Realm) -> Vec<NodeId> {
-        self.peers.failed_keepers(realm)
+        let mut failed = self.peers.failed_keepers(realm);
+        if failed.is_empty() {
+            return failed;
+        }
+        let hash = realm_hash(realm);
+        let members = self.peers.membership.members();
+        let present = members.iter().filter(|member| member.state.is_present());
+        let servers = present
+            .filter_map(|member| candidate(member, &hash))
+            .filter(Candidate::is_durable_server)
+            .count();
+        let is_spare = |member: &&Member| {
+            is_behind_nat(member) && (servers >= DURABLE_MIN || uplink_of(member).is_expensive())
+        };
+        let spare: BTreeSet<_> =
+            self.peers.membership.gone_members().iter().filter(is_spare).map(Member::id).collect();
+        failed.retain(|id| !spare.contains(id));
+        failed
+    }
+
+    fn is_in_other_site(&self, node: &NodeId) -> bool {
+        let members = self.peers.membership.members();
+        let member = members.iter().find(|member| member.id() == *node);
+        member.is_some_and(|member| is_behind_nat(member) && site_of(member) != self.own_network().site)
     }
 
     /// Also true after a restart without an uplink, when the transport cannot tell.
@@ -309,6 +344,10 @@ fn is_behind_nat(member: &Member) -> bool {
     member.tags.contains_key(STANDBY_TAG) || member.network().is_some_and(|network| network.is_private())
 }
 
+fn uplink_of(member: &Member) -> Uplink {
+    if is_public(member) { Uplink::Public } else { Uplink::of_private(&member.network().unwrap_or_default()) }
+}
+
 /// Describes a member as a candidate for the realm with this hash, or returns `None` if it is not one.
 fn candidate(member: &Member, realm: &str) -> Option<Candidate> {
     let standby_tag = member.tags.get(STANDBY_TAG);
@@ -320,9 +359,12 @@ fn candidate(member: &Member, realm: &str) -> Option<Candidate> {
             (Status::Established, is_durable)
         }
         Some(is_durable) => (Status::Provisional, is_durable),
-        None => (Status::Standby, offered_durability(standby_tag?.get(1..)?, realm)?),
+        None => {
+            let offer = standby_tag?.get(1..)?;
+            (Status::Standby, offered_durability(offer, realm)? || offer.ends_with(HAS_DISK))
+        }
     };
-    Some(Candidate { id: member.id(), status, is_durable, site: site_of(member) })
+    Some(Candidate { id: member.id(), status, is_durable, uplink: uplink_of(member), site: site_of(member) })
 }
 
 #[cfg(test)]

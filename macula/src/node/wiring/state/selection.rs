@@ -3,12 +3,15 @@
 //! Placement gives each shard five of the nodes that offer to be replicas. The public nodes are therefore in
 //! every shard only if at most five nodes offer, so private nodes fill just the remaining places. Every node
 //! evaluates the same function of the member list, and acts on the result for itself.
+//!
+//! A volunteer receives the changes of all sites. None is therefore chosen if two public nodes have disks, and one
+//! with an expensive uplink only if too few others have.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use macula_platform::REPLICATION_FACTOR;
-use macula_proto::NodeId;
+use macula_proto::{NetworkInfo, NodeId};
 
 /// How long a change of role must be due before it is made, so that a restart of a replica moves no data.
 pub(super) const CHANGE_DELAY: Duration = Duration::from_secs(15);
@@ -16,8 +19,9 @@ pub(super) const CHANGE_DELAY: Duration = Duration::from_secs(15);
 /// Number of replicas below which a vacancy is filled without delay.
 const REPLICAS_MIN: usize = 3;
 
-/// Number of durable replicas that volunteers provide even if in-memory public nodes take all the places.
-const DURABLE_MIN: usize = 2;
+/// Number of durable replicas that volunteers provide even if in-memory public nodes take all the places. That many
+/// public ones need no volunteers.
+pub(super) const DURABLE_MIN: usize = 2;
 
 /// A candidate's claim to the role, strongest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,13 +36,61 @@ pub(super) enum Status {
     Standby,
 }
 
+/// How a candidate is connected, most suitable first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Uplink {
+    Public,
+    /// Behind a NAT, or in a LAN mesh.
+    Ordinary,
+    /// Reached by other private nodes only through a relay.
+    Relayed,
+    Metered,
+}
+
+impl Uplink {
+    /// Returns the uplink of a node that is not public.
+    pub(super) const fn of_private(network: &NetworkInfo) -> Self {
+        if network.is_metered {
+            Self::Metered
+        } else if network.is_relayed {
+            Self::Relayed
+        } else {
+            Self::Ordinary
+        }
+    }
+
+    pub(super) const fn is_expensive(self) -> bool {
+        matches!(self, Self::Relayed | Self::Metered)
+    }
+}
+
 /// A live node that is able to store the realm's shared state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
     pub(super) id: NodeId,
     pub(super) status: Status,
     pub(super) is_durable: bool,
+    pub(super) uplink: Uplink,
     pub(super) site: Option<IpAddr>,
+}
+
+impl Candidate {
+    pub(super) fn is_durable_server(&self) -> bool {
+        self.is_durable && self.uplink == Uplink::Public
+    }
+
+    /// Returns whether this node should volunteer in addition to the `chosen` replicas.
+    fn is_needed_beside(&self, chosen: &[&Self]) -> bool {
+        let durable = chosen.iter().filter(|replica| replica.is_durable).count();
+        let servers = chosen.iter().filter(|replica| replica.is_durable_server()).count();
+        let (replicas_wanted, durable_wanted) = match self.uplink {
+            Uplink::Metered => (1, 1),
+            Uplink::Relayed => (1, DURABLE_MIN),
+            Uplink::Public | Uplink::Ordinary if servers >= DURABLE_MIN => return false,
+            Uplink::Public | Uplink::Ordinary => (REPLICATION_FACTOR, DURABLE_MIN),
+        };
+        chosen.len() < replicas_wanted || self.is_durable && durable < durable_wanted
+    }
 }
 
 /// The change that a node behind a NAT should make to its role.
@@ -52,40 +104,42 @@ pub(super) enum Change {
 
 /// Returns the change that is due for `me`. `candidates` includes it.
 pub(super) fn change_for(me: &Candidate, candidates: &[Candidate]) -> Change {
-    let is_chosen = choose(candidates).iter().any(|chosen| chosen.id == me.id);
+    let chosen = choose(candidates);
+    let is_chosen = chosen.iter().any(|chosen| chosen.id == me.id);
+    let has_vacancy = chosen.iter().any(|chosen| chosen.status == Status::Standby);
     let is_other_replica = |other: &&Candidate| other.id != me.id && other.status != Status::Standby;
     let others = candidates.iter().filter(is_other_replica).count();
+    let has_only_a_server = others == 1 && candidates.iter().any(Candidate::is_durable_server);
     match (me.status, is_chosen) {
+        // The second server may be restarting.
+        (Status::Standby, true) if has_only_a_server => Change::Delayed,
         (Status::Standby, true) if others < REPLICAS_MIN => Change::Immediate,
         (Status::Standby, true) => Change::Delayed,
         // A volunteer stays until its successor has taken over.
-        (_, false) if others < REPLICATION_FACTOR => Change::None,
+        (_, false) if has_vacancy && others < REPLICATION_FACTOR => Change::None,
         (Status::Established, false) => Change::Delayed,
         (Status::Provisional, false) => Change::Immediate,
         _ => Change::None,
     }
 }
 
-/// Returns the nodes that should be replicas. Volunteers are ranked by durability, then by the number of
-/// replicas that their site already has, and then by status.
+/// Returns the nodes that should be replicas. Volunteers are ranked by durability, by their uplink, by the
+/// number of replicas that their site already has, and then by status.
 fn choose(candidates: &[Candidate]) -> Vec<&Candidate> {
     let (mut chosen, mut rest): (Vec<&Candidate>, Vec<&Candidate>) =
         candidates.iter().partition(|candidate| candidate.status == Status::Permanent);
     loop {
-        let is_full = chosen.len() >= REPLICATION_FACTOR;
-        if is_full && chosen.iter().filter(|replica| replica.is_durable).count() >= DURABLE_MIN {
-            return chosen;
-        }
+        rest.retain(|candidate| candidate.is_needed_beside(&chosen));
         let in_site = |site: Option<IpAddr>| {
             chosen.iter().filter(|replica| site.is_some() && replica.site == site).count()
         };
         let rank = |at: &usize| {
-            let Candidate { id, status, is_durable, site } = *rest[*at];
-            (!is_durable, in_site(site), status, id)
+            let Candidate { id, status, is_durable, uplink, site } = *rest[*at];
+            (!is_durable, uplink, in_site(site), status, id)
         };
         match (0..rest.len()).min_by_key(rank) {
-            Some(best) if !is_full || rest[best].is_durable => chosen.push(rest.swap_remove(best)),
-            _ => return chosen,
+            Some(best) => chosen.push(rest.swap_remove(best)),
+            None => return chosen,
         }
     }
 }
@@ -101,6 +155,7 @@ mod tests {
             id: NodeId::from_bytes([at as u8; 32]),
             status: *status,
             is_durable: true,
+            uplink: Uplink::Ordinary,
             site: (*site > 0).then(|| IpAddr::from([198, 51, 100, *site])),
         };
         nodes.iter().enumerate().map(candidate).collect()
@@ -146,6 +201,45 @@ mod tests {
         assert_eq!(changes(&mesh), [(5, Change::Delayed)]);
         mesh[5].status = Established;
         assert_eq!(changes(&mesh), [(4, Change::Delayed)]);
+    }
+
+    /// Like [`mesh`], with each node in its own site.
+    fn with_uplinks(nodes: &[(Status, Uplink)]) -> Vec<Candidate> {
+        let sites: Vec<_> = nodes.iter().zip(1..).map(|((status, _), site)| (*status, site)).collect();
+        let with_uplink = |(candidate, (_, uplink)): (Candidate, &(Status, Uplink))| Candidate {
+            uplink: *uplink,
+            ..candidate
+        };
+        mesh(&sites).into_iter().zip(nodes).map(with_uplink).collect()
+    }
+
+    const PUBLIC: (Status, Uplink) = (Permanent, Uplink::Public);
+
+    #[test]
+    fn two_public_nodes_with_disks_need_no_volunteers() {
+        let homes = [Established, Provisional, Standby].map(|status| (status, Uplink::Ordinary));
+        let mesh = with_uplinks(&[&[PUBLIC; 2][..], &homes].concat());
+        assert_eq!(changes(&mesh), [(2, Change::Delayed), (3, Change::Immediate)]);
+        assert_eq!(changes(&with_uplinks(&[PUBLIC, (Standby, Uplink::Ordinary)])), [(1, Change::Delayed)]);
+    }
+
+    #[test]
+    fn relayed_node_provides_only_a_second_disk() {
+        let vans = [PUBLIC, (Established, Uplink::Relayed), (Standby, Uplink::Relayed)];
+        assert_eq!(changes(&with_uplinks(&vans)), []);
+        let with_home = |status| with_uplinks(&[&vans[..], &[(status, Uplink::Ordinary)]].concat());
+        assert_eq!(changes(&with_home(Standby)), [(3, Change::Immediate)]);
+        assert_eq!(changes(&with_home(Established)), [(1, Change::Delayed)]);
+    }
+
+    #[test]
+    fn metered_node_is_a_replica_only_while_it_is_cut_off() {
+        assert_eq!(changes(&with_uplinks(&[PUBLIC, (Standby, Uplink::Metered)])), []);
+        assert_eq!(changes(&with_uplinks(&[(Standby, Uplink::Metered); 2])), [(0, Change::Immediate)]);
+        assert_eq!(
+            changes(&with_uplinks(&[PUBLIC, (Provisional, Uplink::Metered)])),
+            [(1, Change::Immediate)]
+        );
     }
 
     #[test]
