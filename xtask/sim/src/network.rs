@@ -18,7 +18,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::relays::Relay;
-pub(crate) use self::relays::RelayTraffic;
+pub(crate) use self::relays::{RelayTraffic, SiteTraffic};
 use crate::NodeIndex;
 use crate::faults::{Faults, Partition};
 
@@ -35,6 +35,7 @@ pub(crate) struct Network {
     ends: Vec<Vec<End>>,
     /// Empty if all nodes reach each other directly.
     relays: Vec<Relay>,
+    site_traffic: SiteTraffic,
     rng: StdRng,
 }
 
@@ -66,7 +67,13 @@ pub(crate) enum Delivery {
 
 impl Network {
     pub(crate) fn new(faults: Faults, seed: u64) -> Self {
-        Self { faults, ends: Vec::new(), relays: Vec::new(), rng: StdRng::seed_from_u64(seed) }
+        Self {
+            faults,
+            ends: Vec::new(),
+            relays: Vec::new(),
+            site_traffic: SiteTraffic::default(),
+            rng: StdRng::seed_from_u64(seed),
+        }
     }
 
     pub(crate) const fn faults(&self) -> &Faults {

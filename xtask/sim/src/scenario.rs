@@ -19,6 +19,7 @@ mod pause;
 mod relays;
 mod restart;
 mod sessions;
+mod sites;
 mod state;
 mod tags;
 
@@ -62,7 +63,7 @@ const fn scenario(name: &'static str, about: &'static str, act: fn(Setting) -> O
 }
 
 /// All scenarios.
-pub const ALL: [Scenario; 33] = [
+pub const ALL: [Scenario; 34] = [
     scenario("join", "all nodes join through three seeds", join::run),
     scenario("crash", "5 % of the nodes crash, and all others detect it", crash::run),
     scenario("crash-loss", "like `crash`, with 5 % message loss", crash::with_loss),
@@ -107,6 +108,11 @@ pub const ALL: [Scenario; 33] = [
         relays::failover,
     ),
     scenario("relay-outage", "the only relay of a mesh of private nodes is down for minutes", relays::outage),
+    scenario(
+        "sites",
+        "idle traffic of private sites, and their failures with 5 % loss; meant for 1,000 nodes",
+        sites::run,
+    ),
     scenario("lookup", "DHT nodes join through one seed, then announce and look up records", lookup::run),
     scenario("dht-massacre", "30 % of the DHT nodes crash at once, and lookups recover", dht::massacre::run),
     scenario("dht-churn", "each minute 5 % of the DHT nodes are replaced", dht::churn::run),

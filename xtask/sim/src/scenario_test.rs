@@ -128,6 +128,11 @@ fn private_nodes_recover_from_an_outage_of_their_relay() {
 }
 
 #[test]
+fn idle_sites_stay_within_their_budget_and_dead_ones_are_detected() {
+    holds("sites", 40, &[1, 2]);
+}
+
+#[test]
 fn gateways_agree_on_the_owner_of_a_session() {
     holds("sessions", 4, &[1, 2]);
     holds("sessions", 8, scaled(&[1], &[1, 2]));

@@ -27,7 +27,7 @@ pub use liars::Lies;
 pub use options::{Layers, Options};
 
 use crate::invariant::{Invariant, Violation, World};
-use crate::network::{Network, RelayTraffic};
+use crate::network::{Network, RelayTraffic, SiteTraffic};
 use crate::node::{Layer, SimNode};
 use crate::queue::EventQueue;
 use crate::trace::{Trace, digest};
@@ -147,6 +147,11 @@ impl Simulation {
     /// Returns the traffic at each relay since the previous call.
     pub(crate) fn take_relay_traffic(&mut self) -> Vec<RelayTraffic> {
         self.network.take_traffic()
+    }
+
+    /// Returns the traffic of the private nodes since the previous call.
+    pub(crate) fn take_site_traffic(&mut self) -> SiteTraffic {
+        self.network.take_site_traffic()
     }
 
     /// Returns the peak queue length of any paused or starved node.

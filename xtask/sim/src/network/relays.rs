@@ -23,6 +23,13 @@ pub(crate) struct RelayTraffic {
     pub(crate) own_messages: u64,
 }
 
+/// Cumulative traffic that the private nodes sent and received. Sizes are those of frames.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SiteTraffic {
+    pub(crate) bytes: u64,
+    pub(crate) messages: u64,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Relay {
     died: Option<Timestamp>,
@@ -65,7 +72,7 @@ impl Network {
         None
     }
 
-    /// Adds a message to the traffic of the relays that it involves.
+    /// Adds a message to the traffic of the nodes that it involves.
     pub(crate) fn count(&mut self, now: Timestamp, from: NodeIndex, to: NodeIndex, bytes: u64) {
         if self.is_relayed(from, to)
             && let Some(at) = self.relay_between(now, from, to)
@@ -77,8 +84,16 @@ impl Network {
             if let Some(relay) = self.relays.get_mut(node.as_usize()) {
                 relay.traffic.own_bytes += bytes;
                 relay.traffic.own_messages += 1;
+            } else {
+                self.site_traffic.bytes += bytes;
+                self.site_traffic.messages += 1;
             }
         }
+    }
+
+    /// Returns the traffic of the private nodes since the previous call.
+    pub(crate) fn take_site_traffic(&mut self) -> SiteTraffic {
+        std::mem::take(&mut self.site_traffic)
     }
 
     /// Returns the traffic at each relay since the previous call.

@@ -1,12 +1,13 @@
 //! Actions that scenarios apply to nodes and to the network.
 
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::kademlia::{Node as Directory, Op};
-use macula_membership::{Machine, MachineParts, SyncMessage, Tags, TagsError, Update};
-use macula_proto::{AllowAll, NETWORK_TAG, UnixMillis};
+use macula_membership::{Machine, MachineParts, SyncMessage, TIERS_TAG, Tags, TagsError, Update};
+use macula_proto::{AllowAll, NETWORK_TAG, NetworkInfo, UnixMillis};
 use rand::{Rng as _, RngExt as _};
 
 use super::Simulation;
@@ -102,12 +103,10 @@ impl Simulation {
     /// Builds the inputs for a node's membership state machine.
     pub(super) fn parts(&self, node: NodeIndex, unix: UnixMillis, seed: u64) -> MachineParts {
         let state = &self.nodes[node.as_usize()];
-        let network = if self.network.is_relay(node) { "public relay" } else { "private" };
-        let network = (self.options.relays > 0).then(|| (NETWORK_TAG.to_owned(), network.to_owned()));
         MachineParts {
             config: self.options.swim.clone(),
             contact: state.contact.clone(),
-            tags: network.into_iter().collect(),
+            tags: self.network_tags(node),
             incarnation_min: state.incarnation_min,
             signer: Arc::new(state.signer.clone()),
             verifier: Arc::new(CheapVerifier),
@@ -115,6 +114,22 @@ impl Simulation {
             unix,
             seed,
         }
+    }
+
+    /// Returns the tags that describe a node's position. Each private node is a site with up to two relays.
+    fn network_tags(&self, node: NodeIndex) -> Tags {
+        let relays = self.options.relays;
+        if relays == 0 {
+            return Tags::new();
+        }
+        let mut network = NetworkInfo::from_tag("public relay");
+        if !self.network.is_relay(node) {
+            network = NetworkInfo::from_tag("private");
+            network.site = Some(Ipv4Addr::from(node.0).into());
+            let relay = |nth: u32| self.nodes[((node.0 + nth) % relays) as usize].id().into();
+            network.relays = (0..relays.min(2)).map(relay).collect();
+        }
+        Tags::from([(NETWORK_TAG.to_owned(), network.to_string()), (TIERS_TAG.to_owned(), String::new())])
     }
 
     fn join(&mut self, node: NodeIndex) -> Option<Op> {
