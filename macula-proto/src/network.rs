@@ -152,7 +152,12 @@ mod tests {
         let relays = [1, 2, 3].map(IdPrefix).to_vec();
         assert_eq!(
             info,
-            NetworkInfo { reachability: Reachability::Public, is_relay: true, relays, ..NetworkInfo::default() }
+            NetworkInfo {
+                reachability: Reachability::Public,
+                is_relay: true,
+                relays,
+                ..NetworkInfo::default()
+            }
         );
         assert_eq!(NetworkInfo::from_tag(&info.to_string()), info);
         assert_eq!(NetworkInfo::from_tag(""), NetworkInfo::default());

@@ -126,7 +126,7 @@ impl Watched {
         let has_elections = {
             let Elections { names, resigned } = &mut *self.elections.lock();
             names.sweep(Observed::is_used, |forgotten| {
-                *resigned = (*resigned).max(*forgotten.resigned.lock())
+                *resigned = (*resigned).max(*forgotten.resigned.lock());
             });
             !names.entries.is_empty()
         };
