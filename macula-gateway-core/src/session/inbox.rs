@@ -20,7 +20,7 @@ use macula::authorization::{Principal, Right};
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
 use macula::pubsub::{Group, Pattern};
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 
 use super::cover::{cover, fit_groups, group_bytes, includes};
@@ -51,6 +51,12 @@ const UNWRITTEN_BATCHES_MAX: usize = 16;
 /// them again.
 const DEFERRED_MESSAGES_MAX: usize = 128;
 const DEFERRED_BYTES_MAX: usize = 256 * 1024;
+
+/// Pause in the flow of messages after which deferred writes have nothing to gain from waiting.
+const PAUSE: Duration = Duration::from_secs(3);
+
+/// Minimum interval between the writes that pauses cause, so that infrequent messages share commits too.
+const PAUSE_WRITE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The patterns of the durable subscription.
 #[derive(Default)]
@@ -379,9 +385,10 @@ impl Sessions {
 
     /// Acknowledges each batch once the sessions have it on disk.
     async fn acknowledge(&self, mut unwritten: mpsc::Receiver<Unwritten>) {
+        let mut next_pause_write = Instant::now();
         while let Some(first) = unwritten.recv().await {
             let mut batches = vec![first];
-            self.defer(&mut batches, &mut unwritten).await;
+            self.defer(&mut batches, &mut unwritten, &mut next_pause_write).await;
             for batch in &batches {
                 batch.lookups.wait().await;
             }
@@ -394,7 +401,12 @@ impl Sessions {
     }
 
     /// Collects further batches until the store has written its deferred changes, or they should not wait any longer.
-    async fn defer(&self, batches: &mut Vec<Unwritten>, unwritten: &mut mpsc::Receiver<Unwritten>) {
+    async fn defer(
+        &self,
+        batches: &mut Vec<Unwritten>,
+        unwritten: &mut mpsc::Receiver<Unwritten>,
+        next_pause_write: &mut Instant,
+    ) {
         let Some(store) = self.store() else { return };
         let me = self.node().node_id();
         let mut written = std::pin::pin!(store.written_eventually());
@@ -417,6 +429,10 @@ impl Sessions {
                     Some(next) => batches.push(next),
                     None => return,
                 },
+                () = sleep_until((Instant::now() + PAUSE).max(*next_pause_write)) => {
+                    *next_pause_write = Instant::now() + PAUSE_WRITE_INTERVAL;
+                    return;
+                }
             }
         }
     }
