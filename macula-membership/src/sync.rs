@@ -165,7 +165,7 @@ impl Machine {
         let drawn = self.rng.random_range(0..candidates);
         match self.tombstones.get(drawn).copied() {
             Some((_, id)) if self.state_of(&id) == Some(MemberState::Dead) && self.redials(&id) => {
-                self.sync_with(id, out)
+                self.sync_with(id, out);
             }
             Some(_) => {}
             None => {

@@ -23,7 +23,7 @@ use crate::effect::{Effect, Effects};
 use crate::machine::Machine;
 use crate::overlay::{Scope, is_monitor, monitors};
 use crate::roster::Entry;
-use crate::{Event, MemberState, Statement};
+use crate::{Event, Incarnation, MemberState, Statement};
 
 /// The reserved tag with which a member announces that it lets relays monitor private members. Its value is
 /// ignored. Such a member must report unanswered traffic to [`Swim::probe`](crate::Swim::probe).
@@ -77,6 +77,12 @@ impl Tiers {
 
     pub(crate) fn dependants(&self) -> impl Iterator<Item = NodeId> {
         self.dependants.keys().copied()
+    }
+
+    /// Handles a member's arrival. It restarts the wait for a hub, whose own statement may be about to follow.
+    pub(crate) fn on_joined(&mut self, id: &NodeId) {
+        self.presumed_dead.remove(id);
+        self.stranded_since = None;
     }
 
     /// Has a dependant probed in the next protocol period. Does nothing for other members.
@@ -251,7 +257,12 @@ impl Machine {
         let own = self.own().statement();
         let remote = self.roster.present_statements().filter(|it| it.is_private() && !it.shares_site(own));
         let unreachable = remote.map(Statement::id).filter(|id| *id != self.me && !self.links.contains(id));
-        for id in unreachable.collect::<Vec<_>>() {
+        let unreachable: Vec<NodeId> = unreachable.collect();
+        if !unreachable.is_empty() && self.tiers.presumed_dead.is_empty() {
+            // The other sites have given up on this node too, so its first sync must carry a newer statement.
+            self.raise_incarnation(now, Incarnation::default());
+        }
+        for id in unreachable {
             self.mark_dead(now, id, out);
             self.tiers.presumed_dead.insert(id);
         }

@@ -425,7 +425,7 @@ impl Machine {
         }
         if !was.is_some_and(MemberState::is_present) {
             self.lost_contacts.retain(|(_, contact)| contact.id != id);
-            self.tiers.presumed_dead.remove(&id);
+            self.tiers.on_joined(&id);
             self.on_member_back(now, &id);
             self.metrics.joined.inc();
             out.push(Effect::Event(Event::Joined(after)));

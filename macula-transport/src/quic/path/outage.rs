@@ -1,8 +1,8 @@
 //! Limits the cost of redialling while a private or metered node has no uplink.
 //!
-//! A handshake that gets no answer sends about 8 kB, and several layers retry one every few seconds. During an
+//! A handshake that gets no answer sends about 20 kB, and several layers retry one every few seconds. During an
 //! outage, a dial therefore waits until its address has answered a probe of 45 bytes. Dials to live members
-//! and within the LAN are never delayed.
+//! are never delayed.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -35,9 +35,12 @@ const SPARE_TUNNEL_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// Interval between probes of all addresses together that are unlikely to lead to a relay.
 const OTHERS_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Interval between probes of an address in the LAN. It may belong to another site that uses the same range.
+const LAN_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Interval between handshakes with an address that ignores probes. Only the expected node answers a probe,
 /// and another one may have taken its place.
-const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(30 * 60);
+const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Maximum interval between handshakes with an address that cannot be probed, because its node is unknown.
 const UNKNOWN_HANDSHAKE_INTERVAL_MAX: Duration = Duration::from_secs(45);
@@ -73,6 +76,12 @@ struct Attempts {
     answered_at: Option<Timestamp>,
     handshake_at: Option<Timestamp>,
     tunnel_at: Option<Timestamp>,
+}
+
+impl Attempts {
+    fn has_just_answered(&self, now: Timestamp) -> bool {
+        self.answered_at.is_some_and(|at| now.since(at) < ANSWER_LIFETIME)
+    }
 }
 
 /// The next step of a dial.
@@ -120,7 +129,7 @@ impl Outage {
         let node = self.attempts(addr, expected).node;
         let may_be_relay = self.may_be_relay(addr, node);
         let attempts = self.attempts(addr, expected);
-        if attempts.answered_at.is_some_and(|at| now.since(at) < ANSWER_LIFETIME) {
+        if attempts.has_just_answered(now) {
             return Step::Handshake;
         }
         let Some(node) = node else {
@@ -136,6 +145,16 @@ impl Outage {
         } else {
             take_turn(&mut self.others_probed_at, OTHERS_INTERVAL, now)
         };
+        if is_due { Step::Probe(node) } else { Step::Wait }
+    }
+
+    /// Like [`next_step`](Self::next_step), for an address in the LAN.
+    fn next_lan_step(&mut self, addr: SocketAddr, expected: Option<NodeId>, now: Timestamp) -> Step {
+        let Some(node) = expected.filter(|_| self.duration(now).is_some()) else { return Step::Handshake };
+        if self.attempts(addr, expected).has_just_answered(now) {
+            return Step::Handshake;
+        }
+        let is_due = take_turn(&mut self.attempts(addr, expected).probed_at, LAN_PROBE_INTERVAL, now);
         if is_due { Step::Probe(node) } else { Step::Wait }
     }
 
@@ -183,9 +202,11 @@ impl Inner {
 
     /// Waits until a handshake with `addr` is worth its cost. The caller must apply a timeout.
     pub(crate) async fn wait_until_dialable(&self, addr: SocketAddr, expected: Option<NodeId>) {
+        let is_in_lan = self.advertised_addrs.read().interfaces.is_on_link(addr.ip());
+        let next_step = if is_in_lan { Outage::next_lan_step } else { Outage::next_step };
         let mut prober = None;
         while !self.is_always_dialable(addr, expected) {
-            let step = self.paths.outage.lock().next_step(addr, expected, self.config.clock.now());
+            let step = next_step(&mut self.paths.outage.lock(), addr, expected, self.config.clock.now());
             match step {
                 Step::Handshake => return,
                 Step::Probe(node) => {
@@ -212,7 +233,7 @@ impl Inner {
 
     fn is_always_dialable(&self, addr: SocketAddr, expected: Option<NodeId>) -> bool {
         let is_member = expected.is_some_and(|id| self.paths.members.lock().resolve(id.into()).is_some());
-        is_member || addr.ip().is_loopback() || self.advertised_addrs.read().interfaces.is_on_link(addr.ip())
+        is_member || addr.ip().is_loopback()
     }
 }
 
@@ -249,8 +270,8 @@ mod tests {
                 }
             }
             let count = |wanted: Step| steps.iter().filter(|step| **step == wanted).count();
-            assert_eq!((count(Step::Handshake), count(Step::Probe(SERVER))), (2, server_probes));
-            assert_eq!(steps.len() - count(Step::Wait), 2 + server_probes + 120);
+            assert_eq!((count(Step::Handshake), count(Step::Probe(SERVER))), (1, server_probes));
+            assert_eq!(steps.len() - count(Step::Wait), 1 + server_probes + 120);
         }
     }
 
