@@ -32,6 +32,7 @@ mod filters;
 #[cfg(feature = "testing")]
 mod fuzzing;
 mod mapping;
+mod newest;
 mod outgoing;
 mod overdue;
 mod pace;
@@ -44,6 +45,7 @@ mod state;
 mod suspect;
 mod unqueued;
 mod values;
+mod watermark;
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -147,6 +147,18 @@ impl Outbox {
         self.last_number
     }
 
+    /// Returns an unconfirmed message.
+    pub(crate) fn unconfirmed(&self, number: u64) -> Option<&LinkMessage> {
+        Some(&self.sent.get(&number)?.encoded)
+    }
+
+    /// Gives an unconfirmed message the next number, and returns it.
+    pub(crate) fn renumber(&mut self, number: u64) -> Option<LinkMessage> {
+        let mut sent = self.sent.remove(&number)?;
+        sent.encoded.number = self.reserve_number();
+        Some(self.sent.entry(self.last_number).or_insert(sent).encoded.clone())
+    }
+
     /// Returns the position of an unconfirmed message if it is on disk, and the time since it was queued.
     pub(crate) fn queued(&self, number: u64) -> Option<(Option<u64>, Duration)> {
         let original = &self.sent.get(&number)?.original;
@@ -348,7 +360,9 @@ impl Outbox {
             if may_clear && !batch.is_empty() {
                 break;
             }
-            let is_cleared = may_clear && self.has_no_value().await;
+            // A bridge may have imported the broker's outdated value since the marked message was queued.
+            let is_cleared =
+                may_clear && (subscriptions::is_bridge(&self.link.name) || self.has_no_value().await);
             batch.extend(self.send_next(is_cleared));
         }
         self.link.status.sent(batch.iter().filter(|message| !message.is_echo).count() as u64);

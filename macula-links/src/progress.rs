@@ -5,6 +5,7 @@
 //! a lost message.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU64;
 
 use macula::Message;
 use macula::pubsub::Pattern;
@@ -22,6 +23,8 @@ pub(crate) struct SharedProgress {
     pub(crate) patterns: Mutex<BTreeSet<Pattern>>,
     /// The oldest message in a standby's queue.
     pub(crate) oldest: Mutex<Option<Span>>,
+    /// The Unix time in milliseconds up to which the broker has the changes that are not queued, or 0.
+    pub(crate) watermark: AtomicU64,
     /// Notified after each exchange with the other nodes.
     pub(crate) exchanged: Notify,
 }

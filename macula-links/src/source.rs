@@ -240,7 +240,7 @@ impl Source {
                     );
                 }
                 Item::Stored(Err(error), _) => {
-                    self.failure = Some(format!("the link's queue failed: {error}"))
+                    self.failure = Some(format!("the link's queue failed: {error}"));
                 }
             }
         }

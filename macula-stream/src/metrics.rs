@@ -87,7 +87,7 @@ impl DropReason {
         match self {
             Self::Full => "the backlog was full",
             Self::Disk => "the disk failed",
-            Self::Expired => "the subscription expired",
+            Self::Expired => "they or their subscription expired",
             Self::Deleted => "the backlog was deleted",
             Self::Forbidden => "the policy denies their topics",
             Self::Missed => "their publisher dropped or lost them, or this node's disk was restored",

@@ -44,6 +44,8 @@ struct Quirks {
     bridge_code: u8,
     echoes: bool,
     sends_copy_per_subscription: bool,
+    /// Whether a resumed session gets the retained values again, as with Aedes.
+    replays_values: bool,
 }
 
 const AWS: Quirks = Quirks {
@@ -54,6 +56,7 @@ const AWS: Quirks = Quirks {
     bridge_code: 0,
     echoes: false,
     sends_copy_per_subscription: false,
+    replays_values: false,
 };
 
 #[derive(Clone, Default)]
@@ -156,9 +159,7 @@ impl State {
                 }
                 self.subscriptions.insert(filter.into(), qos);
                 self.send(0x90, &[&body[..2], self.properties(), &[qos]]);
-                for (topic, value) in self.retained.iter().filter(|(topic, _)| covers(filter, topic)) {
-                    self.deliver(topic, value, 0, true);
-                }
+                self.send_values(filter);
             }
             12 => self.send(0xD0, &[]),
             _ => {}
@@ -175,8 +176,21 @@ impl State {
             return;
         }
         let code = if level & 0x80 == 0 { 0 } else { self.quirks.bridge_code };
+        if flags & 2 != 0 {
+            self.has_session = false;
+            self.subscriptions.clear();
+        }
         self.send(0x20, &[&[u8::from(self.has_session && code == 0), code], self.properties()]);
         self.has_session |= code == 0;
+        if self.quirks.replays_values {
+            self.subscriptions.keys().for_each(|filter| self.send_values(filter));
+        }
+    }
+
+    fn send_values(&self, filter: &str) {
+        for (topic, value) in self.retained.iter().filter(|(topic, _)| covers(filter, topic)) {
+            self.deliver(topic, value, 0, true);
+        }
     }
 
     fn receive(&mut self, first: u8, body: &[u8], qos_max: u8) {
@@ -572,6 +586,85 @@ async fn retained_values_converge_after_an_outage() {
         assert_eq!(house.broker.retained(), current, "after a restart without persistence: {settings}");
         assert_eq!(house.retained().await, current, "{settings}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_of_an_outage_survive_new_sessions_and_restarts() {
+    for keys in ["qos = 1", "qos = 0", "qos = 1, queue = false"] {
+        for (is_clean, replays_values, restarts) in [
+            (true, false, false),
+            (true, false, true),
+            (false, false, true),
+            (false, true, false),
+            (false, true, true),
+        ] {
+            let settings = format!(
+                "clean_session = {is_clean}\n{}",
+                mapping("3.1.1", &format!("direction = 'both', {keys}"))
+            );
+            let case = format!("{settings} {replays_values} {restarts}");
+            let mut house = House::start(Quirks { replays_values, ..Quirks::default() }, &settings).await;
+            for topic in ["alarm", "door", "setting"] {
+                house.publish(topic, "old", 1, true).await;
+            }
+            if restarts && keys.contains("queue") {
+                // Retained values are dated by the real clock, and the watermark lags a second behind it.
+                std::thread::sleep(Duration::from_millis(1_100));
+            }
+            sleep(Duration::from_secs(10)).await;
+            house.broker.set_down(true);
+            sleep(Duration::from_secs(1)).await;
+            house.publish("alarm", "", 1, true).await;
+            house.publish("door", "open", 1, true).await;
+            house.broker.publish("setting", "new", 0, true);
+            let mut alarms = house.node.subscribe("alarm").await.unwrap();
+            if restarts {
+                house.bridge = None;
+                sleep(Duration::from_secs(1)).await;
+                house.broker.set_down(false);
+                house.restart().await;
+                sleep(Duration::from_secs(10)).await;
+            } else {
+                house.reconnect().await;
+            }
+            let current = ["door open", "setting new"];
+            assert_eq!(house.broker.retained(), current, "{case}");
+            assert_eq!(house.retained().await, current, "{case}");
+            assert!(replays_values || received(&mut alarms).await.is_empty(), "{case}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_message_of_a_backlog_is_not_repeated_as_a_value() {
+    let house = House::start(Quirks::default(), &mapping("3.1.1", "qos = 2")).await;
+    house.broker.set_down(true);
+    house.publish("door", "open", 2, true).await;
+    house.reconnect().await;
+    assert_eq!(house.broker.accepted(), ["door open"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_limit_counts_only_the_messages_of_its_mapping() {
+    let topics = "topics = [{ filter = 'few', qos = 1, queue_messages_max = 2 }, { filter = 't', qos = 1 }]";
+    let house = House::start(Quirks::default(), topics).await;
+    house.broker.set_down(true);
+    for payload in ["1", "2", "3"] {
+        house.publish("few", payload, 1, false).await;
+    }
+    let mut expected = house.queue(5_000, 1).await;
+    house.drained_within(60).await;
+    expected.extend(["few 2".into(), "few 3".into()]);
+    assert_eq!((house.broker.accepted(), house.info().dropped), (expected, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_limit_may_exceed_what_is_held_in_memory() {
+    let house =
+        House::start(Quirks::default(), &mapping("3.1.1", "qos = 1, queue_messages_max = 4500")).await;
+    let readings = house.queue(5_000, 1).await;
+    house.drained_within(60).await;
+    assert_eq!(house.broker.accepted(), readings[500..]);
 }
 
 #[tokio::test(start_paused = true)]

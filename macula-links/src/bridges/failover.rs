@@ -123,6 +123,9 @@ struct Report {
     patterns: Option<Vec<String>>,
     /// The spans that have changed since the caller's revision.
     forwarded: Vec<Span>,
+    /// See [`SharedProgress::watermark`].
+    #[serde(default)]
+    watermark: u64,
 }
 
 /// The content of the progress file.
@@ -274,6 +277,7 @@ impl Failover {
                 };
                 *partner = Partner { revision: report.revision, patterns, ..Partner::default() };
                 progress.forwarded.lock().merge(report.forwarded);
+                progress.watermark.fetch_max(report.watermark, Relaxed);
                 claims.extend(report.claim.map(|claim| (id, claim)));
                 claims.extend(self.responder.rivals.lock().remove_entry(&id));
             } else {
@@ -359,6 +363,7 @@ impl Responder {
         let since = if known.run == self.run { known.changes } else { 0 };
         let forwarded = self.progress.forwarded.lock();
         let report = Report {
+            watermark: self.progress.watermark.load(Relaxed),
             claim: *self.claim.lock(),
             revision: Revision { run: self.run, changes: forwarded.changes() },
             patterns: (known.run != self.run).then(|| self.patterns.clone()),

@@ -95,6 +95,12 @@ impl Filters {
         self.is_requested = true;
     }
 
+    /// Subscribes again, so that the broker sends its retained values again.
+    pub(super) fn repeat(&mut self) {
+        let answered = self.all.iter_mut().filter(|filter| matches!(filter.state, State::Answered));
+        answered.for_each(|filter| filter.state = State::Unsent);
+    }
+
     /// Returns whether a requested subscription has not been answered yet.
     pub(super) fn is_pending(&self) -> bool {
         let is_open =

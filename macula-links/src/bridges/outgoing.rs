@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::Name;
+use macula::pubsub::durable::DropReason;
 use macula_gateway_core::statistics::Statistics;
 use macula_mqtt::topics::{self, is_portable};
 use macula_proto::report;
@@ -12,6 +13,7 @@ use tokio::time::Instant;
 
 use super::config::Bridge;
 use super::convert;
+use super::newest::{Held, Newest, Released};
 use super::publication::Publication;
 use super::sender::{Outcome, Sender};
 use super::shown;
@@ -29,6 +31,7 @@ pub(super) struct Outgoing {
     pub(super) sender: Sender,
     pub(super) unqueued: Unqueued,
     pub(super) values: Values,
+    newest: Newest,
     /// Highest number taken from the outbox.
     last_number: u64,
     /// The position at which the queue ended when the bridge started with these settings.
@@ -44,13 +47,19 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    pub(super) fn new(bridge: &Arc<Bridge>, link: &Arc<LinkContext>, outbox: &Outbox) -> Self {
+    pub(super) fn new(
+        bridge: &Arc<Bridge>,
+        link: &Arc<LinkContext>,
+        outbox: &Outbox,
+        watermark: Option<u64>,
+    ) -> Self {
         Self {
             bridge: bridge.clone(),
             link: link.clone(),
             sender: Sender::new(bridge.version, bridge.messages_per_second_max),
-            unqueued: Unqueued::start(bridge, link),
+            unqueued: Unqueued::start(bridge, link, watermark),
             values: Values::new(bridge.mappings.may_share()),
+            newest: Newest::default(),
             last_number: 0,
             earlier_end: outbox.backlog_end(),
             values_requested_at: Instant::now(),
@@ -60,10 +69,30 @@ impl Outgoing {
         }
     }
 
-    /// Starts a connection.
-    pub(super) fn begin(&mut self) {
+    /// Starts a connection, after the sender has.
+    pub(super) fn begin(&mut self, backlog_end: u64, outbox: &mut Outbox) {
         self.unqueued.connect();
         self.statistics.clear();
+        // The messages that are waiting already count towards `queue_messages_max` too.
+        let mut limited = Vec::new();
+        self.sender.withdraw(|publication| {
+            let message =
+                outbox.unconfirmed(publication.number).filter(|it| limit_of(&self.bridge, it).is_some());
+            message.inspect(|message| limited.push(message.number)).is_some()
+        });
+        limited.extend(self.newest.finish());
+        self.newest.begin(backlog_end);
+        let limited = limited.into_iter().filter_map(|number| outbox.unconfirmed(number).cloned()).collect();
+        self.select(limited, outbox);
+    }
+
+    /// Returns whether all messages from before this connection have been written.
+    pub(super) fn has_sent_backlog(&mut self, outbox: &mut Outbox) -> bool {
+        if self.newest.backlog_end().is_some_and(|end| outbox.has_reached(end)) {
+            let held = self.newest.finish();
+            self.forward_renumbered(held, outbox);
+        }
+        self.newest.backlog_end().is_none() && !self.unqueued.has_backlog() && self.sender.is_idle()
     }
 
     /// Drops the messages that must not outlast an outage.
@@ -82,18 +111,16 @@ impl Outgoing {
     }
 
     /// Takes messages from the outbox.
-    pub(super) fn enqueue(&mut self, messages: Vec<LinkMessage>, outbox: &mut Outbox) {
-        for message in messages {
-            let number = message.number;
-            // The outbox repeats unconfirmed messages on each connection, but the sender still has them.
-            if number <= self.last_number {
-                continue;
-            }
-            self.last_number = number;
-            match self.prepare(message, outbox) {
-                Some(publication) => self.push(publication, outbox),
-                None => outbox.confirm(number, true),
-            }
+    pub(super) fn enqueue(&mut self, mut messages: Vec<LinkMessage>, outbox: &mut Outbox) {
+        // The outbox repeats unconfirmed messages on each connection, but they are still here.
+        messages.retain(|message| message.number > self.last_number);
+        self.last_number = messages.last().map_or(self.last_number, |last| last.number);
+        if self.newest.backlog_end().is_some()
+            && self.bridge.mappings.0.iter().any(|it| it.queue_messages_max.is_some())
+        {
+            self.select(messages, outbox);
+        } else {
+            messages.into_iter().for_each(|message| self.forward(message, outbox));
         }
     }
 
@@ -171,7 +198,10 @@ impl Outgoing {
 
     /// Drops a message that the broker cannot accept. Reports that less often as the count grows.
     pub(super) fn discard(&mut self, publication: &Publication, why: &str, outbox: &mut Outbox) {
-        outbox.discard(publication.number, Some(macula::pubsub::durable::DropReason::Rejected));
+        outbox.discard(publication.number, Some(DropReason::Rejected));
+        if publication.retain {
+            self.unqueued.sent(&publication.local_topic);
+        }
         self.refusals += 1;
         if self.refusals.is_power_of_two() {
             report!(
@@ -187,14 +217,74 @@ impl Outgoing {
         }
     }
 
+    /// Forwards messages of the backlog, except for those that their mapping's later messages displace.
+    fn select(&mut self, messages: Vec<LinkMessage>, outbox: &mut Outbox) {
+        let mut selected = Vec::new();
+        for message in messages {
+            let LinkMessage { number, is_cleared: is_clearing, .. } = message;
+            let position = outbox.queued(number).and_then(|(position, _)| position);
+            if message.is_value || position > self.newest.backlog_end() {
+                selected.extend(self.newest.finish());
+            }
+            let released =
+                match limit_of(&self.bridge, &message).filter(|_| self.newest.backlog_end().is_some()) {
+                    Some((mapping, limit)) => self.newest.hold(
+                        mapping,
+                        limit,
+                        Held { number, position, bytes: message.payload.len(), is_clearing },
+                    ),
+                    None => Some(Released::Sent(number)),
+                };
+            match released {
+                Some(Released::Sent(number)) => selected.push(number),
+                Some(Released::Displaced(number)) => {
+                    let change = outbox.unconfirmed(number).filter(|message| message.is_retained).cloned();
+                    if let Some((change, _)) =
+                        change.and_then(|it| convert::outgoing(&self.bridge.mappings, it))
+                    {
+                        self.values.dropped(&change);
+                    }
+                    outbox.discard(number, Some(DropReason::Full));
+                }
+                None => {}
+            }
+        }
+        self.forward_renumbered(selected, outbox);
+    }
+
+    /// Forwards messages out of order. The sender needs ascending numbers.
+    fn forward_renumbered(&mut self, numbers: Vec<u64>, outbox: &mut Outbox) {
+        for number in numbers {
+            let Some(message) = outbox.renumber(number) else { continue };
+            self.last_number = message.number;
+            self.forward(message, outbox);
+        }
+    }
+
+    fn forward(&mut self, message: LinkMessage, outbox: &mut Outbox) {
+        let number = message.number;
+        match self.prepare(message, outbox) {
+            Some(publication) => self.push(publication, outbox),
+            None => outbox.confirm(number, true),
+        }
+    }
+
     /// Converts a message from the outbox. Returns `None` if the broker does not need it.
     fn prepare(&mut self, message: LinkMessage, outbox: &Outbox) -> Option<Publication> {
         let LinkMessage { is_awaited, is_echo: is_imported, .. } = message;
         let (mut publication, mapping) = convert::outgoing(&self.bridge.mappings, message)?;
         let change = publication.retain.then(|| self.unqueued.change(&publication.local_topic)).flatten();
         if publication.is_value {
+            // A new queue sends the values by itself. They are requested again once the broker's have arrived.
+            if publication.shared_change.is_some() && !self.values.is_done() {
+                return None;
+            }
             let is_outdated = change.is_some_and(|change| change.passed_at >= Some(self.values_requested_at));
-            return (!is_outdated && self.values.is_needed(&publication, is_imported)).then_some(publication);
+            let is_needed = self.values.is_needed(&publication, is_imported);
+            if !is_outdated && !is_needed {
+                self.unqueued.sent(&publication.local_topic);
+            }
+            return (!is_outdated && is_needed).then_some(publication);
         }
         let (position, age) = outbox.queued(publication.number)?;
         if !self.bridge.queues(mapping, is_awaited) {
@@ -214,8 +304,6 @@ impl Outgoing {
             publication.supersede();
         }
         publication.deadline = mapping.queue_expiry.map(|expiry| Instant::now() + expiry.saturating_sub(age));
-        publication.displaced_at =
-            position.zip(mapping.queue_messages_max).map(|(position, count)| position + count);
         Some(publication)
     }
 
@@ -223,9 +311,17 @@ impl Outgoing {
         if !is_portable(&publication.topic) {
             return self.discard(&publication, "its topic contains a control character", outbox);
         }
-        if publication.shared_change.is_some() {
+        if publication.retain {
             self.values.changed(&publication);
         }
         self.sender.push(publication);
     }
+}
+
+/// Returns the index of a message's mapping and its `queue_messages_max`, if that applies.
+fn limit_of(bridge: &Bridge, message: &LinkMessage) -> Option<(usize, u64)> {
+    let local = topics::topic(&message.topic);
+    let (index, mapping) = bridge.mappings.0.iter().enumerate().find(|(_, mapping)| mapping.sends(&local))?;
+    let is_queued = !message.is_value && bridge.queues(mapping, message.is_awaited);
+    Some((index, mapping.queue_messages_max.filter(|_| is_queued)?))
 }

@@ -24,6 +24,9 @@ const CATCH_UP: Duration = Duration::from_millis(20);
 const STEP: Duration = Duration::from_secs(10);
 const CONFIRMED_HOLD: Duration = Duration::from_secs(300);
 
+/// Time between doublings if the broker had accepted few messages, which a single hiccup explains better than a limit.
+const SHORT_STEP: Duration = Duration::from_secs(2);
+
 /// Number of doublings after which the rate is unlimited again.
 const STEPS_MAX: u32 = 4;
 
@@ -42,6 +45,7 @@ pub(super) struct Pace {
 struct Learned {
     rate: f64,
     first_step: Instant,
+    step: Duration,
 }
 
 impl Pace {
@@ -89,15 +93,16 @@ impl Pace {
         }
         let is_confirmed = is_distinct && previous.is_some_and(|previous| previous < measured * 4.0);
         let rate = previous.map_or(measured, |previous| measured.min(previous * 0.8)).max(RATE_MIN);
-        self.learned =
-            Some(Learned { rate, first_step: now + if is_confirmed { CONFIRMED_HOLD } else { STEP } });
+        let step = if measured < 10.0 && !is_confirmed { SHORT_STEP } else { STEP };
+        let first_step = now + if is_confirmed { CONFIRMED_HOLD } else { step };
+        self.learned = Some(Learned { rate, first_step, step });
         is_confirmed.then_some(rate)
     }
 
     fn learned_rate(&self, now: Instant) -> Option<f64> {
-        let Learned { rate, first_step } = self.learned.as_ref()?;
+        let Learned { rate, first_step, step } = self.learned.as_ref()?;
         let steps =
-            now.checked_duration_since(*first_step).map_or(0, |since| 1 + since.as_secs() / STEP.as_secs());
+            now.checked_duration_since(*first_step).map_or(0, |since| 1 + since.as_secs() / step.as_secs());
         u32::try_from(steps)
             .ok()
             .filter(|steps| *steps <= STEPS_MAX)

@@ -1,7 +1,6 @@
 //! A message on its way to the broker.
 
 use bytes::Bytes;
-use macula::pubsub::durable::DropReason;
 use macula_gateway_core::hash::hash;
 use macula_mqtt::QoS;
 use macula_mqtt::codec::{Message, Outbox, Version, put_field};
@@ -30,8 +29,6 @@ pub(super) struct Publication {
     pub(super) is_unqueued: bool,
     /// The end of the mapping's `queue_expiry`.
     pub(super) deadline: Option<Instant>,
-    /// The position of the queue's end at which the message exceeds the mapping's `queue_messages_max`.
-    pub(super) displaced_at: Option<u64>,
     /// The original, if it changes a retained value that the broker can change too.
     pub(super) shared_change: Option<LinkMessage>,
     /// The Packet Identifier and QoS under which the broker's session may know the message.
@@ -61,16 +58,10 @@ impl Publication {
         self.qos > QoS::AtMostOnce || self.is_value || self.is_clearing()
     }
 
-    /// Returns the limit of its mapping that the message exceeds. A clearing message exceeds none, because no later
+    /// Returns whether the message exceeds its mapping's `queue_expiry`. A clearing message never does, because no later
     /// copy of the current values could replace it.
-    pub(super) fn excess(&self, queue_end: u64, now: Instant) -> Option<DropReason> {
-        if self.is_clearing() {
-            None
-        } else if self.deadline.is_some_and(|deadline| deadline <= now) {
-            Some(DropReason::Expired)
-        } else {
-            self.displaced_at.is_some_and(|at| at <= queue_end).then_some(DropReason::Full)
-        }
+    pub(super) fn is_too_old(&self, now: Instant) -> bool {
+        !self.is_clearing() && self.deadline.is_some_and(|deadline| deadline <= now)
     }
 
     /// Keeps an older message from replacing the topic's newer retained value.

@@ -56,7 +56,7 @@ pub(super) enum Outcome {
     Done(Publication),
     /// The broker will never accept the message.
     Refused { publication: Publication, why: String },
-    /// The message has exceeded a limit of its mapping, or is unqueued and has lost its connection.
+    /// The message has exceeded its mapping's `queue_expiry`, or is unqueued and has lost its connection.
     Dropped { publication: Publication, reason: Option<DropReason> },
 }
 
@@ -88,8 +88,6 @@ pub(super) struct Sender {
     slowest: Duration,
     /// The number of the oldest message that was over the quota on this connection, and how often it was.
     retries: (u64, u32),
-    /// The position at which the queue ended when the connection began.
-    queue_end: u64,
     last_accepted: u64,
     /// Whether the broker has accepted a new message on this connection.
     pub(super) has_progressed: bool,
@@ -132,7 +130,6 @@ impl Sender {
             timeouts: 0,
             slowest: Duration::ZERO,
             retries: (0, 0),
-            queue_end: 0,
             last_accepted: 0,
             has_progressed: false,
             found_rate: None,
@@ -141,9 +138,8 @@ impl Sender {
     }
 
     /// Starts a connection, on which the unacknowledged messages are sent again (section 4.4 of MQTT 5).
-    pub(super) fn begin(&mut self, broker: Connack, queue_end: u64, out: &mut Outbox, now: Instant) {
+    pub(super) fn begin(&mut self, broker: Connack, out: &mut Outbox, now: Instant) {
         self.broker = broker;
-        self.queue_end = queue_end;
         self.features.begin(now);
         self.refused_values.retain(|_, at| *at + RETRY_AFTER > now);
         self.is_releasing = false;
@@ -229,6 +225,11 @@ impl Sender {
         let publication = self.remove(number)?;
         self.remember_refusal(&publication, now);
         Some(publication)
+    }
+
+    /// Takes back the selected ones among the messages that have never been written.
+    pub(super) fn withdraw(&mut self, mut is_selected: impl FnMut(&Publication) -> bool) {
+        self.waiting.retain(|publication| publication.sent_as.is_some() || !is_selected(publication));
     }
 
     /// Returns the messages that have not been written on this connection.
@@ -429,9 +430,9 @@ impl Sender {
             let is_new = publication.sent_as.is_none();
             let has_expired = publication.expires.is_some_and(|expires| expires <= unix);
             let is_refused = publication.is_value && self.refused_values.contains_key(&publication.digest());
-            let outcome = if let Some(reason) = publication.excess(self.queue_end, now) {
+            let outcome = if publication.is_too_old(now) {
                 self.forget_identifier(&publication);
-                Outcome::Dropped { publication, reason: Some(reason) }
+                Outcome::Dropped { publication, reason: Some(DropReason::Expired) }
             } else if is_new && (has_expired || is_refused) {
                 Outcome::Done(Publication { shared_change: None, ..publication })
             } else {

@@ -26,8 +26,9 @@ use super::repeats::{CERTAIN, Repeats};
 use super::sender::TEMPORARY;
 use super::suspect::{Failure, Suspect, Verdict};
 use super::values::Progress;
+use super::watermark::Watermark;
 use super::{convert, shown, state};
-use crate::checkpoint::{Checkpoint, CheckpointFile};
+use crate::checkpoint::CheckpointFile;
 use crate::endpoint::{LinkContext, LinkEndpoint};
 use crate::frame::{Hello, LinkMessage};
 use crate::source::BATCH;
@@ -52,11 +53,11 @@ pub(super) struct BridgeSession {
     copies: Repeats,
     /// Random prefix of the ids of incoming messages.
     run: u64,
-    checkpoint: Option<CheckpointFile>,
-    /// Whether the bridge has been up before with the same broker and mappings.
-    was_up: bool,
-    /// Whether it had been when this connection began.
+    watermark: Watermark,
+    /// Whether the bridge had been up with the same broker and mappings when this connection began.
     is_known: bool,
+    /// Whether there was a watermark at the start.
+    knows_unqueued: bool,
     is_up: watch::Sender<bool>,
     suspect: Option<Suspect>,
     /// Whether the last connection made progress or showed that only one message is at fault, so that no backoff is needed.
@@ -71,22 +72,23 @@ impl BridgeSession {
     pub(super) fn new(bridge: Arc<Bridge>, end: LinkEndpoint) -> Self {
         let link = end.link.clone();
         let settings = format!("{} {:?} {:?}", bridge.url(), bridge.client_id, bridge.mappings);
-        let checkpoint = CheckpointFile::with_settings(&link, &settings);
+        let watermark =
+            Watermark::open(CheckpointFile::with_settings(&link, &settings), link.progress.clone());
         let (is_up, changes) = watch::channel(false);
         if let Some(topic) = bridge.state_topic.as_deref().and_then(|topic| mesh_name(topic).ok()) {
             tokio::spawn(boxed(state::publish_changes(link.clone(), topic, changes)));
         }
         Self {
-            outgoing: Outgoing::new(&bridge, &link, &end.outbox),
+            outgoing: Outgoing::new(&bridge, &link, &end.outbox, watermark.millis()),
             receiver: Receiver::new(bridge.version),
             filters: Filters::new(bridge.version, bridge.mappings.subscriptions()),
             // No Local is part of MQTT 5, whereas the bridge protocol is only a convention.
             echoes: Repeats::new(i8::from(bridge.version != Version::V5), ECHO_GRACE),
             copies: Repeats::new(1, Duration::ZERO),
             run: rand::random(),
-            was_up: checkpoint.as_ref().and_then(CheckpointFile::read).is_some(),
             is_known: false,
-            checkpoint,
+            knows_unqueued: watermark.millis().is_some(),
+            watermark,
             is_up,
             suspect: None,
             is_broker_healthy: false,
@@ -162,9 +164,9 @@ impl BridgeSession {
 
     async fn serve(&mut self, connection: &mut Connection) -> Result<Infallible, String> {
         let link = self.link.clone();
+        self.outgoing.unqueued.recovered().await;
         self.end.outbox.begin(&Hello::default(), false).await;
-        let backlog_end = self.end.outbox.backlog_end();
-        self.begin(connection, backlog_end);
+        self.begin(connection);
         let mut pings = interval_at(Instant::now() + connection.keep_alive, connection.keep_alive);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut samples = interval(statistics::INTERVAL);
@@ -178,10 +180,13 @@ impl BridgeSession {
                 self.handle(&frame, connection)?;
             }
             let now = Instant::now();
-            let paused_until = self.step(connection, backlog_end, now)?;
+            let paused_until = self.step(connection, now)?;
             let sender = &self.outgoing.sender;
             let wake_at =
-                [paused_until, sender.wake_at(now), self.filters.wake_at(now)].into_iter().flatten().min();
+                [paused_until, sender.wake_at(now), self.filters.wake_at(now), self.watermark.wake_at(now)]
+                    .into_iter()
+                    .flatten()
+                    .min();
             // A trial chooses its probe among the later messages. The outbox limits how many it hands out.
             let wants_queued = sender.is_idle() || paused_until.is_some();
             let wants_unqueued = sender.waiting().len() < 2 * BATCH;
@@ -201,13 +206,14 @@ impl BridgeSession {
         }
     }
 
-    fn begin(&mut self, connection: &mut Connection, backlog_end: u64) {
+    fn begin(&mut self, connection: &mut Connection) {
         let now = Instant::now();
         let broker = connection.connack;
-        self.is_known = self.was_up;
-        self.outgoing.begin();
-        self.outgoing.sender.begin(broker, backlog_end, &mut connection.out, now);
-        self.outgoing.values.begin(self.was_up && broker.has_session, broker.has_session);
+        self.is_known = self.watermark.was_up();
+        self.outgoing.sender.begin(broker, &mut connection.out, now);
+        self.outgoing.begin(self.end.outbox.backlog_end(), &mut self.end.outbox);
+        let has_backlog = !self.outgoing.has_sent_backlog(&mut self.end.outbox);
+        self.outgoing.values.begin(self.is_known && broker.has_session, broker.has_session, has_backlog);
         self.receiver.begin(broker.has_session);
         self.filters.begin(now);
         self.echoes.begin(broker.has_session, if connection.is_echoed { CERTAIN } else { i8::MIN }, now);
@@ -220,6 +226,10 @@ impl BridgeSession {
             self.handshake_warnings
                 .push(format!("the broker allows only QoS {qos}, so messages are sent with that"));
         }
+        if !broker.can_retain && self.bridge.sends_retain_flag {
+            self.handshake_warnings
+                .push("the broker retains no messages, so they are sent without the flag".into());
+        }
         self.update_warnings();
         if connection.is_echoed && self.bridge.tries_bridge_protocol {
             tracing::info!(
@@ -230,20 +240,17 @@ impl BridgeSession {
     }
 
     /// Writes all that is due. If a trial keeps messages from being written, returns until when.
-    fn step(
-        &mut self,
-        connection: &mut Connection,
-        backlog_end: u64,
-        now: Instant,
-    ) -> Result<Option<Instant>, String> {
+    fn step(&mut self, connection: &mut Connection, now: Instant) -> Result<Option<Instant>, String> {
         self.suspect.take_if(|suspect| !self.outgoing.sender.holds(suspect.number));
         // Stay down while a blocked message is retried, so that the state does not change with each attempt.
         let is_blocked = self.suspect.as_ref().is_some_and(Suspect::is_blocking);
         // Each phase may be complete at once.
         for _ in 0..3 {
             // A refused SUBSCRIBE may close the connection too, so do not send one along with a blocked message.
-            let has_sent_backlog =
-                !is_blocked && self.outgoing.sender.is_idle() && self.end.outbox.has_reached(backlog_end);
+            let has_sent_backlog = self.outgoing.has_sent_backlog(&mut self.end.outbox) && !is_blocked;
+            if self.outgoing.values.take_repetition() {
+                self.filters.repeat();
+            }
             if self.outgoing.values.may_subscribe() {
                 self.filters.request();
             }
@@ -254,6 +261,13 @@ impl BridgeSession {
         self.outgoing.request_values(&mut self.end.outbox);
         if !self.filters.is_pending() && !is_blocked && !*self.is_up.borrow() {
             self.mark_up();
+        }
+        if self.outgoing.unqueued.is_used() {
+            if self.outgoing.unqueued.is_settled() && self.outgoing.values.is_done() {
+                self.watermark.advance(now);
+            } else {
+                self.watermark.hold(now);
+            }
         }
         let paused_until =
             self.suspect.as_mut().and_then(|suspect| suspect.advance(&mut self.outgoing.sender, now));
@@ -301,12 +315,7 @@ impl BridgeSession {
     }
 
     fn mark_up(&mut self) {
-        if !std::mem::replace(&mut self.was_up, true)
-            && let Some(file) = &self.checkpoint
-        {
-            // The broker's session has the position, so the file only records the settings.
-            file.write(Checkpoint { run: 0, number: 0 });
-        }
+        self.watermark.mark_up();
         self.outgoing.push_state(&mut self.end.outbox);
         self.is_up.send_replace(true);
         self.link.status.up();
@@ -388,13 +397,8 @@ impl BridgeSession {
         match convert::incoming(&self.bridge.mappings, publish, clock::unix().as_secs()) {
             Ok(mut message) => {
                 message.is_awaited |= has_reliable_copy;
-                if let Some(mapping) = self.bridge.mappings.shared(publish.topic).filter(|_| publish.retain) {
-                    let is_unsent =
-                        self.outgoing.unqueued.change(&message.topic).is_some_and(|change| !change.is_sent);
-                    let is_tracked =
-                        self.is_known && self.end.outbox.is_durable() && self.bridge.queues(mapping, false);
-                    message.is_value =
-                        self.outgoing.values.received(publish.topic, &publish.payload, is_unsent, is_tracked);
+                if publish.retain && !self.reconcile(publish, &mut message, now) {
+                    return self.receiver.stored(number, out);
                 }
                 self.import(message, number, out);
             }
@@ -403,6 +407,26 @@ impl BridgeSession {
                 self.receiver.stored(number, out);
             }
         }
+    }
+
+    /// Decides how a retained message from the broker relates to the local value. Returns `false` if it is outdated.
+    fn reconcile(&mut self, publish: &Publish<'_>, message: &mut LinkMessage, now: Instant) -> bool {
+        let Outgoing { unqueued, values, .. } = &mut self.outgoing;
+        let mapping = self.bridge.mappings.shared(publish.topic);
+        let is_unsent =
+            mapping.is_some() && unqueued.change(&message.topic).is_some_and(|change| !change.is_sent);
+        if values.ignores(&publish.payload, is_unsent) {
+            return false;
+        }
+        let Some(mapping) = mapping else { return true };
+        // A tombstone does not show that it came from the broker, so the watermark has to pass it.
+        if message.is_cleared && unqueued.is_used() {
+            self.watermark.hold(now);
+        }
+        let knows_queued = !mapping.is_queued || self.is_known && self.end.outbox.is_durable();
+        let knows_unqueued = self.knows_unqueued || self.bridge.queues(mapping, false);
+        message.is_value = values.received(publish.topic, &publish.payload, knows_queued && knows_unqueued);
+        true
     }
 
     /// Expects a copy for each further subscription that matches a message. Returns whether one of those that will be

@@ -129,7 +129,7 @@ fn the_parent_of_a_prefix_maps_to_the_parent_of_the_other() {
 /// Returns a sender on a connection without an earlier session.
 fn sender(version: Version) -> Sender {
     let mut sender = Sender::new(version, None);
-    sender.begin(Connack::default(), 0, &mut Outbox::default(), Instant::now());
+    sender.begin(Connack::default(), &mut Outbox::default(), Instant::now());
     sender
 }
 
@@ -150,16 +150,16 @@ fn resumed() -> Connack {
 fn unacknowledged_packets_are_repeated_with_their_identifiers() {
     let mut sender = sender(Version::V311);
     let mut out = Outbox::default();
-    sender.begin(Connack::default(), 0, &mut out, Instant::now());
+    sender.begin(Connack::default(), &mut out, Instant::now());
     push(&mut sender, 1, QoS::AtLeastOnce);
     push(&mut sender, 2, QoS::ExactlyOnce);
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x01\x34\x05\0\x01t\0\x02");
     sender.acknowledged(2, 0, &mut Outbox::default(), Instant::now()).unwrap();
     assert!(sender.next_outcome().is_none(), "PUBREC does not complete a message");
 
-    sender.begin(resumed(), 0, &mut out, Instant::now());
+    sender.begin(resumed(), &mut out, Instant::now());
     assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x02\x3a\x05\0\x01t\0\x01");
-    sender.begin(Connack::default(), 0, &mut out, Instant::now());
+    sender.begin(Connack::default(), &mut out, Instant::now());
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x03\x34\x05\0\x01t\0\x04");
 }
 
@@ -167,7 +167,7 @@ fn unacknowledged_packets_are_repeated_with_their_identifiers() {
 fn mqtt_3_broker_never_holds_two_unreleased_messages() {
     let mut sender = sender(Version::V311);
     let mut out = Outbox::default();
-    sender.begin(Connack::default(), 0, &mut out, Instant::now());
+    sender.begin(Connack::default(), &mut out, Instant::now());
     push(&mut sender, 1, QoS::ExactlyOnce);
     push(&mut sender, 2, QoS::ExactlyOnce);
     assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x01");
@@ -180,7 +180,7 @@ fn identifiers_of_an_earlier_process_are_released_before_they_are_reused() {
     let mut sender = Sender::new(Version::V311, None);
     let mut out = Outbox::default();
     push(&mut sender, 1, QoS::ExactlyOnce);
-    sender.begin(resumed(), 0, &mut out, Instant::now());
+    sender.begin(resumed(), &mut out, Instant::now());
     let releases: Vec<u8> = (1..=IN_FLIGHT_MAX).flat_map(|id| [0x62, 2, 0, id as u8]).collect();
     assert_eq!(written(&mut sender, &mut out), releases);
     (1..=IN_FLIGHT_MAX).for_each(|id| sender.completed(id, Instant::now()));
@@ -221,7 +221,7 @@ fn identifier_in_use_confirms_only_a_repeated_message() {
     assert!(sender.next_outcome().is_none(), "the PUBCOMP belongs to another message");
     assert_eq!(written(&mut sender, &mut out), b"\x34\x06\0\x01t\0\x02\0");
 
-    sender.begin(resumed(), 0, &mut out, later);
+    sender.begin(resumed(), &mut out, later);
     written(&mut sender, &mut out);
     sender.acknowledged(2, 0x91, &mut out, later).unwrap();
     assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x02");
@@ -240,7 +240,7 @@ fn interrupted_messages_are_repeated_one_at_a_time() {
     push(&mut sender, 4, QoS::AtLeastOnce);
     for _ in 0..2 {
         sender.isolate();
-        sender.begin(resumed(), 0, &mut out, Instant::now());
+        sender.begin(resumed(), &mut out, Instant::now());
         assert_eq!(written(&mut sender, &mut out), b"\x3a\x05\0\x01t\0\x01");
     }
     sender.acknowledged(1, 0, &mut out, Instant::now()).unwrap();
@@ -257,7 +257,7 @@ fn overtaking_message_returns_to_its_place_and_qos() {
     push(&mut sender, 2, QoS::ExactlyOnce);
     sender.send_first(2);
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x01");
-    sender.begin(resumed(), 0, &mut out, Instant::now());
+    sender.begin(resumed(), &mut out, Instant::now());
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x02");
     sender.acknowledged(2, 0, &mut out, Instant::now()).unwrap();
     assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x03");
@@ -292,7 +292,7 @@ fn refused_value_is_sent_again_only_if_it_is_published_again() {
     sender.push(value(1, true));
     written(&mut sender, &mut out);
     sender.abandon(1, Instant::now()).unwrap();
-    sender.begin(Connack::default(), 0, &mut out, Instant::now());
+    sender.begin(Connack::default(), &mut out, Instant::now());
     sender.push(value(2, true));
     sender.push(value(3, false));
     assert_eq!(written(&mut sender, &mut out), b"\x33\x05\0\x01t\0\x02");
@@ -339,7 +339,7 @@ impl Peer {
         let mut out = Outbox::default();
         let end = now + self.lifetime;
         sender.isolate();
-        sender.begin(resumed(), 0, &mut out, Instant::now());
+        sender.begin(resumed(), &mut out, Instant::now());
         suspect.begin(sender, now);
         while now < end {
             if let Some(paused_until) = suspect.advance(sender, now) {

@@ -4,6 +4,8 @@
 //!   both backlogs ──► subscribe, and receive the broker's values ──► send the local values
 //! ```
 //!
+//! Without a session, the bridge has to subscribe first. If it has a backlog, it ignores the values that this brings.
+//!
 //! A *shared* topic is one that both sides may change. If its values differ, the broker's counts as newer, unless the
 //! local one may never have reached the broker, or the broker has gone back to a value that the bridge sent earlier.
 
@@ -31,7 +33,9 @@ pub(super) struct Values {
     /// Whether an exchange has been completed since this process started the bridge.
     has_exchanged: bool,
     has_session: bool,
-    /// Hash of each shared value that the broker has sent on this connection, by the hash of its topic.
+    /// Whether the subscriptions have to be repeated for the broker's values.
+    has_ignored_values: bool,
+    /// Hash of each value that either side has sent on this connection, by the hash of its topic.
     reported: HashMap<u64, u64>,
     /// Hashes of the shared values that the broker has accepted.
     sent: HashSet<u64>,
@@ -43,6 +47,8 @@ pub(super) struct Values {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
+    /// A new session is subscribing. The values that arrive are older than the local backlog.
+    Subscribing,
     /// The local backlog is being sent. The broker's values may still be replaced by it.
     Sending,
     /// The broker's backlog is arriving, which must not be mistaken for its current values.
@@ -78,6 +84,7 @@ impl Values {
             is_owed: false,
             has_exchanged: false,
             has_session: false,
+            has_ignored_values: false,
             reported: HashMap::new(),
             sent: HashSet::new(),
             foreign: HashSet::new(),
@@ -86,8 +93,13 @@ impl Values {
     }
 
     /// Starts a connection. Unless it `is_resumed`, the broker lacks the subscriptions, so they cannot wait.
-    pub(super) fn begin(&mut self, is_resumed: bool, has_session: bool) {
-        self.enter(if is_resumed { Phase::Sending } else { Phase::Receiving });
+    pub(super) fn begin(&mut self, is_resumed: bool, has_session: bool, has_backlog: bool) {
+        self.has_ignored_values = self.has_shared && has_backlog && !has_session;
+        self.enter(match (is_resumed, self.has_ignored_values) {
+            (true, _) => Phase::Sending,
+            (false, true) => Phase::Subscribing,
+            (false, false) => Phase::Receiving,
+        });
         self.is_owed = true;
         self.has_session = has_session;
         self.reported = HashMap::new();
@@ -105,6 +117,8 @@ impl Values {
         let is_complete = self.round == Round::Quiet || self.rounds >= ROUNDS_MAX || !self.has_shared;
         if !is_complete && self.round == Round::Idle && progress.has_received {
             self.round = Round::Wanted;
+        } else if is_complete && self.phase == Phase::Subscribing {
+            self.enter(Phase::Sending);
         } else if is_complete && self.phase == Phase::Settling {
             self.enter(Phase::Receiving);
         } else if is_complete {
@@ -115,7 +129,26 @@ impl Values {
     }
 
     pub(super) fn may_subscribe(&self) -> bool {
-        matches!(self.phase, Phase::Receiving | Phase::Done)
+        matches!(self.phase, Phase::Subscribing | Phase::Receiving | Phase::Done)
+    }
+
+    /// Returns whether to repeat the subscriptions now.
+    pub(super) fn take_repetition(&mut self) -> bool {
+        self.is_receiving() && std::mem::take(&mut self.has_ignored_values)
+    }
+
+    /// Returns whether the values have been exchanged.
+    pub(super) fn is_done(&self) -> bool {
+        self.phase == Phase::Done
+    }
+
+    /// Returns whether to ignore a retained message from the broker. `is_unsent` tells that it lacks the topic's latest
+    /// local change, which was not queued. Some brokers also send their values when they resume a session.
+    pub(super) fn ignores(&mut self, payload: &[u8], is_unsent: bool) -> bool {
+        if let Round::Pinged { is_quiet } = &mut self.round {
+            *is_quiet = false;
+        }
+        (self.phase == Phase::Subscribing && !payload.is_empty()) || (is_unsent && !self.is_done())
     }
 
     /// Returns whether the broker is sending its values of shared topics.
@@ -131,6 +164,7 @@ impl Values {
     /// Records that a change of a retained value has not reached the broker as such.
     pub(super) fn dropped(&mut self, change: &Publication) {
         self.is_owed = true;
+        self.reported.remove(&hash(&[change.topic.as_bytes()]));
         if change.shared_change.is_some() {
             self.unsent.insert(hash(&[change.topic.as_bytes()]));
         }
@@ -146,18 +180,8 @@ impl Values {
 
     /// Records a retained message on a shared topic. Returns whether it yields to a value that was published locally.
     ///
-    /// `is_unsent` tells that the topic's latest local change was not queued, and `is_tracked` that a change from before
-    /// this process would have been.
-    pub(super) fn received(
-        &mut self,
-        topic: &str,
-        payload: &[u8],
-        is_unsent: bool,
-        is_tracked: bool,
-    ) -> bool {
-        if let Round::Pinged { is_quiet } = &mut self.round {
-            *is_quiet = false;
-        }
+    /// `is_tracked` tells that the bridge would know of a local change from before this process.
+    pub(super) fn received(&mut self, topic: &str, payload: &[u8], is_tracked: bool) -> bool {
         let key = hash(&[topic.as_bytes()]);
         if self.phase != Phase::Receiving || payload.is_empty() {
             self.foreign.insert(key);
@@ -166,7 +190,7 @@ impl Values {
         let digest = digest(topic, payload);
         self.reported.insert(key, digest);
         let is_own = self.sent.contains(&digest) && !self.foreign.contains(&key);
-        is_own || is_unsent || self.unsent.contains(&key) || !(self.has_exchanged || is_tracked)
+        is_own || self.unsent.contains(&key) || !(self.has_exchanged || is_tracked)
     }
 
     /// Returns whether the broker needs a local value. One that `is_imported` only returns to a broker that may have
@@ -174,20 +198,16 @@ impl Values {
     pub(super) fn is_needed(&self, value: &Publication, is_imported: bool) -> bool {
         let reported = self.reported.get(&hash(&[value.topic.as_bytes()]));
         if is_imported {
-            value.shared_change.is_some()
-                && self.phase == Phase::Done
-                && !self.has_session
-                && reported.is_none()
+            value.shared_change.is_some() && !self.has_session && reported.is_none()
         } else {
             reported != Some(&value.digest())
         }
     }
 
-    /// Records that a value is being changed, so that the broker's report of it is outdated.
+    /// Records that a retained message is being sent. The value is not needed again if its arrival will be confirmed.
     pub(super) fn changed(&mut self, change: &Publication) {
-        if let Some(reported) = self.reported.get_mut(&hash(&[change.topic.as_bytes()])) {
-            *reported = 0;
-        }
+        let digest = if change.needs_receipt() { change.digest() } else { 0 };
+        self.reported.insert(hash(&[change.topic.as_bytes()]), digest);
     }
 
     pub(super) fn needs_ping(&self) -> bool {
