@@ -136,9 +136,12 @@ impl Outbox {
         }
     }
 
-    /// Sends the current retained values after the backlog.
-    pub(crate) fn request_values(&mut self) {
+    /// Sends the current retained values after the backlog. Unless that `is_urgent`, lookups are spaced out.
+    pub(crate) fn request_values(&mut self, is_urgent: bool) {
         self.snapshot.request(false);
+        if is_urgent {
+            self.snapshot.restart_lookup();
+        }
     }
 
     /// Returns a number for a message that bypasses the outbox.

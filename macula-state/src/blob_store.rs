@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_proto::Name;
-use macula_transport::file;
+use macula_transport::{disk_writes, file};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::task::spawn_blocking;
@@ -122,7 +122,8 @@ impl BlobStore {
         replaced: Option<BlobKey>,
     ) -> Result<(), StateError> {
         let store = self.clone();
-        let written = spawn_blocking(move || store.write_blocking(key, content, replaced)).await;
+        let write = move || store.write_blocking(key, content, replaced);
+        let written = spawn_blocking(|| disk_writes::attribute("state", write)).await;
         written.unwrap_or_else(|error| Err(StateError::Blob(error.to_string().into())))
     }
 

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula_proto::{Realm, report};
-use macula_transport::Transport;
+use macula_transport::{Transport, disk_writes};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -182,7 +182,7 @@ impl<T: Transport> SharedState<T> {
             sleep(Compactor::INTERVAL).await;
             if self.inner.store.may_shrink() {
                 let store = self.inner.store.clone();
-                let _ = spawn_blocking(move || store.shrink()).await;
+                let _ = spawn_blocking(move || disk_writes::attribute("state", || store.shrink())).await;
             }
         }
     }
@@ -262,7 +262,12 @@ impl<T: Transport> SharedState<T> {
             BatchKind::Removals => store.save_removals(&written),
             BatchKind::Everything { is_last } => store.replace(&written, is_last),
         };
-        Some(PendingWrite { changes, until, kind, task: spawn_blocking(write) })
+        Some(PendingWrite {
+            changes,
+            until,
+            kind,
+            task: spawn_blocking(|| disk_writes::attribute("state", write)),
+        })
     }
 
     /// Returns the durability that the next write needs.

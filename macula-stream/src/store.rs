@@ -44,6 +44,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula_proto::UnixMillis;
+use macula_transport::disk_writes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -328,7 +329,7 @@ impl Store {
             return Err(DurableError::Closed);
         }
         let store = self.clone();
-        match self.runtime.spawn_blocking(move || work(&store)).await {
+        match self.runtime.spawn_blocking(move || disk_writes::attribute("durable", || work(&store))).await {
             Ok(result) => result.map_err(|error| DurableError::Storage(error.to_string())),
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => Err(DurableError::Closed),

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use macula_transport::disk_writes;
+
 use super::file_watch::FileWatch;
 use super::journal::{Journal, JournalPosition};
 use super::memtable::Memtable;
@@ -50,8 +52,8 @@ impl Writer {
     pub(super) fn run(mut self) {
         loop {
             match self.queue.next(self.idle_timeout()) {
-                Next::Write(waiting) => self.write(waiting),
-                Next::Idle => drop(self.unless_failed(Self::on_idle)),
+                Next::Write(waiting) => attributed(|| self.write(waiting)),
+                Next::Idle => drop(attributed(|| self.unless_failed(Self::on_idle))),
                 Next::End(waiting) => {
                     self.write(waiting);
                     return drop(self.unless_failed(Self::close));
@@ -175,9 +177,9 @@ impl Writer {
         let reserve = self.reserve.clone();
         let thread = std::thread::Builder::new().name("macula-settle".into());
         let flushing = thread.spawn(move || {
-            flush(&tables, &metrics, &frozen, Some(start));
+            attributed(|| flush(&tables, &metrics, &frozen, Some(start)));
             if should_compact(&tables, reserve.as_deref())
-                && tables.compact(start)
+                && attributed(|| tables.compact(start))
                 && let Some(reserve) = reserve
             {
                 reserve.fill();
@@ -242,4 +244,8 @@ impl Drop for Writer {
 #[allow(clippy::disallowed_methods, reason = "only used for metrics and to schedule background writes")]
 pub(super) fn now() -> Instant {
     Instant::now()
+}
+
+fn attributed<T>(work: impl FnOnce() -> T) -> T {
+    disk_writes::attribute("groups", work)
 }

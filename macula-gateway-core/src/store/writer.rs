@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use macula::Message;
+use macula::diagnostics::disk_writes;
 #[cfg(feature = "testing")]
 use macula_proto::erase::boxed;
 use macula_storage::{Compactor, SpareSpace};
@@ -181,7 +182,9 @@ impl Shared {
             let mut deferred_at = None;
             loop {
                 match served.next(writer.is_failing, &mut deferred_at) {
-                    Next::Write(batch) => served.put(&mut writer, *batch),
+                    Next::Write(batch) => {
+                        disk_writes::attribute("sessions", || served.put(&mut writer, *batch))
+                    }
                     Next::Idle => {}
                     Next::Close => break,
                 }

@@ -623,7 +623,6 @@ async fn changes_of_an_outage_survive_new_sessions_and_restarts() {
                 sleep(Duration::from_secs(1)).await;
                 house.broker.set_down(false);
                 house.restart().await;
-                sleep(Duration::from_secs(10)).await;
             } else {
                 house.reconnect().await;
             }

@@ -36,8 +36,8 @@ pub(super) struct Outgoing {
     last_number: u64,
     /// The position at which the queue ended when the bridge started with these settings.
     earlier_end: u64,
-    /// The time at which the local values were last requested.
-    values_requested_at: Instant,
+    /// The time at which the local values were last requested on this connection.
+    values_requested_at: Option<Instant>,
     /// The number of the latest message on `state_topic_there`.
     state_number: u64,
     /// The last value of each `$SYS` topic that was sent on this connection.
@@ -62,7 +62,7 @@ impl Outgoing {
             newest: Newest::default(),
             last_number: 0,
             earlier_end: outbox.backlog_end(),
-            values_requested_at: Instant::now(),
+            values_requested_at: None,
             state_number: 0,
             statistics: HashMap::new(),
             refusals: 0,
@@ -73,6 +73,7 @@ impl Outgoing {
     pub(super) fn begin(&mut self, backlog_end: u64, outbox: &mut Outbox) {
         self.unqueued.connect();
         self.statistics.clear();
+        self.values_requested_at = None;
         // The messages that are waiting already count towards `queue_messages_max` too.
         let mut limited = Vec::new();
         self.sender.withdraw(|publication| {
@@ -105,8 +106,8 @@ impl Outgoing {
     /// Makes the outbox send the local values, if they are due.
     pub(super) fn request_values(&mut self, outbox: &mut Outbox) {
         if self.values.take_request() {
-            self.values_requested_at = Instant::now();
-            outbox.request_values();
+            let is_first = self.values_requested_at.replace(Instant::now()).is_none();
+            outbox.request_values(is_first);
         }
     }
 
@@ -279,7 +280,13 @@ impl Outgoing {
             if publication.shared_change.is_some() && !self.values.is_done() {
                 return None;
             }
-            let is_outdated = change.is_some_and(|change| change.passed_at >= Some(self.values_requested_at));
+            // The state counts as imported, but has not come from the broker.
+            if self.bridge.state_topic.as_deref() == Some(&topics::topic(&publication.local_topic)) {
+                return None;
+            }
+            let is_outdated = change.is_some_and(|change| {
+                change.passed_at.is_some() && change.passed_at >= self.values_requested_at
+            });
             let is_needed = self.values.is_needed(&publication, is_imported);
             if !is_outdated && !is_needed {
                 self.unqueued.sent(&publication.local_topic);

@@ -27,6 +27,10 @@ const ALONE_INTERVAL: Duration = Duration::from_secs(60);
 /// because the issuers are usually just offline.
 const ORPHANED_INTERVAL: Duration = Duration::from_secs(600);
 
+/// Limit for the two intervals above, which double with each request that no issuer answers. Such a request costs
+/// about 20 kB, and a node that is reachable again provides a hint.
+const UNANSWERED_INTERVAL_MAX: Duration = Duration::from_secs(2 * 3_600);
+
 /// Initial interval between certificate requests triggered by failed handshakes. It doubles whenever an
 /// issuer responds without replacing the certificate.
 const HINT_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,11 +43,19 @@ pub(super) struct CatchUpPlan {
     hint_interval: Duration,
     /// Whether a handshake has failed since the last request, which hints at an outdated certificate.
     has_hint: bool,
+    /// Number of consecutive requests that no issuer has answered, not counting the first.
+    unanswered: Option<u32>,
 }
 
 impl CatchUpPlan {
     pub(super) const fn new(now: Timestamp) -> Self {
-        Self { started: now, last_request: None, hint_interval: HINT_INTERVAL, has_hint: false }
+        Self {
+            started: now,
+            last_request: None,
+            hint_interval: HINT_INTERVAL,
+            has_hint: false,
+            unanswered: None,
+        }
     }
 
     pub(super) const fn has_hint(&self) -> bool {
@@ -64,6 +76,8 @@ impl CatchUpPlan {
     /// Returns whether a certificate request is due. `interval` is the period of routine requests, or `None`
     /// to disable them while an issuer is a live member.
     fn is_due(&self, now: Timestamp, interval: Option<Duration>) -> bool {
+        let factor = 2u32.saturating_pow(self.unanswered.unwrap_or(0));
+        let interval = interval.map(|it| it.saturating_mul(factor).min(UNANSWERED_INTERVAL_MAX));
         let due = |interval| self.last_request.map_or(self.started + FIRST_DELAY, |at| at + interval);
         self.pause(now) == Some(Duration::ZERO) || interval.is_some_and(|interval| due(interval) <= now)
     }
@@ -108,6 +122,7 @@ impl CertificateManager {
             tracing::debug!(%error, "could not check whether this node's certificate is out of date");
         }
         let has_changed = matches!(outcome, Ok(true));
+        plan.unanswered = is_unanswered(&outcome).then(|| plan.unanswered.map_or(0, |count| count + 1));
         plan.on_request(self.clock.now(), !has_changed && !is_unanswered(&outcome));
         has_changed
     }
