@@ -93,7 +93,8 @@ fn the_page_on_monitoring_lists_all_events() {
     let section = page.split("\n## Events\n").nth(1).unwrap().split("\n## ").next().unwrap();
     let listed: BTreeSet<_> = code(section).into_iter().filter(|name| name.contains('_')).collect();
     let mut names = BTreeSet::new();
-    for layer in ["transport", "dht", "pubsub", "rpc", "platform", "gateway", "plugin"] {
+    let layers = "transport dht pubsub rpc consensus state storage gateway-core gateway links plugin";
+    for layer in layers.split(' ') {
         reported(&root().join(format!("macula-{layer}/src")), &mut names);
     }
     reported(&root().join("macula/src"), &mut names);

@@ -236,7 +236,8 @@ pub(crate) fn transport(config: &QuicConfig) -> Result<TransportConfig, BindErro
     let idle = IdleTimeout::try_from(config.dead_after)
         .map_err(|_| BindError::Config { setting: "dead_after", rule: "is too long" })?;
     let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(config.mtu_max);
+    // A search costs up to 50 kB, and can only find an increase. A decrease is detected as a black hole.
+    discovery.upper_bound(config.mtu_max).interval(Duration::from_hours(24));
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(Some(idle))

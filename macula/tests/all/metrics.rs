@@ -20,7 +20,7 @@ use crate::support::{builder, wait_for_members};
 /// them.
 const FAULT_METRICS: &str = "
     frames_misplaced health
-    transport_fallbacks transport_private transport_relayed_bytes transport_relays transport_reservations
+    transport_fallbacks transport_internet_bytes transport_private transport_relayed_bytes transport_relays transport_reservations
     membership_contested membership_gossip_dropped membership_local_health membership_refutations membership_refuted
     membership_suspects membership_syncs_failed
     dht_clock_behind_seconds dht_contacts_crowded dht_contacts_drawn dht_garbage dht_notifies_lapsed dht_overloads dht_peers_hedged
