@@ -183,7 +183,7 @@ impl Shared {
             loop {
                 match served.next(writer.is_failing, &mut deferred_at) {
                     Next::Write(batch) => {
-                        disk_writes::attribute("sessions", || served.put(&mut writer, *batch))
+                        disk_writes::attribute("sessions", || served.put(&mut writer, *batch));
                     }
                     Next::Idle => {}
                     Next::Close => break,

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "support functions fail a test by panicking")]
 
+mod footprint;
 mod http;
 mod links;
 mod mqtt;

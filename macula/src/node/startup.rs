@@ -451,6 +451,10 @@ fn bind(
     {
         quic.line_faults.clone_from(&_start_options.injected.line_faults);
         quic.memory_udp.clone_from(&_start_options.injected.network);
+        if quic.memory_udp.is_some() {
+            // Idle timeouts must follow a paused clock too.
+            quic.clock = Arc::new(DatedClock(Arc::new(TokioClock::default())));
+        }
     }
     let is_configured = config.entry("node.address").is_ok_and(|entry| entry.origin != Origin::Default);
     if is_configured {
