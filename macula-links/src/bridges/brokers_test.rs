@@ -604,13 +604,9 @@ async fn changes_of_an_outage_survive_new_sessions_and_restarts() {
             );
             let case = format!("{settings} {replays_values} {restarts}");
             let mut house = House::start(Quirks { replays_values, ..Quirks::default() }, &settings).await;
-            for topic in ["alarm", "door", "setting"] {
-                house.publish(topic, "old", 1, true).await;
-            }
-            if restarts && keys.contains("queue") {
-                // Retained values are dated by the real clock, and the watermark lags a second behind it.
-                std::thread::sleep(Duration::from_millis(1_100));
-            }
+            house.publish("alarm", "old", 1, true).await;
+            house.publish("door", "old", 1, true).await;
+            house.broker.publish("setting", "old", 1, true);
             sleep(Duration::from_secs(10)).await;
             house.broker.set_down(true);
             sleep(Duration::from_secs(1)).await;
