@@ -75,12 +75,9 @@ impl Outgoing {
         self.statistics.clear();
         self.values_requested_at = None;
         // The messages that are waiting already count towards `queue_messages_max` too.
-        let mut limited = Vec::new();
-        self.sender.withdraw(|publication| {
-            let message =
-                outbox.unconfirmed(publication.number).filter(|it| limit_of(&self.bridge, it).is_some());
-            message.inspect(|message| limited.push(message.number)).is_some()
-        });
+        let is_limited =
+            |number| outbox.unconfirmed(number).and_then(|it| limit_of(&self.bridge, it)).is_some();
+        let mut limited = self.sender.withdraw(is_limited);
         limited.extend(self.newest.finish());
         self.newest.begin(backlog_end);
         let limited = limited.into_iter().filter_map(|number| outbox.unconfirmed(number).cloned()).collect();

@@ -227,9 +227,12 @@ impl Sender {
         Some(publication)
     }
 
-    /// Takes back the selected ones among the messages that have never been written.
-    pub(super) fn withdraw(&mut self, mut is_selected: impl FnMut(&Publication) -> bool) {
-        self.waiting.retain(|publication| publication.sent_as.is_some() || !is_selected(publication));
+    /// Takes back the selected ones among the messages that have never been written, and returns their numbers.
+    pub(super) fn withdraw(&mut self, is_selected: impl Fn(u64) -> bool) -> Vec<u64> {
+        let (withdrawn, kept) =
+            self.waiting.drain(..).partition(|it| it.sent_as.is_none() && is_selected(it.number));
+        self.waiting = kept;
+        withdrawn.into_iter().map(|publication| publication.number).collect()
     }
 
     /// Returns the messages that have not been written on this connection.

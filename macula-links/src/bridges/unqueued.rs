@@ -241,7 +241,8 @@ async fn changes_since(
         let (at, value) = match entry {
             RetainedEntry::Value(value) => (value.published_at?, Some(value)),
             RetainedEntry::Deferred(value) => {
-                (value.without_payload().published_at?, Some(value.without_payload()))
+                let value = value.without_payload();
+                (value.published_at?, Some(value))
             }
             RetainedEntry::Cleared(at) => (at, None),
         };
