@@ -187,15 +187,20 @@ impl Router {
     /// Routes a message from the gateway's durable subscription. Waits for clients that are catching up.
     pub(crate) async fn route_durable(&self, message: &Message) {
         let Some(position) = OutboxPosition::of(message, &self.node.node_id()) else { return };
-        while !self.cursors.lock().has_passed(&message.publisher, position) {
+        // A message that was stored for another gateway only may arrive after later ones.
+        let is_inherited = position.copy == DurableCopy::Queued(0);
+        while is_inherited || !self.cursors.lock().has_passed(&message.publisher, position) {
             let audience = self.audience(&message.topic);
             if let Some(session) = congested(&audience, message) {
                 session.make_room().await;
                 continue;
             }
             let mut cursors = self.cursors.lock();
-            if !cursors.has_passed(&message.publisher, position) {
+            let is_next = !cursors.has_passed(&message.publisher, position);
+            if is_next {
                 cursors.advance(message.publisher, position);
+            }
+            if is_next || is_inherited {
                 if message.publisher != self.node.node_id() {
                     self.known_values.lock().backlog_arrived();
                 }
@@ -206,6 +211,7 @@ impl Router {
                     audience.iter().filter(|recipient| recipient.is_durable()),
                 );
             }
+            return;
         }
     }
 

@@ -13,6 +13,7 @@
 
 mod barrier;
 mod batch;
+mod merge;
 mod receive;
 mod route;
 mod send;

@@ -10,6 +10,7 @@
 //! Subscriptions are gossiped instead of being looked up in the directory, because a site must know them when
 //! it publishes on a new topic while offline.
 
+mod adoption;
 mod gossip;
 mod matcher;
 mod orders;
@@ -17,6 +18,7 @@ mod reconcile;
 mod registry;
 mod table;
 
+pub(crate) use self::adoption::adoption_sums;
 pub(crate) use self::gossip::Gossip;
 pub(crate) use self::matcher::Matcher;
 pub(crate) use self::table::{Announcement, Table};

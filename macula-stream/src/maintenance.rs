@@ -90,7 +90,7 @@ impl Shared {
                     messages = reader.queued_messages(),
                 );
             }
-            if destination.is_local() || destination.is_closed {
+            if destination.is_local() || destination.is_closed || destination.is_inherited() {
                 ended.push(id);
             } else {
                 let reason = destination.expiry_reason();

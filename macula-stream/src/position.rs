@@ -26,7 +26,8 @@ pub enum DurableCopy {
     /// It is queued with this ordinal, which counts the publisher's messages for the proxy from 1.
     ///
     /// A live copy has 0 if the message must follow another publisher's backlog. For the publisher's own proxy, it
-    /// has the sequence number of the previous message plus one.
+    /// has the sequence number of the previous message plus one. A durable copy has 0 if it was stored for another
+    /// proxy, from which this one has adopted sessions.
     Queued(u64),
     /// It is queued for too many proxies to list them all.
     Unlisted,

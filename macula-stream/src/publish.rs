@@ -108,7 +108,7 @@ impl Shared {
                     owners.push(owner);
                     if destination.definition.is_proxy() {
                         // Zero makes the proxy wait for the durable copy.
-                        let is_next = barriers.is_empty() && destination.prelude.is_none();
+                        let is_next = barriers.is_empty() && destination.inherited.is_empty();
                         ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
                     }
                     self.wake_forwarder(tag.reader);

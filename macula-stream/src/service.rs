@@ -14,13 +14,13 @@ use macula_proto::{
 use macula_pubsub::{DurableOptions, Group, Pattern, SubscribeOptions, WhenFull};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
-use crate::interest::{Announcement, Gossip, Matcher, Table};
+use crate::interest::{Announcement, Gossip, Matcher, Table, adoption_sums};
 use crate::store::{Destination, Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
 use crate::{
     Backlog, DropReason, DurableConfig, DurableError, DurableMetrics, DurableSubscription,
@@ -64,6 +64,8 @@ pub(crate) struct Shared {
     pub(crate) liveness: Arc<dyn Liveness>,
     /// Must be locked before the ledger.
     pub(crate) table: Mutex<Table>,
+    /// The [`adoption_sums`] of the orders that have been applied.
+    pub(crate) adoption_sums: watch::Sender<BTreeMap<u64, u64>>,
     pub(crate) store: Arc<Store>,
     pub(crate) matcher: Matcher,
     /// Index of the last message that this node has queued for its own proxy. Changed while the ledger is locked.
@@ -113,6 +115,7 @@ impl<T: Transport> Durable<T> {
             clock,
             gate,
             liveness,
+            adoption_sums: watch::Sender::new(adoption_sums(&table)),
             table: Mutex::new(table),
             store,
             matcher: Matcher::default(),
@@ -315,12 +318,10 @@ impl<T: Transport> Durable<T> {
         self.sync_and_spread(self.shared.take_over(realm, owner, name)?).await
     }
 
-    /// Announces that this node's proxy has taken over sessions from `proxy`. A publisher that did not know this
-    /// proxy then sends it a copy of its backlog for the other one.
-    pub async fn adopt_clients(&self, proxy: NodeId) {
-        if let Some(announcement) = self.shared.adopt(&proxy) {
-            self.gossip.spread(vec![announcement], None).await;
-        }
+    /// Records that this node's proxy has sessions from `proxy`, which is announced with the next
+    /// [patterns](Self::set_proxy_patterns). Publishers then send it the matching part of their backlogs for `proxy`.
+    pub fn adopt_clients(&self, proxy: NodeId) {
+        self.shared.adopt(proxy);
     }
 
     /// Returns whether the policy makes other nodes follow this node's orders about their subscriptions and backlogs.

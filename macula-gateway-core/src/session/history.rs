@@ -60,9 +60,9 @@ impl History {
         if self.open.len() >= OPEN_MAX {
             self.open.clear();
         }
-        let latest = self.open.entry(source).or_insert(number);
-        self.queued.insert(Span { source, first: number.min(*latest), last: number });
-        *latest = number.max(*latest);
+        // An earlier message starts a new span, because more may follow that precede the latest one.
+        let previous = self.open.insert(source, number).unwrap_or(number);
+        self.queued.insert(Span { source, first: number.min(previous), last: number });
     }
 
     /// Records that a message was dropped, which another gateway may still have.
@@ -121,6 +121,8 @@ mod tests {
         };
         assert_eq!((range(&history, 14), range(&history, 25)), (10..=14, 20..=25));
         assert_eq!(range(&history, 3), 3..=3);
+        history.arrived(at(5));
+        assert_eq!(range(&history, 25), 20..=25, "more messages may follow the late one");
         history.is_original = true;
         assert_eq!(range(&history, 14), 0..=14);
     }

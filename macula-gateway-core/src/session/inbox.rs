@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::Message;
 use macula::authorization::{Principal, Right};
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
 use macula::pubsub::{Group, Pattern};
+use macula::{Message, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
@@ -63,6 +64,8 @@ const PAUSE_WRITE_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) struct Inbox {
     announced: watch::Sender<Announced>,
     is_outdated: Notify,
+    /// The gateways from which sessions have come since the last update.
+    adopted: Mutex<BTreeSet<NodeId>>,
     /// Number of messages that are routed, and stay in the subscription only until their deferred write.
     deferred: AtomicU64,
 }
@@ -115,6 +118,15 @@ impl Inbox {
     /// Schedules an update of the patterns.
     pub(super) fn update(&self) {
         self.is_outdated.notify_one();
+    }
+
+    /// Tells publishers that their backlogs for `gateways` may have messages for this gateway's sessions, which must
+    /// have their subscriptions already.
+    pub(super) fn adopt(&self, gateways: BTreeSet<NodeId>) {
+        if !gateways.is_empty() {
+            self.adopted.lock().extend(gateways);
+            self.update();
+        }
     }
 
     /// Returns whether the gateway cannot use a durable subscription.
@@ -184,6 +196,10 @@ impl Sessions {
         let mut progress_due = Instant::now();
         loop {
             inbox.announced.send_modify(|announced| announced.begun += 1);
+            let adopted = std::mem::take(&mut *inbox.adopted.lock());
+            for gateway in adopted {
+                let _ = operator.proxy().adopt_clients(gateway).await;
+            }
             // Disable the subscription while older gateways are present. They identify messages by the live
             // copy and cannot replicate durable ones.
             let is_disabled = !operator.is_outbox_persistent() || self.replication().has_older();

@@ -122,11 +122,6 @@ impl Sessions {
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
         let Decision::Follow(leftover) = decision else { return self.carry_out(&session, state, decision) };
         self.replication().report_unreleased(from, &session.name, unreleased);
-        if has_moved && record.expires_after_secs > 0 {
-            // A publisher that is cut off may learn of this gateway before it takes the session over, and it looks for
-            // an adoption only then.
-            self.announce_adoption([from].into());
-        }
         state.become_replica(leftover);
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
@@ -149,6 +144,9 @@ impl Sessions {
         } else {
             state.subscribe_as(wanted)
         };
+        if has_moved && is_persistent {
+            self.inbox().adopt([from].into());
+        }
         let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
         let is_unfinished = state.ownership.is_partial() && (has_moved || state.replica().fetch.is_none());
         // After missed notes, publishers may still forward messages that the client has completed since.

@@ -59,7 +59,7 @@ impl Sessions {
         let previous = found.iter().find(|(_, snapshot)| !snapshot.record.is_copy).or(found.first());
         let former_owners = found.iter().filter(|(_, snapshot)| !snapshot.record.is_copy).map(|(id, _)| *id);
         let followed = known.and_then(|session| session.state.lock().ownership.follows());
-        self.announce_adoption(former_owners.chain(followed).collect());
+        let adopted = former_owners.chain(followed).collect();
         let previous = previous.map(|(id, _)| *id).filter(|_| !is_complete);
         let current = found.iter().filter(|(_, snapshot)| !snapshot.may_be_stale);
         let largest = current.map(|(id, it)| (*id, it.backlog_size())).max_by_key(|(_, size)| size.spilled);
@@ -73,6 +73,7 @@ impl Sessions {
             state.promise = Promise::Written;
             state.queue.remember();
             let changes = state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect());
+            self.inbox().adopt(adopted);
             if let Some(will) = &mut state.will {
                 will.delay = will.delay.max(ATTACH_TIMEOUT);
             }
@@ -97,13 +98,6 @@ impl Sessions {
         }
         copy.into_iter().for_each(SpillCopy::spawn);
         have_all_answered
-    }
-
-    /// Tells publishers that their backlogs for `gateways` may have messages for this gateway's sessions.
-    pub(super) fn announce_adoption(&self, gateways: BTreeSet<NodeId>) {
-        for gateway in gateways {
-            tokio::spawn(boxed(self.node().operator().proxy().adopt_clients(gateway)));
-        }
     }
 
     /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
@@ -180,7 +174,7 @@ impl Sessions {
                 taken.push(session);
             }
         }
-        self.announce_adoption(departed);
+        self.inbox().adopt(departed);
         if !taken.is_empty() {
             tracing::info!(sessions = taken.len(), "took over the sessions of a departed gateway");
             tokio::spawn(boxed(self.clone().subscribe_all(taken)));

@@ -11,6 +11,7 @@ mod large_retained;
 mod local_first;
 mod long_queues;
 pub(crate) mod mosquitto;
+mod moves;
 mod needs_mosquitto;
 mod order;
 mod outages;

@@ -2790,6 +2790,8 @@ pub struct DurableOrder {
     /// DISCARD: the order is void once that node's list has a higher version
     #[prost(uint64, tag = "4")]
     pub owner_version: u64,
+    /// ADOPT: the version of this list before the order was issued or renewed
+    ///
     /// MOVE: the id of an entry in this list
     #[prost(fixed64, tag = "5")]
     pub successor: u64,
@@ -2891,6 +2893,9 @@ pub struct DurableStored {
     /// number of this stream's batches that are on disk
     #[prost(uint64, tag = "1")]
     pub batches: u64,
+    /// a gateway's sum of the ADOPT orders by or about it; zero: unchanged in this stream
+    #[prost(uint64, tag = "2")]
+    pub adoptions: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableEntry {
@@ -2909,6 +2914,9 @@ pub struct DurableEntry {
     /// the id of the node from which a former subscriber has the message; empty: the sender
     #[prost(bytes = "bytes", tag = "5")]
     pub publisher: ::prost::bytes::Bytes,
+    /// it was stored for an adopted gateway only; `ordinal` repeats the previous one
+    #[prost(bool, tag = "6")]
+    pub is_inherited: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DurableMessage {

@@ -66,7 +66,7 @@ fn frames_of_durable_subscriptions() {
                 "durable-stored",
                 "The first batch is on disk.",
                 FrameKind::DURABLE_STORED,
-                wire::DurableStored { batches: 1 },
+                wire::DurableStored { batches: 1, ..Default::default() },
                 b"",
             ),
         ],

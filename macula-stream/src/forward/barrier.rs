@@ -114,7 +114,9 @@ impl Shared {
     pub(crate) async fn outbox_marks(&self, successor: NodeId) -> Vec<u8> {
         let mut ends = Vec::new();
         for (id, reader) in self.store.ledger().readers().filter(|(_, reader)| !reader.is_drained()) {
-            if let Some(owner) = reader.destination.remote_owner() {
+            if let Some(owner) =
+                reader.destination.remote_owner().filter(|_| !reader.destination.is_inherited())
+            {
                 ends.push((id, owner, reader.tail));
             }
         }
@@ -156,7 +158,9 @@ impl Shared {
             let subscription = item.get_u64();
             let Some(mark) = Mark::decode(item).filter(|mark| mark.publisher != self.me) else { continue };
             let is_marked = |reader: &Reader| {
-                reader.destination.subscription == subscription && !mark.is_reached_by(reader)
+                reader.destination.subscription == subscription
+                    && !reader.destination.is_inherited()
+                    && !mark.is_reached_by(reader)
             };
             // A local subscription's barrier delays nothing here. It is passed on if the client moves again.
             let end = |reader: &Reader| if reader.destination.is_local() { 0 } else { reader.tail.messages };

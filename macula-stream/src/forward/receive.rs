@@ -25,6 +25,7 @@ pub(super) struct Receiver<'a> {
     open: wire::DurableOpen,
     /// Whether the peer had the subscription before this node, and may therefore pass on other nodes' messages.
     is_predecessor: bool,
+    is_proxy: bool,
     /// The subscription's current and recent patterns, as text and as an index.
     patterns: Mutex<(Vec<String>, Trie<(), ()>)>,
     rights: Mutex<ReadRights>,
@@ -60,29 +61,14 @@ pub(crate) async fn receive(
         // The publisher sends nothing before the first DURABLE_STORED, so it must have closed the stream.
         _ = rx.recv() => return Ok(()),
     }
-    tx.send(stored(0)?).await?;
+    let mut reported = 0;
+    tx.send(receiver.stored(0, &mut reported)?).await?;
     let (batches, to_acknowledge) = watch::channel(0);
-    tokio::try_join!(receiver.store_batches(rx, batches), acknowledge(shared, tx, to_acknowledge))?;
+    tokio::try_join!(
+        receiver.store_batches(rx, batches),
+        receiver.acknowledge(tx, to_acknowledge, reported)
+    )?;
     Ok(tx.finish()?)
-}
-
-/// Acknowledges batches as they reach the disk, until the sender of `batches` is dropped.
-async fn acknowledge(
-    shared: &Shared,
-    tx: &mut impl StreamTx,
-    mut batches: watch::Receiver<u64>,
-) -> Result<(), SessionError> {
-    while batches.changed().await.is_ok() {
-        let count = *batches.borrow_and_update();
-        // Duplicates must also wait for the sync, because the original entries may not be on disk yet.
-        shared.store.sync().await?;
-        tx.send(stored(count)?).await?;
-    }
-    Ok(())
-}
-
-fn stored(batches: u64) -> Result<Frame, SessionError> {
-    Ok(Frame::new(FrameKind::DURABLE_STORED, &wire::DurableStored { batches }, Bytes::new())?)
 }
 
 impl<'a> Receiver<'a> {
@@ -100,6 +86,7 @@ impl<'a> Receiver<'a> {
             return None;
         }
         let may_capture = shared.may_capture(from, &found.destination);
+        let is_proxy = found.destination.definition.is_proxy();
         drop(ledger);
         shared.gate.admit_further(Access { peer: from, realm: &realm, action: Action::Enter }).ok()?;
         let is_predecessor = open.predecessor != 0
@@ -112,6 +99,7 @@ impl<'a> Receiver<'a> {
             from_bytes,
             open,
             is_predecessor,
+            is_proxy,
             patterns: Mutex::default(),
             rights: Mutex::default(),
         };
@@ -147,6 +135,29 @@ impl<'a> Receiver<'a> {
     fn has_room(&self, ledger: &Ledger, bytes: usize) -> Result<bool, SessionError> {
         let reader = ledger.reader(self.reader).filter(|reader| reader.destination.is_local());
         Ok(ledger.refusal_of(reader.ok_or(SessionError::Refused)?, bytes).is_none())
+    }
+
+    /// Acknowledges batches as they reach the disk, until the sender of `batches` is dropped.
+    async fn acknowledge(
+        &self,
+        tx: &mut impl StreamTx,
+        mut batches: watch::Receiver<u64>,
+        mut reported: u64,
+    ) -> Result<(), SessionError> {
+        while batches.changed().await.is_ok() {
+            let count = *batches.borrow_and_update();
+            // Duplicates must also wait for the sync, because the original entries may not be on disk yet.
+            self.shared.store.sync().await?;
+            tx.send(self.stored(count, &mut reported)?).await?;
+        }
+        Ok(())
+    }
+
+    /// Builds an acknowledgement. `reported` is the sum of adoptions that this stream has last reported.
+    fn stored(&self, batches: u64, reported: &mut u64) -> Result<Frame, SessionError> {
+        let sum = if self.is_proxy { self.shared.own_adoption_sum() } else { 0 };
+        let adoptions = if std::mem::replace(reported, sum) == sum { 0 } else { sum };
+        Ok(Frame::new(FrameKind::DURABLE_STORED, &wire::DurableStored { batches, adoptions }, Bytes::new())?)
     }
 
     /// Stores batches until the stream ends or the queue is full, and reports the running count of stored batches.
@@ -189,19 +200,22 @@ impl<'a> Receiver<'a> {
             return Ok(false);
         }
         for (checked, entry) in checked {
-            let wire::DurableEntry { run, sequence, ordinal, message, publisher } = entry;
+            let wire::DurableEntry { run, sequence, ordinal, message, publisher, is_inherited } = entry;
+            // An inherited entry may be older than those received so far. The proxy detects duplicates by position.
+            let is_inherited = is_inherited && self.is_proxy;
+            let ordinal = if is_inherited { 0 } else { ordinal };
             let origin = Origin {
                 node: self.from_bytes.clone(),
                 run,
                 sequence,
                 ordinal,
                 is_volatile: self.open.is_volatile,
-                predecessor: self.open.predecessor,
+                predecessor: if is_inherited { Origin::INHERITED } else { self.open.predecessor },
                 relayed_for: if self.is_predecessor { publisher } else { Bytes::new() },
             };
             let counts = !message.is_empty();
             let Some(reader) = ledger.reader(self.reader) else { break };
-            if reader.has_received(&origin) {
+            if !is_inherited && reader.has_received(&origin) {
                 metrics.duplicates.inc_by(u64::from(counts));
                 continue;
             }

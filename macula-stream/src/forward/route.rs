@@ -1,6 +1,9 @@
 //! Selects the entries that a forwarder sends next, and their receiver.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use macula_proto::{NodeId, wire};
@@ -10,21 +13,48 @@ use crate::DropReason;
 use crate::access::ReadRights;
 use crate::message::Content;
 use crate::service::Shared;
-use crate::store::{Entry, Ledger, Prelude, Reader, ReaderId};
+use crate::store::{Entry, Ledger, Offset, Reader, ReaderId};
+
+/// The last entry of each reader in a series of entries.
+pub(super) type Ends = BTreeMap<ReaderId, Offset>;
 
 /// The plan for one stream.
 pub(super) struct Route {
     pub(super) node: NodeId,
     pub(super) open: wire::DurableOpen,
-    /// The reader whose entries are sent.
-    pub(super) source: ReaderId,
-    /// Set if they are copied from another proxy's backlog, with the patterns that they must match.
-    pub(super) prelude: Option<(Prelude, Vec<Pattern>)>,
+    own: Source,
+    /// The backlogs of other proxies, whose entries are sent if they match `patterns`.
+    inherited: Vec<Source>,
+    patterns: Vec<Pattern>,
+    /// The ordinal of the last of the reader's own entries that was prepared or acknowledged.
+    ordinal: AtomicU64,
 }
 
-/// Returns whether a reader needs a forwarder.
+/// A queue from which entries are sent.
+struct Source {
+    reader: ReaderId,
+    tag: ReaderId,
+    indexes: RangeInclusive<u64>,
+}
+
+/// Returns whether a reader needs a forwarder. An inherited backlog is sent by that of its heir.
 pub(super) fn has_work(reader: &Reader) -> bool {
-    reader.destination.target().is_some() && (!reader.is_drained() || reader.destination.prelude.is_some())
+    let destination = &reader.destination;
+    destination.target().is_some()
+        && !destination.is_inherited()
+        && (!reader.is_drained() || !destination.inherited.is_empty())
+}
+
+impl Source {
+    fn of(ledger: &Ledger, id: ReaderId) -> Option<Self> {
+        let Reader { destination, progress, tail, .. } = ledger.reader(id)?;
+        let last = if destination.is_inherited() { tail.index } else { u64::MAX };
+        Some(Self { reader: id, tag: ledger.tag(id), indexes: progress.cursor.index + 1..=last })
+    }
+
+    fn offset(&self, entry: &Entry) -> Option<Offset> {
+        entry.offset(self.tag).filter(|_| self.indexes.contains(&entry.index))
+    }
 }
 
 impl Route {
@@ -38,15 +68,38 @@ impl Route {
             open.predecessor = destination.subscription;
             open.ordinal = progress.cursor.ordinal;
         }
-        let Some(prelude) = destination.prelude else {
-            return Some(Self { node, open, source: id, prelude: None });
-        };
-        open.predecessor = ledger.reader(prelude.reader).map_or(1, |source| source.destination.subscription);
-        let patterns = destination.definition.patterns.iter().filter_map(|it| it.parse().ok()).collect();
-        Some(Self { node, open, source: prelude.reader, prelude: Some((prelude, patterns)) })
+        let inherited: Vec<Source> =
+            destination.inherited.iter().filter_map(|id| Source::of(ledger, *id)).collect();
+        let patterns = destination.definition.patterns.iter().filter(|_| !inherited.is_empty());
+        let patterns = patterns.filter_map(|it| it.parse().ok()).collect();
+        let ordinal = AtomicU64::new(progress.cursor.ordinal);
+        Some(Self { node, open, own: Source::of(ledger, id)?, inherited, patterns, ordinal })
     }
 
-    /// Returns whether an inherited backlog must reach the subscription first, because its messages are older.
+    /// Returns the readers whose entries are sent.
+    pub(super) fn readers(&self) -> impl Iterator<Item = ReaderId> {
+        self.sources().map(|source| source.reader)
+    }
+
+    fn sources(&self) -> impl Iterator<Item = &Source> {
+        [&self.own].into_iter().chain(&self.inherited)
+    }
+
+    /// Returns whether the reader still has this receiver, and has inherited no further backlog.
+    pub(super) fn is_current(&self, ledger: &Ledger) -> bool {
+        ledger.reader(self.own.reader).is_some_and(|Reader { destination, .. }| {
+            destination.target() == Some((self.node, self.open.subscription))
+                && destination.inherited.iter().all(|id| self.readers().any(|known| known == *id))
+        })
+    }
+
+    /// Returns the offset of each reader's last entry among `entries`.
+    pub(super) fn ends(&self, entries: &[Arc<Entry>]) -> Ends {
+        let end = |source: &Source| entries.iter().rev().find_map(|entry| source.offset(entry));
+        self.sources().filter_map(|source| Some((source.reader, end(source)?))).collect()
+    }
+
+    /// Returns whether a predecessor's backlog must reach the subscription first, because its messages are older.
     pub(super) fn must_wait(&self, shared: &Shared, ledger: &Ledger) -> bool {
         self.open.predecessor == 0
             && ledger.readers().any(|(_, reader)| {
@@ -66,24 +119,27 @@ impl Route {
     ) -> Vec<wire::DurableEntry> {
         let mut prepared = Vec::with_capacity(entries.len());
         for entry in entries {
-            let is_checked = rights.is_restricted() || self.prelude.is_some();
+            let own = self.own.offset(entry);
+            let is_checked = rights.is_restricted() || own.is_none();
             let topic = is_checked.then(|| Content::decode(&entry.message)).flatten().map(|it| it.topic);
             let is_denied = topic.as_ref().is_some_and(|topic| !rights.allows(shared, topic));
-            let mut ordinal = entry.offset(self.source).unwrap_or_default().ordinal;
-            if let Some((_, patterns)) = &self.prelude {
-                let is_wanted = topic.is_some_and(|topic| patterns.iter().any(|it| it.matches(&topic)));
-                if is_denied || !is_wanted {
+            if let Some(offset) = own {
+                self.ordinal.store(offset.ordinal, Relaxed);
+                if is_denied {
+                    shared.store.ledger().count_dropped(self.own.reader, 1, DropReason::Forbidden);
+                }
+            } else {
+                let is_wanted = topic.is_some_and(|topic| self.patterns.iter().any(|it| it.matches(&topic)));
+                let has_had = entry.offset(self.own.tag).is_some();
+                if is_denied || !is_wanted || has_had {
                     continue;
                 }
-                // The other proxy's ordinals would make the skipped entries look like gaps.
-                ordinal = 0;
-            } else if is_denied {
-                shared.store.ledger().count_dropped(self.source, 1, DropReason::Forbidden);
             }
             prepared.push(wire::DurableEntry {
                 run: entry.run,
                 sequence: entry.index,
-                ordinal,
+                ordinal: self.ordinal.load(Relaxed),
+                is_inherited: own.is_none(),
                 message: if is_denied { Bytes::new() } else { entry.message.clone() },
                 publisher: entry.origin.as_ref().map(|origin| origin.publisher().clone()).unwrap_or_default(),
             });

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,13 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::SessionError;
-use super::barrier::DueBarriers;
 use super::batch::{BATCH_BYTES, Batch};
+use super::merge::Merge;
 use super::receive::Receiver;
-use super::route::{Route, has_work};
+use super::route::{Ends, Route, has_work};
 use crate::access::ReadRights;
 use crate::service::Shared;
-use crate::store::{Entry, Offset, Position, RUNS_MAX, ReaderId};
+use crate::store::{Entry, Position, RUNS_MAX, ReaderId};
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
@@ -51,8 +50,6 @@ struct Forwarder<T> {
     reader: ReaderId,
     /// Notified when there are new entries or the window has room again.
     signal: Arc<Notify>,
-    /// Index of the last entry of the [prelude](Route::prelude) that the subscriber has acknowledged.
-    copied: AtomicU64,
 }
 
 /// The unacknowledged batches of one stream.
@@ -65,7 +62,7 @@ struct Window {
 }
 
 struct InFlight {
-    last: Offset,
+    ends: Ends,
     bytes: usize,
     first_stored_at: u64,
     last_stored_at: u64,
@@ -99,7 +96,7 @@ impl<T: Transport> Forwarder<T> {
     fn new(transport: T, shared: Arc<Shared>, reader: ReaderId) -> Self {
         let signal = Arc::default();
         shared.store.attach(reader, &signal);
-        Self { transport, shared, reader, signal, copied: AtomicU64::new(0) }
+        Self { transport, shared, reader, signal }
     }
 
     /// Forwards entries until the backlog is empty and the idle timeout expires.
@@ -137,18 +134,12 @@ impl<T: Transport> Forwarder<T> {
 
     /// Returns the plan for the next stream and whether it has to wait, or `None` if there is nothing to send.
     fn route(&self) -> Option<(Route, bool)> {
-        let ledger = self.shared.store.ledger();
+        let mut ledger = self.shared.store.ledger();
+        ledger.prune_inherited(self.reader);
         ledger.reader(self.reader).filter(|reader| has_work(reader))?;
         let route = Route::of(&self.shared, &ledger, self.reader)?;
         let must_wait = route.must_wait(&self.shared, &ledger);
         Some((route, must_wait))
-    }
-
-    /// Returns whether the reader's entries still go to the subscription of `route`.
-    fn is_current(&self, route: &Route) -> bool {
-        let ledger = self.shared.store.ledger();
-        let target = ledger.reader(self.reader).and_then(|reader| reader.destination.target());
-        target == Some((route.node, route.open.subscription))
     }
 
     /// Moves one batch to a successor on this node.
@@ -168,15 +159,13 @@ impl<T: Transport> Forwarder<T> {
 
     /// Forwards entries over a single stream until either side closes it.
     async fn session(&self, route: &Route, rights: &mut ReadRights) -> Result<(), SessionError> {
-        let due = match route.prelude {
-            Some(_) => DueBarriers::default(),
-            None => self.shared.due_barriers(self.reader).await?,
-        };
+        let due = self.shared.due_barriers(self.reader).await?;
         // Marks are positions in the streams to the predecessor, which a successor would wait for in vain.
         let marks = if route.open.predecessor == 0 { due.marks.clone() } else { Bytes::new() };
         let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, marks)?;
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
-        rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
+        let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
+        self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
 
         let window = Mutex::default();
@@ -200,21 +189,19 @@ impl<T: Transport> Forwarder<T> {
         window: &Mutex<Window>,
     ) -> Result<(), SessionError> {
         let draining = tx.draining();
-        let prelude_end = route.prelude.as_ref().map(|(prelude, _)| prelude.through);
-        let after = prelude_end.map_or(0, |_| self.copied.load(Relaxed));
-        let mut position = Position::after(route.source, after);
+        let mut queues = Merge::front(route.readers());
         let mut runs = 0;
         let mut last_run = None;
         while !draining.is_cancelled() {
             let has_room = window.lock().has_room();
-            let mut entries = match has_room {
-                true => self.shared.store.read(&mut position, BATCH_BYTES).await?,
+            let entries = match has_room {
+                true => queues.read(&self.shared.store, BATCH_BYTES).await?,
                 false => Vec::new(),
             };
-            if rights.refresh(&self.shared, self.reader).is_err() || !self.is_current(route) {
+            let is_current = route.is_current(&self.shared.store.ledger());
+            if rights.refresh(&self.shared, self.reader).is_err() || !is_current {
                 break;
             }
-            entries.retain(|entry| prelude_end.is_none_or(|end| entry.index <= end));
             if !entries.is_empty() {
                 let messages_max = self.shared.messages_before_barrier(self.reader);
                 let within_limit = entries.iter().take_while(|entry| {
@@ -228,11 +215,6 @@ impl<T: Transport> Forwarder<T> {
                     break;
                 }
                 continue;
-            }
-            let is_acknowledged = window.lock().batches.is_empty();
-            if prelude_end.is_some() && has_room && is_acknowledged {
-                self.shared.store.ledger().change_destination(self.reader, |it| it.prelude = None);
-                break;
             }
             let woken = draining.run_until_cancelled(timeout(IDLE_TIMEOUT, self.signal.notified())).await;
             if has_room && matches!(woken, Some(Err(_))) {
@@ -252,7 +234,14 @@ impl<T: Transport> Forwarder<T> {
     ) -> Result<(), SessionError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
         let prepared = route.prepare(&self.shared, rights, entries);
+        let ends = route.ends(entries);
         if prepared.is_empty() {
+            // Skipped entries leave their queues together with the entries before them.
+            let mut window = window.lock();
+            match window.batches.back_mut() {
+                Some(previous) => previous.ends.extend(ends),
+                None => self.release(&ends, last.stored_at),
+            }
             return Ok(());
         }
         let mut batch = Batch::encode(&prepared);
@@ -261,7 +250,7 @@ impl<T: Transport> Forwarder<T> {
             batch = self.shared.store.blocking(|_| Ok(batch.deflate())).await?;
         }
         window.lock().push(InFlight {
-            last: last.offset(route.source).unwrap_or_default(),
+            ends,
             bytes: batch.len(),
             first_stored_at: first.stored_at,
             last_stored_at: last.stored_at,
@@ -280,18 +269,32 @@ impl<T: Transport> Forwarder<T> {
         window: &Mutex<Window>,
     ) -> Result<(), SessionError> {
         while let Some(frame) = rx.recv().await? {
-            let stored: wire::DurableStored = frame.header()?;
-            let (last, next_stored_at) =
-                window.lock().acknowledge(stored.batches).ok_or(SessionError::Protocol)?;
-            if route.prelude.is_some() {
-                self.copied.store(last.index, Relaxed);
-            } else {
-                let messages = self.shared.store.acknowledge(self.reader, last, next_stored_at);
-                self.shared.metrics.forwarded.inc_by(messages);
-            }
+            let batches = self.read_stored(route, &frame).await?;
+            let (ends, next_stored_at) = window.lock().acknowledge(batches).ok_or(SessionError::Protocol)?;
+            self.release(&ends, next_stored_at);
             self.signal.notify_one();
         }
         Ok(())
+    }
+
+    /// Returns the number of batches in a DURABLE_STORED, once this node knows the moves of sessions that it reports.
+    async fn read_stored(&self, route: &Route, frame: &Frame) -> Result<u64, SessionError> {
+        let wire::DurableStored { batches, adoptions } = frame.header()?;
+        if adoptions > 0 {
+            self.shared.await_adoptions(&route.node, adoptions).await;
+        }
+        Ok(batches)
+    }
+
+    /// Removes the entries up to `ends` from their queues.
+    fn release(&self, ends: &Ends, next_stored_at: u64) {
+        for (&reader, &end) in ends {
+            let messages = self.shared.store.acknowledge(reader, end, next_stored_at);
+            if reader == self.reader {
+                self.shared.metrics.forwarded.inc_by(messages);
+            }
+        }
+        self.shared.store.ledger().prune_inherited(self.reader);
     }
 }
 
@@ -314,18 +317,19 @@ impl Window {
     }
 
     /// Removes acknowledged batches from the window, given the stream's cumulative count `total`. Returns the
-    /// offset of the last acknowledged entry and the timestamp of the next, or `None` if `total` is invalid.
-    fn acknowledge(&mut self, total: u64) -> Option<(Offset, u64)> {
+    /// readers' last acknowledged entries and the timestamp of the next, or `None` if `total` is invalid.
+    fn acknowledge(&mut self, total: u64) -> Option<(Ends, u64)> {
         let count =
             total.checked_sub(self.acknowledged).filter(|count| *count <= self.batches.len() as u64)?;
         self.acknowledged = total;
-        let mut last = None;
+        let mut ends = Ends::new();
+        let mut last_stored_at = None;
         for batch in self.batches.drain(..count as usize) {
             self.bytes -= batch.bytes;
             self.acknowledged_bytes = self.acknowledged_bytes.saturating_add(batch.bytes);
-            last = Some(batch);
+            last_stored_at = Some(batch.last_stored_at);
+            ends.extend(batch.ends);
         }
-        let last = last?;
-        Some((last.last, self.batches.front().map_or(last.last_stored_at, |next| next.first_stored_at)))
+        Some((ends, self.batches.front().map_or(last_stored_at?, |next| next.first_stored_at)))
     }
 }

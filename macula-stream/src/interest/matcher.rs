@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use crate::Outgoing;
 use crate::access::{Scope, Subscriber};
 use crate::groups::backlog_name;
-use crate::store::{Ledger, ReaderId};
+use crate::store::{Ledger, Reader, ReaderId};
 
 /// Number of slots in the negative cache of unmatched topics.
 const MISSES: usize = 4_096;
@@ -54,8 +54,10 @@ impl Matcher {
     pub(crate) fn rebuild(&self, ledger: &Ledger, realms: &BTreeSet<Realm>) {
         let mut tries: BTreeMap<Realm, Trie<TargetKey, Target>> = BTreeMap::new();
         let mut has_groups = false;
-        for (id, reader) in ledger.readers().filter(|(_, reader)| !reader.destination.is_closed) {
-            let destination = &reader.destination;
+        for (id, Reader { destination, .. }) in ledger.readers() {
+            if destination.is_closed || destination.is_inherited() {
+                continue;
+            }
             let realm = Realm::from_wire(&destination.realm).ok().filter(|realm| realms.contains(realm));
             let Some(realm) = realm else { continue };
             let definition = &destination.definition;

@@ -3,7 +3,7 @@
 //! An order is part of its issuer's signed list, so it reaches nodes that are offline or join later. Each node checks
 //! the issuer's rights under its own policy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use macula_proto::wire::{DurableAction, DurableOrder};
 use macula_proto::{Access, Action, Forbidden, NodeId, Object, Realm};
@@ -48,6 +48,9 @@ pub(super) fn own_orders(shared: &Shared, table: &Table, new: &[DurableOrder]) -
     let me = &shared.me;
     let mut orders = table.get(me).map(|own| own.list.orders.clone()).unwrap_or_default();
     for order in new {
+        if order.action() == DurableAction::Adopt {
+            orders.retain(|earlier| earlier.action != order.action || earlier.owner != order.owner);
+        }
         if !orders.contains(order) {
             orders.push(*order);
         }
@@ -70,19 +73,6 @@ pub(super) fn is_void(shared: &Shared, table: &Table, order: &DurableOrder) -> b
         && table.by_key(order.owner).is_none_or(|announcement| {
             announcement.list.version > order.owner_version || shared.liveness.is_present(&announcement.owner)
         })
-}
-
-/// Returns the [keys](node_key) of the nodes whose sessions have moved to `proxy`, directly or through others.
-/// The search does not continue beyond the nodes in `ends`.
-pub(super) fn adopted_by(table: &Table, proxy: &NodeId, ends: &BTreeSet<u64>) -> BTreeSet<u64> {
-    let mut adopted = BTreeSet::new();
-    let mut pending = vec![node_key(proxy.as_bytes())];
-    while let Some(node) = pending.pop() {
-        let orders = table.by_key(node).into_iter().flat_map(|announcement| &announcement.list.orders);
-        let sources = orders.filter(|order| order.action() == DurableAction::Adopt).map(|order| order.owner);
-        pending.extend(sources.filter(|source| adopted.insert(*source) && !ends.contains(source)));
-    }
-    adopted
 }
 
 impl<'a> Orders<'a> {

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
 
-use super::orders::{Orders, Verdict, adopted_by};
+use super::orders::{Orders, Verdict};
 use super::table::{Announcement, Table};
 use crate::DropReason;
 use crate::service::Shared;
-use crate::store::{Destination, Ledger, Prelude, Reader, ReaderId, Successor, node_key};
+use crate::store::{Destination, Ledger, Reader, ReaderId, Successor};
 
 /// Reader count at which unauthorized subscriptions are no longer assigned a reader. Below this limit they are,
 /// because the authorizing certificate may arrive just after the announcement.
@@ -28,9 +28,7 @@ impl Shared {
         for announcement in owners.iter().filter(|owner| **owner != self.me).filter_map(|it| table.get(it)) {
             proxies.extend(self.follow(ledger, announcement, &orders));
         }
-        for proxy in proxies {
-            self.choose_prelude(table, ledger, proxy);
-        }
+        self.inherit_backlogs(table, ledger, &proxies);
         let own = self.apply_to_local(ledger, &orders);
         self.apply_to_remote(table, ledger, &orders);
         self.assign_successors(table, ledger, &orders);
@@ -39,10 +37,11 @@ impl Shared {
         self.needs_forwarder.notify_one();
     }
 
-    /// Adds or updates a reader for each subscription in an announcement. Returns the new readers of proxies.
+    /// Adds or updates a reader for each subscription in an announcement. Returns the readers of proxies.
     fn follow(&self, ledger: &mut Ledger, announcement: &Announcement, orders: &Orders<'_>) -> Vec<ReaderId> {
         let owner = announcement.owner;
         let readers = ledger.readers().filter(|(_, reader)| reader.destination.owner == owner.as_bytes()[..]);
+        let readers = readers.filter(|(_, reader)| !reader.destination.is_inherited());
         let known: BTreeMap<u64, ReaderId> =
             readers.map(|(id, reader)| (reader.destination.subscription, id)).collect();
         let entries: BTreeMap<u64, _> =
@@ -52,6 +51,7 @@ impl Shared {
             // A subscription that cannot be unsealed at the moment keeps its earlier definition.
             let Some(destination) = self.unseal(owner, entry) else { continue };
             if let Some(id) = known.get(&entry.id) {
+                proxies.extend(destination.definition.is_proxy().then_some(*id));
                 ledger.change_destination(*id, |known| {
                     known.realm = destination.realm;
                     known.definition = destination.definition;
@@ -86,30 +86,6 @@ impl Shared {
             expiry_secs: entry.expiry_secs,
             ..Destination::default()
         })
-    }
-
-    /// Starts a new proxy's stream with a copy of the largest backlog among the proxies whose sessions it has
-    /// adopted. They moved while this node was cut off, so nothing was stored for their new proxy.
-    fn choose_prelude(&self, table: &Table, ledger: &mut Ledger, id: ReaderId) {
-        let Some(new) = ledger.reader(id).map(|reader| &reader.destination) else { return };
-        // A proxy for which this node has been storing messages has had those of its own predecessors.
-        let served = ledger.readers().filter(|(_, reader)| {
-            let Destination { definition, prelude, .. } = &reader.destination;
-            definition.is_proxy() && prelude.is_none() && reader.progress.ordinal > 0
-        });
-        let served = served.map(|(_, reader)| node_key(&reader.destination.owner)).collect();
-        let adopted = new.remote_owner().map(|proxy| adopted_by(table, &proxy, &served)).unwrap_or_default();
-        let sources = ledger.readers().filter(|(_, reader)| {
-            let Destination { owner, realm, definition, .. } = &reader.destination;
-            definition.is_proxy()
-                && *realm == new.realm
-                && adopted.contains(&node_key(owner))
-                && !reader.is_drained()
-        });
-        if let Some((reader, source)) = sources.max_by_key(|(_, reader)| reader.queued_messages()) {
-            let prelude = Prelude { reader, through: source.tail.index };
-            ledger.change_destination(id, |destination| destination.prelude = Some(prelude));
-        }
     }
 
     /// Applies the orders about this node's subscriptions, and returns the kinds of order that it has found.

@@ -49,14 +49,23 @@ impl Shared {
                 ..wanted
             };
             self.check_patterns(realm, &destination, existing)?;
-            if let Some(id) = known.filter(|_| existing == Some(&destination)) {
+            let is_proxy = destination.definition.is_proxy();
+            let gains_patterns = is_proxy && added_patterns(&destination, existing).next().is_some();
+            let orders = if is_proxy { table.due_adoptions(&self.me, gains_patterns) } else { Vec::new() };
+            if let Some(id) = known.filter(|_| existing == Some(&destination) && orders.is_empty()) {
+                if is_proxy {
+                    table.confirm_adoptions(false);
+                }
                 return Ok((id, table.get(&self.me).filter(|_| table.unconfirmed.contains(&id)).cloned()));
             }
             if let Some(failure) = ledger.failure() {
                 return Err(DurableError::Storage(failure.into()));
             }
             let others = local(ledger).filter(|other| other.subscription != destination.subscription);
-            let announcement = self.sign(table, others.chain([&destination]), &[])?;
+            let announcement = self.sign(table, others.chain([&destination]), &orders)?;
+            if is_proxy {
+                table.confirm_adoptions(gains_patterns);
+            }
             let id = match known {
                 Some(id) => {
                     ledger.set_destination(id, destination);
@@ -66,7 +75,7 @@ impl Shared {
             };
             announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
             table.unconfirmed.insert(id);
-            if known.is_none() {
+            if known.is_none() || !orders.is_empty() {
                 self.reconcile(table, ledger, &[]);
             }
             Ok((id, announcement))
@@ -81,9 +90,7 @@ impl Shared {
         existing: Option<&Destination>,
     ) -> Result<(), macula_proto::Forbidden> {
         let subscriber = Subscriber { user: "", ..self.subscriber(wanted, realm) };
-        let kept: BTreeSet<&String> = existing.iter().flat_map(|it| &it.definition.patterns).collect();
-        let mut added = wanted.definition.patterns.iter().filter(|pattern| !kept.contains(pattern));
-        added.try_for_each(|pattern| subscriber.may_add(pattern))?;
+        added_patterns(wanted, existing).try_for_each(|pattern| subscriber.may_add(pattern))?;
         self.check_subscription(wanted)
     }
 
@@ -164,18 +171,6 @@ impl Shared {
                 ..order(DurableAction::Move, &owner, it.subscription)
             };
             self.issue(table, ledger, &found.iter().map(moved).collect::<Vec<_>>())
-        })
-    }
-
-    /// Announces that sessions have moved from `proxy` to this node.
-    pub(crate) fn adopt(&self, proxy: &NodeId) -> Option<Announcement> {
-        let order = order(DurableAction::Adopt, proxy, 0);
-        self.update(|table, ledger| {
-            let is_known = table.get(&self.me).is_some_and(|own| own.list.orders.contains(&order));
-            if is_known || table.get(proxy).is_none() {
-                return None;
-            }
-            self.issue(table, ledger, &[order]).ok()?
         })
     }
 
@@ -426,6 +421,15 @@ impl Shared {
         );
         signed.map(Some).ok_or(DurableError::TooManySubscriptions)
     }
+}
+
+/// Returns the patterns of `wanted` that the existing subscription lacks.
+fn added_patterns<'a>(
+    wanted: &'a Destination,
+    existing: Option<&'a Destination>,
+) -> impl Iterator<Item = &'a String> {
+    let kept: BTreeSet<&String> = existing.iter().flat_map(|it| &it.definition.patterns).collect();
+    wanted.definition.patterns.iter().filter(move |pattern| !kept.contains(pattern))
 }
 
 /// Returns the earlier patterns of a subscription whose patterns become `new`, most recent first.

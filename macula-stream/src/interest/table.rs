@@ -7,6 +7,7 @@ use macula_proto::{Domain, NodeId, PublicKey, Signer, Verifier, decode, open, se
 use prost::Message as _;
 
 use super::SUBSCRIPTIONS_MAX;
+use super::adoption::OwnAdoptions;
 use crate::store::{IDLE_SAVE_SECS, Ledger, ReaderId, node_key};
 
 /// Maximum size of one signed announcement. It must fit in a frame.
@@ -32,6 +33,7 @@ pub(crate) struct Table {
     pub(super) is_disputed: bool,
     /// Local subscriptions whose latest change may not have been synced or announced.
     pub(super) unconfirmed: BTreeSet<ReaderId>,
+    pub(super) adoptions: OwnAdoptions,
 }
 
 /// A node's signed list of its durable subscriptions.
@@ -100,7 +102,7 @@ impl Table {
             .map(|announcement| (announcement.owner, announcement))
             .collect();
         let bytes = announcements.values().map(|announcement| announcement.signed.len()).sum();
-        Self { announcements, bytes, is_outdated: true, is_disputed: false, unconfirmed: BTreeSet::new() }
+        Self { announcements, bytes, is_outdated: true, ..Self::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {

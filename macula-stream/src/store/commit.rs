@@ -144,9 +144,14 @@ impl Ledger {
         }
     }
 
-    /// Returns the index of each reader's cursor.
+    /// Returns the index up to which each [tag](Self::tag) is no longer needed.
     pub(super) fn cursors(&self) -> BTreeMap<ReaderId, u64> {
-        self.readers().map(|(id, reader)| (id, reader.progress.cursor.index)).collect()
+        let mut cursors = BTreeMap::new();
+        for (id, reader) in self.readers() {
+            let cursor = cursors.entry(self.tag(id)).or_insert(u64::MAX);
+            *cursor = reader.progress.cursor.index.min(*cursor);
+        }
+        cursors
     }
 
     /// Records that a segment's file has shrunk by `bytes`.

@@ -57,6 +57,8 @@ pub(super) struct Bookmark {
 /// Parameters of a read from a segment.
 pub(super) struct Query {
     pub(super) reader: ReaderId,
+    /// The id with which the reader's entries are tagged.
+    pub(super) tag: ReaderId,
     pub(super) segment: u64,
     /// Exclusive lower bound on the entry index.
     pub(super) after: u64,
@@ -254,7 +256,7 @@ impl Files {
                 None => break,
                 Some(Change::Entry(entry)) if entry.index > query.through => break,
                 Some(Change::Entry(entry))
-                    if entry.index > query.after && entry.offset(query.reader).is_some() =>
+                    if entry.index > query.after && entry.offset(query.tag).is_some() =>
                 {
                     if entries.is_empty() {
                         self.positions.insert((query.segment, entry.index), bookmark.position);

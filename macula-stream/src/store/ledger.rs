@@ -123,7 +123,7 @@ impl Ledger {
 
     pub(crate) fn set_destination(&mut self, reader: ReaderId, destination: Destination) {
         if self.reader(reader).is_none_or(|known| known.destination != destination) {
-            self.log(&Change::Destination(DestinationChange { reader, destination }));
+            self.log(&Change::Destination(DestinationChange { reader, destination, source: None }));
         }
     }
 
@@ -132,6 +132,33 @@ impl Ledger {
             change(&mut destination);
             self.set_destination(id, destination);
         }
+    }
+
+    /// Adds a copy of the queue of `source` to the [inherited](Destination::inherited) backlogs of `heir`. The two
+    /// queues share their entries, and are consumed independently.
+    pub(crate) fn inherit(&mut self, heir: ReaderId, source: ReaderId) {
+        let Some(destination) = self.reader(heir).map(|reader| reader.destination.clone()) else { return };
+        let destination = Destination { inherited: Vec::new(), tag: Some(self.tag(source)), ..destination };
+        let reader = self.state.last_reader + 1;
+        // Recovery must start the copy at the same cursor.
+        self.log_progress();
+        self.log(&Change::Destination(DestinationChange { reader, destination, source: Some(source) }));
+        self.change_destination(heir, |destination| destination.inherited.push(reader));
+    }
+
+    /// Forgets the inherited backlogs of `heir` that are empty.
+    pub(crate) fn prune_inherited(&mut self, heir: ReaderId) {
+        let Some(all) = self.reader(heir).map(|reader| &reader.destination.inherited) else { return };
+        let has_entries = |id: &ReaderId| self.reader(*id).is_some_and(|reader| !reader.is_drained());
+        let left: Vec<ReaderId> = all.iter().copied().filter(has_entries).collect();
+        if left.len() < all.len() {
+            self.change_destination(heir, |destination| destination.inherited = left);
+        }
+    }
+
+    /// Returns the id with which the entries of a reader are tagged.
+    pub(crate) fn tag(&self, id: ReaderId) -> ReaderId {
+        self.reader(id).and_then(|reader| reader.destination.tag).unwrap_or(id)
     }
 
     pub(crate) const fn limits(&self) -> &Limits {

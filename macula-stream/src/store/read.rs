@@ -89,6 +89,7 @@ impl Ledger {
             false => reader.tail.index,
         };
         let after = position.after;
+        let tag = self.tag(id);
         if after >= visible {
             return Step::Entries(Vec::new());
         }
@@ -97,7 +98,7 @@ impl Ledger {
             return match self.state.next_segment(id, after) {
                 Some((segment, end)) => {
                     let through = visible.min(evicted).min(end.index);
-                    Step::Disk(Query { reader: id, segment, after, through, bytes_max })
+                    Step::Disk(Query { reader: id, tag, segment, after, through, bytes_max })
                 }
                 None => Step::Entries(Vec::new()),
             };
@@ -109,7 +110,7 @@ impl Ledger {
                 break;
             }
             position.after = entry.index;
-            if entry.offset(id).is_some() {
+            if entry.offset(tag).is_some() {
                 bytes += entry.cost();
                 entries.push(entry.clone());
             }
@@ -127,7 +128,7 @@ impl Ledger {
             index: offset.index,
             run: self.run,
             stored_at: segment.last_stored_at,
-            tags: vec![Tag { reader: query.reader, offset }],
+            tags: vec![Tag { reader: query.tag, offset }],
             origin: None,
             message: Bytes::new(),
             id_hash: None,

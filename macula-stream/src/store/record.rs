@@ -181,9 +181,17 @@ pub(crate) struct Destination {
     /// The subscription that inherits the entries of a closed reader.
     #[prost(message, optional, tag = "14")]
     pub(crate) successor: Option<Successor>,
-    /// Entries of another reader that are sent before this reader's own.
-    #[prost(message, optional, tag = "15")]
-    pub(crate) prelude: Option<Prelude>,
+    // Field 15 is reserved.
+    /// The readers that hold the backlogs which this proxy has inherited from others.
+    #[prost(uint64, repeated, tag = "16")]
+    pub(crate) inherited: Vec<ReaderId>,
+    /// Set for an inherited backlog: the reader with whose id its entries are tagged. It gets no new entries, and its
+    /// other fields describe the heir.
+    #[prost(uint64, optional, tag = "17")]
+    pub(crate) tag: Option<ReaderId>,
+    /// The highest number among this proxy's ADOPT orders that have been applied.
+    #[prost(uint64, tag = "18")]
+    pub(crate) adopted_through: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -193,16 +201,6 @@ pub(crate) struct Successor {
     pub(crate) owner: Bytes,
     #[prost(fixed64, tag = "2")]
     pub(crate) subscription: u64,
-}
-
-/// The front of another reader's queue, which is copied and stays in that queue.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Prelude {
-    #[prost(uint64, tag = "1")]
-    pub(crate) reader: ReaderId,
-    /// Index of the last entry.
-    #[prost(uint64, tag = "2")]
-    pub(crate) through: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -340,6 +338,9 @@ pub(super) struct DestinationChange {
     pub(super) reader: ReaderId,
     #[prost(message, required, tag = "2")]
     pub(super) destination: Destination,
+    /// The reader with a copy of whose queue a new reader starts.
+    #[prost(uint64, optional, tag = "3")]
+    pub(super) source: Option<ReaderId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -411,6 +412,9 @@ impl Entry {
 }
 
 impl Origin {
+    /// The `predecessor` of the entries that were stored for other proxies. They form no sequence.
+    pub(crate) const INHERITED: u64 = 1;
+
     /// Returns the id of the node that published the message.
     pub(crate) const fn publisher(&self) -> &Bytes {
         if self.relayed_for.is_empty() { &self.node } else { &self.relayed_for }
@@ -434,6 +438,11 @@ impl Barrier {
 impl Destination {
     pub(crate) fn is_local(&self) -> bool {
         self.owner.is_empty()
+    }
+
+    /// Returns whether the reader holds a backlog that a proxy has [inherited](Self::inherited).
+    pub(crate) const fn is_inherited(&self) -> bool {
+        self.tag.is_some()
     }
 
     /// Returns whether the consumer may see an entry only once it is on disk. After a power failure, the entry could

@@ -37,6 +37,9 @@ impl State {
                     reader
                 });
                 reader.destination.clone_from(&change.destination);
+                if let Some(source) = change.source {
+                    self.copy_queue(source, change.reader);
+                }
             }
             Change::Progress(change) => {
                 let Some(reader) = self.readers.get_mut(&change.reader) else { return };
@@ -79,6 +82,19 @@ impl State {
         if let Change::Entry(entry) = change {
             let keys = self.id_keys(entry);
             self.recent_ids.extend(keys);
+        }
+    }
+
+    /// Gives the new reader `id` the entries that `source` has queued.
+    fn copy_queue(&mut self, source: ReaderId, id: ReaderId) {
+        let Some(Reader { progress, tail, .. }) = self.readers.get(&source).cloned() else { return };
+        let Some(reader) = self.readers.get_mut(&id) else { return };
+        reader.tail = tail;
+        reader.progress.cursor = progress.cursor;
+        reader.progress.oldest_stored_at = progress.oldest_stored_at;
+        for segment in self.segments.values_mut() {
+            let end = segment.ends.get(&source).copied();
+            segment.ends.extend(end.map(|end| (id, end)));
         }
     }
 
@@ -179,11 +195,14 @@ impl Reader {
         self.is_drained() && self.progress.cursor.ordinal >= self.progress.ordinal
     }
 
-    /// Returns whether the reader is closed and has no further use.
+    /// Returns whether the reader gets no new entries and has no further use.
     ///
     /// A reader whose subscription has vanished without an order stays parked even if it is empty, because nothing else
     /// tells the operator that this node's messages are no longer stored.
     pub(crate) const fn is_obsolete(&self) -> bool {
+        if self.destination.is_inherited() {
+            return self.is_drained();
+        }
         let super::Destination { is_closed, is_stopped, is_discarded, successor, definition, .. } =
             &self.destination;
         let has_vanished = !*is_stopped && !*is_discarded && successor.is_none() && !definition.is_proxy();

@@ -370,6 +370,34 @@ async fn a_drained_log_is_compacted_without_further_messages() {
 }
 
 #[tokio::test]
+async fn an_inherited_backlog_outlives_its_source_through_compaction_and_restarts() {
+    let disk = MemoryDisk::simulated();
+    let store = open(&disk, small());
+    let [source, heir, busy] = [(); 3].map(|()| add_reader(&store));
+    for number in 0..400 {
+        if number == 300 {
+            store.ledger().inherit(heir, source);
+        }
+        assert!(publish(&store, &[if number % 10 == 0 { source } else { busy }], number));
+    }
+    sync(&store).unwrap();
+    let copy = store.ledger().reader(heir).unwrap().destination.inherited[0];
+    let expected: Vec<u64> = (0..300).step_by(10).collect();
+    assert_eq!(numbers(&open(&disk, small()), copy), expected);
+
+    let store = open(&disk, small());
+    let full = disk.used_bytes();
+    acknowledge_all(&store, busy);
+    store.ledger().remove_reader(source, crate::DropReason::Deleted);
+    for _ in 0..100 {
+        store.tick(LATER, true);
+        store.commit().unwrap();
+    }
+    assert!(disk.used_bytes() < full / 3, "{} of {full} bytes", disk.used_bytes());
+    assert_eq!(numbers(&open(&disk, small()), copy), expected);
+}
+
+#[tokio::test]
 async fn a_deleted_segment_is_reported_as_a_gap() {
     let disk = MemoryDisk::simulated();
     let store = open(&disk, small());

@@ -119,15 +119,15 @@ impl Proxy<'_> {
         self.node.inner.core.durable.follow_marks(marks);
     }
 
-    /// Announces that this proxy replicates or has taken over clients of `other`. A publisher that has been cut off
-    /// since before this proxy existed then sends it a copy of its backlog for the other one.
+    /// Records that this proxy replicates or has taken over clients of `other`, which is announced with the next
+    /// [patterns](Self::set_patterns). Publishers then send it the matching part of their backlogs for `other`.
     ///
     /// # Errors
     /// Fails if the node has shut down.
     pub fn adopt_clients(self, other: NodeId) -> Answer<()> {
         let durable = self.node.inner.core.durable.clone();
         self.node.on_node(async move {
-            durable.adopt_clients(other).await;
+            durable.adopt_clients(other);
             Ok(())
         })
     }

@@ -1,0 +1,169 @@
+//! Makes a publisher's backlog follow the sessions that move from one proxy to another.
+//!
+//! The new proxy announces the sessions' patterns together with an ADOPT order about the old one. A publisher that was
+//! cut off has stored their messages for the old proxy only, which may have other sessions too. It therefore gives the
+//! new proxy a copy of that backlog, and each of the two drains on its own.
+//!
+//! The backlog must not drain before the publisher knows the order. Each proxy therefore reports the
+//! [sum](adoption_sums) of the orders that concern it, and the publisher waits until its own table has caught up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use macula_proto::NodeId;
+use macula_proto::wire::{DurableAction, DurableOrder};
+use tokio::time::timeout;
+
+use super::orders::order;
+use super::table::Table;
+use crate::DropReason;
+use crate::service::Shared;
+use crate::store::{Ledger, Reader, ReaderId, node_key};
+
+/// How long a forwarder waits for the orders that a proxy has reported.
+const ORDERS_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum number of inherited backlogs per proxy. Further ones count as dropped.
+const INHERITED_MAX: usize = 256;
+
+/// The adoptions of this node's proxy.
+#[derive(Default)]
+pub(super) struct OwnAdoptions {
+    /// The proxies whose orders are issued with the next definition.
+    pending: BTreeSet<NodeId>,
+    /// The proxies whose orders were issued since the proxy last gained a pattern, and need no renewal.
+    current: BTreeSet<NodeId>,
+}
+
+impl Table {
+    /// Returns the orders that must accompany a definition of this node's proxy.
+    pub(super) fn due_adoptions(&self, me: &NodeId, gains_patterns: bool) -> Vec<DurableOrder> {
+        let OwnAdoptions { pending, current } = &self.adoptions;
+        let owner_version = self.get(me).map_or(0, |own| own.list.version);
+        let due = pending.iter().filter(|proxy| gains_patterns || !current.contains(proxy));
+        due.map(|proxy| DurableOrder { owner_version, ..order(DurableAction::Adopt, proxy, 0) }).collect()
+    }
+
+    /// Records that the [due orders](Self::due_adoptions) were issued.
+    pub(super) fn confirm_adoptions(&mut self, gains_patterns: bool) {
+        let OwnAdoptions { pending, current } = &mut self.adoptions;
+        if gains_patterns {
+            current.clear();
+        }
+        current.append(pending);
+    }
+
+    /// Returns the [key](node_key) of each proxy that `issuer` has adopted, and the order's number. A renewed order has a
+    /// higher number, and none has zero.
+    fn adoptions_of(&self, issuer: u64) -> impl Iterator<Item = (u64, u64)> {
+        let orders = self.by_key(issuer).into_iter().flat_map(|announcement| &announcement.list.orders);
+        let adoptions = orders.filter(|order| order.action() == DurableAction::Adopt);
+        adoptions.map(|order| (order.owner, order.owner_version.saturating_add(1)))
+    }
+}
+
+/// Returns the sum of the numbers of the ADOPT orders by or about each node, by [key](node_key).
+pub(crate) fn adoption_sums(table: &Table) -> BTreeMap<u64, u64> {
+    let mut sums = BTreeMap::<u64, u64>::new();
+    for issuer in table.iter().map(|announcement| node_key(announcement.owner.as_bytes())) {
+        for (adopted, number) in table.adoptions_of(issuer) {
+            for node in [issuer, adopted] {
+                let sum = sums.entry(node).or_default();
+                *sum = sum.saturating_add(number);
+            }
+        }
+    }
+    sums
+}
+
+impl Shared {
+    /// Schedules an order about `proxy` for the next definition of this node's proxy.
+    pub(crate) fn adopt(&self, proxy: NodeId) {
+        let mut table = self.table.lock();
+        if table.get(&proxy).is_some() {
+            table.adoptions.pending.insert(proxy);
+        }
+    }
+
+    /// Returns the [sum](adoption_sums) of the orders that concern this node.
+    pub(crate) fn own_adoption_sum(&self) -> u64 {
+        self.adoption_sums.borrow().get(&node_key(self.me.as_bytes())).copied().unwrap_or(0)
+    }
+
+    /// Waits until this node has applied the orders whose [sum](adoption_sums) `proxy` has reported.
+    pub(crate) async fn await_adoptions(&self, proxy: &NodeId, sum: u64) {
+        let key = node_key(proxy.as_bytes());
+        let mut sums = self.adoption_sums.subscribe();
+        let applied = sums.wait_for(|sums| sums.get(&key).copied().unwrap_or(0) >= sum);
+        if timeout(ORDERS_TIMEOUT, applied).await.is_err() {
+            tracing::debug!(peer = %proxy.short(), "stopped waiting for the moves of a gateway's sessions");
+        }
+    }
+
+    /// Applies the new ADOPT orders of the proxies whose readers are `proxies`.
+    pub(super) fn inherit_backlogs(&self, table: &Table, ledger: &mut Ledger, proxies: &[ReaderId]) {
+        // A session may have moved several times, so all searches precede the first change.
+        let found: Vec<_> = proxies.iter().map(|heir| (*heir, new_sources(table, ledger, *heir))).collect();
+        for (heir, sources) in found {
+            for source in sources {
+                inherit(ledger, heir, source);
+            }
+            ledger.change_destination(heir, |destination| {
+                let numbers = table.adoptions_of(node_key(&destination.owner)).map(|(_, number)| number);
+                destination.adopted_through = numbers.fold(destination.adopted_through, u64::max);
+            });
+            self.store.wake_reader(heir);
+        }
+        let sums = adoption_sums(table);
+        if *self.adoption_sums.borrow() != sums {
+            self.adoption_sums.send_replace(sums);
+        }
+    }
+}
+
+/// Returns the backlogs of the proxies that `heir` has adopted, directly or through others, by orders that are new to
+/// this node. Their own inherited backlogs account for the older orders.
+fn new_sources(table: &Table, ledger: &Ledger, heir: ReaderId) -> Vec<ReaderId> {
+    let Some(heir) = ledger.reader(heir).map(|reader| &reader.destination) else { return Vec::new() };
+    let key = node_key(&heir.owner);
+    if table.adoptions_of(key).all(|(_, number)| number <= heir.adopted_through) {
+        return Vec::new();
+    }
+    let readers_of = |node: u64| {
+        ledger.readers().filter(move |(_, Reader { destination, .. })| {
+            let Some(owner) = destination.remote_owner() else { return false };
+            node_key(owner.as_bytes()) == node
+                && destination.definition.is_proxy()
+                && destination.realm == heir.realm
+        })
+    };
+    let mut adopted = BTreeSet::from([key]);
+    let mut pending = vec![key];
+    while let Some(node) = pending.pop() {
+        let applied = readers_of(node).map(|(_, it)| it.destination.adopted_through).max().unwrap_or(0);
+        let new = table.adoptions_of(node).filter(|(_, number)| *number > applied);
+        pending.extend(new.map(|(source, _)| source).filter(|source| adopted.insert(*source)));
+    }
+    adopted.remove(&key);
+    let sources = adopted.into_iter().flat_map(readers_of);
+    sources.filter(|(_, reader)| reader.queued_messages() > 0).map(|(id, _)| id).collect()
+}
+
+/// Gives `heir` a copy of the backlog of `source`, unless it has one.
+fn inherit(ledger: &mut Ledger, heir: ReaderId, source: ReaderId) {
+    ledger.prune_inherited(heir);
+    let Some((reader, backlog)) = ledger.reader(heir).zip(ledger.reader(source)) else { return };
+    let inherited = &reader.destination.inherited;
+    let covers = |copy: &Reader| {
+        copy.destination.tag == backlog.destination.tag.or(Some(source))
+            && copy.progress.cursor.index <= backlog.progress.cursor.index
+            && copy.tail.index >= backlog.tail.index
+    };
+    if inherited.iter().filter_map(|id| ledger.reader(*id)).any(covers) {
+        return;
+    }
+    if inherited.len() < INHERITED_MAX {
+        ledger.inherit(heir, source);
+    } else {
+        ledger.count_dropped(heir, backlog.queued_messages(), DropReason::Full);
+    }
+}
