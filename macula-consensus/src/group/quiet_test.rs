@@ -5,6 +5,9 @@ use tokio::time::sleep;
 
 use super::*;
 
+#[path = "waiting_test.rs"]
+mod waiting;
+
 /// Time after its last use by which a group must be quiet.
 const SETTLING: Duration = Duration::from_secs(20);
 
@@ -34,12 +37,17 @@ impl Mesh {
         running.flat_map(|running| running.node.members()).all(|member| member.is_quiet())
     }
 
-    /// Returns the frame bytes that a node has sent and received, and the batches that it has written.
-    fn usage(&self, at: usize) -> (u64, u64) {
+    fn transport_metrics(&self, at: usize) -> String {
         let mut registry = prometheus_client::registry::Registry::default();
         self.node(at).agent().env.transport.metrics().register(&mut registry);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        text
+    }
+
+    /// Returns the frame bytes that a node has sent and received, and the batches that it has written.
+    fn usage(&self, at: usize) -> (u64, u64) {
+        let text = self.transport_metrics(at);
         let counter =
             |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok()).unwrap();
         let bytes = counter("transport_sent_bytes_total ") + counter("transport_received_bytes_total ");

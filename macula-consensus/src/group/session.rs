@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod feed;
 pub(crate) mod leave;
+pub(crate) mod log_watch;
 pub(crate) mod query;
 pub(crate) mod watched;
 pub(crate) mod watching;

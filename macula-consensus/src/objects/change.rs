@@ -54,7 +54,7 @@ pub enum Change {
         /// The session's new state.
         change: SessionChange,
     },
-    /// A log was created, appended to, trimmed or deleted.
+    /// A log was created, appended to, trimmed or deleted, or one of its consumers was opened or deleted.
     Log {
         /// Index of the command that caused the change.
         at: LogIndex,

@@ -73,6 +73,8 @@ pub struct ConsumerInfo {
     pub retry_delay: Duration,
     /// See [`ConsumerOptions::attempts`].
     pub attempts: u32,
+    /// Time for which no entry becomes ready without a [`Change::Log`](super::Change::Log). Zero if unknown.
+    pub(crate) idle_for: Duration,
 }
 
 /// One delivery of an entry to a worker.
@@ -171,29 +173,40 @@ impl Logs {
     ) -> Answered {
         if let Some(consumer) = self.by_name.get_mut(log).and_then(|log| log.consumers.get_mut(&name)) {
             consumer.settings = consumer.settings.with(options);
+            self.notify(step, log);
             return Ok(Answer::Done);
         }
         let in_group: usize = self.by_name.values().map(|log| log.consumers.len()).sum();
         let in_log = self.by_name.get(log).map_or(0, |log| log.consumers.len());
         within(Bounded::Consumers, in_group + 1, CONSUMERS_MAX)?;
         within(Bounded::ConsumersOfLog, in_log + 1, CONSUMERS_OF_LOG_MAX)?;
-        let log = self.get_or_create(step, log)?;
+        let stored = self.get_or_create(step, log)?;
         let consumer = Consumer {
             id: ConsumerId::new(step.token.epoch, step.token.index),
             settings: Settings::DEFAULT.with(options),
-            next: options.from.unwrap_or_default().clamp(log.first, log.next),
+            next: options.from.unwrap_or_default().clamp(stored.first, stored.next),
             open: BTreeMap::new(),
             dead_letters: 0,
             missed: 0,
             last_gap: None,
         };
-        log.consumers.insert(name, consumer);
+        stored.consumers.insert(name, consumer);
+        self.notify(step, log);
         Ok(Answer::Done)
     }
 
-    pub(super) fn drop_consumer(&mut self, log: &LogName, name: &ConsumerName) -> Answer {
+    pub(super) fn drop_consumer(
+        &mut self,
+        step: &mut Step<'_>,
+        log: &LogName,
+        name: &ConsumerName,
+    ) -> Answer {
         let dropped = self.by_name.get_mut(log).and_then(|log| log.consumers.remove(name));
-        Answer::Ended(if dropped.is_some() { Ended::Held } else { Ended::Nothing })
+        if dropped.is_none() {
+            return Answer::Ended(Ended::Nothing);
+        }
+        self.notify(step, log);
+        Answer::Ended(Ended::Held)
     }
 
     pub(super) fn pull(
@@ -323,11 +336,15 @@ impl Consumer {
         let room = OPEN_ENTRIES_MAX.saturating_sub(self.open.len()) as u64;
         let mut due = 0;
         let mut in_flight = 0;
+        let mut idle_ms = DELAY_MAX_MS;
         for entry in self.open.values() {
             let is_due = self.settings.is_due(entry, sessions, now);
             due += u64::from(is_due);
             in_flight += u64::from(!is_due && entry.worker.is_some());
+            idle_ms = idle_ms.min(self.settings.retry_delay_ms.saturating_sub(now.0.abs_diff(entry.since.0)));
         }
+        // Watchers are not notified when a worker fails an entry, or makes room for a new one.
+        let is_idle = new == 0 && due == 0 && in_flight == 0;
         ConsumerInfo {
             name: name.clone(),
             id: self.id,
@@ -340,6 +357,7 @@ impl Consumer {
             timeout: Duration::from_millis(self.settings.timeout_ms),
             retry_delay: Duration::from_millis(self.settings.retry_delay_ms),
             attempts: self.settings.attempts,
+            idle_for: if is_idle { Duration::from_millis(idle_ms) } else { Duration::ZERO },
         }
     }
 }

@@ -129,6 +129,13 @@ impl Logs {
         }
     }
 
+    /// Notifies the watchers of a log, if it exists.
+    pub(super) fn notify(&self, step: &mut Step<'_>, name: &LogName) {
+        if let Some(log) = self.by_name.get(name) {
+            emit_change(step, name, log.id, Some(log));
+        }
+    }
+
     pub(super) fn open_writer(&mut self, step: &mut Step<'_>, name: LogName, nonce: Nonce) -> Answered {
         let known = |log: &mut Log| {
             let (id, writer) = log.writers.iter_mut().find(|(_, writer)| writer.is(step.by, nonce))?;

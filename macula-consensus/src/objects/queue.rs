@@ -108,7 +108,7 @@ impl Logs {
             }
             QueueOperation::CloseCapture { own_only } => Ok(self.close_capture(step.by, log, own_only)),
             QueueOperation::OpenConsumer { name, options } => self.open_consumer(step, log, name, options),
-            QueueOperation::DropConsumer { name } => Ok(self.drop_consumer(log, &name)),
+            QueueOperation::DropConsumer { name } => Ok(self.drop_consumer(step, log, &name)),
             QueueOperation::Pull { consumer, session, request, count } => {
                 self.pull(step, now, log, consumer, Worker { session, request }, count)
             }

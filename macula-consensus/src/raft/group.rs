@@ -10,7 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{ChangeMembers, EmptyNode, Instant as _, RaftMetrics, SnapshotPolicy};
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::candidacy::{Claim, ElectionState};
@@ -361,6 +361,11 @@ impl<S: LogStore> Group<S> {
     /// Subscribes to session changes only.
     pub(crate) fn watch_sessions(&self) -> broadcast::Receiver<Change> {
         self.view.watch_sessions()
+    }
+
+    /// Subscribes to the installation of snapshots, whose changes [`watch`](Self::watch) does not report.
+    pub(crate) fn watch_snapshots(&self) -> watch::Receiver<()> {
+        self.view.snapshots.subscribe()
     }
 
     /// Reads application log entries in `from..end`, up to `bytes_max` but at least one.

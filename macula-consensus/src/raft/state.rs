@@ -18,7 +18,7 @@ use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
-use tokio::sync::{Notify, broadcast};
+use tokio::sync::{Notify, broadcast, watch};
 
 use super::codec::{image_in, image_out, stored};
 use super::types::{Entry, Position, Proposal, SnapshotMeta, StoredMembership, Types};
@@ -217,6 +217,8 @@ pub(crate) struct View {
     changes: broadcast::Sender<Change>,
     /// Only the session changes, which are a small fraction.
     session_changes: broadcast::Sender<Change>,
+    /// Notified when a snapshot replaces the objects, which publishes no changes.
+    pub(super) snapshots: watch::Sender<()>,
 }
 
 impl View {
@@ -272,6 +274,7 @@ impl<S: LogStore> State<S> {
             objects: RwLock::default(),
             changes: broadcast::Sender::new(CHANGES_MAX),
             session_changes: broadcast::Sender::new(SESSION_CHANGES_MAX),
+            snapshots: watch::Sender::new(()),
         };
         Self {
             group,
@@ -429,6 +432,7 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
             *image_at = meta.last_log_id;
         }
         *self.view.objects.write() = objects;
+        self.view.snapshots.send_replace(());
         // The installed snapshot now covers the entries received during the transfer.
         self.log_entries.sent.lock().clear();
         self.applied = meta.last_log_id;

@@ -2151,6 +2151,9 @@ pub struct SeenConsumer {
     pub retry_delay_ms: u64,
     #[prost(uint32, tag = "11")]
     pub attempts: u32,
+    /// time for which no entry becomes ready without a ChangedLog; 0 if unknown
+    #[prost(uint64, tag = "12")]
+    pub idle_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SeenCapture {
@@ -2380,6 +2383,9 @@ pub struct ChangedLog {
     pub first: u64,
     #[prost(uint64, tag = "5")]
     pub next: u64,
+    /// the sender also reports consumers, and ends the stream if it may miss a change
+    #[prost(bool, tag = "6")]
+    pub complete: bool,
 }
 /// A group's 128-bit id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -13,6 +13,7 @@ use crate::LogStore;
 use crate::group::api::election::REQUEST_TIMEOUT;
 use crate::group::api::log::Log;
 use crate::group::error::{CoordinationError, Result};
+use crate::group::session::log_watch::LogSnapshot;
 use crate::group::session::query::{PAGE_MAX, Query};
 use crate::objects::limits::OPEN_ENTRIES_MAX;
 use crate::objects::{
@@ -21,8 +22,12 @@ use crate::objects::{
 };
 use crate::raft::LogEntry;
 
-/// Interval at which a waiting worker checks for redeliveries. New entries wake it immediately.
+/// Interval at which a waiting worker checks for redeliveries. New entries wake it immediately. The check is local
+/// while a [`LogSnapshot`] shows that the consumer is idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Shortest wait that leaves time for a notification to arrive. A pull with a shorter one always asks the group.
+const PASSIVE_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// Target size of a batch in bytes, estimated from the log's average entry.
 const BATCH_BYTES: u64 = 4 * 1024 * 1024;
@@ -81,6 +86,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// [`CoordinationError`] if the group does not respond.
     pub async fn delete_consumer(&self, name: &ConsumerName) -> Result<bool> {
         let answer = self.operate(QueueOperation::DropConsumer { name: name.clone() }).await?;
+        self.discard_snapshot();
         Ok(answer == Answer::Ended(Ended::Held))
     }
 
@@ -102,10 +108,19 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// does not respond.
     pub async fn pull(&self, name: &ConsumerName, count: usize, wait: Duration) -> Result<JobBatch> {
         let started = Instant::now();
-        let mut bounds = self.client.watched.log(&self.name);
+        let mut watch = self.client.watched.log(&self.name);
         loop {
-            bounds.borrow_and_update();
+            if watch.snapshot().is_some_and(|snapshot| snapshot.is_idle(name)) && wait >= PASSIVE_WAIT_MIN {
+                self.check_can_wait()?;
+                let left = wait.saturating_sub(started.elapsed());
+                if left.is_zero() {
+                    return Ok(JobBatch::default());
+                }
+                watch.wait(left.min(POLL_INTERVAL)).await;
+                continue;
+            }
             // Query first, so that idle workers cause no writes.
+            let at = Instant::now();
             let seen = self.describe().await?;
             let consumer = seen.consumers.iter().find(|consumer| consumer.name == *name);
             let (consumer, log) = consumer.zip(seen.logs.first()).ok_or(Refusal::ConsumerUnknown)?;
@@ -116,7 +131,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
                 return Ok(batch);
             }
             if consumer.ready == 0 {
-                let _ = timeout(left.min(POLL_INTERVAL), bounds.changed()).await;
+                self.remember(&watch, LogSnapshot { at, log: Some(log.clone()), consumers: seen.consumers });
+                watch.wait(left.min(POLL_INTERVAL)).await;
             }
         }
     }

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::Object;
 use macula_transport::Transport;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use crate::group::api::election::REQUEST_TIMEOUT;
 use crate::group::error::{CoordinationError, Result};
 use crate::group::session::client::Client;
+use crate::group::session::log_watch::{LogSnapshot, LogWatch, WatchedLog};
 use crate::group::session::query::{Query, QueryResult};
-use crate::group::session::watched::Bounds;
 use crate::objects::limits::Bounded;
 use crate::objects::{
     Answer, Epoch, FencingToken, LogId, LogInfo, LogName, LogOffset, Nonce, QueueOperation, Refusal, Request,
@@ -21,7 +23,8 @@ use crate::objects::{
 use crate::raft::LogEntry;
 use crate::{GroupId, LogStore};
 
-/// Interval at which a tail polls for new entries, in case it missed a notification.
+/// Interval at which a tail polls for new entries, in case it missed a notification. The check is local
+/// while a [`LogSnapshot`] shows that there are none.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of times that a request is repeated while the group's version is too old, and the delay before each.
@@ -202,12 +205,12 @@ impl<T: Transport, S: LogStore> Log<T, S> {
 
     /// Returns a stream of existing and future entries, starting at `from`.
     pub fn tail(&self, from: LogOffset) -> LogTail<T, S> {
-        let bounds = self.client.watched.log(&self.name);
+        let watch = self.client.watched.log(&self.name);
         LogTail {
             log: self.clone(),
             next: from,
             page: VecDeque::new(),
-            bounds,
+            watch,
             group: None,
             id: None,
             epoch: None,
@@ -247,11 +250,9 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn delete(&self) -> Result<()> {
-        self.client
-            .agent
-            .request(Request::DropLog { log: self.name.clone() }, REQUEST_TIMEOUT)
-            .await
-            .map(drop)
+        self.client.agent.request(Request::DropLog { log: self.name.clone() }, REQUEST_TIMEOUT).await?;
+        self.discard_snapshot();
+        Ok(())
     }
 
     /// Carries out an operation on the log's capture or consumers.
@@ -272,6 +273,24 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     pub(super) async fn describe(&self) -> Result<QueryResult> {
         self.client.agent.query(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await
     }
+
+    /// Lets waiters rely on `snapshot` instead of polling, in a mesh with private or metered nodes. On a LAN, polling
+    /// is free and detects a failed leader sooner.
+    pub(super) fn remember(&self, watch: &LogWatch, snapshot: LogSnapshot) {
+        if self.client.agent.saves_traffic() {
+            watch.store(snapshot);
+        }
+    }
+
+    pub(super) fn discard_snapshot(&self) {
+        self.client.watched.with_log(&self.name, WatchedLog::discard_snapshot);
+    }
+
+    /// Runs the local checks of a query, for a waiter that sends none.
+    pub(super) fn check_can_wait(&self) -> Result<()> {
+        self.client.agent.may_use(Some(Object::Log(self.name.as_str())))?;
+        self.client.agent.check_can_call()
+    }
 }
 
 /// The stream returned by [`Log::tail`].
@@ -279,7 +298,7 @@ pub struct LogTail<T: Transport, S: LogStore> {
     log: Log<T, S>,
     next: LogOffset,
     page: VecDeque<LogEntry>,
-    bounds: watch::Receiver<Bounds>,
+    watch: LogWatch,
     /// The group that served the last read.
     group: Option<GroupId>,
     /// Distinguishes the log from a re-created one of the same name.
@@ -310,14 +329,29 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
                 self.next = LogOffset(entry.offset.0 + 1);
                 return Ok(entry);
             }
-            self.bounds.borrow_and_update();
-            let LogPage { log, entries } = self.log.read(self.next).await?;
-            self.check_rewound(log.as_ref())?;
-            self.page = entries.into();
+            match self.watch.snapshot().filter(|snapshot| snapshot.ends_before(self.next)) {
+                Some(snapshot) => {
+                    self.log.check_can_wait()?;
+                    self.check_rewound(snapshot.log.as_ref())?;
+                }
+                None => self.read_page().await?,
+            }
             if self.page.is_empty() {
-                self.wait_for_entries().await;
+                self.watch.wait(POLL_INTERVAL).await;
             }
         }
+    }
+
+    async fn read_page(&mut self) -> Result<()> {
+        let at = Instant::now();
+        let LogPage { log, entries } = self.log.read(self.next).await?;
+        self.watch.discard_unless_equal(log.as_ref());
+        self.check_rewound(log.as_ref())?;
+        self.page = entries.into();
+        if self.page.is_empty() {
+            self.log.remember(&self.watch, LogSnapshot { at, log, consumers: Vec::new() });
+        }
+        Ok(())
     }
 
     /// Rewinds the tail and fails if entries that it has returned no longer exist.
@@ -349,13 +383,6 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Waits for an append notification or the poll interval.
-    async fn wait_for_entries(&mut self) {
-        let next = self.next;
-        let notified = self.bounds.wait_for(|bounds| bounds.is_some_and(|(_, _, end)| end > next));
-        let _ = tokio::time::timeout(POLL_INTERVAL, notified).await;
     }
 }
 

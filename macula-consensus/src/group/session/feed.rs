@@ -58,9 +58,10 @@ impl Interest {
             let leader = objects.leader(election);
             Change::Election { at, election: election.clone(), leader }
         });
-        let logs = self.logs.iter().filter_map(|name| {
-            let log = objects.log(name)?;
-            Some(Change::Log { at, log: name.clone(), id: log.id, bounds: Some((log.first, log.next)) })
+        let logs = self.logs.iter().map(|name| {
+            let log = objects.log(name);
+            let id = log.as_ref().map(|log| log.id).unwrap_or_default();
+            Change::Log { at, log: name.clone(), id, bounds: log.map(|log| (log.first, log.next)) }
         });
         elections.chain(logs).collect()
     }
@@ -129,11 +130,18 @@ pub(crate) fn change_out(change: &Change) -> Result<Frame, ProtoError> {
             let (first, next) = bounds.unwrap_or_default();
             let log = log.to_string();
             let id = Some(id.to_wire());
-            let log = wire::ChangedLog { log, id, gone: bounds.is_none(), first: first.0, next: next.0 };
+            let gone = bounds.is_none();
+            let log = wire::ChangedLog { log, id, gone, first: first.0, next: next.0, complete: true };
             (at, Kind::Log(log))
         }
     };
     Frame::new(FrameKind::GROUP_CHANGE, &wire::GroupChange { index: at.0, change: Some(kind) }, Bytes::new())
+}
+
+/// Returns whether the sender of a log's change reports every later change. Older releases omit some.
+pub(crate) fn covers_log(frame: &Frame) -> bool {
+    let change = frame.header::<wire::GroupChange>().ok().and_then(|header| header.change);
+    matches!(change, Some(wire::group_change::Change::Log(log)) if log.complete)
 }
 
 pub(crate) fn change_in(frame: &Frame) -> Result<Change, MessageError> {
@@ -160,7 +168,7 @@ pub(crate) fn change_in(frame: &Frame) -> Result<Change, MessageError> {
             owner: node_in(&owner)?,
             change: session_change_in(kind, ttl_ms)?,
         },
-        Kind::Log(wire::ChangedLog { log, id, gone, first, next }) => Change::Log {
+        Kind::Log(wire::ChangedLog { log, id, gone, first, next, .. }) => Change::Log {
             at,
             log: parsed(&log)?,
             id: LogId::from_wire(id),

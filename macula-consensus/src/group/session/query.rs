@@ -364,6 +364,7 @@ fn consumer_out(info: &ConsumerInfo) -> wire::SeenConsumer {
         timeout_ms: millis(info.timeout),
         retry_delay_ms: millis(info.retry_delay),
         attempts: info.attempts,
+        idle_ms: millis(info.idle_for),
     }
 }
 
@@ -380,6 +381,7 @@ fn consumer_in(seen: wire::SeenConsumer) -> Result<ConsumerInfo, MessageError> {
         timeout: Duration::from_millis(seen.timeout_ms),
         retry_delay: Duration::from_millis(seen.retry_delay_ms),
         attempts: seen.attempts,
+        idle_for: Duration::from_millis(seen.idle_ms),
     })
 }
 

@@ -10,9 +10,9 @@ use tokio::sync::watch;
 
 use crate::GroupId;
 use crate::group::session::feed::Interest;
+use crate::group::session::log_watch::{LogWatch, WatchedLog};
 use crate::objects::{
-    Change, ElectionName, FencingToken, Leader, LockChange, LogId, LogIndex, LogName, LogOffset, RequestId,
-    SessionId,
+    Change, ElectionName, FencingToken, Leader, LockChange, LogIndex, LogName, RequestId, SessionId,
 };
 
 /// Minimum number of watched names before unused ones are swept.
@@ -55,16 +55,13 @@ pub(crate) struct Campaign {
     pub(crate) value: Bytes,
 }
 
-/// A log's id, first offset and next offset.
-pub(crate) type Bounds = Option<(LogId, LogOffset, LogOffset)>;
-
 /// The watched elections, logs and lock requests.
 #[derive(Default)]
 pub(crate) struct Watched {
     /// The group that most recently supplied changes.
     group: Mutex<Option<GroupId>>,
     elections: Mutex<Elections>,
-    logs: Mutex<Names<LogName, watch::Sender<Bounds>>>,
+    logs: Mutex<Names<LogName, WatchedLog>>,
     holds: Mutex<BTreeMap<(SessionId, RequestId), watch::Sender<Hold>>>,
     /// Subscriptions added since the last call to [`all`](Self::all) or [`take_fresh`](Self::take_fresh).
     fresh: watch::Sender<Interest>,
@@ -131,7 +128,7 @@ impl Watched {
             !names.entries.is_empty()
         };
         let mut logs = self.logs.lock();
-        logs.sweep(|bounds| bounds.receiver_count() > 0, |_| {});
+        logs.sweep(WatchedLog::is_used, |_| {});
         has_elections || !logs.entries.is_empty()
     }
 
@@ -174,8 +171,17 @@ impl Watched {
             *observed.at.lock() = LogIndex::default();
             *observed.resigned.lock() = FencingToken::default();
         }
-        for bounds in self.logs.lock().entries.values() {
-            bounds.send_replace(None);
+    }
+
+    /// Records that changes are no longer received.
+    pub(crate) fn end(&self) {
+        self.logs.lock().entries.values().for_each(WatchedLog::on_watch_ended);
+    }
+
+    /// Calls `update` if the log is watched.
+    pub(crate) fn with_log(&self, log: &LogName, update: impl FnOnce(&WatchedLog)) {
+        if let Some(watched) = self.logs.lock().entries.get(log) {
+            update(watched);
         }
     }
 
@@ -195,11 +201,7 @@ impl Watched {
                     });
                 }
             }
-            Change::Log { log, id, bounds, .. } => {
-                if let Some(watched) = self.logs.lock().entries.get(log) {
-                    watched.send_replace(bounds.map(|(first, next)| (*id, first, next)));
-                }
-            }
+            Change::Log { log, .. } => self.with_log(log, |watched| watched.invalidate(true)),
             // Keep-alives already detect the end of the session reliably.
             Change::Session { .. } => {}
         }
@@ -237,19 +239,20 @@ impl Watched {
         self.elections.lock().names.entries.iter().filter_map(campaign).collect()
     }
 
-    /// Watches a log for as long as the returned receiver exists.
-    pub(crate) fn log(&self, log: &LogName) -> watch::Receiver<Bounds> {
-        let bounds = {
+    /// Watches a log for as long as the returned handle exists.
+    pub(crate) fn log(&self, log: &LogName) -> LogWatch {
+        let watch = {
             let mut logs = self.logs.lock();
-            if let Some(bounds) = logs.entries.get(log) {
-                return bounds.subscribe();
+            if let Some(watched) = logs.entries.get(log) {
+                return watched.subscribe();
             }
-            let (changes, bounds) = watch::channel(None);
-            logs.insert(log.clone(), changes, |entries| entries.receiver_count() > 0, |_| {});
-            bounds
+            let watched = WatchedLog::default();
+            let watch = watched.subscribe();
+            logs.insert(log.clone(), watched, WatchedLog::is_used, |_| {});
+            watch
         };
         self.fresh.send_modify(|fresh| _ = fresh.logs.insert(log.clone()));
-        bounds
+        watch
     }
 
     /// Watches a lock request until [`release_hold`](Self::release_hold) is called.

@@ -8,11 +8,12 @@ use macula_proto::{Frame, NodeId, report};
 use macula_transport::{ResetCode, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::group::member::agent::Agent;
 use crate::group::session::client::Client;
-use crate::group::session::feed::{Interest, change_in, change_out};
+use crate::group::session::feed::{Interest, change_in, change_out, covers_log};
 use crate::group::wire::message::GroupInfo;
 use crate::objects::Change;
 use crate::raft::Group;
@@ -59,8 +60,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         (Arc::strong_count(streams) <= STREAMS_OF_NODE_MAX).then(|| streams.clone())
     }
 
-    /// Streams changes and returns the reset code: [`ResetCode::UNKNOWN`] if this node is not a member or has
-    /// lost contact with the group, and [`ResetCode::OVERLOADED`] if the watcher must resubscribe after
+    /// Streams changes and returns the reset code: [`ResetCode::UNKNOWN`] if this node is not a member or may
+    /// have missed changes, and [`ResetCode::OVERLOADED`] if the watcher must resubscribe after
     /// lagging or a policy change.
     async fn stream_changes(&self, from: NodeId, first: Frame, tx: &mut T::Tx, rx: &mut T::Rx) -> ResetCode {
         let Ok((_, group_id, more)) = Interest::from_frame(&first) else { return ResetCode::PROTOCOL };
@@ -69,8 +70,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return ResetCode::UNKNOWN;
         };
         let mut changes = group.watch();
-        let lost_contact = wait_for_lost_contact(&group);
-        tokio::pin!(lost_contact);
+        let gap = wait_for_gap(&group);
+        tokio::pin!(gap);
         let mut interest = Interest::default();
         let gate = &self.env.gate;
         let generation = gate.generation();
@@ -87,7 +88,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     }
                 }
                 () = group.ended() => return ResetCode::UNKNOWN,
-                () = &mut lost_contact => return ResetCode::UNKNOWN,
+                () = &mut gap => return ResetCode::UNKNOWN,
                 change = changes.recv() => match change {
                     Ok(change) if !interest.wants(&change) => {}
                     // The policy changed, so the subscriptions must be checked again.
@@ -97,6 +98,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     Err(RecvError::Closed) => return ResetCode::UNKNOWN,
                 },
             }
+        }
+    }
+}
+
+/// Completes when this member's changes are no longer complete: it has lost contact, or has installed a snapshot
+/// since this call.
+fn wait_for_gap<S: LogStore>(group: &Group<S>) -> impl Future<Output = ()> {
+    let mut snapshots = group.watch_snapshots();
+    async move {
+        tokio::select! {
+            () = wait_for_lost_contact(group) => {}
+            _ = snapshots.changed() => {}
         }
     }
 }
@@ -163,7 +176,9 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 tokio::select! {
                     () = self.watch_once() => {}
                     () = self.until_unwatched() => {}
+                    () = self.agent.wait_for_group_change() => {}
                 }
+                self.watched.end();
                 tokio::time::sleep(PAUSE).await;
             };
             tokio::select! {
@@ -245,8 +260,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     /// Watches the local replica.
     async fn watch_local(&self, group: &Group<S>) {
         self.watched.begin(group.id());
-        let lost_contact = wait_for_lost_contact(group);
-        tokio::pin!(lost_contact);
+        let gap = wait_for_gap(group);
+        tokio::pin!(gap);
         let mut changes = group.watch();
         let mut fresh = self.watched.fresh();
         let mut more = self.interest();
@@ -261,7 +276,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 biased;
                 // The replica was abandoned or replaced.
                 () = group.ended() => return,
-                () = &mut lost_contact => return,
+                () = &mut gap => return,
                 change = changes.recv() => match change {
                     Ok(change) => self.apply_change(&change),
                     Err(RecvError::Lagged(_)) => more = self.interest(),
@@ -326,9 +341,14 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 frames = more.into_iter();
             }
         };
+        let heard = Mutex::new(Instant::now());
         let listening = async {
             while let Ok(Some(frame)) = rx.recv().await {
+                *heard.lock() = Instant::now();
                 match change_in(&frame) {
+                    Ok(Change::Log { log, .. }) if !covers_log(&frame) => {
+                        self.watched.with_log(&log, |watched| watched.invalidate(false));
+                    }
                     Ok(change) => self.apply_change(&change),
                     Err(cause) => return tracing::debug!(peer = %node, %cause, "received a malformed change"),
                 }
@@ -338,7 +358,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         tokio::select! {
             () = sending_changes => return None,
             () = listening => return None,
-            () = self.agent.until_lost(node) => return None,
+            () = self.agent.until_lost(node, || *heard.lock()) => return None,
             () = draining.cancelled() => {}
         }
         Some((tx, rx))

@@ -53,12 +53,14 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which a watcher checks whether its source is known to be unreachable.
 const WATCH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Number of reachability checks that a watcher makes between two active probes.
-const CHECKS_PER_PROBE: u32 = 20;
+/// Interval between a watcher's probes on a LAN, and while the membership layer doubts the source.
+const WATCH_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Factor by which a watcher's probes are rarer in a mesh with private or metered nodes, unless the membership
-/// layer doubts the source.
-const RARE_PROBE_FACTOR: u64 = 60;
+/// Range of the interval between a watcher's other probes. It is [`SILENCE_FACTOR`] times the age of the last
+/// change, so that the source of a busy watch is replaced quickly and an idle watch costs almost nothing.
+const SILENCE_PROBE_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const SILENCE_PROBE_INTERVAL_MAX: Duration = Duration::from_secs(600);
+const SILENCE_FACTOR: u32 = 3;
 
 /// The latest result of probing a node.
 #[derive(Clone, Copy, Debug)]
@@ -201,18 +203,27 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Completes when `node` becomes unreachable. Probes periodically, since a passive watcher would not
-    /// notice.
-    pub(crate) async fn until_lost(&self, node: NodeId) {
+    /// notice. `heard` returns the time of the last change that `node` sent.
+    pub(crate) async fn until_lost(&self, node: NodeId, heard: impl Fn() -> Instant) {
         let peers = &self.env.peers;
-        for round in 1_u64.. {
-            for _ in 0..CHECKS_PER_PROBE {
-                if self.is_unreachable(&node) && !self.probe(node).await {
-                    return;
-                }
-                tokio::time::sleep(WATCH_CHECK_INTERVAL).await;
-            }
+        let mut probed = Instant::now();
+        let mut next_round = probed + WATCH_PROBE_INTERVAL;
+        let mut was_doubted = false;
+        while !self.is_unreachable(&node) || self.probe(node).await {
+            tokio::time::sleep(WATCH_CHECK_INTERVAL).await;
+            let now = Instant::now();
+            let heard = heard();
+            let interval = (probed.saturating_duration_since(heard) * SILENCE_FACTOR)
+                .clamp(SILENCE_PROBE_INTERVAL_MIN, SILENCE_PROBE_INTERVAL_MAX);
             let is_doubted = peers.is_suspect(&node) || peers.is_gone(&node);
-            if is_doubted || round.is_multiple_of(RARE_PROBE_FACTOR) || !self.saves_traffic() {
+            let mut is_due = now >= probed.max(heard) + interval || (is_doubted && !was_doubted);
+            was_doubted = is_doubted;
+            if now >= next_round {
+                next_round = now + WATCH_PROBE_INTERVAL;
+                is_due |= is_doubted || !self.saves_traffic();
+            }
+            if is_due {
+                probed = now;
                 self.probe(node).await;
             }
         }
