@@ -8,6 +8,7 @@
 //!  ├── routing.table          the saved routing table
 //!  ├── notices                members' certificates and statements of the mesh's authorities
 //!  ├── mesh/                  the node's certificate in a closed mesh (docs/MESH.md)
+//!  ├── policy.deployed        the signed policy that an operator deployed to the mesh
 //!  ├── port                   the last port used, if none is configured
 //!  ├── tokens.json            hashes of access tokens (docs/CONSOLE.md)
 //!  ├── sessions.json          browser sessions, keyed by cookie hash
@@ -281,6 +282,11 @@ impl DataDir {
     /// Returns the path of the members' certificates and the authorities' statements.
     pub fn notices_file(&self) -> PathBuf {
         self.path.join("notices")
+    }
+
+    /// Returns the path of the policy that an operator deployed to the mesh.
+    pub fn deployed_policy_file(&self) -> PathBuf {
+        self.path.join("policy.deployed")
     }
 
     /// Returns the path of the file that records the last port, if none is configured.

@@ -51,8 +51,8 @@ mod value;
 pub use config::{Config, Entry};
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use schema::field::{
-    Anonymous, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting, RoutingStrategy,
-    TopicSpelling, WhenFull,
+    Anonymous, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting, RemoteAdmin,
+    RoutingStrategy, TopicSpelling, WhenFull,
 };
 pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;

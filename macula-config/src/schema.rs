@@ -18,8 +18,8 @@ use macula_proto::{NodeId, Realm};
 use macula_trust::Ticket;
 
 use self::field::{
-    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy, TopicSpelling,
-    WhenFull,
+    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RemoteAdmin, RoutingStrategy,
+    TopicSpelling, WhenFull,
 };
 use self::key::{Change, Key};
 use crate::value::ip_range::IpRange;
@@ -438,6 +438,10 @@ schema! {
         /// in force and `macula_ctl status` shows the error. See docs/POLICY.md.
         policy_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
+        /// Whether the node enforces the policy that an operator deploys to the mesh with `macula_ctl authz
+        /// deploy`. That policy then takes the place of `policy_file`. See docs/POLICY.md.
+        policy_from_mesh: bool = Kind::Flag, Some("false"), Change::Live;
+
         /// Validity period of the certificates that this node issues, if it holds the key of the mesh's
         /// authority. Nodes renew their certificates automatically after two thirds of this period. See
         /// docs/MESH.md for the related timings.
@@ -555,6 +559,11 @@ schema! {
         /// Unencrypted private key for `https_cert_file`. If unset, the key is read from the certificate
         /// file.
         https_key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Access that the operators of a closed mesh have to this node from other members, with `macula_ctl
+        /// --site` or the console. `read` lets them look, `change` also lets them make changes, which are
+        /// logged, and `off` refuses them. See docs/FLEET.md.
+        remote: RemoteAdmin = Kind::Choice(RemoteAdmin::WORDS), Some("read"), Change::Live;
     }
 
     /// The gateway for MQTT, HTTP and WebSocket clients such as devices, scripts and web pages. See

@@ -75,7 +75,7 @@ pub(crate) fn token_caller(node: &Node, token: &api::Token) -> Caller {
     let name = token.name.clone();
     let by = Some(SignedInBy::Token);
     let level = level(node, &Principal::User(name.clone()), &[], Some(token.role.into()));
-    Caller { name, by, level, expires_ms: token.expires_ms }
+    Caller { name, by, level, expires_ms: token.expires_ms, remote: None }
 }
 
 /// Returns the caller for a one-time code, which was issued through the admin socket.

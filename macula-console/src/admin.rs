@@ -18,7 +18,7 @@ use crate::caller::Caller;
 use crate::listener::SocketListener;
 use crate::routes::Shared;
 use crate::socket::{SocketFile, listen};
-use crate::{routes, socket_links};
+use crate::{remote, routes, socket_links};
 
 /// An error from opening the admin socket or the HTTP listener.
 #[derive(Debug, thiserror::Error)]
@@ -133,6 +133,7 @@ impl Admin {
         tokio::spawn(boxed(async move { following.http_server.watch_config(&following, followed).await }));
         let mut listening = SocketListener::new(listener, file.0.clone());
         let connections = TaskTracker::new();
+        remote::serve(&shared, &connections);
         while let Some((stream, admission)) = closed.run_until_cancelled(listening.accept()).await {
             connections.spawn(boxed(serve_local(
                 Box::new(stream),

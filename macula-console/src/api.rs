@@ -36,7 +36,7 @@ mod topics;
 mod trace;
 
 pub use access::*;
-pub use authz::{Explanation, PolicyRule, PolicyStatus};
+pub use authz::{DeployPolicy, Explanation, PolicyDeployment, PolicyRule, PolicyStatus};
 pub use calls::{
     Call, CallEvent, CallParts, CallResult, Provider, Registration, ServeEvent, ServePart, ServeReply,
     Strategy,
@@ -74,6 +74,9 @@ pub use topics::*;
 pub use trace::{
     Trace, TraceCall, TraceCause, TraceEntry, TraceNode, TraceOutcome, TracePublish, TraceReason, TraceStep,
 };
+
+/// The start of the paths that are forwarded to another node. `/v1/remote/ID/v1/status` is `/v1/status` on node `ID`.
+pub const REMOTE_PREFIX: &str = "/v1/remote/";
 
 /// Response to `GET /v1/status`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

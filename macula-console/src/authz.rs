@@ -1,15 +1,15 @@
-//! Handlers that show the authorization policy and explain its decisions.
+//! Handlers that show and deploy the authorization policy, and explain its decisions.
 
-use macula::authorization::{Permission, Policy, Principal};
+use macula::authorization::{DeployError, Permission, Policy, Principal};
 use macula::pubsub::spelling::{Spelling, canonical};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::answer::{Document, json};
-use crate::api;
+use crate::answer::{Document, done, json};
+use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
-use crate::input::Query;
-use crate::request::Request;
+use crate::input::{Body, Query};
+use crate::request::{Request, texts};
 
 pub(crate) async fn status(request: Request) -> Document<api::PolicyStatus> {
     let status = request.node.operator().policy();
@@ -21,6 +21,49 @@ pub(crate) async fn status(request: Request) -> Document<api::PolicyStatus> {
         warnings: policy.map(|policy| policy.warnings().to_vec()).unwrap_or_default(),
         trouble: status.trouble,
     })
+}
+
+pub(crate) async fn deployment(request: Request) -> Document<api::PolicyDeployment> {
+    let operator = request.node.operator();
+    let deployment =
+        operator.policy_deployment().ok_or_else(|| Failure::not_found("no policy is deployed"))?;
+    json(api::PolicyDeployment {
+        version: deployment.version,
+        signer: deployment.signer.to_string(),
+        signer_revoked: operator.mesh().is_revoked(&deployment.signer),
+        enforced_by: texts(&deployment.enforced_by),
+        missing_at: texts(&deployment.missing_at),
+        text: deployment.text,
+    })
+}
+
+pub(crate) async fn deploy(request: Request, Body(params): Body<api::DeployPolicy>) -> Document<()> {
+    request.node.operator().deploy_policy(&params.text, params.force).await.map_err(deploy_failure)?;
+    request.shared.http_server.streams.recheck();
+    done()
+}
+
+pub(crate) async fn withdraw(request: Request) -> Document<()> {
+    let operator = request.node.operator();
+    operator.policy_deployment().ok_or_else(|| Failure::not_found("no policy is deployed"))?;
+    operator.withdraw_policy().await.map_err(deploy_failure)?;
+    request.shared.http_server.streams.recheck();
+    done()
+}
+
+fn deploy_failure(error: DeployError) -> Failure {
+    let (code, hint) = match error {
+        DeployError::Forbidden(_) => {
+            (ErrorCode::Forbidden, Some("deploy it from the node that created the mesh"))
+        }
+        DeployError::LocksOut => (
+            ErrorCode::Invalid,
+            Some("add that line to `[role.authority]` and `[role.operator]`, or deploy it with `--force`"),
+        ),
+        DeployError::Storage(_) => (ErrorCode::Internal, None),
+        _ => (ErrorCode::Invalid, None),
+    };
+    Failure::new(code, error).hint(hint)
 }
 
 /// Query of `GET /v1/authz/explain`.

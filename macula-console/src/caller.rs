@@ -1,11 +1,52 @@
 //! The identity and access level of a request's sender.
 
+use std::sync::Arc;
+
 use axum::http::StatusCode;
 use macula::Node;
 use macula::authorization::{AdminLevel, Permission, Principal};
 
 use crate::api::{ErrorCode, Session, SignedInBy};
 use crate::failure::Failure;
+use crate::remote::RemoteRequest;
+
+/// The rights that an operation needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Access {
+    /// `None` if the operation is public.
+    pub(crate) level: Option<AdminLevel>,
+    pub(crate) remote: RemoteAccess,
+}
+
+/// The condition under which the operator of another node may perform an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RemoteAccess {
+    Always,
+    /// `admin.remote` is `change`.
+    WithOptIn,
+    Never,
+}
+
+impl Access {
+    /// For routes that reveal nothing about the node.
+    pub(crate) const PUBLIC: Self = Self { level: None, remote: RemoteAccess::Always };
+
+    /// For reading.
+    pub(crate) const VIEWER: Self = Self { level: Some(AdminLevel::Viewer), ..Self::PUBLIC };
+
+    /// For reading what viewers may not see, although it contains no secrets.
+    pub(crate) const OPERATOR_READ: Self = Self { level: Some(AdminLevel::Operator), ..Self::PUBLIC };
+
+    /// For changes.
+    pub(crate) const OPERATOR: Self = Self { remote: RemoteAccess::WithOptIn, ..Self::OPERATOR_READ };
+
+    /// For operations that reveal secrets, or that only a visit to the site could undo.
+    pub(crate) const LOCAL: Self = Self::OPERATOR.only_local();
+
+    pub(crate) const fn only_local(self) -> Self {
+        Self { remote: RemoteAccess::Never, ..self }
+    }
+}
 
 /// The sender of a request.
 #[derive(Clone, Debug)]
@@ -18,17 +59,25 @@ pub(crate) struct Caller {
     pub(crate) level: Option<AdminLevel>,
     /// Expiry time of the credentials in Unix milliseconds.
     pub(crate) expires_ms: Option<u64>,
+    /// Set if the request came from another node.
+    pub(crate) remote: Option<Arc<RemoteRequest>>,
 }
 
 impl Caller {
     /// Returns the caller for the Unix socket, which only the node's own user can open.
     pub(crate) fn local() -> Self {
         let level = Some(AdminLevel::Operator);
-        Self { name: "the node's user".into(), by: Some(SignedInBy::Socket), level, expires_ms: None }
+        Self { name: "the node's user".into(), by: Some(SignedInBy::Socket), level, ..Self::anonymous() }
+    }
+
+    /// Returns the caller for a request of another node's operator.
+    pub(crate) fn remote(request: Arc<RemoteRequest>) -> Self {
+        let by = Some(SignedInBy::Certificate);
+        Self { name: request.peer.to_string(), by, remote: Some(request), ..Self::local() }
     }
 
     pub(crate) fn anonymous() -> Self {
-        Self { name: String::new(), by: None, level: None, expires_ms: None }
+        Self { name: String::new(), by: None, level: None, expires_ms: None, remote: None }
     }
 
     /// Fails unless the caller has at least the level `needed`.
@@ -43,8 +92,28 @@ impl Caller {
         )))
     }
 
+    /// Fails unless the caller may perform an operation that needs `access`.
+    pub(crate) fn admit(&self, access: Access) -> Result<(), Failure> {
+        self.check(access.level)?;
+        match (&self.remote, access.remote) {
+            (None, _) | (_, RemoteAccess::Always) => Ok(()),
+            (Some(request), RemoteAccess::WithOptIn) => request.check_change(),
+            (Some(_), RemoteAccess::Never) => {
+                let why = "this is only possible at the site itself, because it involves a secret or could leave the \
+                           site unreachable";
+                Err(Failure::new(ErrorCode::Forbidden, why))
+            }
+        }
+    }
+
+    /// Fails unless the caller may change the node.
     pub(crate) fn check_operator(&self) -> Result<(), Failure> {
-        self.check(Some(AdminLevel::Operator))
+        self.admit(Access::OPERATOR)
+    }
+
+    /// Fails unless the caller may see secrets.
+    pub(crate) fn check_secrets(&self) -> Result<(), Failure> {
+        self.admit(Access::LOCAL)
     }
 
     /// Returns the response to `GET /v1/session`.
@@ -52,6 +121,8 @@ impl Caller {
         let (Some(by), Some(level)) = (self.by, self.level) else {
             return Err(unauthorized("not signed in"));
         };
+        let may_change = self.remote.as_ref().is_none_or(|request| request.may_change());
+        let level = if may_change { level } else { AdminLevel::Viewer };
         Ok(Session { name: self.name.clone(), role: level.into(), by, expires_ms: self.expires_ms })
     }
 }

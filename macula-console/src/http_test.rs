@@ -204,7 +204,7 @@ async fn host_and_origin_are_checked_on_every_route() {
         {
             assert_eq!(served.status(&line, page).await, 403, "{line} {page:?}");
         }
-        let is_public = route.users.is_none() && !route.path.starts_with("/v1/");
+        let is_public = route.users.level.is_none() && !route.path.starts_with("/v1/");
         assert_eq!(served.status(&line, &[host]).await == 403, !is_public, "{line}");
     }
     assert_eq!(served.status("GET /", &[host]).await, 403);

@@ -7,6 +7,7 @@
 //! | `socket`, `socket_links`, `listener` | The Unix socket, its file and its symlinks |
 //! | `http` | The HTTP listener, authentication, sessions and tokens |
 //! | `routes`, `request`, `caller`, `openapi` | Routing, access levels and the OpenAPI document |
+//! | `forward`, `remote` | Requests to and from other nodes |
 //! | `web`, `live` | The web console's files and live views |
 //! | all others | Handlers, one module per subject |
 //!
@@ -38,6 +39,7 @@ mod calls;
 mod clients;
 mod durable;
 mod events;
+mod forward;
 mod groups;
 mod health;
 mod http;
@@ -55,6 +57,7 @@ mod plugins;
 mod previews;
 mod queues;
 mod reconfigure;
+mod remote;
 mod request;
 mod retained;
 mod routes;

@@ -265,7 +265,7 @@ fn effective_entry(request: &Request, entry: Entry) -> api::ConfigEntry {
         source: entry.origin.to_string(),
         runtime: entry.key.change == Change::Live,
     };
-    if shown.key == TICKET && request.caller.check_operator().is_err() {
+    if shown.key == TICKET && request.caller.check_secrets().is_err() {
         return api::ConfigEntry { value: Value::Null, ..shown };
     }
     if shown.key == TICKET

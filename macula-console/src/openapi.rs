@@ -7,6 +7,7 @@ use macula_http::openapi::{About, description as described};
 use serde_json::{Value, json};
 
 use crate::answer::{Document, json as document};
+use crate::caller::Access;
 use crate::request::Request;
 use crate::routes::sections;
 
@@ -26,9 +27,10 @@ fn description() -> Value {
     });
     let about = About {
         title: "Macula admin API",
-        description: "Administers one node of a Macula mesh.",
+        description: "Administers one node of a Macula mesh. An operator reaches the same routes of another node under \
+                      `/v1/remote/ID`, where ID is its full node id.",
         security: &[("token", token), ("certificate", certificate), ("session", session)],
-        users: |level: &Option<AdminLevel>| level.map(AdminLevel::word),
+        users: |access: &Access| access.level.map(AdminLevel::word),
     };
     described(&about, &sections())
 }

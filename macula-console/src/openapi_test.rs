@@ -187,7 +187,7 @@ fn mutating_routes_require_operator() {
     let may_only_ask = |path: &str| path == "/v1/session" || path.starts_with("/v1/trace/");
     for route in sections().iter().flat_map(|section| &section.routes) {
         if route.method != Method::GET && !may_only_ask(route.path) {
-            assert_eq!(route.users, Some(AdminLevel::Operator), "{} {}", route.method, route.path);
+            assert_eq!(route.users.level, Some(AdminLevel::Operator), "{} {}", route.method, route.path);
         }
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn is_deployment(request: &HttpRequest) -> bool {
 
 pub(crate) async fn list(request: Request) -> Document<Vec<api::Plugin>> {
     let mut plugins = all(&request.node).await?;
-    if request.caller.check_operator().is_err() {
+    if request.caller.check_secrets().is_err() {
         plugins.iter_mut().for_each(hide_settings);
     }
     json(plugins)
@@ -43,7 +43,7 @@ pub(crate) async fn get(request: Request, Path(name): Path<String>) -> Document<
     let found = all(&request.node).await?.into_iter().find(|plugin| plugin.info.name == name);
     let missing = || Failure::not_found(format!("there is no plugin `{name}`")).hint(Some(LIST_HINT));
     let mut plugin = found.ok_or_else(missing)?;
-    if request.caller.check_operator().is_err() {
+    if request.caller.check_secrets().is_err() {
         hide_settings(&mut plugin);
     }
     json(plugin)

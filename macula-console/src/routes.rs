@@ -10,16 +10,18 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request as HttpRequest};
 use axum::middleware::{from_fn, from_fn_with_state};
-use macula::authorization::AdminLevel;
+use axum::response::Response;
 use macula::{Node, WeakNode};
 use macula_http::name_nodes;
 use macula_http::route::{delete, get, patch, post, put};
 
 use crate::access;
 use crate::admin::Control;
-use crate::caller::Caller;
+use crate::api::REMOTE_PREFIX;
+use crate::caller::{Access, Caller};
 use crate::calls::{self, CallPartSender};
 use crate::failure::Failure;
+use crate::forward::forward;
 use crate::http::{HttpServer, StillAdmitted};
 use crate::id_table::IdTable;
 use crate::listener::restrict_reserve;
@@ -34,14 +36,11 @@ use crate::{
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
 const REQUEST_SIZE_FACTOR: usize = 8;
 
-/// For routes that reveal nothing about the node.
-const PUBLIC: Option<AdminLevel> = None;
-
-/// For read-only routes.
-const VIEWER: Option<AdminLevel> = Some(AdminLevel::Viewer);
-
-/// For routes that change state or reveal secrets.
-const OPERATOR: Option<AdminLevel> = Some(AdminLevel::Operator);
+const PUBLIC: Access = Access::PUBLIC;
+const VIEWER: Access = Access::VIEWER;
+const OPERATOR_READ: Access = Access::OPERATOR_READ;
+const OPERATOR: Access = Access::OPERATOR;
+const LOCAL: Access = Access::LOCAL;
 
 /// State shared by all requests.
 pub(crate) struct Shared {
@@ -74,10 +73,10 @@ impl Shared {
     }
 }
 
-/// A route with its required access level. `None` makes it public.
-type Route = macula_http::Route<Request, Option<AdminLevel>>;
+/// A route with the rights that it needs.
+type Route = macula_http::Route<Request, Access>;
 
-type Section = macula_http::Section<Request, Option<AdminLevel>>;
+type Section = macula_http::Section<Request, Access>;
 
 pub(crate) fn sections() -> Vec<Section> {
     vec![
@@ -108,9 +107,9 @@ fn node_routes() -> Vec<Route> {
             events::events,
             "Streams the node's recent events, and optionally new ones.",
         ),
-        get("/v1/log", OPERATOR, events::log, "Returns the last lines of the process's log."),
+        get("/v1/log", OPERATOR_READ, events::log, "Returns the last lines of the process's log."),
         put("/v1/log", OPERATOR, node::log, "Sets the log level."),
-        post("/v1/stop", OPERATOR, node::stop, "Stops the node."),
+        post("/v1/stop", LOCAL, node::stop, "Stops the node."),
         get("/v1/health", VIEWER, health::report, "Returns the health report."),
         get(
             "/health",
@@ -147,7 +146,7 @@ fn members_routes() -> Vec<Route> {
         post("/v1/seeds", OPERATOR, node::seed_add, "Adds a seed."),
         delete("/v1/seeds", OPERATOR, node::seed_remove, "Removes a seed."),
         post("/v1/join", OPERATOR, node::join, "Joins the mesh of another node."),
-        post("/v1/leave", OPERATOR, node::leave, "Leaves the mesh."),
+        post("/v1/leave", LOCAL, node::leave, "Leaves the mesh."),
     ]
 }
 
@@ -369,12 +368,15 @@ fn plugins_routes() -> Vec<Route> {
 fn access_routes() -> Vec<Route> {
     vec![
         get("/v1/authz", VIEWER, authz::status, "Returns the status of the authorization policy."),
+        get("/v1/authz/deployment", VIEWER, authz::deployment, "Returns the mesh's policy and its progress."),
+        put("/v1/authz/deployment", LOCAL, authz::deploy, "Signs a policy and sends it to all members."),
+        delete("/v1/authz/deployment", LOCAL, authz::withdraw, "Withdraws the mesh's policy."),
         get("/v1/authz/explain", VIEWER, authz::explain, "Explains an authorization decision."),
         get("/v1/mesh", VIEWER, mesh::show, "Returns the mesh's admission settings."),
         post("/v1/mesh", OPERATOR, mesh::create, "Creates a certificate authority for the mesh."),
         post("/v1/mesh/join", OPERATOR, mesh::join, "Redeems a ticket for a certificate."),
         post("/v1/mesh/close", OPERATOR, mesh::close, "Requires a certificate from every node."),
-        post("/v1/mesh/open", OPERATOR, mesh::open, "Admits nodes without a certificate."),
+        post("/v1/mesh/open", LOCAL, mesh::open, "Admits nodes without a certificate."),
         post("/v1/mesh/renew", OPERATOR, mesh::renew, "Renews the node's certificate."),
         post("/v1/mesh/rotate", OPERATOR, mesh::rotate, "Rotates the authority's key."),
         post("/v1/mesh/retire", OPERATOR, mesh::retire, "Stops trusting the authority's former key."),
@@ -382,7 +384,7 @@ fn access_routes() -> Vec<Route> {
         post("/v1/mesh/revoke", OPERATOR, mesh::revoke, "Revokes the certificates of a node."),
         get(
             "/v1/mesh/export",
-            OPERATOR,
+            LOCAL,
             mesh::export,
             "Exports the authority's certificate, and optionally its key.",
         ),
@@ -391,11 +393,11 @@ fn access_routes() -> Vec<Route> {
         post("/v1/mesh/unlock", OPERATOR, mesh::unlock, "Unlocks the authority's key with its passphrase."),
         get(
             "/v1/mesh/tickets",
-            OPERATOR,
+            OPERATOR_READ,
             mesh::tickets,
             "Lists the tickets of this node, without their secrets.",
         ),
-        post("/v1/mesh/tickets", OPERATOR, mesh::invite, "Creates a ticket for joining the mesh."),
+        post("/v1/mesh/tickets", LOCAL, mesh::invite, "Creates a ticket for joining the mesh."),
         delete("/v1/mesh/tickets", OPERATOR, mesh::withdraw, "Withdraws a ticket."),
     ]
 }
@@ -413,20 +415,25 @@ fn sessions_routes() -> Vec<Route> {
         get("/v1/session", VIEWER, access::session, "Returns the authenticated client."),
         post(
             "/v1/session",
-            PUBLIC,
+            PUBLIC.only_local(),
             access::sign_in,
             "Signs in a browser with a token or a code, and sets a cookie.",
         ),
-        delete("/v1/session", VIEWER, access::sign_out, "Signs out."),
+        delete("/v1/session", VIEWER.only_local(), access::sign_out, "Signs out."),
         post(
             "/v1/console",
-            OPERATOR,
+            LOCAL,
             access::console,
             "Creates a one-time sign-in link. Only available on the Unix socket.",
         ),
         delete("/v1/console", OPERATOR, access::close_console, "Signs out all browsers."),
-        get("/v1/tokens", OPERATOR, access::tokens, "Lists the tokens of this node, without their secrets."),
-        post("/v1/tokens", OPERATOR, access::create_token, "Creates a token."),
+        get(
+            "/v1/tokens",
+            OPERATOR_READ,
+            access::tokens,
+            "Lists the tokens of this node, without their secrets.",
+        ),
+        post("/v1/tokens", LOCAL, access::create_token, "Creates a token."),
         delete("/v1/tokens", OPERATOR, access::revoke_tokens, "Revokes one token or all tokens of a user."),
     ]
 }
@@ -436,11 +443,12 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
     let routes = sections().into_iter().flat_map(|section| section.routes).chain(console_routes());
     let node = shared.node.clone();
     let bytes_max = shared.request_bytes_max;
-    let admit = move |mut request: HttpRequest, level: Option<AdminLevel>| {
+    let forwarding = shared.clone();
+    let admit = move |mut request: HttpRequest, access: Access| {
         let shared = shared.clone();
         async move {
             let caller = request.extensions().get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
-            caller.check(level)?;
+            caller.admit(access)?;
             if plugins::is_deployment(&request) {
                 DefaultBodyLimit::max(plugins::DEPLOYMENT_BYTES_MAX).apply(&mut request);
             }
@@ -449,18 +457,25 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
             if let Some(admitted) = request.head.extensions.get::<StillAdmitted>() {
                 admitted.check()?;
             }
+            if let Some(remote) = &request.caller.remote {
+                remote.describe_body(&request.body);
+                remote.check()?;
+            }
             Ok(request)
         }
     };
     macula_http::router(routes, admit)
-        .fallback(unknown)
+        .fallback(move |request| unknown(forwarding.clone(), request))
         .layer(from_fn_with_state(node, name_nodes))
         .layer(DefaultBodyLimit::max(bytes_max))
         .layer(from_fn(restrict_reserve))
 }
 
-async fn unknown() -> Failure {
-    Failure::not_found("the admin API has no such page")
+async fn unknown(shared: Arc<Shared>, request: HttpRequest) -> Result<Response, Failure> {
+    if request.uri().path().starts_with(REMOTE_PREFIX) {
+        return forward(shared, request).await;
+    }
+    Err(Failure::not_found("the admin API has no such page"))
 }
 
 #[cfg(test)]

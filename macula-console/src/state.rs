@@ -54,7 +54,7 @@ pub(crate) async fn list(
 
 /// Requires an operator for the internal objects of plugins, because they contain the plugins' settings.
 fn check_access(request: &Request, name: &str) -> Result<(), Failure> {
-    if name.starts_with(OBJECT_PREFIX) { request.caller.check_operator() } else { Ok(()) }
+    if name.starts_with(OBJECT_PREFIX) { request.caller.check_secrets() } else { Ok(()) }
 }
 
 fn listed(ObjectInfo { id, bytes, view, .. }: ObjectInfo) -> api::StateObject {

@@ -1,5 +1,6 @@
 // Entry point: signs in, renders the layout, and opens the page named in the URL.
 
+import { site } from './lib/api.js';
 import { draw, h } from './lib/dom.js';
 import { time } from './lib/format.js';
 import { icon } from './lib/icons.js';
@@ -9,6 +10,7 @@ import { drawMenu, menuButton, nav, openMenu } from './lib/nav.js';
 import { pressed } from './lib/palette.js';
 import { followScrolling, here, scrollBack, to } from './lib/route.js';
 import { enter } from './lib/session.js';
+import { drawSiteNotice, loadSwitcher, siteNotice } from './lib/switcher.js';
 import { failure, prose } from './lib/ui.js';
 import { pages } from './pages/index.js';
 
@@ -30,8 +32,9 @@ function drawContact() {
   drawMenu(here().page || pages[0].name, status);
   document.body.classList.toggle('lost', isLost);
   if (!isLost) return draw(banner);
-  const title = status ? `Lost contact with ${status.name}` : 'The node is not responding';
-  const advice = contact.error?.hint ?? 'Retrying every few seconds. On its host, run `macula_ctl nodes` to check that the node is running, or `macula_ctl console` to reopen this page if its port has changed.';
+  const title = status ? `Lost contact with ${status.name}` : `The ${site ? 'site' : 'node'} is not responding`;
+  const siteAdvice = site ? `${contact.error?.message ?? 'no answer'}. Retrying every few seconds.` : undefined;
+  const advice = siteAdvice ?? contact.error?.hint ?? 'Retrying every few seconds. On its host, run `macula_ctl nodes` to check that the node is running, or `macula_ctl console` to reopen this page if its port has changed.';
   draw(banner, icon('warning'), h('div', {},
     h('p', {}, h('strong', {}, title), status && [' since ', time(contact.heard), '. The data below may be out of date.']), h('p', {}, prose(advice))));
 }
@@ -39,6 +42,7 @@ function drawContact() {
 function drawTitle() {
   document.title = [heading.textContent, status?.name ?? 'Macula'].join(' · ');
   draw(nodeName, status?.name ?? 'Macula');
+  drawSiteNotice(status);
 }
 
 async function openPage() {
@@ -71,12 +75,13 @@ function drawFrame() {
   document.body.replaceChildren(
     h('a', { class: 'skip', href: '#content', onclick: skip }, 'Skip to content'),
     h('header', { class: 'top' }, menuButton, nodeName), nav,
-    h('div', { class: 'side' }, banner, h('main', { id: 'content' }, heading, content)));
+    h('div', { class: 'side' }, banner, h('main', { id: 'content' }, siteNotice, heading, content)));
   drawMenu(here().page || pages[0].name, status);
 }
 
 function start() {
   followNames();
+  void loadSwitcher().then(drawTitle);
   followScrolling();
   rows('node', (all) => {
     status = all.get('node');

@@ -78,6 +78,11 @@ impl Cli {
             let why = format!("`--node` does not apply here: {why}");
             refuse(command.error(ErrorKind::ArgumentConflict, why));
         }
+        if let Some(why) = cli.command.site_option_conflict().filter(|_| cli.global.site.is_some()) {
+            refuse(
+                command.error(ErrorKind::ArgumentConflict, format!("`--site` does not apply here: {why}")),
+            );
+        }
         // An empty variable counts as unset, as it does in the configuration.
         _ = cli
             .global
@@ -124,6 +129,22 @@ impl Command {
         })
     }
 
+    /// Returns the reason why this command does not accept `--site`, if it does not.
+    fn site_option_conflict(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Stop(_) | Self::Leave => "the site could not be reached afterwards",
+            Self::Console(_) => "open this node's console, and choose the site in its menu",
+            Self::Authz(AuthzCommand::Deploy { .. } | AuthzCommand::Withdraw) => {
+                "this command reaches all sites"
+            }
+            Self::Bench(_) => "a benchmark runs on this machine",
+            Self::Start(_) | Self::Dev(_) | Self::Nodes | Self::Context(_) => {
+                "this command acts on this machine"
+            }
+            _ => return self.node_option_conflict(),
+        })
+    }
+
     /// Returns the first name of a header, tag or setting that is given more than once.
     fn repeated(&self) -> Option<&str> {
         match self {
@@ -157,6 +178,12 @@ pub(crate) struct Global {
     /// Whether the node was selected on the command line rather than through the environment.
     #[arg(skip)]
     pub(crate) is_explicit_node: bool,
+    /// Run the command on another member of the mesh, through this machine's node: its name or id
+    ///
+    /// The mesh must be closed, and the local node an operator. A site allows reading by default, and changes
+    /// only if its `admin.remote` is `change`.
+    #[arg(long, global = true, value_name = "NAME", conflicts_with = "at")]
+    pub(crate) site: Option<String>,
     /// Query the remote node at this address without running a local one (`members` and `providers` only)
     ///
     /// The command does not join the mesh. It reads realms and certificate from the environment

@@ -1,4 +1,4 @@
-//! Admin API client, which speaks HTTP/1.1 over the node's Unix socket.
+//! Admin API client, which speaks HTTP/1.1 over the node's Unix socket. The node may forward to another site.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use macula::data_dir::SOCKET_PATH_BYTES_MAX;
-use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER};
+use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER, REMOTE_PREFIX};
 use macula_proto::erase::{BoxFuture, boxed};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,11 +48,34 @@ pub(crate) const TRACE_VARIABLES: [(&str, &str); 2] =
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     socket: PathBuf,
+    site: Option<Site>,
+}
+
+/// The member to which the node behind the socket forwards requests.
+#[derive(Clone, Debug)]
+struct Site {
+    name: String,
+    id: String,
 }
 
 impl Client {
     pub(crate) fn new(socket: PathBuf) -> Self {
-        Self { socket }
+        Self { socket, site: None }
+    }
+
+    /// Returns a client for another member, through this client's node.
+    pub(crate) fn at_site(self, name: &str, id: String) -> Self {
+        Self { site: Some(Site { name: name.to_owned(), id }), ..self }
+    }
+
+    /// Returns whether the node may run on another machine.
+    pub(crate) const fn is_remote(&self) -> bool {
+        self.site.is_some()
+    }
+
+    /// Returns the path under which the local node serves `path` of the selected node.
+    fn route(&self, path: &str) -> String {
+        self.site.as_ref().map_or_else(|| path.to_owned(), |site| format!("{REMOTE_PREFIX}{}{path}", site.id))
     }
 
     pub(crate) fn socket(&self) -> &Path {
@@ -82,12 +105,12 @@ impl Client {
 
     /// Sends a GET request and returns the streaming NDJSON response.
     pub(crate) async fn lines(&self, path: &str) -> Result<Lines, CliError> {
-        Ok(Lines::of(self.request(Method::GET, path, Bytes::new()).await?))
+        Ok(Lines::of(self.request(Method::GET, path, Bytes::new()).await?, self))
     }
 
     /// Sends a JSON POST request and returns the streaming NDJSON response.
     pub(crate) async fn lines_of(&self, path: &str, body: &impl Serialize) -> Result<Lines, CliError> {
-        Ok(Lines::of(self.request(Method::POST, path, encode(body)?).await?))
+        Ok(Lines::of(self.request(Method::POST, path, encode(body)?).await?, self))
     }
 
     /// Sends a request and returns the response body. The future is boxed, so that its code is not compiled again for
@@ -106,7 +129,8 @@ impl Client {
     async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, CliError> {
         let may_change = method != Method::GET;
         let mut should_explain_wait = group_wait::is_on_group(path);
-        let mut response = pin!(self.exchange(method, path, body));
+        let path = self.route(path);
+        let mut response = pin!(self.exchange(method, &path, body));
         loop {
             tokio::select! {
                 response = &mut response => return response,
@@ -131,7 +155,7 @@ impl Client {
 
     /// Returns the reason why one of the node's Raft groups is unavailable, if any is.
     pub(crate) async fn group_outage(&self) -> Option<String> {
-        let response = self.exchange(Method::GET, "/v1/groups", Bytes::new()).await.ok()?;
+        let response = self.exchange(Method::GET, &self.route("/v1/groups"), Bytes::new()).await.ok()?;
         let groups: Vec<Group> = serde_json::from_slice(&collect(response).await.ok()?).ok()?;
         groups.iter().find_map(group_wait::outage)
     }
@@ -256,16 +280,27 @@ async fn collect(response: Response<Incoming>) -> Result<Bytes, CliError> {
     body.collect().await.map(http_body_util::Collected::to_bytes).map_err(CliError::broken)
 }
 
+impl Site {
+    fn lost(&self) -> CliError {
+        CliError::Local {
+            kind: Kind::Unreachable,
+            message: format!("the connection to site {} was lost", self.name),
+            hint: Some("`macula_ctl sites` shows whether it is online".into()),
+        }
+    }
+}
+
 /// A streaming NDJSON response.
 #[derive(Debug)]
 pub(crate) struct Lines {
     body: Incoming,
     rest: BytesMut,
+    site: Option<Site>,
 }
 
 impl Lines {
-    fn of(response: Response<Incoming>) -> Self {
-        Self { body: response.into_body(), rest: BytesMut::new() }
+    fn of(response: Response<Incoming>, client: &Client) -> Self {
+        Self { body: response.into_body(), rest: BytesMut::new(), site: client.site.clone() }
     }
 
     /// Returns the next document, or `None` at the end of the stream. An error line from the node becomes an
@@ -284,8 +319,8 @@ impl Lines {
             }
             match self.body.frame().await {
                 None => return Ok(None),
-                // A read error on a Unix socket means that the node has exited.
-                Some(Err(_)) => return Err(CliError::stopped()),
+                // Without a site, a read error means that the node has exited.
+                Some(Err(_)) => return Err(self.site.as_ref().map_or_else(CliError::stopped, Site::lost)),
                 Some(Ok(frame)) => {
                     frame.data_ref().into_iter().for_each(|data| self.rest.extend_from_slice(data));
                 }

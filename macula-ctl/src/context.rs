@@ -1,10 +1,12 @@
-//! Selects the node for a command: `--node`, then the saved default, then the name `node`.
+//! Selects the node for a command: `--node`, then the saved default, then the name `node`. With `--site`, that
+//! node forwards the requests.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use macula::config::{ConfigError, ConfigErrors, RawConfig, decoded, expanded};
@@ -13,6 +15,7 @@ use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
+use crate::commands::ids;
 use crate::error::{CliError, Kind};
 use crate::socket_discovery::{self, NodeSocket};
 
@@ -22,8 +25,24 @@ pub(crate) const DEFAULT_NAME: &str = "node";
 /// Timeout for a status request, after which a node is listed as not answering.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns a client for `choice`, or for the default node. See [`NodeSelector::read`] for the syntax.
+/// The value of `--site`.
+static SITE: OnceLock<String> = OnceLock::new();
+
+/// Directs all later [`client`]s to another member of the mesh.
+pub(crate) fn select_site(name: &str) {
+    SITE.get_or_init(|| name.to_owned());
+}
+
+/// Returns a client for `choice`, or for the default node, or for the selected site through that node. See
+/// [`NodeSelector::read`] for the syntax.
 pub(crate) async fn client(choice: Option<&str>) -> Result<Client, CliError> {
+    let local = local_client(choice).await?;
+    let Some(name) = SITE.get() else { return Ok(local) };
+    let id = boxed(ids::resolve(&local, name)).await?;
+    Ok(local.at_site(name, id))
+}
+
+async fn local_client(choice: Option<&str>) -> Result<Client, CliError> {
     let saved = match choice {
         Some(_) => None,
         None => saved()?,

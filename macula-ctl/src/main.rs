@@ -82,6 +82,9 @@ async fn run(cli: Cli) -> Result<(), CliError> {
     if let Some(at) = &global.at {
         return remote::run(at, cli.command).await;
     }
+    if let Some(site) = &global.site {
+        context::select_site(site);
+    }
     let node = || boxed(context::client(global.node.as_deref()));
     match cli.command {
         Command::Start(args) => start::start(args).await,

@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 
 use crate::bindings::{Bindings, check_plugin_name};
 use crate::catalog::{self, Entries};
-use crate::deployment::{Deployment, ModuleHash, Release, check_admin, is_mesh_closed, is_revoked};
+use crate::deployment::{Deployment, ModuleHash, Release, is_mesh_closed, is_revoked};
 use crate::host::Shared;
 use crate::runner::{self, environment};
 use crate::sandbox::{Guest, Limits, Module};
@@ -105,7 +105,7 @@ fn successor(node: &Node, name: &str, entries: &Entries, is_mesh_wide: bool) -> 
 }
 
 async fn open_for_writing(node: &Node) -> Result<Map, PluginError> {
-    check_admin(node, node.node_id(), AdminLevel::Operator).map_err(|reason| {
+    node.operator().check_admin(node.node_id(), AdminLevel::Operator).map_err(|reason| {
         PluginError::Forbidden(format!("only an operator's node can deploy plugins: {reason}"))
     })?;
     let catalog = catalog::open(node).await.map_err(mesh_error)?;

@@ -2,15 +2,12 @@
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
-use macula::authorization::{AdminLevel, Permission, Principal};
+use macula::Node;
+use macula::authorization::AdminLevel;
 use macula::plugin::PluginSpec;
-use macula::{Node, NodeId};
 use macula_proto::{Domain, Ed25519Verifier, decode, wire};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-
-/// The certificate role of the nodes that hold the mesh's key.
-const AUTHORITY_ROLE: &str = "authority";
 
 /// The SHA-256 of a module in lowercase hexadecimal, which is safe to use in names and paths.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -98,7 +95,7 @@ impl Deployment {
     /// Checks that the signer currently has an operator's rights.
     pub(crate) fn check_signer(&self, node: &Node) -> Result<(), String> {
         let signer = self.signer.parse().map_err(|_| "its signer is invalid")?;
-        check_admin(node, signer, AdminLevel::Operator)
+        node.operator().check_admin(signer, AdminLevel::Operator)
     }
 }
 
@@ -108,31 +105,4 @@ pub(crate) fn is_revoked(node: &Node, signer: &str) -> bool {
 
 pub(crate) fn is_mesh_closed(node: &Node) -> bool {
     node.operator().mesh().info().is_some_and(|mesh| mesh.is_closed)
-}
-
-/// Checks that a member has an administrative right: by the policy if there is one, and otherwise by its certificate.
-pub(crate) fn check_admin(node: &Node, member: NodeId, level: AdminLevel) -> Result<(), String> {
-    let operator = node.operator();
-    let name = || operator.name_of(&member).map_or_else(|| member.short(), |name| name.to_string());
-    let Some(certificate) = operator.mesh().certificate_of(&member) else {
-        return Err(format!("node {} is revoked, or its certificate is not known", name()));
-    };
-    if operator.policy().policy.is_some() {
-        let decision = operator.explain(&Principal::Node(member), &node.realm(), &Permission::Admin(level));
-        return match decision.is_allowed {
-            true => Ok(()),
-            false => Err(format!(
-                "the policy does not give node {} the right `admin = \"{}\"`",
-                name(),
-                level.word()
-            )),
-        };
-    }
-    let roles = [AUTHORITY_ROLE, AdminLevel::Operator.word(), level.word()];
-    match certificate.roles.iter().any(|role| roles.contains(&role.as_str())) {
-        true => Ok(()),
-        false => {
-            Err(format!("node {} neither holds the mesh's key nor has the role `{}`", name(), level.word()))
-        }
-    }
 }

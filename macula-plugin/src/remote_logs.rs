@@ -8,7 +8,6 @@ use macula::plugin::{LogLine, PluginError};
 use macula::rpc::CallError;
 use macula::{Call, CallRequest, Decode as _, Error, HandlerError, Json, Node, NodeId, Registration, reply};
 
-use crate::deployment::check_admin;
 use crate::host::Shared;
 
 const FORBIDDEN: u32 = 403;
@@ -23,7 +22,8 @@ pub(crate) async fn serve(shared: Arc<Shared>, node: Node) -> Result<Registratio
         let shared = shared.clone();
         async move {
             let node = shared.node().map_err(|_| HandlerError::stopped())?;
-            check_admin(&node, call.caller, AdminLevel::Viewer)
+            node.operator()
+                .check_admin(call.caller, AdminLevel::Viewer)
                 .map_err(|why| HandlerError::new(why).code(FORBIDDEN))?;
             let lines = shared.logs(&call.text()?);
             reply(Json(lines.map_err(|error| HandlerError::new(error.to_string()).code(NOT_FOUND))?))

@@ -74,6 +74,8 @@ pub enum Service {
     Unknown,
     /// Kinds 80–87.
     Durable,
+    /// Kinds 88–95.
+    Admin,
 }
 
 /// The type of a frame, which determines the message in its header.
@@ -224,6 +226,16 @@ kinds! {
     DURABLE_BATCH = 83;
     /// Acknowledges the batches that are on disk.
     DURABLE_STORED = 84;
+    /// Opens a connection to the receiver's admin API.
+    ADMIN_OPEN = 88;
+    /// Response to [`ADMIN_OPEN`](Self::ADMIN_OPEN).
+    ADMIN_OPENED = 89;
+    /// Bytes of a connection to the admin API.
+    ADMIN_DATA = 90;
+    /// The version of the deployed policy that a node holds.
+    POLICY_OFFER = 91;
+    /// A request for the offered policy, or the policy itself.
+    POLICY = 92;
 }
 
 impl FrameKind {
@@ -239,6 +251,7 @@ impl FrameKind {
             7 => Service::Mesh,
             8 => Service::Trace,
             10 => Service::Durable,
+            11 => Service::Admin,
             _ => Service::Unknown,
         }
     }

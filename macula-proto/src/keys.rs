@@ -73,6 +73,8 @@ impl Domain {
     pub const DURABLE: Self = Self("macula/1 durable");
     /// A deployment of a plugin, signed by an operator's node.
     pub const PLUGIN: Self = Self("macula/1 plugin");
+    /// A policy for the whole mesh.
+    pub const POLICY: Self = Self("macula/1 policy");
 
     /// Returns the input to the signature: the tag, a zero byte and `bytes`.
     pub fn message(self, bytes: &[u8]) -> Vec<u8> {

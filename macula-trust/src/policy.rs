@@ -2,15 +2,19 @@
 //!
 //! A [`Policy`] is parsed from TOML and evaluated without I/O. A [`NodeGate`] combines it with the status of
 //! each node's certificate, and a [`PolicySource`] supplies the gate with its policy and reloads it from a
-//! file. docs/POLICY.md describes the file format.
+//! file. A [`DeployedPolicy`] replaces that with the one that an operator has signed for the whole mesh.
+//! docs/POLICY.md describes the file format.
 
 mod cover;
 mod decision;
 mod denial_log;
+mod deployed;
+mod deployment;
 mod gate;
 mod ineffective;
 mod intersection;
 mod loader;
+mod offers;
 mod parser;
 mod principal;
 mod rights;
@@ -30,6 +34,8 @@ use self::rule_set::{Resolved, RuleSet};
 use self::template::{Effect, Template};
 
 pub use self::decision::{Decision, MatchedRule};
+pub use self::deployed::{DeployError, DeployedPolicy, DeploymentStatus};
+pub use self::deployment::{DEPLOYED_BYTES_MAX, DeploymentId};
 pub use self::gate::NodeGate;
 pub use self::loader::{PolicyError, PolicyErrors, PolicyLoader};
 pub use self::principal::{Principal, PrincipalError};

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use macula_config::policy::{DecidingRule, Explanation, Permission, PermissionError, Policy};
-use macula_proto::Realm;
+use macula_membership::{MemberState, Membership as _};
 pub use macula_proto::{Access, Action, AllowAll, Forbidden, Gate, Object};
-pub use macula_trust::policy::{AdminLevel, Principal, PrincipalError, Right};
+use macula_proto::{NodeId, Realm};
+pub use macula_trust::policy::{AdminLevel, DeployError, Principal, PrincipalError, Right};
 
-use crate::Operator;
+use crate::node::wiring::tags;
+use crate::{BoxFuture, Operator};
 
 /// The state of a node's policy.
 #[derive(Clone, Debug)]
@@ -22,8 +24,80 @@ pub struct PolicyStatus {
     pub policy: Option<Arc<Policy>>,
     /// How long the policy has been active.
     pub since: Option<Duration>,
-    /// The error from the latest reload of the policy file, if it failed. The previous policy stays active.
+    /// The reason why the changed policy file or the latest deployment cannot be used. The previous policy stays
+    /// active.
     pub trouble: Option<String>,
+}
+
+/// The policy that an operator last deployed to the mesh, as far as this node knows.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PolicyDeployment {
+    /// The time of the deployment in Unix milliseconds, raised if necessary to exceed the previous version.
+    pub version: u64,
+    /// The node that deployed it.
+    pub signer: NodeId,
+    /// The policy as it was written.
+    pub text: String,
+    /// The live members that enforce these rules, which may include this node.
+    pub enforced_by: Vec<NodeId>,
+    /// The live members that enforce other rules, or none.
+    pub missing_at: Vec<NodeId>,
+}
+
+/// One policy for the whole mesh.
+impl Operator<'_> {
+    /// Signs a policy and sends it to all members, including those that are offline or join later. Each node with
+    /// `security.policy_from_mesh` enforces it instead of its own.
+    ///
+    /// # Errors
+    /// [`DeployError`] if the policy is invalid or this node is no operator of a closed mesh. Unless `is_forced` is
+    /// set, also if the policy does not give this node the right `admin = "operator"`.
+    pub fn deploy_policy(self, text: &str, is_forced: bool) -> BoxFuture<'static, Result<(), DeployError>> {
+        self.sign_policy(Some(text.to_owned()), is_forced)
+    }
+
+    /// Withdraws the deployed policy. Each node then enforces its own again, or allows everything if it has none.
+    ///
+    /// # Errors
+    /// [`DeployError`] if this node is no operator of a closed mesh.
+    pub fn withdraw_policy(self) -> BoxFuture<'static, Result<(), DeployError>> {
+        self.sign_policy(None, false)
+    }
+
+    fn sign_policy(
+        self,
+        text: Option<String>,
+        is_forced: bool,
+    ) -> BoxFuture<'static, Result<(), DeployError>> {
+        let inner = self.node.inner.clone();
+        // A task finishes even if the caller leaves, so that the file and the policy in force stay the same.
+        let deploying = async move {
+            inner.authorization.deployed.deploy(&*inner.signer, inner.clock.unix(), text, is_forced).await
+        };
+        let runtime = self.node.inner.runtime.clone();
+        Box::pin(async move { runtime.spawn(deploying).await.map_err(std::io::Error::from)? })
+    }
+
+    /// Returns the deployed policy and its progress, or `None` if there is none or it was withdrawn.
+    pub fn policy_deployment(self) -> Option<PolicyDeployment> {
+        let status = self.node.inner.authorization.deployed.status()?;
+        let digest = tags::policy_tag(status.policy?.digest());
+        let members = self.node.inner.core.membership.members();
+        let live =
+            || members.iter().filter(|it| matches!(it.state, MemberState::Alive | MemberState::Suspect));
+        let with = |is_same: bool| {
+            let chosen = live().filter(|member| (tags::policy_of(&member.tags) == Some(&digest)) == is_same);
+            chosen.map(|member| member.contact.id).collect()
+        };
+        Some(PolicyDeployment {
+            version: status.id.version,
+            signer: status.id.signer,
+            text: status.text,
+            enforced_by: with(true),
+            missing_at: with(false),
+        })
+    }
 }
 
 /// Access control.
@@ -32,7 +106,9 @@ impl Operator<'_> {
     pub fn policy(self) -> PolicyStatus {
         let status = self.node.inner.authorization.source.status();
         let policy = status.policy.map(|policy| Arc::new(Policy::new(policy)));
-        PolicyStatus { policy, since: status.since, trouble: status.reload_error }
+        let deployed = &self.node.inner.authorization.deployed;
+        let rejection = || deployed.rejection().filter(|_| self.config().security.policy_from_mesh);
+        PolicyStatus { policy, since: status.since, trouble: status.reload_error.or_else(rejection) }
     }
 
     /// Replaces the policy that this node applies to itself and its peers, with immediate effect. `None`

@@ -106,6 +106,7 @@
 //!
 //! This crate must not depend on HTML, HTTP or terminals.
 
+pub mod admin;
 pub mod authorization;
 pub mod bootstrap;
 pub mod config;

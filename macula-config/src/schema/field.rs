@@ -161,6 +161,19 @@ keyword_enum! {
 }
 
 keyword_enum! {
+    /// The value of `admin.remote`.
+    #[non_exhaustive]
+    RemoteAdmin {
+        /// Other nodes have no access.
+        Off = "off",
+        /// Operators may look at the node.
+        Read = "read",
+        /// Operators may also change it.
+        Change = "change",
+    }
+}
+
+keyword_enum! {
     /// The value of `pubsub.topic_spelling`.
     #[non_exhaustive]
     TopicSpelling {

@@ -21,6 +21,35 @@ pub struct PolicyStatus {
     pub trouble: Option<String>,
 }
 
+/// Body of `PUT /v1/authz/deployment`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeployPolicy {
+    /// The policy in TOML.
+    pub text: String,
+    /// Whether to deploy it even if it does not give this node the right `admin = "operator"`.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// Response to `GET /v1/authz/deployment`: the policy that an operator deployed to the mesh.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PolicyDeployment {
+    /// The time of the deployment in Unix milliseconds, raised if necessary to exceed the previous version.
+    pub version: u64,
+    /// Id of the node that deployed it.
+    pub signer: String,
+    /// Whether that node has been revoked since. New nodes then reject the policy until it is deployed again.
+    pub signer_revoked: bool,
+    /// The policy in TOML.
+    pub text: String,
+    /// Ids of the live members that enforce these rules.
+    pub enforced_by: Vec<String>,
+    /// Ids of the live members that enforce other rules, or none.
+    pub missing_at: Vec<String>,
+}
+
 /// Response to `GET /v1/authz/explain`: whether a principal may perform an action.
 ///
 /// In the query, `who` is `node:ID`, `user:NAME` or `role:NAME`, and `right` is a policy key such as

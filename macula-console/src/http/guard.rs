@@ -115,7 +115,7 @@ fn certificate_caller(node: &Node, line: &ConnectionInfo) -> Option<Caller> {
     let level = level(node, &Principal::Node(certified.id), &certified.roles, own);
     let name = certified.id.to_string();
     let by = Some(SignedInBy::Certificate);
-    Some(Caller { name, by, level, expires_ms: None })
+    Some(Caller { name, by, level, ..Caller::anonymous() })
 }
 
 /// Authenticates a browser by its session cookie.

@@ -1,4 +1,5 @@
 // Client for the node's admin API. Paths are written as in its documentation: `get('/v1/status')`.
+// While the page's URL names a site, the node that serves the page forwards the requests to it.
 
 /** @typedef {import('../types.d.ts').ErrorInfo} ErrorInfo */
 
@@ -23,13 +24,20 @@ export class ApiError extends Error {
 /** Dispatches `change` when the node responds with status 401. */
 export const signedOut = new EventTarget();
 
+/** Id of the member that the console shows, or an empty string for the node that serves it. */
+export const site = new URLSearchParams(location.search).get('site') ?? '';
+
+/** Prefix for a path that is meant for the node that serves the console, even while it shows a site. */
+export const LOCAL = 'local:';
+
 /**
  * Resolves an API path relative to this page, which a proxy may serve under any prefix.
  * @param {string} path
  * @param {Record<string, any> | URLSearchParams} [query]
  */
 function address(path, query = {}) {
-  const url = new URL(path.replace(/^\//, ''), document.baseURI);
+  const forwarded = site ? `/v1/remote/${encodeURIComponent(site)}${path}` : path;
+  const url = new URL((path.startsWith(LOCAL) ? path.slice(LOCAL.length) : forwarded).replace(/^\//, ''), document.baseURI);
   url.hash = '';
   const pairs = query instanceof URLSearchParams ? [...query] : Object.entries(query);
   for (const [name, value] of pairs) {

@@ -8,6 +8,7 @@ import { contact } from './live.js';
 import { openPalette } from './palette.js';
 import { to } from './route.js';
 import { session, signOut } from './session.js';
+import { switcher } from './switcher.js';
 import { button, healthOf } from './ui.js';
 
 /** @typedef {import('../types.d.ts').Page} Page */
@@ -35,7 +36,7 @@ const links = pages.map((page) => {
   return { page, amount, link: h('a', { href: to(page.name) }, icon(page.icon ?? page.name), page.title, amount) };
 });
 
-nav.append(brand, ...groups.map(({ title, pages }) => h('section', {}, title && h('h2', {}, title),
+nav.append(brand, switcher, ...groups.map(({ title, pages }) => h('section', {}, title && h('h2', {}, title),
   h('ul', {}, links.filter(({ page }) => pages.includes(page)).map(({ link }) => h('li', {}, link))))), foot);
 
 /**

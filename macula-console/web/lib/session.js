@@ -1,13 +1,20 @@
 // The current user and the sign-in form.
 
-import { del, get, post, signedOut } from './api.js';
+import { del, get, LOCAL, post, signedOut, site } from './api.js';
 import { h } from './dom.js';
 import { badge, failure, field } from './ui.js';
+
+/** Maximum time that the page stays empty while it asks a site for the user's role. */
+const SITE_TIMEOUT_MS = 4000;
+
+const SESSION = `${LOCAL}/v1/session`;
 
 /** The signed-in user. The node enforces roles itself, so `isOperator` only affects the display. */
 export const session = {
   name: '',
   isOperator: true,
+  /** Whether the user is an operator of the node that serves the console, which is needed to look at other sites. */
+  canSwitchSite: false,
   /** Whether the user signed in with a token or code, rather than a certificate or the local socket. */
   canSignOut: false,
 };
@@ -21,7 +28,7 @@ export async function enter(show, start) {
   const code = /^#code=(.+)$/.exec(location.hash)?.[1];
   // Keep the one-time code out of the browser history.
   if (code) history.replaceState(null, '', '#/');
-  const answer = code ? post('/v1/session', { code }) : get('/v1/session');
+  const answer = code ? post(SESSION, { code }) : get(SESSION);
   if (code) show();
   try {
     setUser(await answer);
@@ -30,6 +37,8 @@ export async function enter(show, start) {
     if (status === 401 || status === 403) return showSignIn(code ? error : null);
     // Other errors are reported by the connection banner.
   }
+  // A site that cannot be asked is reported by the connection banner too.
+  if (site) session.isOperator = await get('/v1/session', {}, AbortSignal.timeout(SITE_TIMEOUT_MS)).then(({ role }) => role === 'operator', () => false);
   signedOut.addEventListener('change', () => showSignIn(null));
   if (!code) show();
   start();
@@ -37,11 +46,11 @@ export async function enter(show, start) {
 
 /** @param {{name: string, role: string, by: string}} known */
 function setUser({ name, role, by }) {
-  Object.assign(session, { name, isOperator: role === 'operator', canSignOut: by === 'token' || by === 'code' });
+  Object.assign(session, { name, isOperator: role === 'operator', canSwitchSite: role === 'operator', canSignOut: by === 'token' || by === 'code' });
 }
 
 export async function signOut() {
-  await del('/v1/session').catch(() => null);
+  await del(SESSION).catch(() => null);
   location.reload();
 }
 
@@ -56,7 +65,7 @@ function showSignIn(error) {
   const onsubmit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      await post('/v1/session', { token: token.value.trim() });
+      await post(SESSION, { token: token.value.trim() });
       location.reload();
     } catch (error) {
       feedback.replaceChildren(failure(error));

@@ -637,6 +637,33 @@ test('an operator invites a node and revokes it', async (context) => {
   await close();
 });
 
+test('an operator switches to another site and back', async (context) => {
+  const closed = await closedMesh(context);
+  const [server] = closed.nodes;
+  const shed = await closed.add('shed', (await server.post('/v1/mesh/tickets', {})).ticket);
+  await shed.hold('/v1/subscribe?pattern=shed.door');
+  const { tab, faults, close } = await openConsole({}, server);
+  await tab.getByLabel('Site', { exact: true }).selectOption({ label: 'shed' });
+  const notice = tab.locator('.site-notice');
+  await notice.getByText('It can only be read from here.').waitFor();
+  assert.equal(await tab.locator('nav .brand .name').innerText(), 'shed');
+  await show(tab, 'topics?show=subscriptions', 'shed.door');
+  await show(tab, 'overview', 'server');
+  await checkAccessibility(tab, 'remote-site');
+
+  await shed.run('config', 'set', 'admin.remote', 'change');
+  await tab.reload();
+  await notice.getByText('Changes are logged there.').waitFor();
+  assert.deepEqual(faults, []);
+
+  await shed.run('config', 'set', 'admin.remote', 'off');
+  await tab.locator('.banner').getByText('refuses remote administration').waitFor();
+  await saveScreenshot(tab, 'remote-site-refused');
+  await notice.getByRole('link', { name: 'Back to server' }).click();
+  await tab.locator('nav .brand .name').getByText('server').waitFor();
+  await close();
+});
+
 test('viewers and nodes without the key cannot invite or revoke', async (context) => {
   const closed = await closedMesh(context);
   const [server] = closed.nodes;

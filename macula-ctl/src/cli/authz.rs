@@ -1,11 +1,12 @@
 //! Arguments of `authz`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use super::RealmArg;
-use super::values::path;
+use super::values::{path, wait};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthzCommand {
@@ -17,8 +18,24 @@ pub(crate) enum AuthzCommand {
     },
     /// Show whether an action is allowed and which rule decides. Exits with 6 if it is denied
     Explain(Explain),
-    /// Show the active policy
+    /// Show the active policy, and the progress of the deployed one
     Show,
+    /// Check and sign a policy, and send it to all members, including those that are offline
+    ///
+    /// Nodes with `security.policy_from_mesh` enforce it instead of their own policy file.
+    Deploy {
+        /// Policy file (TOML); `-` reads stdin
+        #[arg(value_name = "FILE", value_parser = path)]
+        file: PathBuf,
+        /// Deploy it even if it takes this node's right to administer the others
+        #[arg(long)]
+        force: bool,
+        /// Maximum time to wait for the live members to enforce it; 0 does not wait
+        #[arg(long, value_name = "TIME", value_parser = wait, default_value = "5s")]
+        wait: Duration,
+    },
+    /// Withdraw the deployed policy, so that each node enforces its own file or allows everything
+    Withdraw,
 }
 
 #[derive(Debug, Args)]

@@ -1,14 +1,16 @@
-//! `authz`: inspects the access policy of a node or a file.
+//! `authz`: inspects the access policy of a node or a file, and deploys one.
 
 use std::path::Path;
 
+use hyper::Method;
 use macula::Realm;
 use macula::authorization::{Permission, Policy, Principal};
 use macula::config::ConfigErrors;
 use macula_console::api;
+use serde::Serialize;
 
 use super::messages::{query, text_of_stdin};
-use super::{ids, validate};
+use super::{ids, policy_deployment, validate};
 use crate::cli::{AuthzCommand, Explain, Global};
 use crate::client::Client;
 use crate::context;
@@ -34,11 +36,38 @@ pub(crate) async fn authz(command: AuthzCommand, global: &Global) -> Result<(), 
             };
             print_result(&explained)
         }
-        AuthzCommand::Show => {
-            let status: api::PolicyStatus = node().await?.get("/v1/authz").await?;
-            output::one(&status, || shown(&status))
+        AuthzCommand::Show => show(&node().await?).await,
+        AuthzCommand::Deploy { file, force, wait } => {
+            policy_deployment::deploy(&node().await?, &file, force, wait).await
+        }
+        AuthzCommand::Withdraw => {
+            node().await?.send::<()>(Method::DELETE, policy_deployment::ROUTE, &()).await?;
+            output::done(
+                &(),
+                "the policy is withdrawn: each node enforces its own file, or allows everything",
+            )
         }
     }
+}
+
+/// JSON output of `authz show`.
+#[derive(Serialize)]
+struct Policies {
+    #[serde(flatten)]
+    active: api::PolicyStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deployment: Option<api::PolicyDeployment>,
+}
+
+async fn show(client: &Client) -> Result<(), CliError> {
+    let active = client.get("/v1/authz").await?;
+    let deployment = policy_deployment::current(client).await?;
+    let progress = match &deployment {
+        Some(deployment) => policy_deployment::describe(client, deployment).await,
+        None => Vec::new(),
+    };
+    let policies = Policies { active, deployment };
+    output::one(&policies, || shown(&policies.active, progress))
 }
 
 fn read(file: &Path) -> Result<Result<Policy, ConfigErrors>, CliError> {
@@ -99,9 +128,11 @@ fn print_result(explained: &api::Explanation) -> Result<(), CliError> {
     Err(CliError::new(Kind::Forbidden, format!("forbidden: {}", explained.reason)))
 }
 
-fn shown(status: &api::PolicyStatus) -> String {
+fn shown(status: &api::PolicyStatus, deployment: Vec<(&str, String)>) -> String {
     let Some(file) = &status.file else {
-        return "there is no policy, so everything is allowed".into();
+        return format!("there is no policy, so everything is allowed\n{}", output::facts(&deployment))
+            .trim_end()
+            .into();
     };
     let mut facts = vec![
         ("policy", file.clone()),
@@ -112,11 +143,10 @@ fn shown(status: &api::PolicyStatus) -> String {
         let warnings = count(status.warnings.len(), "warning");
         facts.push(("warnings", format!("`macula_ctl authz check {file}` shows {warnings}")));
     }
-    facts.extend(
-        status
-            .trouble
-            .as_ref()
-            .map(|trouble| ("not in force", format!("the current file is invalid: {trouble}"))),
-    );
+    if let Some(trouble) = &status.trouble {
+        let cause = if deployment.is_empty() { "the current file is invalid: " } else { "" };
+        facts.push(("not in force", format!("{cause}{trouble}")));
+    }
+    facts.extend(deployment);
     output::facts(&facts)
 }

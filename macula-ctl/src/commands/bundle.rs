@@ -70,13 +70,14 @@ pub(crate) async fn bundle(client: &Client, file: Option<&Path>) -> Result<(), C
     let progress = super::progress("collecting diagnostics");
     let mut text = introduction(&status, now);
     let mut parts = Vec::new();
-    let machine = pretty(&mut system::facts(status.pid));
     let mut add = |part, holds, content: &str| {
         let before = text.len();
         text += &format!("\n===== {part}: {holds} =====\n{}\n", content.trim_end());
         parts.push(Part { part, holds, bytes: text.len() - before });
     };
-    add("system", "the machine and the node's process", &machine);
+    if !client.is_remote() {
+        add("system", "the machine and the node's process", &pretty(&mut system::facts(status.pid)));
+    }
     for (part, page, holds) in SECTIONS {
         let content = match timeout(SECTION_TIMEOUT, client.text(page)).await {
             Ok(Ok(response)) => shown(&response),

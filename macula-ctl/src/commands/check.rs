@@ -23,7 +23,7 @@ pub(crate) async fn check(args: &cli::Check, global: &Global) -> Result<(), CliE
     let checks = loop {
         let checks = match &args.addr {
             _ if args.production => for_production(global.node.as_deref()).await,
-            Some(addr) if !global.is_explicit_node => from_outside(addr).await,
+            Some(addr) if !global.is_explicit_node && global.site.is_none() => from_outside(addr).await,
             addr => of_node(global.node.as_deref(), addr.as_deref()).await,
         };
         let has_failed = match &checks {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use macula_console::api::{Health, HealthCheck, HealthCheckStatus, HealthStatus};
+use macula_console::api::{ErrorCode, Health, HealthCheck, HealthCheckStatus, HealthStatus};
 use tokio::time::{sleep, timeout};
 
 use crate::cli::{self, Global};
@@ -53,7 +53,8 @@ async fn poll(args: &cli::Health, node: Option<&str>, wait: Duration) -> Result<
         let is_over = match &health {
             Ok(health) if args.live || args.ready => failure(args, health).is_none(),
             Ok(health) => health.status == HealthStatus::Healthy,
-            // The node may still be starting.
+            // The node may still be starting, or the site reconnecting.
+            Err(CliError::Node(error)) => error.code != ErrorCode::Unreachable,
             Err(error) => !matches!(error, CliError::Local { kind: Kind::NoNode, .. }),
         };
         if is_over || remaining() <= RETRY_INTERVAL {
@@ -72,6 +73,9 @@ async fn ask_within(node: Option<&str>, limit: Duration) -> Result<Health, CliEr
     let answer = timeout(limit, request).await;
     match (answer, client) {
         (Ok(health), _) => health,
+        (Err(_), Some(client)) if client.is_remote() => {
+            Err(CliError::new(Kind::Unreachable, "the site did not answer in time"))
+        }
         (Err(_), Some(client)) => Err(client.unresponsive(false).await),
         (Err(_), None) => Err(CliError::no_node(
             "the node was not found in time",

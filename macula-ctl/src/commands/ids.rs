@@ -18,7 +18,7 @@ const AMBIGUOUS_PREFIX_CHARS: usize = 4;
 
 /// Resolves `text` to a full node id. If several nodes share the name, as after replacing a machine, prefers
 /// the live one.
-pub(super) async fn resolve(client: &Client, text: &str) -> Result<String, CliError> {
+pub(crate) async fn resolve(client: &Client, text: &str) -> Result<String, CliError> {
     resolve_with(client, text, |_, state| matches!(state, "alive" | "suspect")).await
 }
 

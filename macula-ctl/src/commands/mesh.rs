@@ -136,6 +136,16 @@ enum TargetNode {
 /// Returns the selected node if it is running, and otherwise the configuration that `start` would use.
 async fn target_node(global: &Global, stopped: &StoppedNodeArgs) -> Result<TargetNode, CliError> {
     let is_stopped = stopped.data_dir.is_some() || stopped.config.is_some();
+    match (&global.site, is_stopped) {
+        (None, _) => {}
+        (Some(_), false) => return context::client(global.node.as_deref()).await.map(TargetNode::Running),
+        (Some(_), true) => {
+            return Err(CliError::usage(
+                "`--site` selects a running node",
+                "leave out `--data-dir` and `--config`",
+            ));
+        }
+    }
     let chosen = match &global.node {
         None => context::saved()?,
         chosen => chosen.clone(),

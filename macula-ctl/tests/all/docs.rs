@@ -64,12 +64,14 @@ pages! {
     coordination: "docs/COORDINATION.md";
     monitoring: "docs/MONITORING.md";
     performance: "docs/PERFORMANCE.md";
+    fleet: "docs/FLEET.md";
     guide_getting_started: "docs/guide/1-getting-started.md";
     guide_concepts: "docs/guide/2-concepts.md";
     guide_deployment: "docs/guide/3-deployment.md";
     guide_operations_needs_curl: "docs/guide/4-operations.md";
     guide_sites: "docs/guide/6-sites.md";
     guide_migration_needs_mosquitto: "docs/guide/7-mosquitto.md";
+    guide_fleet: "docs/guide/8-fleet.md";
 }
 
 #[test]

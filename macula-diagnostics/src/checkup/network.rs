@@ -344,8 +344,7 @@ pub fn policies(members: &[MemberPolicy]) -> CheckupFinding {
         (Some(_), false) => "policy is missing or differs from that of most members",
         (None, false) => "a policy is set, but most members have none",
     };
-    let advice =
-        "give all nodes the same `security.policy_file`. Changes to the file take effect immediately";
+    let advice = "give all nodes the same `security.policy_file`, or `security.policy_from_mesh` and a deployed policy";
     Finding::warning(Subject::Policy, format!("{}: {difference}", list(&others)), advice)
 }
 

@@ -1,4 +1,4 @@
-//! Test vectors for delivery diagnostics.
+//! Test vectors for delivery diagnostics and remote administration.
 
 use super::*;
 
@@ -25,6 +25,27 @@ fn frames_of_traces() {
                 b"",
             ),
             frame("trace-refused", "Publishing is not allowed.", FrameKind::TRACE_TOLD, refused, b""),
+        ],
+    );
+}
+
+#[test]
+fn frames_of_remote_administration() {
+    check_file(
+        "admin.txt",
+        &[
+            frame("admin-open", "No header and no payload.", FrameKind::ADMIN_OPEN, (), b""),
+            frame("admin-opened", "The connection is accepted.", FrameKind::ADMIN_OPENED, (), b""),
+            frame("admin-refused", "The reason is `no`.", FrameKind::ADMIN_OPENED, (), b"no"),
+            frame("admin-data", "The bytes `GET`.", FrameKind::ADMIN_DATA, (), b"GET"),
+            frame(
+                "policy-offer",
+                "All 40 bytes of version and signer are 01.",
+                FrameKind::POLICY_OFFER,
+                (),
+                &[1; 40],
+            ),
+            frame("policy-request", "Asks for the offered policy.", FrameKind::POLICY, (), b""),
         ],
     );
 }

@@ -43,7 +43,11 @@ type Listener = Box<dyn Fn(Option<[u8; 8]>) + Send + Sync>;
 
 #[derive(Default)]
 struct State {
+    /// The policy that was set directly or loaded from `file`.
+    own: Option<Arc<Policy>>,
     file: Option<PolicyFile>,
+    /// The mesh's policy, which takes the place of `own`.
+    deployed: Option<Arc<Policy>>,
     /// When the active policy took effect.
     since: Option<Timestamp>,
 }
@@ -100,7 +104,34 @@ impl PolicySource {
     }
 
     fn enforce(&self, source: &mut State, policy: Option<Arc<Policy>>, file: Option<PolicyFile>) {
-        let since = policy.is_some().then(|| self.clock.now());
+        source.own = policy;
+        source.file = file;
+        if source.deployed.is_none() {
+            self.activate(source);
+        }
+        self.has_changed.notify_one();
+    }
+
+    /// Puts the mesh's policy in force, or with `None` the node's own again.
+    pub(super) fn set_deployed(&self, policy: Option<Arc<Policy>>) {
+        let mut source = self.source.lock();
+        if source.deployed.as_ref().map(Arc::as_ptr) != policy.as_ref().map(Arc::as_ptr) {
+            source.deployed = policy;
+            self.activate(&mut source);
+        }
+    }
+
+    pub(super) const fn loader(&self) -> PolicyLoader {
+        self.loader
+    }
+
+    pub(super) const fn events(&self) -> &Events {
+        &self.events
+    }
+
+    fn activate(&self, source: &mut State) {
+        let policy = source.deployed.clone().or_else(|| source.own.clone());
+        source.since = policy.is_some().then(|| self.clock.now());
         if let Some(policy) = &policy {
             let file = policy.path().display();
             let rules = policy.len();
@@ -128,8 +159,6 @@ impl PolicySource {
             listener(policy.as_deref().map(Policy::digest));
         }
         self.gate.enforce(policy);
-        *source = State { file, since };
-        self.has_changed.notify_one();
     }
 
     /// Reloads the file whenever it changes, until `stop` is cancelled. An invalid file leaves the active

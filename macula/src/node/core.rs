@@ -26,6 +26,7 @@ use macula_rpc::{Rpc, RpcConfig};
 use macula_stream::{Durable, DurableConfig, Storage};
 use macula_transport::{AddressBook, AnyRx, AnyTransport, AnyTx, HangUp as _, PeerEvent, Transport as _};
 use macula_trust::gossip::TrustStore;
+use macula_trust::policy::DeployedPolicy;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -34,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use crate::layers::{self, AnyDirectory, AnyMembership, CustomLayers, LayerContext, LayerError};
 use crate::node::clock::DatedClock;
 use crate::node::router::Router;
+use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::durable::Recorder;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::network;
@@ -55,6 +57,7 @@ pub(crate) struct Environment {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) trust_store: TrustStore,
+    pub(crate) deployed_policy: Option<Arc<DeployedPolicy>>,
     pub(crate) feed: EventLog,
     pub(crate) seed: u64,
     /// A random value that differs for each start of the process.
@@ -75,6 +78,7 @@ pub(crate) struct Core {
     pub(crate) durable: Durable<AnyTransport>,
     pub(crate) recorder: Recorder,
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
+    pub(crate) admin: AdminService,
     pub(crate) peer_view: Arc<PeerView>,
     pub(crate) names: Arc<Names>,
     /// Serialises changes to this node's tags, which several tasks make.
@@ -85,6 +89,7 @@ pub(crate) struct Core {
     /// The name of the lowest custom layer, if there is one.
     pub(crate) custom_layer: Option<&'static str>,
     gossip: NodeGossip,
+    deployed_policy: Option<Arc<DeployedPolicy>>,
     gone: Arc<LivenessCache>,
     misplaced: Counter,
 }
@@ -152,7 +157,17 @@ impl Core {
         env: Environment,
         custom: CustomLayers,
     ) -> Result<Self, StartError> {
-        let Environment { signer, clock, gate, trust_store, feed, seed, epoch, custom_layer } = env;
+        let Environment {
+            signer,
+            clock,
+            gate,
+            trust_store,
+            deployed_policy,
+            feed,
+            seed,
+            epoch,
+            custom_layer,
+        } = env;
         let verifier = Arc::new(Ed25519Verifier);
         let context = |seed| LayerContext {
             transport: transport.clone(),
@@ -256,6 +271,7 @@ impl Core {
             rpc,
             durable,
             traces,
+            admin: AdminService::new(),
             peer_view,
             names,
             tags_lock: Arc::default(),
@@ -263,6 +279,7 @@ impl Core {
             events,
             custom_layer,
             gossip,
+            deployed_policy,
             gone,
             misplaced,
         })
@@ -339,6 +356,8 @@ impl Core {
         Router {
             gossip: self.gossip.clone(),
             traces: self.traces.clone(),
+            admin: self.admin.clone(),
+            deployed_policy: self.deployed_policy.clone(),
             membership: self.membership.clone(),
             directory: self.directory.clone(),
             pubsub: self.pubsub.clone(),

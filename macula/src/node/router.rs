@@ -1,15 +1,19 @@
 //! Dispatches inbound traffic to the layer that handles it.
 
+use std::sync::Arc;
+
 use macula_diagnostics::trace::TraceService;
 use macula_proto::{Events, Frame, FrameKind, NodeId, Service, report};
 use macula_pubsub::PubSub;
 use macula_rpc::Rpc;
 use macula_stream::Durable;
 use macula_transport::{AnyRx, AnyTransport, AnyTx, Inbound, LaneId, LaneMemory, PeerEvent};
+use macula_trust::policy::DeployedPolicy;
 use prometheus_client::metrics::counter::Counter;
 
 use crate::layers::{AnyDirectory, AnyMembership, reject_stream};
 use crate::node::core::Platform;
+use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::gossip::NodeGossip;
 
 /// The transport's inbound handler.
@@ -19,6 +23,8 @@ pub(crate) struct Router {
     pub(crate) directory: AnyDirectory,
     pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
+    pub(crate) admin: AdminService,
+    pub(crate) deployed_policy: Option<Arc<DeployedPolicy>>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
     pub(crate) durable: Durable<AnyTransport>,
     pub(crate) platform: Option<Platform>,
@@ -54,6 +60,9 @@ impl Inbound<AnyTransport> for Router {
         }
         self.rpc.on_peer(&event);
         self.durable.on_peer(&event);
+        if let Some(policy) = &self.deployed_policy {
+            policy.on_peer(&event);
+        }
     }
 
     fn on_datagram(&self, from: NodeId, frame: Frame) {
@@ -91,6 +100,12 @@ impl Inbound<AnyTransport> for Router {
             // Boxed to keep the future of each RPC stream small.
             (Service::Mesh, _) => Box::pin(self.gossip.on_stream(from, first, tx, rx)).await,
             (Service::Trace, _) => Box::pin(self.traces.on_stream(from, first, tx, rx)).await,
+            (Service::Admin, _) => {
+                match self.deployed_policy.as_ref().filter(|_| first.kind() == FrameKind::POLICY_OFFER) {
+                    Some(policy) => Box::pin(policy.on_stream(&first, tx, rx)).await,
+                    None => Box::pin(self.admin.on_stream(from, first, tx, rx)).await,
+                }
+            }
             (Service::Membership, _) => Box::pin(self.membership.on_stream(from, first, tx, rx)).await,
             (Service::Directory, _) => Box::pin(self.directory.on_stream(from, first, tx, rx)).await,
             (Service::Durable, _) => Box::pin(self.durable.on_stream(from, first, tx, rx)).await,

@@ -230,8 +230,14 @@ fn open(
         trust_store(&credentials, &identity, Arc::new(DatedClock(clock.clone())), data.as_ref())?;
     let events = feed.events(Layer::Node);
     let statuses = Arc::new(trust_store.clone());
-    let authorization =
-        Authorization::open(&config, &mut start_options, statuses, clock.clone(), events.clone())?;
+    let authorization = Authorization::open(
+        &config,
+        data.as_ref(),
+        &mut start_options,
+        statuses,
+        clock.clone(),
+        events.clone(),
+    )?;
     let trust = credentials.trust(&identity).map_err(BindError::Trust)?;
     let custom_layer = start_options.layers.lowest();
     let mut custom = std::mem::take(&mut start_options.layers);
@@ -260,6 +266,7 @@ fn open(
         clock: clock.clone(),
         gate: start_options.gate.clone(),
         trust_store: trust_store.clone(),
+        deployed_policy: Some(authorization.deployed.clone()),
         feed,
         seed,
         epoch: rand::random(),
@@ -388,7 +395,8 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     let discovery = inner.discovery.clone();
     supervisor.spawn(task::BOOTSTRAP, move |stop| discovery.clone().run(stop))?;
     let authorization = inner.authorization.clone();
-    supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(stop))?;
+    let transport = inner.core.transport.clone();
+    supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(transport.clone(), stop))?;
     network::spawn(&inner.core, supervisor)?;
     if let Some(metrics) = inner.core.transport.as_quic().map(|quic| quic.metrics().clone()) {
         let usage = inner.usage.clone();

@@ -442,3 +442,33 @@ async fn misplaced_ticket_is_rejected_and_redacted() {
         assert!(error.contains("ticket") && !error.contains("hrw3"), "{error}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deployed_policy_reaches_offline_and_new_nodes_without_its_signer() {
+    const POLICY: &str = "[role.authority]\nadmin = \"operator\"\n[everybody]\npublish = [\"home.#\"]\n";
+    let dir = tempfile::tempdir().unwrap();
+    let server = issuer(dir.path(), "30d").await;
+    let carrier = invited(dir.path(), "carrier", &server, Invite::default(), "30d").await;
+    let van = invited(dir.path(), "van", &server, Invite::default(), "30d").await;
+    van.shutdown().await;
+    server.operator().deploy_policy(POLICY, false).await.unwrap();
+
+    let new = invited(dir.path(), "new", &server, Invite::default(), "30d").await;
+    new.operator().set_config("security.policy_from_mesh", "true").unwrap();
+    let enforcing = || server.operator().policy_deployment().unwrap().enforced_by;
+    wait_until("the new node enforces it", || enforcing() == [new.node_id()]).await;
+    wait_until("the carrier has it", || carrier.operator().policy_deployment().is_some()).await;
+    assert!(carrier.operator().policy().policy.is_none(), "it has not opted in");
+    new.shutdown().await;
+    server.shutdown().await;
+
+    let following = || builder(dir.path(), "van").set("security.policy_from_mesh", "true");
+    let van = following().seed(&addr_of(&carrier)).start().await.unwrap();
+    wait_until("the van enforces it", || van.operator().policy().policy.is_some()).await;
+    van.shutdown().await;
+    carrier.shutdown().await;
+
+    let van = following().start().await.unwrap();
+    assert!(van.publish("office.door", "open").await.is_err(), "it is in force from the start");
+    van.shutdown().await;
+}

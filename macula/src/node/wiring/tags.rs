@@ -61,7 +61,7 @@ pub(crate) fn follow_policy(core: &Core, authorization: &Authorization) {
     let core = core.clone();
     // If the policy tag does not fit, the node appears to have no policy.
     authorization.on_change(move |digest| {
-        set_reserved(&core, POLICY_TAG, digest.map(|digest| format!("{:016x}", u64::from_be_bytes(digest))));
+        set_reserved(&core, POLICY_TAG, digest.map(policy_tag));
     });
 }
 
@@ -99,6 +99,11 @@ pub(crate) fn check_supported(core: &Core, config: &Config) -> Result<(), Config
         return Ok(());
     }
     Err(check::invalid(config, KEY, &"the custom membership does not support tags"))
+}
+
+/// Returns the form in which members publish a policy's digest.
+pub(crate) fn policy_tag(digest: [u8; 8]) -> String {
+    format!("{:016x}", u64::from_be_bytes(digest))
 }
 
 /// Returns the policy digest in a member's raw tags.

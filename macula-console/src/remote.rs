@@ -1,0 +1,171 @@
+//! Serves the admin API to the operators of other nodes, and records what they change.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use macula::config::RemoteAdmin;
+use macula::mesh::Ticket;
+use macula::{Error, NodeId, WeakNode};
+use macula_http::headers::text;
+use macula_http::serve_local;
+use macula_proto::erase::boxed;
+use macula_proto::{Events, report};
+use percent_encoding::percent_decode_str;
+use serde_json::value::RawValue;
+use tokio::runtime::Handle;
+use tokio_util::task::TaskTracker;
+
+use crate::api::ErrorCode;
+use crate::caller::Caller;
+use crate::failure::Failure;
+use crate::routes::{self, Shared};
+
+/// The request header in which a forwarding node names its own caller, percent-encoded.
+pub(crate) const USER_HEADER: &str = "x-macula-user";
+
+/// The fields of a request body that are logged. They name the object of a change, and are never secret.
+const LOGGED_FIELDS: [&str; 9] =
+    ["name", "user", "client", "node", "addr", "topic", "pattern", "procedure", "log"];
+
+/// Maximum length of each text from a request that is logged.
+const LOGGED_CHARS_MAX: usize = 300;
+
+/// Serves the connections of other nodes on the current runtime, as tasks of `connections`.
+pub(crate) fn serve(shared: &Arc<Shared>, connections: &TaskTracker) {
+    let Some(node) = shared.node.upgrade() else { return };
+    // The node keeps the handler, so it must not keep the API's state alive.
+    let shared = Arc::downgrade(shared);
+    let connections = connections.clone();
+    let runtime = Handle::current();
+    let closed = node.closed();
+    node.operator().accept_admin(move |peer, stream| {
+        let Some(shared) = shared.upgrade() else { return };
+        let closed = closed.clone();
+        let served = async move {
+            let router = routes::router(shared.clone()).layer(from_fn_with_state(shared, guard));
+            serve_local(Box::new(stream), peer, router, closed).await;
+        };
+        connections.spawn_on(boxed(served), &runtime);
+    });
+}
+
+/// Middleware that identifies the caller, and ends a streaming response when the caller loses its rights.
+async fn guard(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+    let (mut head, body) = request.into_parts();
+    let remote = match RemoteRequest::admit(&shared.node, &head) {
+        Ok(remote) => Arc::new(remote),
+        Err(failure) => return failure.into_response(),
+    };
+    head.extensions.insert(Caller::remote(remote.clone()));
+    let mut audit = Audit { request: remote.clone(), status: None };
+    let response = next.run(Request::from_parts(head, body)).await;
+    audit.status = Some(response.status());
+    response.map(|body| shared.http_server.streams.track(body, move || remote.check().is_ok()))
+}
+
+/// A request from another node.
+#[derive(Debug)]
+pub(crate) struct RemoteRequest {
+    node: WeakNode,
+    events: Events,
+    pub(crate) peer: NodeId,
+    /// The user on whose behalf the peer says that it acts.
+    user: String,
+    /// Method, path and query.
+    line: String,
+    /// The logged fields of the body.
+    fields: OnceLock<String>,
+    /// Whether the request has needed the right to change the node.
+    is_change: AtomicBool,
+}
+
+impl RemoteRequest {
+    fn admit(node: &WeakNode, head: &Parts) -> Result<Self, Failure> {
+        let user = percent_decode_str(text(&head.headers, USER_HEADER).unwrap_or_default());
+        let request = Self {
+            node: node.clone(),
+            events: node.upgrade().ok_or(Error::Closed)?.operator().admin_events(),
+            peer: *head.extensions.get().ok_or(Error::Closed)?,
+            user: loggable(&user.decode_utf8_lossy()),
+            line: loggable(&format!("{} {}", head.method, head.uri)),
+            fields: OnceLock::new(),
+            is_change: AtomicBool::new(false),
+        };
+        request.check()?;
+        Ok(request)
+    }
+
+    /// Fails unless the peer still has all the rights that the request has needed so far.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        let node = self.node.upgrade().ok_or(Error::Closed)?;
+        let forbidden = |why: String| Failure::new(ErrorCode::Forbidden, why);
+        node.operator().check_remote_admin(self.peer).map_err(forbidden)?;
+        if self.is_change.load(Relaxed) && !self.may_change() {
+            let hint = "at the site, run `macula_ctl config set admin.remote change --save`";
+            return Err(forbidden(format!("site {} may only be read remotely", node.name())).hint(Some(hint)));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the site has opted in to remote changes.
+    pub(crate) fn may_change(&self) -> bool {
+        self.node.upgrade().is_some_and(|node| node.operator().config().admin.remote == RemoteAdmin::Change)
+    }
+
+    /// Fails unless the site has opted in to remote changes. Either way, the request is logged.
+    pub(crate) fn check_change(&self) -> Result<(), Failure> {
+        self.is_change.store(true, Relaxed);
+        self.check()
+    }
+
+    /// Keeps the fields of the body that the log should show.
+    pub(crate) fn describe_body(&self, body: &[u8]) {
+        let fields: BTreeMap<&str, &RawValue> = serde_json::from_slice(body).unwrap_or_default();
+        let logged = LOGGED_FIELDS.iter().filter_map(|name| Some(format!(" {name}={}", fields.get(name)?)));
+        let _ = self.fields.set(loggable(&logged.collect::<String>()));
+    }
+}
+
+/// Logs a change when its handler ends, even if the client has left.
+struct Audit {
+    request: Arc<RemoteRequest>,
+    status: Option<StatusCode>,
+}
+
+impl Drop for Audit {
+    fn drop(&mut self) {
+        let RemoteRequest { node, events, peer, user, line, fields, is_change } = &*self.request;
+        if !is_change.load(Relaxed) {
+            return;
+        }
+        let name = node.upgrade().and_then(|node| node.operator().name_of(peer)).unwrap_or_default();
+        let request = format!("{line}{}", fields.get().map_or("", String::as_str));
+        let outcome = self.status.map_or_else(|| "cancelled".into(), |status| status.to_string());
+        report!(
+            events,
+            Info,
+            "remote_change",
+            "another node requested a change",
+            peer = peer,
+            name = name,
+            user = user,
+            request = request,
+            outcome = outcome,
+        );
+    }
+}
+
+/// Makes a peer's text fit into one line of the log.
+fn loggable(text: &str) -> String {
+    Ticket::redact(text).chars().filter(|character| !character.is_control()).take(LOGGED_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+#[path = "remote_test.rs"]
+mod tests;

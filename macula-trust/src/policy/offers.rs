@@ -1,0 +1,130 @@
+//! Spreads the deployed policy over the connections that exist anyway.
+//!
+//! A node offers its deployment once to each peer's process. The peer finishes the stream if it has no use for it, asks
+//! for it with an empty `POLICY` frame, or resets the stream to be asked again later. Nothing is sent while no policy was
+//! deployed, or while all peers have answered.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_proto::erase::boxed;
+use macula_proto::{Frame, FrameKind, NodeId};
+use macula_transport::{PeerEvent, ResetCode, StreamError, StreamRx, StreamTx, Transport};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::deployed::{DeployedPolicy, Verdict};
+use super::deployment::DeploymentId;
+
+/// Maximum duration of one exchange, which may carry a megabyte over a slow link.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Bounds of the delay before an offer is repeated, which doubles each time.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY_MAX: Duration = Duration::from_hours(1);
+
+/// Number of peers above which those that are not connected are forgotten, and later asked again.
+const PEERS_REMEMBERED: usize = 4_096;
+
+/// The progress of the offer to one process of a peer.
+struct Offer {
+    id: DeploymentId,
+    instance: u64,
+    /// `None` while an exchange is running, and once the offer is settled.
+    due: Option<Instant>,
+    retry_delay: Duration,
+}
+
+impl DeployedPolicy {
+    /// Handles a peer connecting or disconnecting.
+    pub fn on_peer(&self, event: &PeerEvent) {
+        if matches!(event, PeerEvent::Up(_)) {
+            self.offers_due.notify_one();
+        }
+    }
+
+    /// Offers the deployment to the connected peers, until the future is dropped.
+    pub async fn spread(self: Arc<Self>, transport: impl Transport) {
+        let mut offers: HashMap<NodeId, Offer> = HashMap::new();
+        let mut exchanges = JoinSet::new();
+        loop {
+            let now = Instant::now();
+            let mut next_retry = None;
+            if let Some((id, signed)) = self.to_offer() {
+                if offers.len() > PEERS_REMEMBERED {
+                    offers.retain(|peer, _| transport.is_connected(peer));
+                }
+                for peer in transport.peers() {
+                    let fresh = || Offer {
+                        id,
+                        instance: peer.instance,
+                        due: Some(now),
+                        retry_delay: RETRY_DELAY_MIN,
+                    };
+                    let offer = offers.entry(peer.id).or_insert_with(fresh);
+                    if offer.id != id || offer.instance != peer.instance {
+                        *offer = fresh();
+                    }
+                    if offer.due.take_if(|due| *due <= now).is_some() {
+                        let exchange =
+                            timeout(EXCHANGE_TIMEOUT, send(transport.clone(), peer.id, id, signed.clone()));
+                        exchanges.spawn(boxed(async move { (peer.id, id, exchange.await.ok().flatten()) }));
+                    }
+                    next_retry = next_retry.into_iter().chain(offer.due).min();
+                }
+            }
+            tokio::select! {
+                () = self.offers_due.notified() => {}
+                () = sleep_until(next_retry.unwrap_or(now)), if next_retry.is_some() => {}
+                Some(Ok((peer, id, settled))) = exchanges.join_next() => {
+                    if let Some(offer) = offers.get_mut(&peer).filter(|offer| offer.id == id && settled.is_none()) {
+                        offer.due = Some(Instant::now() + offer.retry_delay);
+                        offer.retry_delay = RETRY_DELAY_MAX.min(2 * offer.retry_delay);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Serves a stream that starts with `POLICY_OFFER`.
+    pub async fn on_stream(&self, first: &Frame, mut tx: impl StreamTx, mut rx: impl StreamRx) {
+        let Some(id) = DeploymentId::from_bytes(first.payload()) else {
+            return tx.reset(ResetCode::PROTOCOL);
+        };
+        let verdict = match self.check_offer(id) {
+            Err(verdict) => verdict,
+            Ok(_) => match timeout(EXCHANGE_TIMEOUT, fetch(&mut tx, &mut rx)).await {
+                Ok(Some(signed)) => self.receive(signed.into_payload()).await,
+                _ => Verdict::Later,
+            },
+        };
+        match verdict {
+            Verdict::Settled => _ = tx.finish(),
+            Verdict::Later => tx.reset(ResetCode::OVERLOADED),
+        }
+    }
+}
+
+/// Asks for the offered deployment.
+async fn fetch(tx: &mut impl StreamTx, rx: &mut impl StreamRx) -> Option<Frame> {
+    tx.send(frame(FrameKind::POLICY, Bytes::new())?).await.ok()?;
+    rx.recv().await.ok()?
+}
+
+/// Makes one offer. Returns `None` if it should be repeated.
+async fn send(transport: impl Transport, to: NodeId, id: DeploymentId, signed: Bytes) -> Option<()> {
+    let (mut tx, mut rx) = transport.stream(to, frame(FrameKind::POLICY_OFFER, id.to_bytes())?).await.ok()?;
+    match rx.recv().await {
+        Ok(Some(_request)) => tx.send(frame(FrameKind::POLICY, signed)?).await.ok()?,
+        // The peer has it, or runs a release without deployed policies.
+        Ok(None) | Err(StreamError::Reset(ResetCode::UNKNOWN)) => return Some(()),
+        Err(_) => return None,
+    }
+    rx.recv().await.ok().map(drop)
+}
+
+fn frame(kind: FrameKind, payload: Bytes) -> Option<Frame> {
+    Frame::new(kind, &(), payload).ok()
+}
