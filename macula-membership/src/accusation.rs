@@ -4,6 +4,7 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{self, AtomicBool};
+use std::time::Duration;
 
 use macula_proto::{Domain, NodeId, PublicKey, Signer, Verifier, decode, open, seal, wire};
 use prost::Message as _;
@@ -12,8 +13,11 @@ use crate::Incarnation;
 use crate::codec::CodecError;
 use crate::statement::{StatementError, compact};
 
-/// Maximum size of an accusation body, which holds an id and an incarnation.
+/// Maximum size of an accusation body, which holds an id and two numbers.
 const BODY_BYTES_MAX: usize = 64;
+
+/// Maximum grace that an accuser can give, which covers the longest interval between heartbeats.
+const GRACE_SECONDS_MAX: u32 = 60;
 
 /// A member's signed claim that another member is unresponsive.
 ///
@@ -24,6 +28,7 @@ pub struct Accusation {
     subject: NodeId,
     incarnation: Incarnation,
     accuser: NodeId,
+    grace_s: u32,
     signed: wire::Signed,
     verified: AtomicBool,
 }
@@ -31,11 +36,22 @@ pub struct Accusation {
 impl Accusation {
     /// Creates and signs an accusation against `subject` at `incarnation`.
     pub fn new(signer: &dyn Signer, subject: NodeId, incarnation: Incarnation) -> Self {
+        Self::with_grace(signer, subject, incarnation, Duration::ZERO)
+    }
+
+    /// Like [`new`](Self::new), for a subject that may be unable to hear of the accusation until `grace` has passed.
+    pub(crate) fn with_grace(
+        signer: &dyn Signer,
+        subject: NodeId,
+        incarnation: Incarnation,
+        grace: Duration,
+    ) -> Self {
+        let grace_s = grace.as_secs_f64().ceil() as u32;
         let id = subject.as_bytes().to_vec().into();
-        let body = wire::SuspectBody { id, incarnation: incarnation.0 }.encode_to_vec();
+        let body = wire::SuspectBody { id, incarnation: incarnation.0, grace_s }.encode_to_vec();
         let signed = compact(seal(signer, Domain::SUSPECT, body.into()));
         let accuser = signer.public_key().node_id();
-        Self { subject, incarnation, accuser, signed, verified: AtomicBool::new(true) }
+        Self { subject, incarnation, accuser, grace_s, signed, verified: AtomicBool::new(true) }
     }
 
     /// Parses an accusation without verifying its signature.
@@ -50,7 +66,15 @@ impl Accusation {
         let body = decode::<wire::SuspectBody>(signed.body.clone()).map_err(StatementError::from)?;
         let subject = NodeId::try_from(body.id.as_ref())?;
         let incarnation = Incarnation(body.incarnation);
-        Ok(Self { subject, incarnation, accuser, signed: compact(signed), verified: AtomicBool::new(false) })
+        let grace_s = body.grace_s;
+        Ok(Self {
+            subject,
+            incarnation,
+            accuser,
+            grace_s,
+            signed: compact(signed),
+            verified: AtomicBool::new(false),
+        })
     }
 
     /// Returns whether the accuser's signature is valid. A successful verification is cached.
@@ -75,6 +99,11 @@ impl Accusation {
     /// Returns the id of the member that signed the accusation.
     pub fn accuser(&self) -> NodeId {
         self.accuser
+    }
+
+    /// Returns the time for which the subject may be unable to refute, although it is alive.
+    pub(crate) fn grace(&self) -> Duration {
+        Duration::from_secs(self.grace_s.min(GRACE_SECONDS_MAX).into())
     }
 
     /// Returns the signed envelope as it was received.

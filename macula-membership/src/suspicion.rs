@@ -1,5 +1,6 @@
 //! Suspicion timeouts (Lifeguard §IV-B). Confirmations from other members shorten the timeout. It is extended
-//! when no member can confirm and this node's local health is poor.
+//! when no member can confirm and this node's local health is poor, and by the
+//! [grace](Accusation::grace) that a hub gives its dependant.
 //!
 //! Members may send false accusations. Accusations are signed, so one member cannot pose as several, and they
 //! are accepted only for the few members that the accuser could be monitoring. Three rules protect against
@@ -66,6 +67,8 @@ struct Suspicion {
     reminded: bool,
     /// Earliest expiry after applying the [`TimeoutScale`].
     not_before: Option<Timestamp>,
+    /// Time before the minimum timeout starts to run.
+    grace: Duration,
 }
 
 /// An expired suspicion timer.
@@ -89,7 +92,9 @@ impl Suspicions {
         }
         let bounds = TimeoutBounds { confirmations: bounds.confirmations.min(CONFIRMATIONS_MAX), ..bounds };
         let by = vec![accuser];
-        let suspicion = Suspicion { started: now, bounds, first, by, reminded: false, not_before: None };
+        let grace = first.grace();
+        let suspicion =
+            Suspicion { started: now, bounds, first, by, reminded: false, not_before: None, grace };
         self.by_deadline.insert((suspicion.next(), id));
         self.by_id.insert(id, suspicion);
     }
@@ -112,6 +117,17 @@ impl Suspicions {
         suspicion.by.push(by);
         self.by_deadline.insert((suspicion.next(), id));
         true
+    }
+
+    pub(crate) fn has_grace(&self, id: &NodeId) -> bool {
+        self.by_id.get(id).is_some_and(|suspicion| !suspicion.grace.is_zero())
+    }
+
+    pub(crate) fn end_grace(&mut self, id: NodeId) {
+        let Some(suspicion) = self.by_id.get_mut(&id) else { return };
+        self.by_deadline.remove(&(suspicion.next(), id));
+        suspicion.grace = Duration::ZERO;
+        self.by_deadline.insert((suspicion.next(), id));
     }
 
     /// Clears the suspicion and postponed accusation of a member that refuted, left or died.
@@ -207,7 +223,8 @@ impl Suspicion {
         if !self.reminded {
             return self.started + self.bounds.min / 2;
         }
-        self.not_before.map_or(self.deadline(), |at| at.max(self.deadline()))
+        let deadline = self.deadline().max(self.started + self.grace + self.bounds.min);
+        self.not_before.map_or(deadline, |at| at.max(deadline))
     }
 
     /// Returns the expiry, using the timeout max − (max − min) · ln(c + 1) / ln(k + 1) for c of k

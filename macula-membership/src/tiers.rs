@@ -9,7 +9,8 @@
 //!
 //! A private member's *hubs* are its relays, and the member is their *dependant*. It pings each hub just often
 //! enough to keep its NAT mapping open. A hub probes a dependant only if that heartbeat is overdue, or if
-//! another member cannot reach the dependant.
+//! another member cannot reach the dependant. If the NAT has lost the mapping or changed its address, nothing gets in
+//! before the next heartbeat, so a hub's accusation tells all members to wait for that.
 //!
 //! All members stay on the same rings if none is private, or if any member does not publish [`TIERS_TAG`],
 //! because that member would reject a hub's accusations.
@@ -52,6 +53,8 @@ pub(crate) struct Tiers {
     hubs: BTreeMap<NodeId, Timestamp>,
     /// The members that this node vouches for, each with the time at which it is probed unless it is heard.
     dependants: BTreeMap<NodeId, Timestamp>,
+    /// The latest time at which each dependant's next heartbeat should arrive.
+    next_heartbeats: BTreeMap<NodeId, Timestamp>,
     /// When this node, being private, lost its last hub.
     stranded_since: Option<Timestamp>,
     /// Members that this node marked dead only because it had no hub. That view is never passed on.
@@ -169,9 +172,15 @@ impl Machine {
         self.tiers.unanswered_since = None;
         if self.tiers.is_dependant(&from) {
             self.tiers.dependants.insert(from, now + self.heartbeat_timeout(&from));
+            self.tiers.next_heartbeats.insert(from, now + self.heartbeat_interval(&from) + self.periods(1));
             // A lone hub sends no probes that could restore its health.
             self.health.improve();
         }
+    }
+
+    /// Returns the time until the next heartbeat of a dependant is due. It is zero for other members.
+    pub(crate) fn until_heartbeat(&self, now: Timestamp, id: &NodeId) -> Duration {
+        self.tiers.next_heartbeats.get(id).map_or(Duration::ZERO, |due| due.since(now))
     }
 
     /// Sends the heartbeats that are due, and probes the dependants whose heartbeats are overdue.
@@ -222,6 +231,7 @@ impl Machine {
             (*id, known.unwrap_or_else(|| now + self.heartbeat_timeout(id)))
         };
         self.tiers.dependants = dependants.iter().map(deadline).collect();
+        self.tiers.next_heartbeats.retain(|id, _| self.tiers.dependants.contains_key(id));
         let before = self.overlay.neighbours().to_vec();
         self.overlay.rebuild(scope, hubs, self.roster.present_statements());
         if self.overlay.neighbours() != before {

@@ -6,7 +6,7 @@ use super::*;
 use crate::machine::tests::{id, receive, sends, with_peer};
 use crate::message::{BucketDigest, DigestEntry, Packet, PacketKind};
 use crate::statement::Presence;
-use crate::{Incarnation, SyncMessage, Tags, Update};
+use crate::{Accusation, Incarnation, SyncMessage, Tags, Update};
 
 const HUB: u8 = 2;
 const SECOND: Duration = Duration::from_secs(1);
@@ -152,4 +152,49 @@ fn stranded_node_gives_up_on_other_sites_and_takes_them_back_without_accusing_th
     machine.on_sync(now, id(HUB), &digest, &mut replies, &mut Effects::new());
     assert_eq!(replies, [SyncMessage::Exchange { updates: Vec::new(), wants: Vec::new(), last: true }]);
     assert_eq!((machine.members_len(), machine.state_of(&id(10))), (21, Some(MemberState::Dead)));
+}
+
+/// Returns a hub that has just heard from its dependant 10, and then suspects it because traffic went unanswered.
+fn hub_with_suspect() -> (Machine, Timestamp) {
+    let (mut machine, mut now) = with_peer(&[]);
+    machine.set_tags(now, tags("public relay"), &mut Effects::new()).unwrap();
+    receive(&mut machine, now, [10, 11].map(|n| alive(n, 6, tags("private site=8.8.8.8"))).into());
+    run(&mut machine, &mut now, 2, true);
+    machine.on_heard(now, id(10));
+    machine.accuse(now, id(10), &mut Effects::new());
+    assert_eq!(machine.state_of(&id(10)), Some(MemberState::Suspect));
+    (machine, now)
+}
+
+#[test]
+fn dependant_is_not_declared_dead_before_its_next_heartbeat() {
+    let (mut machine, mut now) = hub_with_suspect();
+    run(&mut machine, &mut now, HEARTBEAT_PERIODS + 2, false);
+    assert_eq!(machine.state_of(&id(10)), Some(MemberState::Suspect));
+    run(&mut machine, &mut now, 30, false);
+    assert_eq!(machine.state_of(&id(10)), Some(MemberState::Dead));
+}
+
+#[test]
+fn neighbour_of_a_dependant_ends_the_wait_for_its_heartbeat() {
+    let (mut machine, mut now) = hub_with_suspect();
+    let accusation = Accusation::new(&SecretKey::from_seed([11; 32]), id(10), Incarnation(6));
+    machine.on_accusation(now, Some(id(11)), &Arc::new(accusation), &mut Effects::new());
+    run(&mut machine, &mut now, 10, false);
+    assert_eq!(machine.state_of(&id(10)), Some(MemberState::Dead));
+}
+
+#[test]
+fn other_members_wait_as_long_as_the_hub_asks() {
+    let (mut machine, mut now) = node("private");
+    let relayed = format!("private site=8.8.8.10 via={:016x}", IdPrefix::from(id(HUB)).0);
+    receive(&mut machine, now, vec![alive(10, 7, tags(&relayed))]);
+    let hub = SecretKey::from_seed([HUB; 32]);
+    let accusation = Accusation::with_grace(&hub, id(10), Incarnation(7), 50 * SECOND);
+    let received = Accusation::parse(accusation.signed().clone()).unwrap();
+    receive(&mut machine, now, vec![Update::Suspect(Arc::new(received))]);
+    run(&mut machine, &mut now, 50, true);
+    assert_eq!(machine.state_of(&id(10)), Some(MemberState::Suspect));
+    run(&mut machine, &mut now, 15, true);
+    assert_eq!(machine.state_of(&id(10)), Some(MemberState::Dead));
 }

@@ -157,10 +157,11 @@ impl Machine {
         let Some((subject, accuser)) = self.roster.get(&id).zip(self.roster.get(&by)) else { return false };
         let state = subject.state();
         let protected_until = subject.protected_until();
+        let ends_grace = self.ends_grace(accuser, subject);
         let is_new = match state {
             _ if id == self.me => !self.has_just_refuted(now),
             MemberState::Alive => !self.suspicions.is_postponed(&id),
-            MemberState::Suspect => self.suspicions.is_confirmation(&id, &by),
+            MemberState::Suspect => ends_grace || self.suspicions.is_confirmation(&id, &by),
             MemberState::Dead | MemberState::Left => false,
         };
         let named = accusation.incarnation() == subject.incarnation();
@@ -181,11 +182,35 @@ impl Machine {
             self.suspicions.postpone(accusation, protected_until);
         } else if state == MemberState::Alive {
             self.suspect(now, accusation.clone(), source, out);
-        } else if self.suspicions.confirm(id, by) {
-            self.spread(now, Update::Suspect(accusation.clone()), source);
+        } else {
+            self.confirm(now, accusation.clone(), ends_grace, source);
         }
         self.check_dependant(now, id, out);
         true
+    }
+
+    /// Returns whether an accusation shows that a suspect's silence is not due to its NAT, because the accuser is behind
+    /// the same one.
+    fn ends_grace(&self, accuser: &Entry, subject: &Entry) -> bool {
+        let accuser = accuser.statement();
+        self.suspicions.has_grace(&subject.id())
+            && accuser.is_private()
+            && accuser.shares_site(subject.statement())
+    }
+
+    /// Adds an accusation to a running suspicion, and spreads it.
+    fn confirm(
+        &mut self,
+        now: Timestamp,
+        accusation: Arc<Accusation>,
+        ends_grace: bool,
+        source: Option<NodeId>,
+    ) {
+        if ends_grace {
+            self.suspicions.end_grace(accusation.subject());
+        }
+        self.suspicions.confirm(accusation.subject(), accusation.accuser());
+        self.spread(now, Update::Suspect(accusation), source);
     }
 
     /// Returns whether `accuser` is allowed to accuse `subject`.
@@ -255,22 +280,23 @@ impl Machine {
     /// Starts or confirms a suspicion of `id` after a failed probe.
     pub(crate) fn accuse(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         let Some(entry) = self.roster.get(&id) else { return };
+        let ends_grace = self.ends_grace(self.own(), entry);
         match entry.state() {
             MemberState::Alive => {
-                let accusation = self.accusation(entry);
+                let accusation = self.accusation(now, entry);
                 self.suspect(now, accusation, None, out);
             }
-            MemberState::Suspect if self.suspicions.is_confirmation(&id, &self.me) => {
-                let accusation = self.accusation(entry);
-                self.suspicions.confirm(id, self.me);
-                self.spread(now, Update::Suspect(accusation), None);
+            MemberState::Suspect if ends_grace || self.suspicions.is_confirmation(&id, &self.me) => {
+                let accusation = self.accusation(now, entry);
+                self.confirm(now, accusation, ends_grace, None);
             }
             MemberState::Suspect | MemberState::Dead | MemberState::Left => {}
         }
     }
 
-    fn accusation(&self, entry: &Entry) -> Arc<Accusation> {
-        Arc::new(Accusation::new(&*self.signer, entry.id(), entry.incarnation()))
+    fn accusation(&self, now: Timestamp, entry: &Entry) -> Arc<Accusation> {
+        let grace = self.until_heartbeat(now, &entry.id());
+        Arc::new(Accusation::with_grace(&*self.signer, entry.id(), entry.incarnation(), grace))
     }
 
     /// Marks a live member as suspect. `source` is the sender of the accusation, or `None` if it is local.
@@ -332,7 +358,7 @@ impl Machine {
     pub(crate) fn declare_dead(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         let Some(entry) = self.roster.get(&id) else { return };
         // Peers would reject the accusation unless this node is a plausible monitor.
-        let accusation = self.is_credible(self.own(), entry).then(|| self.accusation(entry));
+        let accusation = self.is_credible(self.own(), entry).then(|| self.accusation(now, entry));
         self.mark_dead(now, id, out);
         if let Some(accusation) = accusation {
             self.spread(now, Update::Dead(accusation), None);

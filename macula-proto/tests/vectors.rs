@@ -220,7 +220,7 @@ fn frames_of_membership() {
     let update = |kind| wire::SwimUpdate { kind: Some(kind) };
     let alive = update(Kind::Alive(signed(Domain::ALIVE, &alive_body())));
     let leave = update(Kind::Leave(signed(Domain::LEAVE, &leave_body())));
-    let accusation = wire::SuspectBody { id: id_bytes(2), incarnation: 5 };
+    let accusation = wire::SuspectBody { id: id_bytes(2), incarnation: 5, grace_s: 0 };
     let suspect = update(Kind::Suspect(signed(Domain::SUSPECT, &accusation)));
     let doubt = update(Kind::Doubt(wire::SwimDoubt { id: id_bytes(2), incarnation: 5 }));
     let packet = |sequence, updates| wire::SwimPacket { sequence, updates, ..Default::default() };

@@ -139,6 +139,9 @@ pub struct SuspectBody {
     /// the subject's incarnation, as known to the reporter
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
+    /// seconds until the subject's next heartbeat, before which it may be unable to refute
+    #[prost(uint32, tag = "3")]
+    pub grace_s: u32,
 }
 /// The sender's unsigned suspicion of a member, sent to that member or during anti-entropy.
 /// The receiver checks with the member itself.

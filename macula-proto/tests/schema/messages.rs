@@ -12,7 +12,7 @@ macro_rules! with_all_messages {
             Ping {  }
             SwimPacket { (1, "sequence", false, "TYPE_UINT64", ""), (2, "target", false, "TYPE_BYTES", ""), (3, "updates", true, "TYPE_MESSAGE", "SwimUpdate") }
             SwimUpdate { (1, "alive", false, "TYPE_MESSAGE", "Signed"), (2, "leave", false, "TYPE_MESSAGE", "Signed"), (3, "suspect", false, "TYPE_MESSAGE", "Signed"), (4, "dead", false, "TYPE_MESSAGE", "Signed"), (5, "doubt", false, "TYPE_MESSAGE", "SwimDoubt") }
-            SuspectBody { (1, "id", false, "TYPE_BYTES", ""), (2, "incarnation", false, "TYPE_UINT64", "") }
+            SuspectBody { (1, "id", false, "TYPE_BYTES", ""), (2, "incarnation", false, "TYPE_UINT64", ""), (3, "grace_s", false, "TYPE_UINT32", "") }
             SwimDoubt { (1, "id", false, "TYPE_BYTES", ""), (2, "incarnation", false, "TYPE_UINT64", "") }
             AliveBody { (1, "incarnation", false, "TYPE_UINT64", ""), (2, "contact", false, "TYPE_MESSAGE", "Contact"), (3, "tags", true, "TYPE_MESSAGE", "SwimTag"), (4, "instance", false, "TYPE_UINT64", ""), (5, "unix_ms", false, "TYPE_UINT64", "") }
             SwimTag { (1, "key", false, "TYPE_STRING", ""), (2, "value", false, "TYPE_STRING", "") }
