@@ -5,6 +5,7 @@ import { draw, h } from './dom.js';
 import { id as short } from './format.js';
 import { sortable, sorted } from './order.js';
 import { session } from './session.js';
+import { button } from './ui.js';
 
 /** @typedef {import('../types.d.ts').Status} Status */
 
@@ -18,18 +19,18 @@ export const siteNotice = h('div', { class: 'site-notice', role: 'note' });
 let ownName = 'this node';
 
 /**
- * Returns the URL of a page of the console as it shows a member.
+ * Loads the console for a member.
  * @param {string} id an empty string for the node that serves the console
  * @param {string} [page] a URL fragment
  */
-export const consoleOf = (id, page = '#/') => `${location.pathname}${id && `?site=${encodeURIComponent(id)}`}${page}`;
+export const showSite = (id, page = '#/') => location.assign(`${location.pathname}${id && `?site=${encodeURIComponent(id)}`}${page}`);
 
 /** Lists the sites, and again whenever the user is about to choose one. */
 export async function loadSwitcher() {
   if (!session.canSwitchSite) return;
   const select = h('select', {
     'aria-label': 'Site',
-    onchange: () => location.assign(consoleOf(select.value, location.hash.split('/').slice(0, 2).join('/'))),
+    onchange: () => showSite(select.value, location.hash.split('/').slice(0, 2).join('/')),
     onpointerenter: () => void fill(select).catch(() => null),
     onfocus: () => void fill(select).catch(() => null),
   });
@@ -58,5 +59,5 @@ export function drawSiteNotice(status) {
   if (!site) return;
   const rights = status && (session.isOperator ? ' Changes are logged there.' : ' It can only be read from here.');
   draw(siteNotice, h('p', {}, 'This is the site ', h('strong', {}, status?.name ?? short(site)), '.', rights, ' ',
-    h('a', { href: consoleOf('') }, `Back to ${ownName}`)));
+    button(`Back to ${ownName}`, () => showSite(''), { class: 'compact' })));
 }
