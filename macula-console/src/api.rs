@@ -119,6 +119,9 @@ pub struct Status {
     /// Error of the last automatic join attempt. Absent after a successful join.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub join_failure: Option<String>,
+    /// Description of the outage, if the node reaches none of the members that connect its site to the mesh.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub cut_off: Option<String>,
     /// Bootstrap addresses, as listed by `GET /v1/seeds?all=true`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seeds: Vec<Seed>,

@@ -170,7 +170,12 @@ pub(crate) async fn invite(request: Request, Body(params): Body<api::Invite>) ->
     let own = texts(&request.node.operator().contact().addrs);
     let relay_addrs = addrs.iter().filter(|addr| !own.contains(addr)).cloned().collect();
     let new = api::NewTicket { ticket: ticket.to_string(), id, addrs };
-    json(api::IssuedTicket { new, relay_addrs, private: !ticket.has_public_addr() })
+    json(api::IssuedTicket {
+        new,
+        relay_addrs,
+        hosts: ticket.hosts().to_vec(),
+        private: !ticket.has_public_addr(),
+    })
 }
 
 pub(crate) async fn tickets(request: Request) -> Document<Vec<api::Ticket>> {

@@ -68,6 +68,7 @@ pub(crate) async fn node_status(node: &Node) -> Result<api::Status, Failure> {
         mesh: mesh(node),
         access: Some(access(node)),
         join_failure: node.operator().join_failure().map(|it| node.operator().with_names(&it.to_string())),
+        cut_off: node.operator().cut_off().map(|outage| outage.to_string()),
         seeds: bootstrap_seeds(node),
         members: node.members().len(),
         connections: node.operator().peers().len(),

@@ -77,6 +77,7 @@ export interface Status {
   reservations?: number;
   usage?: { period_s: number, traffic: Record<string, number>, internet: number, disk: Record<string, number> };
   join_failure?: string;
+  cut_off?: string;
   members: number;
   connections: number;
   routing_contacts: number;

@@ -13,7 +13,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use macula::data_dir::SOCKET_PATH_BYTES_MAX;
-use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER, REMOTE_PREFIX};
+use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER, REMOTE_PREFIX, Status};
 use macula_proto::erase::{BoxFuture, boxed};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -37,7 +37,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_ROUTE: &str = "/v1/config/node.name";
 
 /// The warning for a read of shared state or retained values that could not consult all replicas.
-pub(crate) const INCOMPLETE_WARNING: &str =
+const INCOMPLETE_WARNING: &str =
     "warning: some replicas could not be reached, so values may be missing or out of date";
 
 /// Environment variables that carry the parent process's trace context, with the matching HTTP headers.
@@ -157,7 +157,27 @@ impl Client {
     pub(crate) async fn group_outage(&self) -> Option<String> {
         let response = self.exchange(Method::GET, &self.route("/v1/groups"), Bytes::new()).await.ok()?;
         let groups: Vec<Group> = serde_json::from_slice(&collect(response).await.ok()?).ok()?;
-        groups.iter().find_map(group_wait::outage)
+        let outage = groups.iter().find_map(group_wait::outage)?;
+        Some(self.cut_off().await.map_or(outage, |cause| format!("waiting: {cause}")))
+    }
+
+    /// Returns a description of the outage if the node is cut off from its mesh.
+    pub(crate) async fn cut_off(&self) -> Option<String> {
+        let response = self.exchange(Method::GET, &self.route("/v1/status"), Bytes::new()).await.ok()?;
+        serde_json::from_slice::<Status>(&collect(response).await.ok()?).ok()?.cut_off
+    }
+
+    /// Warns that a read could not consult all replicas, and names the cause if the node is cut off.
+    pub(crate) async fn warn_incomplete(&self) {
+        let cause = self.cut_off().await.map(|cause| format!("; {cause}"));
+        output::say(&format!("{INCOMPLETE_WARNING}{}", cause.unwrap_or_default()));
+    }
+
+    /// Warns that a result covers only this site, if the node is cut off from its mesh.
+    pub(crate) async fn warn_if_cut_off(&self) {
+        if let Some(cause) = self.cut_off().await {
+            output::say(&format!("warning: other sites are missing from this result: {cause}"));
+        }
     }
 
     async fn exchange(
@@ -195,7 +215,7 @@ impl Client {
         let status = response.status();
         if status.is_success() {
             if response.headers().contains_key(INCOMPLETE_HEADER) {
-                output::say(INCOMPLETE_WARNING);
+                Box::pin(self.warn_incomplete()).await;
             }
             return Ok(response);
         }

@@ -11,7 +11,7 @@ use macula_proto::erase::boxed;
 use macula_proto::{Events, report};
 use macula_transport::{find_ticket, is_global};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,9 @@ use tokio_util::sync::CancellationToken;
 use crate::resolver::resolve_host;
 use crate::seed::{is_host_name, normalize};
 use crate::{Seed, SeedError};
+
+/// Maximum number of host names that a member publishes.
+pub const HOSTS_MAX: usize = 2;
 
 /// Interval between lookups. Dynamic DNS services typically publish records with this TTL.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -99,6 +102,7 @@ pub struct Advertiser {
     events: Events,
     state: Mutex<State>,
     changed: Notify,
+    hosts: watch::Sender<Vec<Seed>>,
 }
 
 #[derive(Debug, Default)]
@@ -124,7 +128,14 @@ impl Advertiser {
         events: Events,
         apply: impl Fn(Vec<SocketAddr>) + Send + Sync + 'static,
     ) -> Self {
-        Self { listen, apply: Box::new(apply), events, state: Mutex::default(), changed: Notify::new() }
+        Self {
+            listen,
+            apply: Box::new(apply),
+            events,
+            state: Mutex::default(),
+            changed: Notify::new(),
+            hosts: watch::Sender::default(),
+        }
     }
 
     /// Replaces the entries. A name that was already listed keeps its addresses.
@@ -146,6 +157,12 @@ impl Advertiser {
         let mut state = self.state.lock();
         state.mapped_port = port;
         self.publish(&state);
+    }
+
+    /// Subscribes to the first [`HOSTS_MAX`] host names with their ports, for other members to remember. A name is
+    /// included even if it does not resolve here, since this machine's resolver may differ from theirs.
+    pub fn watch_hosts(&self) -> watch::Receiver<Vec<Seed>> {
+        self.hosts.subscribe()
     }
 
     /// Resolves the host names with the system's resolver once a minute, until `stop` is cancelled.
@@ -257,6 +274,12 @@ impl Advertiser {
             }
         }
         (self.apply)(addrs);
+        let with_port = |entry: &AdvertisedAddr| {
+            let port = entry.port.or(state.mapped_port).unwrap_or(self.listen.port());
+            format!("{}:{port}", entry.host).parse().ok()
+        };
+        let named = state.entries.iter().filter(|entry| entry.ip().is_none());
+        self.hosts.send_replace(named.filter_map(with_port).take(HOSTS_MAX).collect());
     }
 }
 

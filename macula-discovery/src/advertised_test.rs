@@ -118,3 +118,14 @@ async fn public_entries_without_a_port_use_the_mapped_port() {
     node.advertiser.set_mapped_port(None);
     assert_eq!(node.applied()[0], "192.0.2.1:4000");
 }
+
+#[test]
+fn host_names_are_published_with_their_ports_without_being_resolved() {
+    let advertiser = Advertiser::new("[::]:4000".parse().unwrap(), Events::default(), drop);
+    let hosts = || advertiser.watch_hosts().borrow().iter().map(ToString::to_string).collect::<Vec<_>>();
+    advertiser
+        .set(["192.0.2.1", "A.example.", "b.example:7", "c.example"].map(|it| it.parse().unwrap()).into());
+    assert_eq!(hosts(), ["a.example:4000", "b.example:7"]);
+    advertiser.set_mapped_port(Some(4100));
+    assert_eq!(hosts(), ["a.example:4100", "b.example:7"]);
+}

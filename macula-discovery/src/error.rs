@@ -58,6 +58,19 @@ impl JoinError {
         )
     }
 
+    /// Returns whether the attempt got no response, as opposed to a refusal or a failed lookup.
+    pub(crate) const fn is_unanswered(&self) -> bool {
+        use TransportError as E;
+        matches!(
+            self,
+            Self::Timeout { .. }
+                | Self::Connect {
+                    cause: E::Unreachable { .. } | E::BackingOff { .. } | E::NoRelay(_) | E::NoAddress(_),
+                    ..
+                }
+        )
+    }
+
     /// Returns whether the address turned out to be the local node's.
     pub(crate) const fn is_own_address(&self) -> bool {
         matches!(self, Self::Connect { cause: TransportError::Myself, .. })

@@ -1,9 +1,11 @@
 //! The join loop, which dials bootstrap targets to join a mesh and to rejoin it after losing contact.
 
+mod anchors;
 mod history;
 mod mesh;
 mod persistence;
 mod plan;
+mod uplink;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,6 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::anchors::ANCHORS_MAX;
+use self::anchors::Anchors;
+pub use self::anchors::{Anchor, AnchorStatus, CutOff};
 use self::history::JoinHistory;
 pub use self::history::{Attempt, TargetStatus};
 pub use self::mesh::Mesh;
@@ -39,6 +44,9 @@ const SAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum time between polls of the bootstrap plan, even if its next deadline is later.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+/// Interval between reviews of the anchors and the uplink.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of a successful join.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,9 +75,13 @@ pub struct PeerSources {
 impl PeerSources {
     /// Resolves all seeds, and returns their addresses followed by those discovered by multicast.
     pub async fn discovered_addrs(&self) -> Vec<SocketAddr> {
-        let seeds = self.seeds.lock().entries();
+        self.discovered_addrs_with(BTreeSet::new()).await
+    }
+
+    async fn discovered_addrs_with(&self, mut seeds: BTreeSet<Seed>) -> Vec<SocketAddr> {
+        seeds.extend(self.seeds.lock().entries().into_iter().map(|entry| entry.seed));
         let mut lookups = JoinSet::new();
-        for SeedEntry { seed, .. } in seeds {
+        for seed in seeds {
             let resolver = self.resolver.clone();
             lookups.spawn(boxed(
                 async move { timeout(JOIN_TIMEOUT, resolver.addresses(&seed)).await.ok()?.ok() },
@@ -118,6 +130,7 @@ struct Shared<M> {
     unsaved: Mutex<BTreeSet<PathBuf>>,
     /// The most recent non-empty list of live public members.
     public_peers: Mutex<Vec<Contact>>,
+    anchors: Mutex<Anchors>,
 }
 
 /// Progress of the initial join.
@@ -169,6 +182,7 @@ impl<M: Mesh> Joiner<M> {
             is_own_seed: AtomicBool::new(false),
             unsaved: Mutex::default(),
             public_peers: Mutex::default(),
+            anchors: Mutex::default(),
         };
         Self { sources, shared: Arc::new(shared) }
     }
@@ -188,7 +202,15 @@ impl<M: Mesh> Joiner<M> {
         let mut attempts: JoinSet<(BootstrapTarget, Outcome)> = JoinSet::new();
         let mut due = Vec::new();
         let mut planned = BTreeSet::new();
+        let mut review_at = tokio::time::Instant::now();
+        let mut are_anchors_stale = true;
         loop {
+            if tokio::time::Instant::now() >= review_at {
+                review_at = tokio::time::Instant::now() + REVIEW_INTERVAL;
+                if self.review_uplink(std::mem::take(&mut are_anchors_stale)) {
+                    save_at = save_at.min(review_at);
+                }
+            }
             let now = self.shared.clock.now();
             self.update_targets(&mut plan, &mut planned);
             plan.on_members(now, self.mesh().peer_count());
@@ -209,6 +231,8 @@ impl<M: Mesh> Joiner<M> {
             // The plan is not polled after a leave, so its deadline would stay in the past.
             let deadline = plan.deadline().filter(|_| !self.has_left());
             let delay = deadline.map_or(POLL_INTERVAL_MAX, |deadline| deadline.since(now));
+            let has_anchors = are_anchors_stale || !self.shared.anchors.lock().all().is_empty();
+            let poll_interval = if has_anchors { REVIEW_INTERVAL } else { POLL_INTERVAL_MAX };
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -222,14 +246,17 @@ impl<M: Mesh> Joiner<M> {
                 () = self.sources.changed.notified() => {}
                 () = M::next_change(&mut changes) => {
                     save_at = save_at.min(tokio::time::Instant::now() + SAVE_DELAY);
+                    are_anchors_stale = true;
                 }
                 () = sleep_until(save_at) => {
+                    self.review_uplink(true);
                     self.save().await;
                     save_at = tokio::time::Instant::now() + SAVE_INTERVAL;
                 }
-                () = sleep(delay.clamp(Duration::from_millis(10), POLL_INTERVAL_MAX)) => {}
+                () = sleep(delay.clamp(Duration::from_millis(10), poll_interval)) => {}
             }
         }
+        self.review_uplink(true);
         self.save().await;
     }
 
@@ -310,9 +337,11 @@ impl<M: Mesh> Joiner<M> {
     /// tried.
     pub fn targets(&self) -> Vec<TargetStatus> {
         let mut targets = self.sources.targets();
+        let hosts: Vec<Seed> = self.shared.anchors.lock().hosts().cloned().collect();
         let history = self.shared.history.lock();
         for target in history.tried().chain(history.joined_through()) {
             let origin = match target {
+                BootstrapTarget::Seed(seed) if hosts.contains(seed) => SeedOrigin::LastRun,
                 BootstrapTarget::Seed(_) => SeedOrigin::Join,
                 BootstrapTarget::Peer(_) => SeedOrigin::LastRun,
                 BootstrapTarget::Nearby(_) => SeedOrigin::Multicast,
@@ -339,11 +368,13 @@ impl<M: Mesh> Joiner<M> {
         }
     }
 
-    /// Adds new seeds and multicast addresses to the plan, and removes those that are gone. `planned` holds
-    /// the targets seen by the previous call.
+    /// Adds new seeds, multicast addresses and anchors to the plan, and removes those that are gone. `planned`
+    /// holds the targets seen by the previous call.
     fn update_targets(&self, plan: &mut BootstrapPlan, planned: &mut BTreeSet<BootstrapTarget>) {
         let now = self.shared.clock.now();
-        let targets: BTreeSet<_> = self.sources.targets().into_iter().map(|(target, _)| target).collect();
+        let mut anchors = self.anchor_targets();
+        let sources = self.sources.targets().into_iter().map(|(target, _)| target);
+        let targets: BTreeSet<_> = sources.chain(anchors.iter().cloned()).collect();
         for removed in planned.difference(&targets) {
             plan.remove(removed);
             self.shared.history.lock().forget(removed);
@@ -352,6 +383,8 @@ impl<M: Mesh> Joiner<M> {
             plan.add(now, added.clone());
         }
         *planned = targets;
+        anchors.retain(|target| matches!(target, BootstrapTarget::Peer(_)));
+        plan.on_uplink(now, self.shared.anchors.lock().uplink(), anchors);
     }
 
     /// Marks the initial join as finished even though no attempt succeeded. This happens if other nodes have
@@ -401,7 +434,13 @@ impl<M: Mesh> Joiner<M> {
             BootstrapTarget::Peer(id) => (id.short(), Target::Id(*id)),
             BootstrapTarget::Nearby(addr) => (addr.to_string(), Target::Addr(*addr)),
         };
-        match self.mesh().transport().connect(target).await {
+        let hub = if let Target::Id(id) = target { self.hub_contact(id) } else { None };
+        let connected = match hub {
+            // The transport's own backoff would delay the return of the uplink.
+            Some(hub) => self.mesh().transport().reconnect(hub).await,
+            None => self.mesh().transport().connect(target).await,
+        };
+        match connected {
             Ok(peer) => self.sync(&addr, peer.id).await,
             // Sites often use the same private range, so a saved peer can have this node's own address.
             Err(TransportError::WrongPeer { expected, found, .. })
@@ -469,10 +508,19 @@ impl<M: Mesh> Joiner<M> {
                 self.record_attempt(plan, target, None);
                 plan.on_success(now, target);
             }
+            // The target was removed during the attempt.
+            Outcome::Failed(_) if !plan.has(target) => {}
             Outcome::Failed(error) => {
                 self.report_failure(plan, target, &error);
                 self.record_attempt(plan, target, Some(&error));
-                plan.on_failure(now, target);
+                if matches!(target, BootstrapTarget::Peer(id) if self.hub_contact(*id).is_some()) {
+                    self.shared.anchors.lock().refusal = Some(error.clone()).filter(|it| !it.is_unanswered());
+                }
+                if error.is_unanswered() {
+                    plan.on_silence(now, target);
+                } else {
+                    plan.on_failure(now, target);
+                }
             }
             Outcome::Cancelled => plan.on_failure(now, target),
         }
@@ -487,15 +535,23 @@ impl<M: Mesh> Joiner<M> {
 
     fn report_failure(&self, plan: &BootstrapPlan, target: &BootstrapTarget, error: &JoinError) {
         let Shared { events, progress, is_own_seed, .. } = &*self.shared;
+        let is_news = self.shared.history.lock().is_news(target, error);
         if matches!(target, BootstrapTarget::Nearby(_)) {
             // A node discovered by multicast may simply belong to another mesh, so do not log a warning.
-            report!(
-                events,
-                Info,
-                "neighbour_join_failed",
-                "could not join a node on the local network; retrying",
-                error = error
-            );
+            if is_news {
+                report!(
+                    events,
+                    Info,
+                    "neighbour_join_failed",
+                    "could not join a node on the local network; retrying",
+                    error = error
+                );
+            }
+        } else if self.is_remembered_host(target) {
+            // The name's owner may have been stopped on purpose, and several nodes may share one name.
+            if is_news {
+                tracing::info!(%error, "could not join through a member's host name; retrying");
+            }
         } else if error.is_own_address() {
             // If all nodes share one seed list, the first node to start finds only itself. Clear any earlier
             // failure of this seed, such as a new pod's name that did not resolve at first.
@@ -506,7 +562,9 @@ impl<M: Mesh> Joiner<M> {
                 tracing::info!(through = %target, "this node is its own seed; waiting for others to join");
             }
         } else {
-            report!(events, Warn, "mesh_join_failed", "could not join; retrying", error = error);
+            if is_news {
+                report!(events, Warn, "mesh_join_failed", "could not join; retrying", error = error);
+            }
             let previous = progress.borrow().failure.clone();
             let has_better_cause = self.is_inconclusive(target, error)
                 && previous.is_some_and(|(failed, cause)| {

@@ -12,6 +12,9 @@
 //! through the [`Mesh`] trait. The parts can also be used on their own: [`BootstrapPlan`] is a state machine
 //! without I/O, and [`multicast`] finds nodes on the local network.
 //!
+//! The joiner also remembers a few [`Anchor`]s: the members that connect this node's site to the others, and
+//! those with host names. It reports the node as [`CutOff`] while it cannot reach the former.
+//!
 //! These sources only provide addresses to try. Peers are authenticated by the transport's handshake.
 //!
 //! For inbound discovery, [`Advertiser`] resolves the host names that this node advertises to its peers.
@@ -63,7 +66,7 @@ mod resolver;
 mod saved;
 mod seed;
 
-pub use advertised::{AdvertisedAddr, Advertiser};
+pub use advertised::{AdvertisedAddr, Advertiser, HOSTS_MAX};
 #[allow(deprecated)]
 pub use deprecated::Mood;
 pub use dial::first_to_answer;
@@ -71,8 +74,8 @@ pub use dial::first_to_answer;
 pub use dns::mock::serve_srv_records;
 pub use error::JoinError;
 pub use join::{
-    Attempt, BootstrapPlan, BootstrapTarget, Joined, Joiner, Mesh, MeshState, PeerSources, PlanConfig,
-    TargetStatus,
+    Anchor, AnchorStatus, Attempt, BootstrapPlan, BootstrapTarget, CutOff, Joined, Joiner, Mesh, MeshState,
+    PeerSources, PlanConfig, TargetStatus,
 };
 #[cfg(feature = "port-mapping")]
 pub use port_mapping::{MappedPort, PortMapper};

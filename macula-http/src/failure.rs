@@ -12,6 +12,7 @@ use macula::coordination::{CoordinationError, FOUNDING_ADVICE, Refusal};
 use macula::directory::DirectoryError;
 use macula::error::{JoinError, NameError, TransportError};
 use macula::mesh::{MeshError, Refused, Ticket};
+use macula::network::CutOff;
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::{PatternError, PublishError, RetainError, SubscribeError};
 use macula::rpc::{CallError, RegisterError};
@@ -21,6 +22,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::messaging::with_readable_topics;
+use crate::state::UNCONFIRMED_HINT;
 
 /// The body of every error response.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -49,7 +51,8 @@ pub struct ErrorInfo {
 
 impl ErrorInfo {
     /// Adds the names that `node` knows to the node ids in the message. The text of a procedure's handler is
-    /// left as it is. If a call found no provider and `node` is revoked, the hint reports the revocation.
+    /// left as it is. If a call found no provider and `node` is revoked, the hint reports the revocation. If
+    /// `node` is cut off from its mesh, every error that this can cause says so.
     #[must_use]
     pub fn with_names(mut self, node: &Node) -> Self {
         if self.call.as_deref() != Some("handler_error") {
@@ -58,8 +61,23 @@ impl ErrorInfo {
         let is_unanswered = matches!(self.code, ErrorCode::Unreachable | ErrorCode::NotFound);
         if self.call.is_some() && is_unanswered && node.operator().mesh().is_self_revoked() {
             self.hint = Some(REVOKED_HINT.to_owned());
+        } else if let Some(outage) = node.operator().cut_off() {
+            self.blame_outage(&outage.to_string());
         }
         self
+    }
+
+    /// Adds `outage` to the message of an error that it may have caused, and replaces the hint.
+    fn blame_outage(&mut self, outage: &str) {
+        let needs_other_sites = match self.code {
+            ErrorCode::Unreachable | ErrorCode::Timeout => true,
+            ErrorCode::NotFound => self.call.is_some() || self.hint.as_deref() == Some(UNCONFIRMED_HINT),
+            _ => false,
+        };
+        if needs_other_sites && self.hint.as_deref() != Some(CutOff::ADVICE) {
+            self.message = format!("{}; {outage}", self.message);
+            self.hint = Some(CutOff::ADVICE.to_owned());
+        }
     }
 }
 
@@ -417,6 +435,8 @@ fn mesh(error: &MeshError) -> CodeAndHint {
                 "a node that holds the authority's key must be running, and its UDP port must be reachable from here",
             ),
         ),
+        E::NoSite(_) => (ErrorCode::NotFound, Some("`macula_ctl sites` lists names and ids")),
+        E::SiteIsAlive(_) => (ErrorCode::Conflict, Some("add `--yes` to retire it anyway, or `force` in the API")),
         E::NotRevoked(_) => (ErrorCode::NotFound, Some("`macula_ctl mesh show` lists the revoked nodes")),
         E::File { .. } | E::Content { .. } => (ErrorCode::Internal, Some(DISK_HINT)),
         E::Unsaid(_) => (ErrorCode::Overloaded, None),
@@ -567,6 +587,27 @@ fn call(error: &CallError) -> CodeAndHint {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outage_is_blamed_once_and_only_for_errors_that_it_can_cause() {
+        let blamed = |code, call: Option<&str>| {
+            let mut info = Failure::new(code, "failed").hint(Some(FOUNDING_ADVICE)).into_info();
+            info.call = call.map(str::to_owned);
+            info.blame_outage("cut off");
+            info.blame_outage("cut off");
+            (info.message, info.hint.unwrap())
+        };
+        for (code, call) in
+            [(ErrorCode::Unreachable, None), (ErrorCode::Timeout, None), (ErrorCode::NotFound, Some("a"))]
+        {
+            assert_eq!(blamed(code, call), ("failed; cut off".into(), CutOff::ADVICE.into()));
+        }
+        for (code, call) in
+            [(ErrorCode::NotFound, None), (ErrorCode::Handler, Some("a")), (ErrorCode::Invalid, None)]
+        {
+            assert_eq!(blamed(code, call), ("failed".into(), FOUNDING_ADVICE.into()));
+        }
+    }
 
     #[test]
     fn only_malformed_address_is_invalid() {

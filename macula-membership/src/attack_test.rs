@@ -71,7 +71,13 @@ fn statement(n: u32, incarnation: u64, tag: &str) -> Arc<Statement> {
 }
 
 fn leave(n: u32, incarnation: u64) -> Update {
-    Update::Statement(Arc::new(Statement::leave(&key(n), id(n), Incarnation(incarnation), UnixMillis(0))))
+    Update::Statement(Arc::new(Statement::leave(
+        &key(n),
+        id(n),
+        Incarnation(incarnation),
+        UnixMillis(0),
+        false,
+    )))
 }
 
 /// Returns a report, signed by node `by`, that node `n` is dead.

@@ -35,6 +35,7 @@ fn packets_round_trip() {
             key(2).node_id(),
             Incarnation(3),
             UnixMillis(4),
+            true,
         ))),
         Update::Suspect(accusation(3)),
         Update::Dead(accusation(4)),

@@ -37,11 +37,26 @@ impl Machine {
     /// Announces that this node is leaving, and retries until the responsive neighbours have acknowledged it.
     /// [`Effect::Departed`] signals completion. After this call the node only responds to messages.
     pub fn leave(&mut self, now: Timestamp, out: &mut Effects) {
+        self.announce_leave(now, false, out);
+    }
+
+    /// Like [`leave`](Self::leave), but tells the other members not to expect this node back.
+    pub fn leave_for_good(&mut self, now: Timestamp, out: &mut Effects) {
+        self.announce_leave(now, true, out);
+    }
+
+    /// Returns whether `id` has announced that it is not coming back, until this node forgets that member.
+    pub fn has_left_for_good(&self, id: &NodeId) -> bool {
+        self.roster.get(id).is_some_and(|entry| entry.statement().is_final_leave())
+    }
+
+    fn announce_leave(&mut self, now: Timestamp, is_final: bool, out: &mut Effects) {
         if self.leaving.is_some() {
             return;
         }
         let incarnation = self.own().incarnation();
-        let statement = Arc::new(Statement::leave(&*self.signer, self.me, incarnation, self.unix(now)));
+        let statement =
+            Arc::new(Statement::leave(&*self.signer, self.me, incarnation, self.unix(now), is_final));
         self.roster.put(statement.clone(), MemberState::Left, now);
         self.gossip_queue.push(now, Update::Statement(statement.clone()), None);
         self.feed = Feed::default();

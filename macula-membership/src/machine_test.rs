@@ -47,7 +47,13 @@ pub(crate) fn alive(n: u8, incarnation: u64) -> Update {
 }
 
 fn leave(n: u8, incarnation: u64) -> Update {
-    Update::Statement(Arc::new(Statement::leave(&key(n), id(n), Incarnation(incarnation), UnixMillis(0))))
+    Update::Statement(Arc::new(Statement::leave(
+        &key(n),
+        id(n),
+        Incarnation(incarnation),
+        UnixMillis(0),
+        false,
+    )))
 }
 
 fn suspect(n: u8, incarnation: u64, by: u8) -> Update {
@@ -592,5 +598,18 @@ fn run_sync(initiator: &mut Machine, responder: &mut Machine) {
         for message in answers {
             initiator.on_sync(at(9), responder.id(), &message, &mut asked, &mut out);
         }
+    }
+}
+
+#[test]
+fn final_leave_is_told_from_a_stop() {
+    let (mut machine, now) = with_peer(&[2, 3]);
+    for (n, is_final) in [(2, false), (3, true)] {
+        let key = macula_proto::SecretKey::from_seed([n; 32]);
+        let sent = Statement::leave(&key, id(n), Incarnation(9), macula_proto::UnixMillis(0), is_final);
+        let received = Statement::parse_leave(sent.signed().clone()).unwrap();
+        receive(&mut machine, now, vec![Update::Statement(Arc::new(received))]);
+        assert_eq!(machine.state_of(&id(n)), Some(MemberState::Left));
+        assert_eq!(machine.has_left_for_good(&id(n)), is_final);
     }
 }

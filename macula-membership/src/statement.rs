@@ -39,7 +39,10 @@ pub struct Statement {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Content {
     Alive(Presence),
-    Leave,
+    Leave {
+        /// Whether the member was told to leave, rather than stopped.
+        is_final: bool,
+    },
 }
 
 /// The content of an alive statement.
@@ -98,10 +101,16 @@ impl Statement {
     }
 
     /// Creates and signs a leave statement.
-    pub(crate) fn leave(signer: &dyn Signer, id: NodeId, incarnation: Incarnation, unix: UnixMillis) -> Self {
-        let body = wire::LeaveBody { incarnation: incarnation.0, unix_ms: unix.0 };
+    pub(crate) fn leave(
+        signer: &dyn Signer,
+        id: NodeId,
+        incarnation: Incarnation,
+        unix: UnixMillis,
+        is_final: bool,
+    ) -> Self {
+        let body = wire::LeaveBody { incarnation: incarnation.0, unix_ms: unix.0, is_final };
         let signed = seal(signer, Domain::LEAVE, body.encode_to_vec().into());
-        Self::own(id, incarnation, Content::Leave, signed)
+        Self::own(id, incarnation, Content::Leave { is_final }, signed)
     }
 
     /// Parses an alive statement without verifying its signature. See [`Statement::verify`].
@@ -122,7 +131,12 @@ impl Statement {
     pub(crate) fn parse_leave(signed: wire::Signed) -> Result<Self, StatementError> {
         let id = claimed_id(&signed)?;
         let body = decode::<wire::LeaveBody>(signed.body.clone())?;
-        Ok(Self::claimed(id, Incarnation(body.incarnation), Content::Leave, signed))
+        Ok(Self::claimed(
+            id,
+            Incarnation(body.incarnation),
+            Content::Leave { is_final: body.is_final },
+            signed,
+        ))
     }
 
     /// Verifies the signature over the received bytes. A successful verification is cached.
@@ -154,8 +168,12 @@ impl Statement {
     pub(crate) fn presence(&self) -> Option<&Presence> {
         match &self.content {
             Content::Alive(presence) => Some(presence),
-            Content::Leave => None,
+            Content::Leave { .. } => None,
         }
+    }
+
+    pub(crate) const fn is_final_leave(&self) -> bool {
+        matches!(self.content, Content::Leave { is_final: true })
     }
 
     pub(crate) const fn reachability(&self) -> Reachability {
@@ -206,7 +224,7 @@ impl Statement {
     const fn domain(&self) -> Domain {
         match self.content {
             Content::Alive(_) => Domain::ALIVE,
-            Content::Leave => Domain::LEAVE,
+            Content::Leave { .. } => Domain::LEAVE,
         }
     }
 
@@ -221,7 +239,7 @@ impl Statement {
         let positions = OnceLock::new();
         let tag = |name: &str| match &content {
             Content::Alive(presence) => presence.tags.get(name),
-            Content::Leave => None,
+            Content::Leave { .. } => None,
         };
         let network = tag(NETWORK_TAG).map(|tag| NetworkInfo::from_tag(tag)).unwrap_or_default();
         let supports_tiers = tag(TIERS_TAG).is_some();

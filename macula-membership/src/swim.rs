@@ -219,6 +219,17 @@ impl<T: Transport> Swim<T> {
         gone
     }
 
+    /// Starts to leave, and tells the other members not to expect this node back. Call
+    /// [`leave`](Membership::leave) afterwards to wait for their acknowledgements.
+    pub fn leave_for_good(&self) {
+        self.shared.with_machine(Machine::leave_for_good);
+    }
+
+    /// Returns whether `id` has called [`leave_for_good`](Self::leave_for_good), until this node forgets it.
+    pub fn has_left_for_good(&self, id: &NodeId) -> bool {
+        self.shared.machine.lock().has_left_for_good(id)
+    }
+
     /// Replaces the set of expelled members. They are marked dead immediately, and may rejoin once a later
     /// call omits them.
     pub fn set_expelled(&self, expelled: BTreeSet<NodeId>) {

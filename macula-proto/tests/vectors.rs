@@ -169,7 +169,7 @@ fn alive_body() -> wire::AliveBody {
 }
 
 fn leave_body() -> wire::LeaveBody {
-    wire::LeaveBody { incarnation: 1_700_000_000_000, unix_ms: 1_700_000_060_000 }
+    wire::LeaveBody { incarnation: 1_700_000_000_000, unix_ms: 1_700_000_060_000, is_final: false }
 }
 
 fn record() -> wire::DhtRecord {

@@ -13,8 +13,11 @@ const NAME: &[u8] = b"macula";
 /// secret.
 const BODY_CHARS_MIN: usize = 24;
 
-/// Maximum length of a ticket's body, in characters.
+/// Maximum length of a ticket's body, in characters, up to its host names. Those are not secret.
 const BODY_CHARS_MAX: usize = 152;
+
+/// Maximum length of a whole ticket with the longest host name, in characters.
+const CHARS_MAX: usize = 720;
 
 /// Minimum number of body characters before the first line break or other separator. This excludes host names
 /// such as `macula1`.
@@ -67,7 +70,7 @@ const fn is_base32(byte: &u8) -> bool {
 /// case. Hexadecimal and base64 strings do not match.
 fn is_unprefixed(word: &[u8]) -> bool {
     let count = |is: fn(&u8) -> bool| word.iter().filter(|byte| is(byte)).count();
-    (UNPREFIXED_CHARS_MIN..=NAME.len() + 2 + BODY_CHARS_MAX).contains(&word.len())
+    (UNPREFIXED_CHARS_MIN..=CHARS_MAX).contains(&word.len())
         && word.len() - count(is_base32) <= 2
         && count(u8::is_ascii_lowercase).min(count(u8::is_ascii_uppercase)) <= 1
         && count(u8::is_ascii_digit) >= 3

@@ -86,6 +86,11 @@ pub trait NodeHooks: Send + Sync + 'static {
         self.member_count() < 2
     }
 
+    /// Returns whether this node's uplink is down, so that no request to another site can succeed.
+    fn is_cut_off(&self) -> bool {
+        false
+    }
+
     /// Returns the known addresses of a node.
     fn addrs(&self, _id: &NodeId) -> Vec<SocketAddr> {
         Vec::new()
@@ -94,6 +99,11 @@ pub trait NodeHooks: Send + Sync + 'static {
     /// Returns the addresses of nodes that might relay a certificate request to `issuer`, besides the
     /// relays that the transport knows. This node's own address may be among them.
     fn introducers(&self, _issuer: &NodeId) -> Vec<SocketAddr> {
+        Vec::new()
+    }
+
+    /// Returns the host names to put into tickets, each as `name:port`: those of this node and of its relays.
+    fn host_names(&self) -> Vec<String> {
         Vec::new()
     }
 

@@ -1,23 +1,29 @@
 //! Tickets: single-line secrets that admit new nodes to a mesh.
 //!
 //! ```text
-//! macula1  secret  issuer  addresses               check
-//!          16      32      7 or 19 bytes each      4        in base32
+//! macula1  secret  issuer  addresses            host names        check
+//!          16      32      7 or 19 bytes each   19 bytes a part   4        in base32
 //! ```
 //!
+//! Older releases reject any field but an address. The host names are therefore split into parts of 15 bytes, and
+//! each is encoded as an IPv6 multicast address with port 0. Those releases cannot dial such an address, and skip it.
+//!
 //! The secret is the seed of a key that may request a certificate. The issuer stores only that key's id. A
-//! ticket needs no shell quoting and fits on two terminal lines.
+//! ticket needs no shell quoting, and without host names it fits on two terminal lines.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
+use macula_proto::limits::CONTACT_ADDRS_MAX;
 use macula_proto::{Contact, NodeId, SecretKey};
 use sha2::{Digest as _, Sha256};
 
-use macula_transport::{find_ticket, is_global};
+use macula_transport::{find_ticket, is_global, remember_host_name};
 
 /// Replacement for a ticket in messages.
 const REDACTED: &str = "[ticket]";
@@ -37,8 +43,21 @@ const ID_BYTES: usize = 32;
 
 const CHECK_BYTES: usize = 4;
 
-/// Maximum encoded size of the issuer's addresses, which limits a ticket to 159 characters.
+/// Maximum encoded size of the issuer's addresses, which limits a ticket without host names to 159 characters.
 const ADDRS_BYTES_MAX: usize = 43;
+
+/// Maximum total length of the host names. The first is included even if it is longer.
+const HOSTS_BYTES_MAX: usize = 60;
+
+/// Number of bytes of the host names that one address carries, after [`HOST_PART_MARK`].
+const HOST_PART_BYTES: usize = 15;
+const HOST_PART_MARK: u8 = 0xff;
+
+/// The port that is left out of an encoded host name.
+const DEFAULT_PORT: &str = ":4000";
+
+/// Timeout for resolving one host name. The ticket's addresses may work without it.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A secret that admits new nodes to a mesh. Anyone with the text can use it, so treat it like a password.
 ///
@@ -53,6 +72,7 @@ const ADDRS_BYTES_MAX: usize = 43;
 pub struct Ticket {
     secret: [u8; SECRET_BYTES],
     issuer: Contact,
+    hosts: Vec<String>,
 }
 
 /// An error from parsing a [`Ticket`].
@@ -76,13 +96,47 @@ impl Ticket {
     /// Generates a random ticket for `issuer`, with as many of `addrs` as fit. `relays` are those among them
     /// that belong to other members.
     pub(crate) fn new(issuer: NodeId, addrs: &[SocketAddr], relays: &[SocketAddr]) -> Self {
-        Self { secret: rand::random(), issuer: Contact { id: issuer, addrs: select_addrs(addrs, relays) } }
+        Self {
+            secret: rand::random(),
+            issuer: Contact { id: issuer, addrs: select_addrs(addrs, relays) },
+            hosts: Vec::new(),
+        }
     }
 
-    /// Returns a copy with the issuer's addresses replaced by `addrs`. The size limit on addresses does not
-    /// apply.
+    /// Adds as many of `hosts`, each of the form `name:port`, as fit.
+    pub(crate) fn with_hosts(mut self, hosts: Vec<String>) -> Self {
+        for host in hosts {
+            let bytes: usize = self.hosts.iter().map(String::len).sum();
+            if bytes == 0 || bytes + host.len() <= HOSTS_BYTES_MAX {
+                self.hosts.push(host);
+            }
+        }
+        self
+    }
+
+    /// Returns the issuer with the current addresses of the host names, followed by those in the ticket.
+    pub(crate) async fn resolve_issuer(&self) -> Contact {
+        let mut addrs = Vec::new();
+        for host in &self.hosts {
+            let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(host)).await
+            else {
+                tracing::info!(%host, "could not resolve a host name in the ticket");
+                continue;
+            };
+            let found: Vec<_> = found.take(CONTACT_ADDRS_MAX).collect();
+            remember_host_name(host.rsplit_once(':').map_or(host, |(name, _)| name), &found);
+            addrs.extend(found);
+        }
+        addrs.extend(&self.issuer.addrs);
+        let mut seen = HashSet::new();
+        addrs.retain(|addr| seen.insert(*addr));
+        Contact { id: self.issuer.id, addrs }
+    }
+
+    /// Returns a copy with the issuer's addresses and host names replaced by `addrs`. The size limit on addresses
+    /// does not apply.
     pub(crate) fn with_addrs(&self, addrs: Vec<SocketAddr>) -> Self {
-        Self { secret: self.secret, issuer: Contact { id: self.issuer.id, addrs } }
+        Self { secret: self.secret, issuer: Contact { id: self.issuer.id, addrs }, hosts: Vec::new() }
     }
 
     /// Returns whether `text` looks like a ticket, even a damaged one, rather than an address.
@@ -118,6 +172,11 @@ impl Ticket {
         &self.issuer
     }
 
+    /// Returns the host names that lead to the issuer or its relays, each as `name:port`.
+    pub fn hosts(&self) -> &[String] {
+        &self.hosts
+    }
+
     /// Returns whether any of the ticket's addresses can be routed on the internet.
     pub fn has_public_addr(&self) -> bool {
         self.issuer.addrs.iter().any(|addr| is_global(addr.ip()))
@@ -139,7 +198,11 @@ impl Ticket {
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = [&self.secret[..], self.issuer.id.as_bytes()].concat();
-        self.issuer.addrs.iter().for_each(|addr| bytes.extend(encode_addr(addr)));
+        self.issuer
+            .addrs
+            .iter()
+            .chain(&encode_hosts(&self.hosts))
+            .for_each(|addr| bytes.extend(encode_addr(addr)));
         let check = Sha256::digest(&bytes);
         bytes.extend_from_slice(&check[..CHECK_BYTES]);
         write!(f, "{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
@@ -212,12 +275,42 @@ fn decode(bytes: &[u8]) -> Option<Ticket> {
     let (secret, rest) = bytes.split_first_chunk::<SECRET_BYTES>()?;
     let (id, mut rest) = rest.split_first_chunk::<ID_BYTES>()?;
     let mut addrs = Vec::new();
+    let mut hosts = Vec::new();
     while !rest.is_empty() {
         let (addr, after) = decode_addr(rest)?;
-        addrs.push(addr);
+        match addr {
+            SocketAddr::V6(part) if part.port() == 0 && part.ip().octets()[0] == HOST_PART_MARK => {
+                hosts.extend_from_slice(&part.ip().octets()[1..]);
+            }
+            _ => addrs.push(addr),
+        }
         rest = after;
     }
-    Some(Ticket { secret: *secret, issuer: Contact { id: NodeId::from_bytes(*id), addrs } })
+    Some(Ticket {
+        secret: *secret,
+        issuer: Contact { id: NodeId::from_bytes(*id), addrs },
+        hosts: decode_hosts(&hosts)?,
+    })
+}
+
+/// Joins the host names with commas, and splits the text into addresses. The last is padded with zeros.
+fn encode_hosts(hosts: &[String]) -> Vec<SocketAddr> {
+    let hosts: Vec<&str> = hosts.iter().map(|host| host.strip_suffix(DEFAULT_PORT).unwrap_or(host)).collect();
+    let encode = |part: &[u8]| {
+        let mut ip = [0; 1 + HOST_PART_BYTES];
+        ip[0] = HOST_PART_MARK;
+        ip[1..=part.len()].copy_from_slice(part);
+        SocketAddr::new(ip.into(), 0)
+    };
+    hosts.join(",").as_bytes().chunks(HOST_PART_BYTES).map(encode).collect()
+}
+
+fn decode_hosts(bytes: &[u8]) -> Option<Vec<String>> {
+    let text = str::from_utf8(bytes).ok()?.trim_end_matches('\0');
+    let with_port =
+        |host: &str| if host.contains(':') { host.to_owned() } else { format!("{host}{DEFAULT_PORT}") };
+    let hosts = text.split_terminator(',').take(CONTACT_ADDRS_MAX).map(with_port);
+    text.bytes().all(|byte| byte.is_ascii_graphic()).then(|| hosts.collect())
 }
 
 /// Encodes the address family, the IP address and the port.
@@ -280,6 +373,32 @@ mod tests {
         let wrapped = format!("\u{feff} {}\r\n{} ", text[..80].to_uppercase(), &text[80..]);
         assert_eq!(wrapped.parse(), Ok(ticket.clone()));
         assert!(Ticket::is_meant(&wrapped) && !format!("{ticket:?}").contains(&text[8..20]));
+    }
+
+    #[test]
+    fn host_names_round_trip_as_addresses_that_cannot_be_dialled() {
+        let longest = format!("{}:65535", vec!["a".repeat(62); 4].join("."));
+        let lists = [vec!["hub.example.org:4000"], vec!["a:1", "b.example:4000"], vec![&longest, "a:1"]];
+        for (hosts, kept) in lists.into_iter().zip([1, 2, 1]) {
+            let ticket =
+                ticket(&["192.0.2.1:4000"]).with_hosts(hosts.iter().map(ToString::to_string).collect());
+            assert_eq!(ticket.hosts(), &hosts[..kept]);
+            let text = ticket.to_string();
+            assert_eq!(text.parse(), Ok(ticket.clone()));
+            assert_eq!(Ticket::redact(&text), REDACTED);
+            assert_eq!(Ticket::redact(&text[7..]), REDACTED);
+            assert!(
+                encode_hosts(ticket.hosts()).iter().all(|addr| addr.port() == 0 && addr.ip().is_multicast())
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn host_names_are_resolved_and_tried_first() {
+        let issuer =
+            ticket(&["192.0.2.1:4000"]).with_hosts(vec!["localhost:7".into()]).resolve_issuer().await;
+        assert!(issuer.addrs[0].ip().is_loopback() && issuer.addrs[0].port() == 7, "{issuer:?}");
+        assert_eq!(issuer.addrs.last(), parsed(&["192.0.2.1:4000"]).last());
     }
 
     #[test]

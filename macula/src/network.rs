@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::time::Duration;
 
+pub use macula_discovery::{Anchor, CutOff};
 use macula_membership::{Member, Membership as _};
 use macula_proto::NodeId;
 pub use macula_proto::{IdPrefix, NetworkInfo, Reachability};
@@ -52,6 +53,25 @@ impl Operator<'_> {
     /// ```
     pub fn network(self) -> NetworkStatus {
         self.node.inner.core.transport.as_quic().map(QuicTransport::network).unwrap_or_default()
+    }
+
+    /// Returns the current outage if this node reaches none of the members that connect its site to the rest of the
+    /// mesh. The site keeps working locally, but operations that involve other sites fail or find nothing.
+    ///
+    /// A mesh on one LAN has no such members, and neither has one whose server has left or was revoked.
+    ///
+    /// ```
+    /// # async fn example(node: macula::Node) {
+    /// if let Err(error) = node.call("cloud.forecast", "today").await {
+    ///     match node.operator().cut_off() {
+    ///         Some(outage) => println!("{error}: {outage}"),
+    ///         None => println!("{error}"),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn cut_off(self) -> Option<CutOff> {
+        self.node.inner.discovery.cut_off()
     }
 
     /// Returns the path to a peer, or `None` if it is not connected or the node has a custom transport.

@@ -181,6 +181,10 @@ impl MeshView for NodeView<'_> {
         self.0.operator().join_failure().map(|failure| failure.to_string())
     }
 
+    fn cut_off(&self) -> Option<(String, &'static str)> {
+        self.0.operator().cut_off().map(|outage| (outage.to_string(), macula_discovery::CutOff::ADVICE))
+    }
+
     fn name_of(&self, id: &NodeId) -> Option<Arc<str>> {
         self.0.operator().name_of(id)
     }

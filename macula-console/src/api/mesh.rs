@@ -168,6 +168,9 @@ pub struct IssuedTicket {
     /// The elements of `addrs` that belong to relays.
     #[serde(default)]
     pub relay_addrs: Vec<String>,
+    /// The host names in the ticket, which are tried before `addrs`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
     /// Whether all addresses are private, so that the ticket does not work from the internet.
     #[serde(default)]
     pub private: bool,

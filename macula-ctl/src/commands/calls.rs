@@ -133,5 +133,7 @@ async fn send_lines(client: Client, id: u64, sent: Arc<AtomicU64>) -> Result<(),
 
 pub(crate) async fn providers(client: &Client, args: &cli::Providers) -> Result<(), CliError> {
     let path = format!("/v1/providers?procedure={}{}", query(&args.procedure), args.scope.query());
-    super::inspect::list::<Provider>(client, &path).await
+    super::inspect::list::<Provider>(client, &path).await?;
+    client.warn_if_cut_off().await;
+    Ok(())
 }

@@ -214,6 +214,9 @@ fn seeds(all: &[Seed]) -> String {
 }
 
 fn mesh(status: &Status) -> String {
+    if status.cut_off.is_some() {
+        return "cut off; keeps working locally and trying to reconnect".into();
+    }
     match (status.mesh, &status.join_failure) {
         (Mesh::Joined, _) => "joined".into(),
         (Mesh::Alone, None) => "alone: no other member is known".into(),

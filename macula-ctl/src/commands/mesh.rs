@@ -327,13 +327,14 @@ pub(crate) async fn invite(client: &Client, args: cli::Invite) -> Result<(), Cli
                 output::say(&format!(
                     "valid for {nodes} and {time}: run `macula_ctl start --join TICKET` on another machine"
                 ));
-                output::say(&ticket_addrs(&made.new.addrs, &made.relay_addrs));
+                let addrs = [&made.hosts[..], &made.new.addrs].concat();
+                output::say(&ticket_addrs(&addrs, &made.relay_addrs));
             }
             if made.new.addrs.iter().all(|addr| is_loopback(addr)) {
                 output::say(
                     "note: this node listens on the loopback only, so the ticket only works on this machine",
                 );
-            } else if made.private && output::is_human_readable() {
+            } else if made.private && made.hosts.is_empty() && output::is_human_readable() {
                 output::say(
                     "note: these addresses are private. For nodes on other networks, set `node.advertise` to \
                      a public address or name of this machine, and invite again",

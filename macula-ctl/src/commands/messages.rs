@@ -49,18 +49,19 @@ pub(crate) async fn publish(client: &Client, args: &cli::Publish) -> Result<(), 
     report(&sent.published, &sent.silent);
     let Published { peers, local, dropped, failed, unnamed, by_trees, groups, unserved } = sent.published;
     if [peers, local, dropped, failed, unnamed, by_trees, groups, unserved] == [0; 8] {
-        output::say(no_recipient_reason(client).await);
+        output::say(&no_recipient_reason(client).await);
     }
     Ok(())
 }
 
 /// Explains why a message had no recipients. A failed status request is ignored, since the publish succeeded.
-async fn no_recipient_reason(client: &Client) -> &'static str {
+async fn no_recipient_reason(client: &Client) -> String {
     match client.get::<Status>("/v1/status").await {
+        Ok(Status { cut_off: Some(cause), .. }) => format!("no subscriber is within reach: {cause}"),
         Ok(Status { mesh: Mesh::Alone | Mesh::Left, .. }) => {
-            "this node is in no mesh, and has no subscription for it: see `macula_ctl status`"
+            "this node is in no mesh, and has no subscription for it: see `macula_ctl status`".into()
         }
-        _ => "the topic has no subscribers",
+        _ => "the topic has no subscribers".into(),
     }
 }
 
@@ -117,7 +118,15 @@ async fn publish_acknowledged(
     if acknowledged.complete {
         return Ok(());
     }
-    Err(CliError::new(Kind::Unreachable, not_taken(&acknowledged, &names::all(client).await)))
+    let message = not_taken(&acknowledged, &names::all(client).await);
+    Err(match client.cut_off().await {
+        Some(cause) => CliError::Local {
+            kind: Kind::Unreachable,
+            message: format!("{message}; {cause}"),
+            hint: Some(macula::network::CutOff::ADVICE.into()),
+        },
+        None => CliError::new(Kind::Unreachable, message),
+    })
 }
 
 /// Describes which recipients did not acknowledge a message.

@@ -12,7 +12,7 @@ use super::groups::confirm;
 use super::messages::{in_a_line, query, spelling_for};
 use super::names::{self, short};
 use crate::cli::{self, Format};
-use crate::client::{Client, INCOMPLETE_WARNING};
+use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Pages, Row};
 
@@ -56,7 +56,7 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
         print_with_deferred(client, found, &realm, spelling).await?
     };
     if failed > 0 {
-        output::say(INCOMPLETE_WARNING);
+        client.warn_incomplete().await;
     }
     Ok(())
 }
@@ -124,7 +124,7 @@ async fn clear_matching(client: &Client, args: &cli::Retained) -> Result<(), Cli
     }
     output::done(&summary, &format!("{} cleared", output::count(summary.cleared, "retained value")))?;
     if summary.failed > 0 {
-        output::say(INCOMPLETE_WARNING);
+        client.warn_incomplete().await;
     }
     Ok(())
 }

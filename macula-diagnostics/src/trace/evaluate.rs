@@ -53,6 +53,17 @@ pub(super) fn forbidden_locally(target: &TraceTarget, refusal: &str) -> Conclusi
     }
 }
 
+impl Conclusion {
+    /// Puts an outage first among the reasons, if it can explain them: nothing was found, or a node did not answer.
+    pub(super) fn blame_outage(&mut self, outage: &str, advice: &str) {
+        let is_unanswered = self.findings.iter().any(|finding| finding.subject.cause == TraceCause::Dead);
+        if self.outcome == TraceOutcome::Nobody || is_unanswered {
+            self.findings.retain(|finding| finding.subject.cause != TraceCause::Alone);
+            self.findings.insert(0, reasons::cut_off(outage, advice));
+        }
+    }
+}
+
 pub(super) fn not_in_realm(target: &TraceTarget, realms: &[Realm]) -> Conclusion {
     let summary = format!("this node is not in realm `{}`", target.realm);
     Conclusion { outcome: TraceOutcome::Lost, summary, findings: vec![reasons::not_in_realm(target, realms)] }

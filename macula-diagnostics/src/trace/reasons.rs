@@ -232,6 +232,10 @@ pub(super) fn isolated(reason: &str) -> TraceFinding {
     failure(TraceCause::Alone, reason, "`macula_ctl check` shows why it is not in a mesh")
 }
 
+pub(super) fn cut_off(outage: &str, advice: &str) -> TraceFinding {
+    failure(TraceCause::Alone, outage, advice)
+}
+
 pub(super) fn no_match(evidence: &Evidence<'_>) -> TraceFinding {
     let TraceTarget { name, kind, .. } = evidence.target;
     let message = match evidence.mesh.queried {

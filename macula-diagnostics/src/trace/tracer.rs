@@ -38,6 +38,11 @@ pub trait MeshView: Sync {
     /// Returns the error of the most recent attempt to join, if it failed.
     fn join_failure(&self) -> Option<String>;
 
+    /// Returns a description of the outage and advice, if the local node is cut off from its mesh.
+    fn cut_off(&self) -> Option<(String, &'static str)> {
+        None
+    }
+
     /// Returns a node's human-readable name, if it is known.
     fn name_of(&self, id: &NodeId) -> Option<Arc<str>>;
 
@@ -206,13 +211,16 @@ impl<'a, T: Transport, D: Directory> Tracer<'a, T, D> {
 
     pub(super) fn finish(
         mut self,
-        conclusion: Conclusion,
+        mut conclusion: Conclusion,
         mut nodes: Vec<TracedNode>,
         reply: Option<Result<Reply, CallError>>,
     ) -> Trace {
         // A node that responded without any entries is irrelevant to this trace.
         nodes.retain(|node| !node.entries.is_empty() || node.answer != TracedAnswer::Told);
         self.steps.sort_by_key(|step| step.at);
+        if let Some((outage, advice)) = self.mesh.cut_off() {
+            conclusion.blame_outage(&outage, advice);
+        }
         Trace {
             name: self.target.name,
             realm: self.target.realm,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use macula_proto::Timestamp;
 
 use super::plan::BootstrapTarget;
-use crate::SeedOrigin;
+use crate::{JoinError, SeedOrigin};
 
 /// A bootstrap target and the outcome of the last attempt to join through it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,16 +40,33 @@ pub(super) struct JoinHistory {
     /// The target through which the node joined. It is stored separately from `attempts`, because it may be
     /// removed from the bootstrap plan after the join.
     joined_through: Option<(BootstrapTarget, Attempt)>,
+    /// The last failure that was logged for each target since its last success.
+    logged: BTreeMap<BootstrapTarget, String>,
 }
 
 impl JoinHistory {
     /// Records the outcome of an attempt. The caller must limit the number of targets.
     pub(super) fn record(&mut self, now: Timestamp, target: BootstrapTarget, failure: Option<String>) {
+        if failure.is_none() {
+            self.logged.remove(&target);
+        }
         self.attempts.insert(target, Attempt { at: now, failure });
     }
 
     pub(super) fn forget(&mut self, target: &BootstrapTarget) {
         self.attempts.remove(target);
+        self.logged.remove(target);
+    }
+
+    /// Returns whether a failure should be logged: the first of a series, or a response that differs from the
+    /// last one logged. A line for every retry would wear out the disk in a long outage.
+    pub(super) fn is_news(&mut self, target: &BootstrapTarget, error: &JoinError) -> bool {
+        let text = error.to_string();
+        let is_news = self.logged.get(target).is_none_or(|logged| !error.is_unanswered() && *logged != text);
+        if is_news {
+            self.logged.insert(target.clone(), text);
+        }
+        is_news
     }
 
     /// Records the target through which the node joined, unless one is already recorded.

@@ -11,6 +11,8 @@ use crate::{PeersFile, TableFile};
 struct FakeMesh {
     transport: MemoryTransport,
     peers: Mutex<BTreeSet<NodeId>>,
+    /// The nodes that are anchors while they are peers.
+    anchors: Mutex<Vec<Anchor>>,
 }
 
 impl Mesh for FakeMesh {
@@ -36,6 +38,11 @@ impl Mesh for FakeMesh {
     fn public_peers(&self) -> Vec<Contact> {
         let is_public = |peer: &Contact| peer.addrs.iter().any(|addr| is_global(addr.ip()));
         self.peers().into_iter().filter(is_public).collect()
+    }
+
+    fn anchors(&self) -> Vec<Anchor> {
+        let peers = self.peers.lock();
+        self.anchors.lock().iter().filter(|anchor| peers.contains(&anchor.contact.id)).cloned().collect()
     }
 
     fn subscribe(&self) {}
@@ -74,7 +81,7 @@ async fn start_transport(network: &MemoryNetwork, n: u8) -> MemoryTransport {
 fn joiner(transport: MemoryTransport, seeds: &[Seed], files: Option<SavedFiles>) -> Joiner<FakeMesh> {
     let sources = PeerSources::default();
     sources.seeds.lock().replace(SeedOrigin::Config, seeds);
-    let mesh = FakeMesh { transport, peers: Mutex::default() };
+    let mesh = FakeMesh { transport, peers: Mutex::default(), anchors: Mutex::default() };
     Joiner::new(mesh, sources, files, Arc::new(TokioClock::default()), Events::default(), 1)
 }
 
@@ -219,4 +226,68 @@ async fn public_peers_are_saved_first_and_outlast_an_outage() {
     assert_eq!(cut_off.saved_public_addrs(), server.addrs);
     let saved: Vec<_> = files.peers.load().into_iter().map(|peer| peer.contact).collect();
     assert_eq!(saved, [server, neighbour(1)]);
+}
+
+/// Saves `hub` as an earlier run would, and starts a node that finds only a neighbour.
+async fn restart_with_neighbour(
+    network: &MemoryNetwork,
+    dir: &std::path::Path,
+    hub: Anchor,
+) -> Joiner<FakeMesh> {
+    let files = SavedFiles {
+        peers: PeersFile::new(dir.join("peers.json")),
+        table: TableFile::new(dir.join("routing.table")),
+    };
+    let before = joiner(network.node(10), &[], Some(files.clone()));
+    before.mesh().address_book().learn(&hub.contact);
+    before.mesh().peers.lock().insert(hub.contact.id);
+    before.mesh().anchors.lock().push(hub);
+    settle(&before).await;
+
+    let neighbour = start_transport(network, 11).await;
+    let after = joiner(start_transport(network, 12).await, &[seed_of(&neighbour)], Some(files));
+    tokio::spawn(after.clone().run(CancellationToken::new()));
+    after
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_a_neighbour_is_cut_off_until_its_saved_hub_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let network = MemoryNetwork::new(1);
+    let contact = MemoryNetwork::new(1).node(1).local();
+    let node =
+        restart_with_neighbour(&network, dir.path(), Anchor { is_hub: true, ..Anchor::new(contact.clone()) })
+            .await;
+    sleep(Duration::from_secs(1_800)).await;
+    assert!(node.is_settled() && node.cut_off().is_some_and(|outage| outage.hubs[0].contact == contact));
+
+    let _hub = start_transport(&network, 1).await;
+    sleep(Duration::from_secs(8)).await;
+    assert_eq!((node.mesh().peer_count(), node.cut_off().is_some()), (2, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn saved_host_name_leads_to_a_hub_that_has_moved() {
+    let dir = tempfile::tempdir().unwrap();
+    let network = MemoryNetwork::new(1);
+    let moved = start_transport(&network, 1).await;
+    let contact = Contact::new(moved.local().id, ([198, 51, 100, 1], 4000).into());
+    // An address stands in for the name, since a lookup takes real time.
+    let hub = Anchor { is_hub: true, hosts: vec![seed_of(&moved)], ..Anchor::new(contact) };
+    let node = restart_with_neighbour(&network, dir.path(), hub).await;
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!((node.mesh().peer_count(), node.cut_off().is_some()), (2, false));
+}
+
+#[test]
+fn repeated_failures_are_logged_once() {
+    let mut history = JoinHistory::default();
+    let seed = BootstrapTarget::Seed("198.51.100.1:4000".parse().unwrap());
+    let silent = |secs| JoinError::Timeout { addr: "a".into(), waited: Duration::from_secs(secs) };
+    let refused = || JoinError::Sync { addr: "a".into(), cause: "no".into() };
+    let logged =
+        [silent(1), silent(2), refused(), silent(1), refused()].map(|error| history.is_news(&seed, &error));
+    assert_eq!(logged, [true, false, true, false, false]);
+    history.record(macula_proto::Timestamp::ZERO, seed.clone(), None);
+    assert!(history.is_news(&seed, &silent(1)));
 }

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use macula_proto::{Contact, NodeId};
 use macula_transport::{AddressBook, Transport};
 
+use super::{Anchor, AnchorStatus};
+
 /// The operations that a [`Joiner`](crate::Joiner) needs from the local node's transport, membership and
 /// routing table.
 pub trait Mesh: Send + Sync + 'static {
@@ -36,6 +38,26 @@ pub trait Mesh: Send + Sync + 'static {
     fn public_peers(&self) -> Vec<Contact> {
         Vec::new()
     }
+
+    /// Returns the live members that are hubs or have host names, best first. The order must be stable, because
+    /// the first few are saved.
+    fn anchors(&self) -> Vec<Anchor> {
+        Vec::new()
+    }
+
+    /// Returns the state of a current or former anchor. Called every second.
+    fn anchor_status(&self, id: NodeId) -> AnchorStatus {
+        if self.transport().is_connected(&id) { AnchorStatus::Reachable } else { AnchorStatus::Unreachable }
+    }
+
+    /// Returns whether this node depends on a hub to be part of the mesh. Called every second.
+    fn needs_hub(&self) -> bool {
+        true
+    }
+
+    /// Called with the unreachable hubs when the node is cut off, and with none when that ends. The hubs are
+    /// dialed almost without pause meanwhile, so the transport should limit the cost of unanswered dials.
+    fn on_uplink(&self, _lost_hubs: &[Anchor]) {}
 
     /// Subscribes to membership changes.
     fn subscribe(&self) -> Self::Subscription;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use macula_proto::{Contact, UnixMillis, report};
 use macula_transport::{Transport as _, is_global};
 
-use super::{BootstrapPlan, BootstrapTarget, Joiner, Mesh};
+use super::{Anchor, BootstrapPlan, BootstrapTarget, Joiner, Mesh};
 use crate::{KnownPeer, PEERS_MAX, PeersFile, TableFile};
 
 /// Timeout for exporting the routing table. An export blocks while the directory's task is restarting.
@@ -31,8 +31,12 @@ impl<M: Mesh> Joiner<M> {
     /// total of [`PEERS_MAX`]. The saved routing table is also imported in full.
     pub(super) fn load_saved(&self, plan: &mut BootstrapPlan) {
         let Some(files) = &self.shared.files else { return };
-        let peers: Vec<Contact> = files.peers.load().into_iter().map(|peer| peer.contact).collect();
-        *self.shared.public_peers.lock() = probably_public(&peers);
+        let saved = files.peers.load_all();
+        let peers: Vec<Contact> = saved.peers.into_iter().map(|peer| peer.contact).collect();
+        let public = probably_public(&peers);
+        let hub = |contact: &Contact| Anchor { is_hub: true, ..Anchor::new(contact.clone()) };
+        self.learn_anchors(saved.anchors.unwrap_or_else(|| public.iter().map(hub).collect()));
+        *self.shared.public_peers.lock() = public;
         let table = files.table.load();
         let contacts = table.iter().flat_map(|table| table.contacts.iter().cloned());
         for (index, contact) in peers.into_iter().chain(contacts).enumerate() {
@@ -58,9 +62,10 @@ impl<M: Mesh> Joiner<M> {
         let last_seen = self.shared.clock.unix();
         let mut peers: Vec<_> =
             mesh.peers().into_iter().map(|contact| KnownPeer { contact, last_seen }).collect();
+        let anchors = self.shared.anchors.lock().all().to_vec();
         // While the node is alone, the previous list is more useful than an empty one.
         if peers.is_empty() && file.path().exists() {
-            return;
+            return self.write(file.path().to_owned(), move || file.update(None, &anchors)).await;
         }
         // Later timestamps sort essential and then public peers first, so that they survive the truncation to
         // `PEERS_MAX`.
@@ -75,7 +80,7 @@ impl<M: Mesh> Joiner<M> {
         if peers.iter().all(|peer| peer.contact.addrs.is_empty()) {
             return;
         }
-        self.write(file.path().to_owned(), move || file.update(peers)).await;
+        self.write(file.path().to_owned(), move || file.update(Some(peers), &anchors)).await;
     }
 
     /// Returns the public members to save. Keeps the previous list if none is alive, because a partitioned

@@ -12,6 +12,9 @@
 //! longer tries saved peers. It keeps retrying its seeds, because that is the only way for two partitions
 //! that have forgotten each other to reconnect. These retries are frequent if the mesh has shrunk, and rare
 //! otherwise.
+//!
+//! The member count does not show that a site with several nodes is cut off. The joiner therefore also reports
+//! the state of the uplink, and while that is lost, the hubs and seeds are retried in any of these states.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +25,24 @@ use macula_proto::{NodeId, Timestamp};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::anchors::Uplink;
 use crate::Seed;
+
+/// Maximum pause between dials to a hub that does not answer. The transport replaces most with a small probe.
+const HUB_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// While the uplink is lost, seeds are retried at this fraction of the outage so far, within the limits below.
+/// Each attempt may cost a DNS lookup.
+const OUTAGE_SHARE: u32 = 10;
+const OUTAGE_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const OUTAGE_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// Until a seed has answered, seeds are retried at this fraction of the uptime. The node may have joined only its
+/// neighbours.
+const UPTIME_SHARE: u32 = 20;
+
+/// Maximum backoff for a dead seed while the uplink works, such as a server's former address in a ticket.
+const SPARE_SEED_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
 
 /// Timing parameters of a [`BootstrapPlan`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +148,12 @@ pub struct BootstrapPlan {
     /// Highest recent member count.
     members_peak: usize,
     shrunk_since: Option<Timestamp>,
+    uplink: Uplink,
+    /// The hubs to dial, which are none unless the uplink is lost.
+    lost_hubs: Vec<BootstrapTarget>,
+    /// Time at which the first seed was added.
+    first_seed_at: Option<Timestamp>,
+    has_seed_answered: bool,
     rng: StdRng,
 }
 
@@ -152,6 +178,10 @@ impl BootstrapPlan {
             members: 0,
             members_peak: 0,
             shrunk_since: None,
+            uplink: Uplink::Unknown,
+            lost_hubs: Vec::new(),
+            first_seed_at: None,
+            has_seed_answered: false,
             rng: StdRng::seed_from_u64(seed),
         }
     }
@@ -163,6 +193,9 @@ impl BootstrapPlan {
     pub fn add(&mut self, now: Timestamp, target: BootstrapTarget) -> bool {
         if self.targets.contains_key(&target) {
             return false;
+        }
+        if is_seed(&target) {
+            self.first_seed_at.get_or_insert(now);
         }
         let attempts =
             TargetState { order: self.added, failures: 0, tried: false, due: now, in_flight: None };
@@ -197,6 +230,15 @@ impl BootstrapPlan {
         }
     }
 
+    /// Reports the state of the uplink, and the hubs to dial while it is lost.
+    pub(super) fn on_uplink(&mut self, now: Timestamp, uplink: Uplink, lost_hubs: Vec<BootstrapTarget>) {
+        if matches!(uplink, Uplink::Lost { .. }) && uplink != self.uplink {
+            self.reset_backoff(now, self.config.backoff_min);
+        }
+        self.uplink = uplink;
+        self.lost_hubs = lost_hubs;
+    }
+
     /// Records a successful attempt and schedules the next one.
     pub fn on_success(&mut self, now: Timestamp, target: &BootstrapTarget) {
         let delay = match self.mesh_state() {
@@ -204,19 +246,22 @@ impl BootstrapPlan {
             MeshState::Shrunk => self.config.shrunk_interval,
             MeshState::Joined => self.config.joined_interval,
         };
+        self.has_seed_answered |= is_seed(target);
+        // An attempt also succeeds on a connection that has gone silent.
+        let delay = self.outage_interval(now).map_or(delay, |interval| interval.min(delay));
         self.report(now, target, delay, |_| 0);
     }
 
     /// Records a failed attempt and schedules a retry with backoff.
     pub fn on_failure(&mut self, now: Timestamp, target: &BootstrapTarget) {
-        let Some(attempts) = self.targets.get(target) else { return };
-        let doubled = 1u32.checked_shl(attempts.failures).unwrap_or(u32::MAX);
-        let delay_max = match self.mesh_state() {
-            MeshState::Alone | MeshState::Shrunk => self.config.backoff_max,
-            MeshState::Joined => self.config.joined_interval,
-        };
-        let delay = self.config.backoff_min.saturating_mul(doubled).min(delay_max);
-        self.report(now, target, delay, |failures| failures.saturating_add(1));
+        self.back_off(now, target, self.backoff_max(now, target));
+    }
+
+    /// Like [`on_failure`](Self::on_failure), for an attempt that got no response.
+    pub(super) fn on_silence(&mut self, now: Timestamp, target: &BootstrapTarget) {
+        let delay_max =
+            if self.lost_hubs.contains(target) { HUB_PAUSE_MAX } else { self.backoff_max(now, target) };
+        self.back_off(now, target, delay_max);
     }
 
     /// Appends the targets that should be dialed now to `out`.
@@ -231,8 +276,9 @@ impl BootstrapPlan {
         let in_flight = self.targets.values().filter_map(|attempts| attempts.in_flight);
         let in_flight = in_flight.filter(|since| holds_slot(*since)).count();
         let mesh_state = self.mesh_state();
+        let lost_hubs = &self.lost_hubs;
         let is_due = |target: &BootstrapTarget, attempts: &TargetState| {
-            attempts.in_flight.is_none() && attempts.due <= now && worth_trying(mesh_state, target)
+            attempts.in_flight.is_none() && attempts.due <= now && worth_trying(mesh_state, lost_hubs, target)
         };
         let mut due: Vec<_> =
             self.targets.iter_mut().filter(|(target, attempts)| is_due(target, attempts)).collect();
@@ -254,10 +300,9 @@ impl BootstrapPlan {
         let latest = self.config.attempts_max.checked_sub(1).and_then(|nth| in_flight.get(nth));
         let slot_free_at = latest.map_or(Timestamp::ZERO, |since| *since + self.config.attempt_patience);
         let timed_out = in_flight.iter().map(|since| *since + self.config.attempt_timeout);
-        let waiting = self
-            .targets
-            .iter()
-            .filter(|(target, attempts)| attempts.in_flight.is_none() && worth_trying(mesh_state, target));
+        let waiting = self.targets.iter().filter(|(target, attempts)| {
+            attempts.in_flight.is_none() && worth_trying(mesh_state, &self.lost_hubs, target)
+        });
         let normal = self.shrunk_since.map(|since| since + self.config.shrunk_for);
         waiting.map(|(_, attempts)| attempts.due.max(slot_free_at)).chain(timed_out).chain(normal).min()
     }
@@ -280,6 +325,37 @@ impl BootstrapPlan {
     /// normal churn in a large mesh.
     fn looks_shrunk(&self) -> bool {
         self.members.saturating_mul(4) < self.members_peak.saturating_mul(3)
+    }
+
+    fn back_off(&mut self, now: Timestamp, target: &BootstrapTarget, delay_max: Duration) {
+        let Some(attempts) = self.targets.get(target) else { return };
+        let doubled = 1u32.checked_shl(attempts.failures).unwrap_or(u32::MAX);
+        let delay = self.config.backoff_min.saturating_mul(doubled).min(delay_max);
+        self.report(now, target, delay, |failures| failures.saturating_add(1));
+    }
+
+    fn backoff_max(&self, now: Timestamp, target: &BootstrapTarget) -> Duration {
+        let PlanConfig { backoff_max, joined_interval, .. } = self.config;
+        if let Some(interval) =
+            self.outage_interval(now).filter(|_| is_seed(target) || self.lost_hubs.contains(target))
+        {
+            return interval;
+        }
+        match (self.mesh_state(), self.first_seed_at) {
+            (MeshState::Alone, _) => backoff_max,
+            _ if self.uplink == Uplink::Working && is_seed(target) => SPARE_SEED_INTERVAL,
+            (MeshState::Shrunk, _) => backoff_max,
+            (MeshState::Joined, Some(since)) if !self.has_seed_answered && is_seed(target) => {
+                (now.since(since) / UPTIME_SHARE).max(backoff_max).min(joined_interval)
+            }
+            (MeshState::Joined, _) => joined_interval,
+        }
+    }
+
+    /// Returns the maximum interval between attempts if the uplink is lost.
+    fn outage_interval(&self, now: Timestamp) -> Option<Duration> {
+        let Uplink::Lost { since } = self.uplink else { return None };
+        Some((now.since(since) / OUTAGE_SHARE).clamp(OUTAGE_INTERVAL_MIN, OUTAGE_INTERVAL_MAX))
     }
 
     /// Resets the backoff and makes every target due within `span`. The delay is randomized so that nodes
@@ -313,10 +389,14 @@ impl BootstrapPlan {
     }
 }
 
-/// Returns whether `target` should be dialed in this state. Saved peers are useful only while the node is
-/// alone, because the membership layer has newer information after a join.
-fn worth_trying(mesh_state: MeshState, target: &BootstrapTarget) -> bool {
-    mesh_state == MeshState::Alone || !is_peer(target)
+/// Returns whether `target` should be dialed in this state. Other saved peers than hubs are useful only
+/// while the node is alone, because the membership layer has newer information after a join.
+fn worth_trying(mesh_state: MeshState, lost_hubs: &[BootstrapTarget], target: &BootstrapTarget) -> bool {
+    mesh_state == MeshState::Alone || !is_peer(target) || lost_hubs.contains(target)
+}
+
+fn is_seed(target: &BootstrapTarget) -> bool {
+    matches!(target, BootstrapTarget::Seed(_))
 }
 
 fn is_peer(target: &BootstrapTarget) -> bool {

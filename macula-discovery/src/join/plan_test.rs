@@ -149,6 +149,40 @@ fn recovered_mesh_returns_to_joined_state() {
 }
 
 #[test]
+fn lost_uplink_is_redialled_although_the_node_has_neighbours() {
+    let mut plan = plan(&[seed(1), peer(1), peer(2)]);
+    plan.on_members(Timestamp::ZERO, 1);
+    plan.on_uplink(Timestamp::ZERO, Uplink::Lost { since: Timestamp::ZERO }, vec![peer(1)]);
+    let mut last_minutes = Vec::new();
+    for now in (0..3_600).map(|second| at(second * SECOND)) {
+        for target in poll(&mut plan, now) {
+            plan.on_silence(now, &target);
+            last_minutes.extend((now >= at(50 * MINUTE)).then_some(target));
+        }
+    }
+    let of = |wanted| last_minutes.iter().filter(|target| **target == wanted).count();
+    assert_eq!((of(peer(1)), of(peer(2))), (600, 0));
+    assert!((10..=20).contains(&of(seed(1))), "{}", of(seed(1)));
+    let refused = run(&mut plan, at(60 * MINUTE), at(70 * MINUTE), |_| false);
+    assert!(refused.len() <= 42, "a hub that refuses the node is not hammered: {}", refused.len());
+}
+
+#[test]
+fn dead_seed_is_retried_rarely_with_an_uplink_and_often_until_any_seed_answers() {
+    let attempts = |uplink, from: Duration, to: Duration| {
+        let mut plan = plan(&[seed(1)]);
+        plan.on_members(Timestamp::ZERO, 1);
+        plan.on_uplink(Timestamp::ZERO, uplink, Vec::new());
+        run(&mut plan, Timestamp::ZERO, at(to), |_| false)
+            .iter()
+            .filter(|(time, _)| *time >= at(from))
+            .count()
+    };
+    assert!(attempts(Uplink::Working, 24 * 60 * MINUTE, 48 * 60 * MINUTE) <= 8);
+    assert!(attempts(Uplink::Unknown, 5 * MINUTE, 10 * MINUTE) >= 10);
+}
+
+#[test]
 fn unreported_attempt_times_out() {
     let mut plan = plan(&[seed(1)]);
     assert_eq!(poll(&mut plan, Timestamp::ZERO), [seed(1)]);

@@ -9,6 +9,9 @@ use macula_proto::{Contact, UnixMillis};
 use macula_transport::file::{load_or_quarantine, replace_own};
 use serde::{Deserialize, Serialize};
 
+use crate::join::ANCHORS_MAX;
+use crate::{Anchor, HOSTS_MAX};
+
 /// Maximum number of peers in a [`PeersFile`].
 pub const PEERS_MAX: usize = 64;
 
@@ -55,6 +58,27 @@ pub struct PeersFile {
 struct Content {
     version: u32,
     peers: Vec<Entry>,
+    /// Ignored by older releases, and absent from their files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    anchors: Option<Vec<AnchorEntry>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct AnchorEntry {
+    id: String,
+    name: Option<String>,
+    addrs: Vec<SocketAddr>,
+    hosts: Vec<String>,
+    is_hub: bool,
+    is_tunnelled: bool,
+}
+
+/// The decoded contents of a [`PeersFile`].
+#[derive(Debug, Default)]
+pub(crate) struct SavedPeers {
+    pub(crate) peers: Vec<KnownPeer>,
+    /// `None` if an older release wrote the file.
+    pub(crate) anchors: Option<Vec<Anchor>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -80,14 +104,21 @@ impl PeersFile {
     /// Returns an empty list if the file is missing or corrupt, because a node must be able to start without
     /// it. A corrupt file is moved aside with a warning.
     pub fn load(&self) -> Vec<KnownPeer> {
+        self.load_all().peers
+    }
+
+    pub(crate) fn load_all(&self) -> SavedPeers {
         load_or_quarantine(&self.path, "the known peers", FILE_BYTES_MAX, read).unwrap_or_default()
     }
 
-    /// Like [`save`](Self::save), unless the file lists the same contacts in the same order.
-    pub(crate) fn update(&self, peers: Vec<KnownPeer>) -> io::Result<()> {
-        let peers = newest(peers);
-        let is_same = self.load().iter().map(|peer| &peer.contact).eq(peers.iter().map(|peer| &peer.contact));
-        if is_same { Ok(()) } else { self.save(peers) }
+    /// Replaces the file, unless it lists the same contacts in the same order. Keeps its peers if `peers` is
+    /// `None`.
+    pub(crate) fn update(&self, peers: Option<Vec<KnownPeer>>, anchors: &[Anchor]) -> io::Result<()> {
+        let saved = self.load_all();
+        let peers = peers.map_or_else(|| saved.peers.clone(), newest);
+        let is_same = saved.peers.iter().map(|peer| &peer.contact).eq(peers.iter().map(|peer| &peer.contact))
+            && saved.anchors.as_deref() == Some(anchors);
+        if is_same { Ok(()) } else { self.write(peers, Some(anchors)) }
     }
 
     /// Atomically replaces the file, keeping the [`PEERS_MAX`] most recently seen peers.
@@ -95,19 +126,48 @@ impl PeersFile {
     /// # Errors
     /// Returns the I/O error, and leaves the old file in place.
     pub fn save(&self, peers: Vec<KnownPeer>) -> io::Result<()> {
+        self.write(peers, None)
+    }
+
+    fn write(&self, peers: Vec<KnownPeer>, anchors: Option<&[Anchor]>) -> io::Result<()> {
         let peers = newest(peers).into_iter().map(|peer| Entry {
             id: peer.contact.id.to_string(),
             addrs: peer.contact.addrs,
             last_seen_unix_ms: peer.last_seen.0,
         });
-        let content = Content { version: VERSION, peers: peers.collect() };
+        let anchors = anchors.map(|anchors| anchors.iter().map(AnchorEntry::new).collect());
+        let content = Content { version: VERSION, peers: peers.collect(), anchors };
         let mut json = serde_json::to_vec_pretty(&content)?;
         json.push(b'\n');
         replace_own(&self.path, &json)
     }
 }
 
-pub(crate) fn read(json: &[u8]) -> Result<Vec<KnownPeer>, String> {
+impl AnchorEntry {
+    fn new(anchor: &Anchor) -> Self {
+        Self {
+            id: anchor.contact.id.to_string(),
+            name: anchor.name.clone(),
+            addrs: anchor.contact.addrs.clone(),
+            hosts: anchor.hosts.iter().map(ToString::to_string).collect(),
+            is_hub: anchor.is_hub,
+            is_tunnelled: anchor.is_tunnelled,
+        }
+    }
+
+    fn into_anchor(mut self) -> Option<Anchor> {
+        self.addrs.truncate(CONTACT_ADDRS_MAX);
+        Some(Anchor {
+            contact: Contact { id: self.id.parse().ok()?, addrs: self.addrs },
+            name: self.name,
+            hosts: self.hosts.iter().filter_map(|host| host.parse().ok()).take(HOSTS_MAX).collect(),
+            is_hub: self.is_hub,
+            is_tunnelled: self.is_tunnelled,
+        })
+    }
+}
+
+pub(crate) fn read(json: &[u8]) -> Result<SavedPeers, String> {
     let content: Content = serde_json::from_slice(json).map_err(|error| error.to_string())?;
     if content.version != VERSION {
         return Err(format!("unsupported version {} (expected {VERSION})", content.version));
@@ -119,7 +179,11 @@ pub(crate) fn read(json: &[u8]) -> Result<Vec<KnownPeer>, String> {
         let last_seen = UnixMillis(entry.last_seen_unix_ms);
         Ok(KnownPeer { contact: Contact { id, addrs }, last_seen })
     });
-    peers.collect::<Result<_, _>>().map(newest)
+    let peers = newest(peers.collect::<Result<_, String>>()?);
+    let decode = |all: Vec<AnchorEntry>| {
+        all.into_iter().filter_map(AnchorEntry::into_anchor).take(2 * ANCHORS_MAX).collect()
+    };
+    Ok(SavedPeers { peers, anchors: content.anchors.map(decode) })
 }
 
 /// Removes duplicates and peers without an address, and keeps the most recently seen.

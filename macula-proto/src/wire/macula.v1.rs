@@ -189,6 +189,9 @@ pub struct LeaveBody {
     /// when it was signed
     #[prost(uint64, tag = "2")]
     pub unix_ms: u64,
+    /// the member was told to leave, rather than stopped, and is not expected back
+    #[prost(bool, tag = "3")]
+    pub is_final: bool,
 }
 /// Anti-entropy on a stream (SWIM_SYNC):
 ///

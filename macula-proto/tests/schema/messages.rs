@@ -16,7 +16,7 @@ macro_rules! with_all_messages {
             SwimDoubt { (1, "id", false, "TYPE_BYTES", ""), (2, "incarnation", false, "TYPE_UINT64", "") }
             AliveBody { (1, "incarnation", false, "TYPE_UINT64", ""), (2, "contact", false, "TYPE_MESSAGE", "Contact"), (3, "tags", true, "TYPE_MESSAGE", "SwimTag"), (4, "instance", false, "TYPE_UINT64", ""), (5, "unix_ms", false, "TYPE_UINT64", "") }
             SwimTag { (1, "key", false, "TYPE_STRING", ""), (2, "value", false, "TYPE_STRING", "") }
-            LeaveBody { (1, "incarnation", false, "TYPE_UINT64", ""), (2, "unix_ms", false, "TYPE_UINT64", "") }
+            LeaveBody { (1, "incarnation", false, "TYPE_UINT64", ""), (2, "unix_ms", false, "TYPE_UINT64", ""), (3, "is_final", false, "TYPE_BOOL", "") }
             SwimSync { (1, "buckets", true, "TYPE_FIXED64", ""), (2, "digest", true, "TYPE_MESSAGE", "SwimBucket"), (3, "updates", true, "TYPE_MESSAGE", "SwimUpdate"), (4, "wants", false, "TYPE_BYTES", ""), (5, "last", false, "TYPE_BOOL", ""), (6, "step", false, "TYPE_UINT32", "") }
             SwimBucket { (1, "index", false, "TYPE_UINT32", ""), (2, "complete", false, "TYPE_BOOL", ""), (3, "entries", false, "TYPE_BYTES", "") }
             DhtRecord { (1, "key", false, "TYPE_BYTES", ""), (2, "announcer", false, "TYPE_MESSAGE", "Contact"), (3, "value", false, "TYPE_BYTES", ""), (4, "sequence", false, "TYPE_UINT64", ""), (5, "issued_unix_ms", false, "TYPE_UINT64", ""), (6, "ttl_ms", false, "TYPE_UINT32", ""), (7, "withdrawn", false, "TYPE_BOOL", ""), (8, "lasting", false, "TYPE_BOOL", ""), (9, "life", false, "TYPE_FIXED64", "") }

@@ -73,6 +73,8 @@ impl DialTarget {
         match self {
             Self::Leg(_) => link.path.kind != PathKind::Relayed,
             Self::Replace(_, old) | Self::Tunnel(_, old) => link.connection.stable_id() != *old,
+            // The peer may have moved from the address of its silent connection to this one.
+            Self::Address(_) => link.silent_for().is_none(),
             _ => true,
         }
     }

@@ -98,7 +98,8 @@ impl CertificateManager {
         let now = self.clock.now();
         let is_alone = self.hooks.is_alone();
         let interval = if is_alone { ALONE_INTERVAL } else { ORPHANED_INTERVAL };
-        if !plan.is_due(now, Some(interval)) {
+        // Without an uplink, a routine request only costs traffic. Its return brings a hint if one is needed.
+        if !plan.is_due(now, Some(interval).filter(|_| !self.hooks.is_cut_off())) {
             return false;
         }
         let mut absent = self.issuers();

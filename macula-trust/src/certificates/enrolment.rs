@@ -159,7 +159,8 @@ pub(super) async fn enrol(
         other = Some(theirs).filter(|theirs| ours.as_ref().is_some_and(|ours| ours != theirs));
         other.is_none()
     };
-    let enrolled = request_certificate(own, &presented, ticket.issuer(), &[], name, is_ours).await;
+    let issuer = ticket.resolve_issuer().await;
+    let enrolled = request_certificate(own, &presented, &issuer, &[], name, is_ours).await;
     if let (Some(theirs), Some(ours)) = (other, ours) {
         return Err(MeshError::OtherMesh { theirs, ours, directory: files.directory().to_owned() });
     }

@@ -118,7 +118,7 @@ impl CertificateManager {
         let local = self.transport.local();
         let addrs = self.transport.issuer_addrs(local.id);
         let relays: Vec<_> = addrs.iter().filter(|addr| !local.addrs.contains(addr)).copied().collect();
-        let ticket = Ticket::new(local.id, &addrs, &relays);
+        let ticket = Ticket::new(local.id, &addrs, &relays).with_hosts(self.hooks.host_names());
         let now = self.clock.unix();
         let millis = u64::try_from(invite.expires.as_millis()).unwrap_or(u64::MAX);
         let dated = |node| Some((node, self.store.revoked_until(&node).filter(|until| *until >= now)?));

@@ -21,6 +21,9 @@ impl Node {
         let statuses = self.operator().groups();
         let facts: Vec<_> = statuses.iter().map(|status| self.group_facts(status)).collect();
         let [store, mut groups] = group::evaluate(&facts, data_dir.is_some());
+        if groups.advice.as_deref() == Some(group::FOUNDING_ADVICE) && self.operator().cut_off().is_some() {
+            groups.advice = Some(macula_discovery::CutOff::ADVICE.into());
+        }
         if !groups.is_problem() {
             groups =
                 statuses.iter().find_map(|status| self.placement_facts(status).problem()).unwrap_or(groups);

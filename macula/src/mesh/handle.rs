@@ -168,9 +168,10 @@ impl Mesh {
             let ticket = ticket?;
             manager.join(&ticket).await?;
             if node.members().len() < 2 {
-                for addr in &ticket.issuer().addrs {
+                let addrs = ticket.issuer().addrs.iter().map(ToString::to_string);
+                for addr in ticket.hosts().iter().cloned().chain(addrs) {
                     // One address suffices, since the other members are contacted automatically.
-                    if node.inner.discovery.join(&addr.to_string()).await.is_ok() {
+                    if node.inner.discovery.join(&addr).await.is_ok() {
                         break;
                     }
                 }

@@ -397,7 +397,7 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     let authorization = inner.authorization.clone();
     let transport = inner.core.transport.clone();
     supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(transport.clone(), stop))?;
-    network::spawn(&inner.core, supervisor)?;
+    network::spawn(&inner.core, inner.advertiser.as_deref(), supervisor)?;
     if let Some(metrics) = inner.core.transport.as_quic().map(|quic| quic.metrics().clone()) {
         let usage = inner.usage.clone();
         supervisor.spawn(task::USAGE, move |stop| {
@@ -578,9 +578,9 @@ fn seeds(config: &Config, local: &Contact) -> SeedList {
         _ => SeedOrigin::Config,
     };
     let mut list = SeedList::new();
-    for addr in config.bootstrap.ticket.iter().flat_map(|ticket| enrolment::ticket_seeds(ticket, local)) {
-        // A socket address always parses, and addresses beyond the list's capacity can be skipped.
-        let _ = addr.to_string().parse().map(|seed| list.add(seed, origin));
+    for seed in config.bootstrap.ticket.iter().flat_map(|ticket| enrolment::ticket_seeds(ticket, local)) {
+        // Seeds beyond the list's capacity can be skipped.
+        let _ = list.add(seed, origin);
     }
     for seed in &config.bootstrap.seeds {
         // The configuration allows no more seeds than the list holds.

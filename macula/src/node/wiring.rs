@@ -1,6 +1,7 @@
 //! Adapters that build each component from the configuration and connect it to the node's layers.
 
 pub(crate) mod admin;
+pub(crate) mod anchors;
 pub(crate) mod authorization;
 #[cfg(feature = "coordination")]
 pub(crate) mod capture;

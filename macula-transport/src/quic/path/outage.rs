@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::PathKind;
+use super::packet::ANY_NODE;
 use super::probe::Prober;
 use super::verdicts::Distance;
 use crate::quic::interfaces::is_global;
@@ -25,7 +26,7 @@ const GRACE: Duration = Duration::from_secs(20);
 /// The interval between attempts is this fraction of the outage so far, up to the limits below.
 const OUTAGE_SHARE: u32 = 10;
 
-const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(6);
 const METERED_PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum interval between tunnels to one address, if the lost uplink was a tunnel and if it was not.
@@ -38,12 +39,16 @@ const OTHERS_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between probes of an address in the LAN. It may belong to another site that uses the same range.
 const LAN_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Interval between handshakes with an address that ignores probes. Only the expected node answers a probe,
-/// and another one may have taken its place.
-const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Interval between handshakes with an address that ignores probes. An older release answers only those that
+/// name it, and it may have taken the expected node's place.
+const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(4 * 3_600);
 
-/// Maximum interval between handshakes with an address that cannot be probed, because its node is unknown.
+/// Replaces [`HANDSHAKE_INTERVAL`] for an address whose node is unknown, until this node has had an uplink.
 const UNKNOWN_HANDSHAKE_INTERVAL_MAX: Duration = Duration::from_secs(45);
+
+/// Maximum interval between handshakes with an unexpected node that answers probes. It may be a rebuilt server,
+/// or belong to another mesh.
+const STRANGER_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// Time for which an address is dialled freely after it has answered.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(10);
@@ -63,6 +68,8 @@ pub(super) struct Outage {
     /// The peers that formed the uplink when it last worked.
     uplink: Vec<NodeId>,
     was_tunnelled: bool,
+    /// Whether a higher layer has reported the uplink as lost.
+    is_cut_off: bool,
     addrs: HashMap<SocketAddr, Attempts>,
     others_probed_at: Option<Timestamp>,
 }
@@ -76,6 +83,8 @@ struct Attempts {
     answered_at: Option<Timestamp>,
     handshake_at: Option<Timestamp>,
     tunnel_at: Option<Timestamp>,
+    any_probed_at: Option<Timestamp>,
+    any_answered_at: Option<Timestamp>,
 }
 
 impl Attempts {
@@ -89,6 +98,8 @@ impl Attempts {
 enum Step {
     Handshake,
     Probe(NodeId),
+    /// Sends a probe that any node answers.
+    ProbeAny,
     Wait,
 }
 
@@ -101,6 +112,14 @@ impl Outage {
     pub(super) fn end(&mut self) {
         self.since = None;
         self.addrs.clear();
+    }
+
+    pub(super) fn set_lost_hubs(&mut self, hubs: Vec<NodeId>, was_tunnelled: bool) {
+        self.is_cut_off = !hubs.is_empty();
+        if self.uplink.is_empty() {
+            self.uplink = hubs;
+            self.was_tunnelled = was_tunnelled;
+        }
     }
 
     /// Returns the duration of the outage, once it exceeds [`GRACE`].
@@ -126,22 +145,28 @@ impl Outage {
         let Some(duration) = self.duration(now) else { return Step::Handshake };
         let interval = duration / OUTAGE_SHARE;
         let interval_max = if self.is_metered { METERED_PROBE_INTERVAL_MAX } else { PROBE_INTERVAL_MAX };
+        let probe_interval = interval.min(interval_max);
         let node = self.attempts(addr, expected).node;
         let may_be_relay = self.may_be_relay(addr, node);
-        let attempts = self.attempts(addr, expected);
-        if attempts.has_just_answered(now) {
-            return Step::Handshake;
-        }
-        let Some(node) = node else {
-            let is_due =
-                take_turn(&mut attempts.handshake_at, interval.min(UNKNOWN_HANDSHAKE_INTERVAL_MAX), now);
-            return if is_due { Step::Handshake } else { Step::Wait };
+        let handshake_interval = match node {
+            None if self.uplink.is_empty() => interval.min(UNKNOWN_HANDSHAKE_INTERVAL_MAX),
+            _ => HANDSHAKE_INTERVAL,
         };
-        if may_be_relay && take_turn(&mut attempts.handshake_at, HANDSHAKE_INTERVAL, now) {
+        let attempts = self.attempts(addr, expected);
+        if attempts.has_just_answered(now)
+            || may_be_relay && take_turn(&mut attempts.handshake_at, handshake_interval, now)
+        {
             return Step::Handshake;
         }
+        let stranger_interval = interval.min(STRANGER_INTERVAL_MAX);
+        let accepts_any = expected.is_none()
+            && attempts.any_answered_at.is_none_or(|at| now.since(at) >= stranger_interval);
+        if accepts_any && take_turn(&mut attempts.any_probed_at, probe_interval, now) {
+            return Step::ProbeAny;
+        }
+        let Some(node) = node else { return Step::Wait };
         let is_due = if may_be_relay {
-            take_turn(&mut attempts.probed_at, interval.min(interval_max), now)
+            take_turn(&mut attempts.probed_at, probe_interval, now)
         } else {
             take_turn(&mut self.others_probed_at, OTHERS_INTERVAL, now)
         };
@@ -181,7 +206,8 @@ fn take_turn(last: &mut Option<Timestamp>, interval: Duration, now: Timestamp) -
 impl Inner {
     /// Records whether any of `links` leads to a peer outside the LAN that is not private.
     pub(super) fn review_uplink(&self, links: &[Arc<Link>], is_private: bool, now: Timestamp) {
-        if !is_private && !self.config.is_metered {
+        let is_cut_off = self.paths.outage.lock().is_cut_off;
+        if !is_private && !is_cut_off && !self.config.is_metered {
             return self.paths.outage.lock().end();
         }
         let is_uplink = |link: &&Arc<Link>| {
@@ -204,22 +230,31 @@ impl Inner {
     pub(crate) async fn wait_until_dialable(&self, addr: SocketAddr, expected: Option<NodeId>) {
         let is_in_lan = self.advertised_addrs.read().interfaces.is_on_link(addr.ip());
         let next_step = if is_in_lan { Outage::next_lan_step } else { Outage::next_step };
+        let probe = |to| {
+            let prober = Prober::new(&self.paths.socket, to, rand::random());
+            prober.send(addr);
+            Some(prober)
+        };
+        let is_answered =
+            |prober: &mut Option<Prober<'_>>| prober.as_mut().is_some_and(|it| it.answers.try_recv().is_ok());
         let mut prober = None;
+        let mut any_prober = None;
         while !self.is_always_dialable(addr, expected) {
             let step = next_step(&mut self.paths.outage.lock(), addr, expected, self.config.clock.now());
             match step {
                 Step::Handshake => return,
-                Step::Probe(node) => {
-                    prober.insert(Prober::new(&self.paths.socket, node.into(), rand::random())).send(addr);
-                }
+                Step::Probe(node) => prober = probe(node.into()),
+                Step::ProbeAny => any_prober = probe(ANY_NODE),
                 Step::Wait => {}
             }
-            let Some(prober) = &mut prober else {
-                sleep(POLL_INTERVAL).await;
-                continue;
-            };
-            if timeout(POLL_INTERVAL, prober.answers.recv()).await.is_ok() {
-                self.paths.outage.lock().attempts(addr, expected).answered_at = Some(self.config.clock.now());
+            sleep(POLL_INTERVAL).await;
+            let now = self.config.clock.now();
+            if is_answered(&mut prober) {
+                self.paths.outage.lock().attempts(addr, expected).answered_at = Some(now);
+                return;
+            }
+            if is_answered(&mut any_prober) {
+                self.paths.outage.lock().attempts(addr, expected).any_answered_at = Some(now);
                 return;
             }
         }
@@ -258,12 +293,13 @@ mod tests {
 
     #[test]
     fn long_outage_costs_a_few_probes_however_often_the_node_dials() {
-        for (is_metered, server_probes) in [(false, 360), (true, 120)] {
+        for (is_metered, server_probes) in [(false, 600), (true, 120)] {
             let mut outage = outage(is_metered);
             let mut steps = Vec::new();
             for second in HOUR..2 * HOUR {
+                steps.push(outage.next_step(server(), Some(SERVER), at(second)));
                 // The seed's address is dialled without an id.
-                steps.extend([Some(SERVER), None].map(|id| outage.next_step(server(), id, at(second))));
+                steps.extend([None; 2].map(|id| outage.next_step(server(), id, at(second))));
                 for site in 2..20 {
                     let id = NodeId::from_bytes([site; 32]);
                     steps.push(outage.next_step(([192, 168, site, 1], 4_000).into(), Some(id), at(second)));
@@ -271,7 +307,8 @@ mod tests {
             }
             let count = |wanted: Step| steps.iter().filter(|step| **step == wanted).count();
             assert_eq!((count(Step::Handshake), count(Step::Probe(SERVER))), (1, server_probes));
-            assert_eq!(steps.len() - count(Step::Wait), 1 + server_probes + 120);
+            assert_eq!(steps.len() - count(Step::Wait), 1 + 2 * server_probes + 120);
+            assert_eq!(count(Step::ProbeAny), server_probes);
         }
     }
 
@@ -286,6 +323,21 @@ mod tests {
         assert!(is_free(&mut outage, 101) && !is_free(&mut outage, 200));
         outage.end();
         assert!(is_free(&mut outage, 200));
+    }
+
+    #[test]
+    fn node_that_started_cut_off_probes_unknown_addresses_and_rarely_greets_a_stranger() {
+        let mut outage = Outage { since: Some(at(0)), ..Outage::new(false) };
+        outage.set_lost_hubs(vec![SERVER], false);
+        let mut handshakes = 0;
+        for second in 2 * HOUR..3 * HOUR {
+            let step = outage.next_step(server(), None, at(second));
+            if step == Step::ProbeAny {
+                outage.attempts(server(), None).any_answered_at = Some(at(second));
+            }
+            handshakes += usize::from(step != Step::Wait);
+        }
+        assert_eq!(handshakes, 1 + 6);
     }
 
     #[test]

@@ -19,6 +19,9 @@ pub(crate) const PACKET_BYTES_MAX: usize = RELAY_HEADER_BYTES + 1_200;
 /// Maximum payload of a [`Header::Detour`], which may itself be relayed.
 pub(super) const DETOUR_PART_BYTES_MAX: usize = PACKET_BYTES_MAX - RELAY_HEADER_BYTES - DETOUR_HEADER_BYTES;
 
+/// The destination of a [`Header::Probe`] that every node answers. Older releases ignore it.
+pub(super) const ANY_NODE: IdPrefix = IdPrefix(0);
+
 /// The bit that marks the last part of a packet on a detour.
 const LAST_PART: u8 = 0x80;
 
@@ -43,7 +46,7 @@ pub(crate) enum Header {
     Reset {
         leg: Token,
     },
-    /// Asks the node `to` for a [`Header::ProbeReply`]. Other nodes ignore it.
+    /// Asks the node `to` for a [`Header::ProbeReply`]. Other nodes ignore it, unless `to` is [`ANY_NODE`].
     Probe {
         nonce: u64,
         to: IdPrefix,

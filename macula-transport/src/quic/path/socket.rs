@@ -18,7 +18,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::mpsc;
 
 use super::detour::{self, Detours};
-use super::packet::{Batch, BatchBuf, Header, Token, is_quic};
+use super::packet::{ANY_NODE, Batch, BatchBuf, Header, Token, is_quic};
 use super::probe::Listeners;
 use super::table::{Hop, Rejected, Table};
 use super::tunnel::Tunnels;
@@ -195,8 +195,10 @@ impl PathSocket {
                 }
             }
             Header::Probe { nonce, to } => {
-                if to == self.me {
+                if to == self.me || to == ANY_NODE {
                     self.send_header(from, Header::ProbeReply { nonce });
+                }
+                if to == self.me {
                     self.listeners.notify(nonce, from.addr);
                 }
             }

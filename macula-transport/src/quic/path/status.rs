@@ -130,6 +130,14 @@ impl QuicTransport {
         self.inner.paths.members.lock().remove(id);
     }
 
+    /// Reports that this node cannot reach `hubs`, on which it depends, or with none, that this has ended.
+    ///
+    /// Dials are then limited as on a private node, which a node that started during the outage cannot know itself
+    /// to be. `was_tunnelled` is whether the hubs were last reached through a tunnel.
+    pub fn set_lost_hubs(&self, hubs: Vec<NodeId>, was_tunnelled: bool) {
+        self.inner.paths.outage.lock().set_lost_hubs(hubs, was_tunnelled);
+    }
+
     /// Replaces [`QuicConfig::advertise`](crate::QuicConfig::advertise). Addresses beyond the eighth are
     /// ignored.
     pub fn set_advertised(&self, addrs: Vec<SocketAddr>) {

@@ -102,6 +102,13 @@ impl Node {
     }
 
     fn check_mesh(&self) -> CheckupFinding {
+        if let Some(outage) = self.operator().cut_off() {
+            return Finding::failure(
+                super::Subject::Mesh,
+                outage.to_string(),
+                macula_discovery::CutOff::ADVICE,
+            );
+        }
         let seed = self.operator().bootstrap_targets().into_iter().find(|target| target.has_joined);
         let seed = seed.map(|target| format!("{} ({})", target.addr, target.origin));
         network::mesh(

@@ -1,7 +1,7 @@
 //! Collects the facts that a node's health is evaluated from.
 
 use macula_diagnostics::Finding;
-use macula_diagnostics::health::name::{GATEWAY, PLUGINS};
+use macula_diagnostics::health::name::{GATEWAY, MESH, PLUGINS};
 use macula_diagnostics::health::{
     CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks, ListenerCertificate,
     MeshFacts, TaskCondition, lost_contact, network,
@@ -9,6 +9,7 @@ use macula_diagnostics::health::{
 use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
 use macula_diagnostics::text::count;
+use macula_discovery::CutOff;
 use macula_membership::MemberState;
 use macula_transport::QuicTransport;
 
@@ -90,6 +91,9 @@ impl Node {
 
     /// Returns a warning if the node should be hearing from other members, but is not.
     fn contact_check(&self) -> Option<HealthFinding> {
+        if let Some(outage) = self.operator().cut_off() {
+            return Some(Finding::warning(MESH, outage.to_string(), CutOff::ADVICE));
+        }
         let swim = self.inner.core.membership.as_swim()?;
         let silence = swim.silence()?;
         if swim.members_len() > 1 {

@@ -16,6 +16,7 @@ use macula_trust::{
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::Core;
+use crate::node::wiring::anchors;
 use crate::node::wiring::discovery::Discovery;
 
 /// Maximum number of saved addresses that a node without peers asks for an introduction to an issuer.
@@ -100,6 +101,10 @@ impl NodeHooks for Hooks {
         self.discovery.is_alone()
     }
 
+    fn is_cut_off(&self) -> bool {
+        self.discovery.cut_off().is_some_and(|outage| outage.refusal.is_none())
+    }
+
     fn addrs(&self, id: &NodeId) -> Vec<SocketAddr> {
         self.core.book.addrs(id)
     }
@@ -123,6 +128,10 @@ impl NodeHooks for Hooks {
             own.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         vec![own]
+    }
+
+    fn host_names(&self) -> Vec<String> {
+        anchors::ticket_hosts(&self.core)
     }
 
     fn discovered_addrs(&self) -> Pin<Box<dyn Future<Output = Vec<SocketAddr>> + Send + '_>> {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_discovery::{
-    Joined, Joiner, Mesh, PeerSources, SavedFiles, Seed, SeedList, SeedOrigin, TargetStatus,
+    Anchor, AnchorStatus, CutOff, Joined, Joiner, Mesh, PeerSources, SavedFiles, Seed, SeedList, SeedOrigin,
+    TargetStatus,
 };
 use macula_membership::{Event, EventReceiver, Membership, MembershipError};
 use macula_proto::{Clock, Contact, NodeId, Reachability, Timestamp, report};
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::Error;
 use crate::error::JoinError;
 use crate::node::core::Core;
+use crate::node::wiring::anchors;
 use crate::node::wiring::groups::Groups;
 
 /// Time allowed for discovering nodes by multicast and joining through them.
@@ -83,6 +85,14 @@ impl Discovery {
 
     pub(crate) fn saved_public_addrs(&self) -> Vec<SocketAddr> {
         self.joiner.saved_public_addrs()
+    }
+
+    pub(crate) async fn discovered_addrs(&self) -> Vec<SocketAddr> {
+        self.joiner.discovered_addrs().await
+    }
+
+    pub(crate) fn cut_off(&self) -> Option<CutOff> {
+        self.joiner.cut_off()
     }
 
     pub(crate) fn targets(&self) -> Vec<TargetStatus> {
@@ -150,9 +160,13 @@ impl Discovery {
         let Layers { core, groups, .. } = self.joiner.mesh();
         report!(core.events, Info, "mesh_left", "leaving the mesh, as an operator or the program asked");
         self.joiner.begin_leave();
+        self.joiner.forget_anchors();
         // Groups go first, because peers ignore a node once it has announced its departure.
         groups.leave_mesh().await;
         let members = core.membership.members();
+        if let Some(swim) = core.membership.as_swim() {
+            swim.leave_for_good();
+        }
         self.announce_leave().await;
         for member in members.iter() {
             core.directory.on_member(&Event::Left(member.clone()));
@@ -244,6 +258,29 @@ impl Mesh for Layers {
             is_public && member.state.is_present() && member.contact.id != local
         });
         public.map(|member| Contact::clone(&member.contact)).collect()
+    }
+
+    fn anchors(&self) -> Vec<Anchor> {
+        anchors::live(&self.core)
+    }
+
+    fn anchor_status(&self, id: NodeId) -> AnchorStatus {
+        anchors::status(&self.core, id)
+    }
+
+    fn needs_hub(&self) -> bool {
+        anchors::needs_hub(&self.core)
+    }
+
+    fn on_uplink(&self, lost_hubs: &[Anchor]) {
+        if let Some(quic) = self.core.transport.as_quic() {
+            let ids = lost_hubs.iter().map(|hub| hub.contact.id).collect();
+            quic.set_lost_hubs(ids, lost_hubs.iter().any(|hub| hub.is_tunnelled));
+        }
+        if lost_hubs.is_empty() {
+            // Subscribers that were looked up during the outage include only this site's.
+            self.core.pubsub.mesh_joined();
+        }
     }
 
     fn subscribe(&self) -> EventReceiver {

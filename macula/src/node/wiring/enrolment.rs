@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use macula_config::credentials;
-use macula_discovery::Resolver;
+use macula_discovery::{Resolver, Seed};
 use macula_proto::Contact;
 use macula_transport::{Claims, Identity};
 use macula_trust::gossip::TrustStore;
@@ -72,14 +72,15 @@ async fn seed_addrs(config: &Config) -> Vec<SocketAddr> {
     addrs
 }
 
-/// Returns the addresses in `ticket` that the node `local` can join through.
+/// Returns the host names and addresses in `ticket` that the node `local` can join through.
 ///
 /// An issuer at another site may have the same private address as this node. With that address as a seed, the
 /// node would consider itself the first of its mesh whenever the other seeds are unreachable.
-pub(crate) fn ticket_seeds(ticket: &Ticket, local: &Contact) -> Vec<SocketAddr> {
+pub(crate) fn ticket_seeds(ticket: &Ticket, local: &Contact) -> Vec<Seed> {
     let issuer = ticket.issuer();
     let is_usable = |addr: &SocketAddr| issuer.id == local.id || !local.addrs.contains(addr);
-    issuer.addrs.iter().copied().filter(is_usable).collect()
+    let addrs = issuer.addrs.iter().copied().filter(is_usable).map(|addr| addr.to_string());
+    ticket.hosts().iter().cloned().chain(addrs).filter_map(|seed| seed.parse().ok()).collect()
 }
 
 /// Puts the node in the realms that its certificate lists, if it lists any.

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use macula_discovery::Advertiser;
+use macula_discovery::{Advertiser, Seed};
 use macula_membership::Member;
 use macula_proto::NETWORK_TAG;
 use macula_transport::{QuicTransport, RelayConfig};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::node::core::{Core, task};
+use crate::node::wiring::anchors::{HOSTS_TAG, hosts_tag};
 use crate::node::wiring::tags;
 use crate::supervisor::{SpawnError, Supervisor};
 
@@ -43,13 +45,20 @@ pub(crate) fn learn_member(core: &Core, member: &Member) {
     }
 }
 
-/// Starts the task that publishes this node's reachability and relays, and has unresponsive peers probed.
-pub(crate) fn spawn(core: &Core, supervisor: &Supervisor) -> Result<(), SpawnError> {
+/// Starts the task that publishes this node's reachability, relays and host names, and has unresponsive peers probed.
+pub(crate) fn spawn(
+    core: &Core,
+    advertiser: Option<&Advertiser>,
+    supervisor: &Supervisor,
+) -> Result<(), SpawnError> {
     let Some(quic) = core.transport.as_quic().filter(|_| core.membership.supports_tags()).cloned() else {
         return Ok(());
     };
     let core = core.clone();
-    supervisor.spawn(task::NETWORK, move |stop| publish(core.clone(), quic.clone(), stop))
+    let hosts = advertiser.map_or_else(|| watch::channel(Vec::new()).1, Advertiser::watch_hosts);
+    // A ticket may be requested before the task first runs.
+    tags::set_reserved(&core, HOSTS_TAG, hosts_tag(&hosts.borrow()));
+    supervisor.spawn(task::NETWORK, move |stop| publish(core.clone(), quic.clone(), hosts.clone(), stop))
 }
 
 /// Starts the task that maps the node's port on the local router, if `node.port_mapping` is enabled.
@@ -75,7 +84,12 @@ pub(crate) fn spawn_port_mapping(inner: &crate::node::Inner) -> Result<(), Spawn
     inner.supervisor.spawn(task::PORT_MAPPING, move |stop| mapper.clone().run(stop))
 }
 
-async fn publish(core: Core, quic: QuicTransport, stop: CancellationToken) {
+async fn publish(
+    core: Core,
+    quic: QuicTransport,
+    mut hosts: watch::Receiver<Vec<Seed>>,
+    stop: CancellationToken,
+) {
     let mut network = quic.watch_network();
     let mut unresponsive = quic.watch_unresponsive();
     network.mark_changed();
@@ -86,6 +100,10 @@ async fn publish(core: Core, quic: QuicTransport, stop: CancellationToken) {
             Ok(()) = network.changed() => {
                 let value = network.borrow_and_update().to_string();
                 tags::set_reserved(&core, NETWORK_TAG, Some(value));
+            }
+            Ok(()) = hosts.changed() => {
+                let value = hosts_tag(&hosts.borrow_and_update());
+                tags::set_reserved(&core, HOSTS_TAG, value);
             }
             // `quic` keeps the channel open, so an error only means that reports were dropped.
             reported = unresponsive.recv() => {

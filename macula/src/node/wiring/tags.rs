@@ -7,6 +7,7 @@ use macula_proto::NETWORK_TAG;
 
 use crate::config::{Config, ConfigError, Origin, Tag};
 use crate::node::core::Core;
+use crate::node::wiring::anchors::HOSTS_TAG;
 use crate::node::wiring::authorization::Authorization;
 
 pub(crate) const KEY: &str = "node.tags";
@@ -40,6 +41,7 @@ pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static 
     let reserved = [
         (NETWORK_TAG, network),
         (TIERS_TAG, tiers),
+        (HOSTS_TAG, current.get(HOSTS_TAG).cloned()),
         (POLICY_TAG, policy),
         (STANDBY_TAG, standby),
         (VERSION_TAG, version),
