@@ -28,12 +28,16 @@
 //!  ├── gateway.redb           sessions of gateway clients
 //!  ├── gateway.redb.reserve   empty space that is released when the disk is full
 //!  ├── gateway-lapses.json    wills and messages that other gateways may have missed
+//!  ├── backup.tmp/            links to the files of a backup in progress
+//!  ├── restore.tmp/           the files of a restore in progress
 //!  └── *.redb.damaged*        unreadable databases that were replaced
 //!
 //!  $XDG_RUNTIME_DIR/macula/NAME.sock     the admin socket
 //!  ~/.local/state/macula/run/NAME.sock   a link to it, for sessions without that variable
 //!  $TMPDIR/macula/run/NAME.sock          used instead if there is no home directory
 //! ```
+
+mod transient;
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -45,6 +49,7 @@ pub use macula_transport::file::create_private;
 use macula_transport::file::{adopt, create_adopted};
 use rustix::fs::{StatVfs, statvfs};
 
+pub use self::transient::{BACKUP_SCRATCH, RESTORE_SCRATCH, is_transient};
 use crate::Sections;
 #[allow(deprecated)]
 pub use crate::deprecated::Places;
@@ -239,7 +244,17 @@ impl DataDir {
         let path = path.into();
         create_adopted(&path).map_err(|cause| failed(&path, cause))?;
         let lock = lock(&path)?;
+        transient::clean_up(&path).map_err(|cause| failed(&path, cause))?;
         Ok(Self { path, lock })
+    }
+
+    /// Moves the synced files in [`RESTORE_SCRATCH`] into the directory. After a crash, the next
+    /// [`open`](Self::open) finds all of them or none.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`] on an I/O error.
+    pub fn commit_restore(&self) -> Result<(), DataDirError> {
+        transient::commit_restore(&self.path).map_err(|cause| failed(&self.path, cause))
     }
 
     /// Releases the lock before this is dropped. The caller must have closed all files in the directory.

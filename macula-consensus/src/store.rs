@@ -42,6 +42,7 @@ use bytes::Bytes;
 pub use self::memory::{MemoryFaults, MemoryStore};
 pub use self::metrics::StoreMetrics;
 pub use self::redb::{RedbStore, StoreOptions};
+pub use self::stamp::mark_restored;
 use macula_storage::{FREE_SPACE_HINT, is_out_of_space};
 
 /// Globally unique id of a Raft group, chosen at random by the node that founds it.

@@ -172,7 +172,11 @@ fn to_api(node: &Node, backlog: Backlog) -> api::Backlog {
         name: backlog.name,
         realm: backlog.realm.to_string(),
         node: backlog.owner.to_string(),
-        node_name: node.operator().name_of(&backlog.owner).map(|name| name.to_string()),
+        node_name: node
+            .operator()
+            .name_of(&backlog.owner)
+            .map(|name| name.to_string())
+            .or(backlog.owner_name),
         local: backlog.is_local,
         patterns: backlog
             .patterns

@@ -34,6 +34,7 @@ mod access;
 mod admin;
 pub mod api;
 mod authz;
+mod backup;
 mod caller;
 mod calls;
 mod clients;

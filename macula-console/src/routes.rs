@@ -110,6 +110,7 @@ fn node_routes() -> Vec<Route> {
         get("/v1/log", OPERATOR_READ, events::log, "Returns the last lines of the process's log."),
         put("/v1/log", OPERATOR, node::log, "Sets the log level."),
         post("/v1/stop", LOCAL, node::stop, "Stops the node."),
+        get("/v1/backup", LOCAL, crate::backup::backup, "Streams a backup, with the node's secrets."),
         get("/v1/health", VIEWER, health::report, "Returns the health report."),
         get(
             "/health",

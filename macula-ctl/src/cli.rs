@@ -2,6 +2,7 @@
 
 mod access;
 mod authz;
+mod backup;
 pub(crate) mod bench;
 mod clients;
 mod discovery;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 pub(crate) use access::{Console, TokenCommand};
 pub(crate) use authz::{AuthzCommand, Explain};
+pub(crate) use backup::{Backup, Restore};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgGroup, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -133,6 +135,7 @@ impl Command {
     fn site_option_conflict(&self) -> Option<&'static str> {
         Some(match self {
             Self::Stop(_) | Self::Leave => "the site could not be reached afterwards",
+            Self::Backup(_) | Self::Restore(_) => "a backup has secrets, which never leave a site",
             Self::Console(_) => "open this node's console, and choose the site in its menu",
             Self::Authz(AuthzCommand::Deploy { .. } | AuthzCommand::Withdraw) => {
                 "this command reaches all sites"
@@ -259,6 +262,15 @@ pub(crate) enum Command {
     ///
     /// Elections, locks and logs are unavailable until the node joins again.
     Leave,
+    /// Copy the data directory of a running or stopped node into one file
+    ///
+    /// The file contains the node's keys. Configured files outside the data directory are listed, but not copied.
+    Backup(Backup),
+    /// Verify a backup, and restore it into an empty data directory
+    ///
+    /// The directory is the one that `start` would use for the node's name in the backup, unless --node, --data-dir
+    /// or --config selects another.
+    Restore(Restore),
     /// Print messages on matching topics until Ctrl-C
     Subscribe(Subscribe),
     /// Publish a message

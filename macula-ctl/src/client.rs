@@ -103,6 +103,11 @@ impl Client {
         String::from_utf8(body.to_vec()).map_err(CliError::broken)
     }
 
+    /// Sends a GET request and returns the response body as it arrives.
+    pub(crate) async fn download(&self, path: &str) -> Result<Incoming, CliError> {
+        Ok(self.request(Method::GET, path, Bytes::new()).await?.into_body())
+    }
+
     /// Sends a GET request and returns the streaming NDJSON response.
     pub(crate) async fn lines(&self, path: &str) -> Result<Lines, CliError> {
         Ok(Lines::of(self.request(Method::GET, path, Bytes::new()).await?, self))

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 mod append;
 pub(crate) mod authz;
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod bundle;
 pub(crate) mod calls;
@@ -33,6 +34,7 @@ mod program;
 mod program_output;
 mod queues;
 pub(crate) mod remote;
+pub(crate) mod restore;
 pub(crate) mod retained;
 mod script;
 pub(crate) mod serve;

@@ -113,6 +113,8 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Cert(command) => mesh::cert(&node().await?, command).await,
         Command::Join(args) => manage::join(&node().await?, &args.addr).await,
         Command::Leave => manage::leave(&node().await?).await,
+        Command::Backup(args) => commands::backup::backup(global, &args).await,
+        Command::Restore(args) => commands::restore::restore(global, args).await,
         Command::Subscribe(args) => match &args.durable {
             Some(name) => durable::subscribe(&node().await?, &args, name).await,
             None => messages::subscribe(&node().await?, &args).await,

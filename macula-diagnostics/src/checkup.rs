@@ -95,6 +95,8 @@ pub enum Subject {
     Network,
     /// The way in which packets travel to other nodes.
     Path,
+    /// Whether the authority's key survives the loss of this node's disk.
+    Backup,
 }
 
 impl Subject {
@@ -128,6 +130,7 @@ impl Subject {
             Self::Settings => "settings",
             Self::Network => "network",
             Self::Path => "path",
+            Self::Backup => "backup",
         }
     }
 }

@@ -13,10 +13,11 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use macula_storage::snapshot::{FileId, change_in_place};
 use macula_storage::sync_directory;
 use redb::StorageBackend;
 
@@ -217,7 +218,7 @@ fn body_at(content: &Bytes, at: Position) -> Option<Bytes> {
 struct JournalFile {
     file: File,
     path: PathBuf,
-    inode: u64,
+    id: FileId,
 }
 
 impl JournalFile {
@@ -234,7 +235,7 @@ impl JournalFile {
             macula_transport::file::adopt(path);
             sync_directory(path)?;
         }
-        Ok(Self { inode: file.metadata()?.ino(), file, path: path.to_owned() })
+        Ok(Self { id: FileId::of(&file.metadata()?), file, path: path.to_owned() })
     }
 }
 
@@ -248,7 +249,7 @@ impl StorageBackend for JournalFile {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.file.set_len(length)
+        change_in_place(self.id, length..u64::MAX, || self.file.set_len(length))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -256,9 +257,9 @@ impl StorageBackend for JournalFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if fs::metadata(&self.path)?.ino() != self.inode {
+        if FileId::of(&fs::metadata(&self.path)?) != self.id {
             return Err(ErrorKind::NotFound.into());
         }
-        self.file.write_all_at(data, offset)
+        change_in_place(self.id, offset..offset + data.len() as u64, || self.file.write_all_at(data, offset))
     }
 }

@@ -369,6 +369,18 @@ impl<T: Transport> SharedState<T> {
         true
     }
 
+    /// Waits until all changes so far are on the disk, including those that no caller waits for.
+    ///
+    /// # Errors
+    /// [`StateError::Unsaved`] if the disk fails or is too slow.
+    pub async fn flush(&self) -> Result<(), StateError> {
+        for realm_state in self.inner.realms.values() {
+            let last = realm_state.replica.lock().table.last_save();
+            realm_state.until_saved(last).await?;
+        }
+        Ok(())
+    }
+
     /// Closes the file, so that another node can open it. [`run`](Self::run) does this itself unless it is
     /// aborted or times out.
     pub async fn close_store(&self) {

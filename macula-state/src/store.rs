@@ -48,7 +48,7 @@ use super::write_acks::Durability;
 use macula_storage::disk::{Disk, JOURNAL, TABLES};
 use macula_storage::{
     Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, discard_staged, is_damage,
-    is_disk_full, quarantine, staging_path, verifying_builder, with_suffix,
+    is_disk_full, open_verified, quarantine, staging_path, verifying_builder, with_suffix,
 };
 
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
@@ -601,7 +601,7 @@ fn open(path: &Path) -> Result<Database, Error> {
         let made = create_staged(path).and_then(|new| install_staged(path, new));
         made.inspect_err(|_| discard_staged(path))?;
     }
-    Ok(verifying_builder().open(path)?)
+    open_verified(path)
 }
 
 /// Creates an empty database in a temporary file, which is later renamed to `path`.

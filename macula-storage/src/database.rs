@@ -1,9 +1,13 @@
 //! Opening a redb database and classifying its errors.
 
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::panic::{self, AssertUnwindSafe};
+use std::path::Path;
 
-use redb::{Builder, Error};
+use redb::{Builder, Database, Error};
+
+use super::StoreFile;
 
 /// Page cache size of a store whose content is also held in memory.
 const RESIDENT_CACHE_BYTES: usize = 4 << 20;
@@ -23,6 +27,27 @@ pub fn verifying_builder() -> Builder {
     let mut builder = builder_with_cache(RESIDENT_CACHE_BYTES);
     builder.set_check_integrity_on_open(true);
     builder
+}
+
+/// Opens an existing database with the [`verifying_builder`].
+///
+/// # Errors
+/// redb's error. An empty file counts as [damaged](is_damage).
+pub fn open_verified(path: &Path) -> Result<Database, Error> {
+    let file = File::options().read(true).write(true).open(path)?;
+    if file.metadata()?.len() == 0 {
+        return Err(io::Error::new(ErrorKind::InvalidData, "the database file is empty").into());
+    }
+    Ok(verifying_builder().create_with_backend(StoreFile::new(file)?)?)
+}
+
+/// Like [`open_verified`], but creates a database if the file is missing or empty.
+///
+/// # Errors
+/// redb's error.
+pub fn create_verified(path: &Path) -> Result<Database, Error> {
+    let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+    Ok(verifying_builder().create_with_backend(StoreFile::new(file)?)?)
 }
 
 /// Returns a builder for a database with a page cache of `cache_bytes`.

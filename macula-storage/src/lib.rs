@@ -1,21 +1,27 @@
 //! File handling shared by Macula's redb stores: Raft groups, shared state and the gateway's sessions.
 //!
 //! This crate covers opening a database, classifying its errors, replacing, quarantining or compacting its
-//! file, and reserving disk space. Each store has its own tables and its own way of batching writes.
+//! file, reserving disk space, and [snapshots](snapshot) for backups. Each store has its own tables and its own
+//! way of batching writes.
 //!
 //! Batching is not shared because the needs differ: Raft syncs every record of its journal, shared state
 //! coalesces by object and may defer a sync, and the gateway orders by session.
 
+mod backend;
 mod compactor;
 mod database;
 #[cfg(feature = "testing")]
 pub mod disk;
 mod file;
 mod reserve;
+pub mod snapshot;
 
+pub use self::backend::StoreFile;
 pub use self::compactor::Compactor;
 pub use self::database::{CorruptTables, catch_corruption, is_damage, is_disk_full, verifying_builder};
-pub use self::database::{FREE_SPACE_HINT, builder_with_cache, is_out_of_space};
+pub use self::database::{
+    FREE_SPACE_HINT, builder_with_cache, create_verified, is_out_of_space, open_verified,
+};
 pub use self::file::quarantine;
 pub use self::file::{
     commit_staged, discard_staged, quarantine_path, staging_path, sync_directory, with_suffix,

@@ -5,10 +5,11 @@ use std::time::Duration;
 use macula_proto::{NodeId, Realm, UnixMillis};
 use macula_pubsub::{Group, WhenFull};
 
-use crate::DropReason;
+use crate::interest::Table;
 use crate::names::remedy;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, StoredLoss};
+use crate::{DropReason, GATEWAY_SUBSCRIPTION};
 
 /// Status of the messages queued on this node for one durable subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct Backlog {
     pub realm: Realm,
     /// The subscribing node.
     pub owner: NodeId,
+    /// The name that the subscribing node has announced, which is known even if it is absent.
+    pub owner_name: Option<String>,
     /// Whether the subscription is on this node. Otherwise the backlog is part of the outbox.
     pub is_local: bool,
     /// The queue group that has yet to take these messages, if the backlog is for a group and not for a
@@ -129,38 +132,66 @@ impl Backlog {
     pub fn remedy(&self) -> String {
         let Self { name, owner, .. } = self;
         let id = owner.short();
-        let realm =
-            if self.realm == Realm::default() { String::new() } else { format!(" --realm {}", self.realm) };
+        let realm = self.realm_flag();
         let discard = format!("drop the backlog with `macula_ctl durable delete {name} --owner {id}{realm}`");
         match self.parked {
             Some(Parked::Forbidden) => {
                 format!("grant `subscribe` and `durable` for its topics, or {discard}")
             }
+            Some(Parked::Unknown) if name == GATEWAY_SUBSCRIPTION => self.redirection("that node"),
             Some(Parked::Unknown) => format!("create the subscription on that node again, or {discard}"),
             Some(Parked::Stopped) => format!("capture into the log again, or {discard}"),
-            None => remedy(name, owner, &realm),
+            None if self.is_local || self.is_active || name == GATEWAY_SUBSCRIPTION => {
+                remedy(name, owner, &realm)
+            }
+            None => {
+                let advice = remedy(name, owner, &realm);
+                format!("{advice}. If its node was replaced, {}", self.redirection("the new node"))
+            }
         }
+    }
+
+    /// Returns the advice for an operator who has replaced the subscribing node. `successor` describes the new one.
+    pub fn redirection(&self, successor: &str) -> String {
+        let name = &self.name;
+        let id = self.owner.short();
+        let realm = self.realm_flag();
+        let redirect = format!("run `macula_ctl durable move {name} --from {id}{realm}` on {successor}");
+        if name != GATEWAY_SUBSCRIPTION {
+            return redirect;
+        }
+        format!(
+            "once the MQTT clients have subscribed again, {redirect}. When they have their messages, run \
+             `macula_ctl outbox discard {id} {name}{realm}` here"
+        )
+    }
+
+    fn realm_flag(&self) -> String {
+        if self.realm == Realm::default() { String::new() } else { format!(" --realm {}", self.realm) }
     }
 }
 
 impl Shared {
     /// Returns all backlogs, sorted by realm, name and node.
     pub(crate) fn backlogs(&self) -> Vec<Backlog> {
+        let table = self.table.lock();
         let ledger = self.store.ledger();
         let mut backlogs: Vec<Backlog> =
-            ledger.readers().map(|(id, reader)| self.backlog(&ledger, id, reader)).collect();
+            ledger.readers().map(|(id, reader)| self.backlog(&table, &ledger, id, reader)).collect();
         backlogs.sort_by(|a, b| (&a.realm, &a.name, a.owner).cmp(&(&b.realm, &b.name, b.owner)));
         backlogs
     }
 
-    fn backlog(&self, ledger: &Ledger, id: ReaderId, reader: &Reader) -> Backlog {
+    fn backlog(&self, table: &Table, ledger: &Ledger, id: ReaderId, reader: &Reader) -> Backlog {
         let Reader { destination, progress, .. } = reader;
         let definition = &destination.definition;
         let age = Duration::from_millis(self.clock.unix().0.saturating_sub(progress.oldest_stored_at));
+        let owner = destination.remote_owner().unwrap_or(self.me);
         Backlog {
             name: definition.name.clone(),
             realm: Realm::from_wire(&destination.realm).unwrap_or_default(),
-            owner: destination.remote_owner().unwrap_or(self.me),
+            owner,
+            owner_name: table.name_of(&owner).map(String::from),
             is_local: destination.is_local(),
             group: destination.group.parse().ok(),
             patterns: definition.patterns.clone(),

@@ -21,6 +21,11 @@ pub struct DurableConfig {
     pub storage: Storage,
     /// Size limits.
     pub limits: Limits,
+    /// The node's name, by which other nodes identify its subscriptions while it is absent. Empty by default.
+    pub node_name: String,
+    /// Whether this node takes over a subscription from an absent node with the same name that it has never met, once
+    /// it has one with the same name and patterns. Off by default.
+    pub succeeds_namesakes: bool,
 }
 
 /// Location of a node's log.
@@ -64,6 +69,8 @@ impl Default for DurableConfig {
             realms: BTreeSet::from([Realm::default()]),
             storage: Storage::Memory,
             limits: Limits::default(),
+            node_name: String::new(),
+            succeeds_namesakes: false,
         }
     }
 }

@@ -19,8 +19,11 @@ pub enum DurableError {
     /// A queue group was specified, which durable subscriptions do not support.
     #[error("a durable subscription cannot be in a queue group")]
     Group,
-    /// A proxy's subscription was to be moved.
-    #[error("a gateway's subscription cannot be moved: its sessions take their messages along")]
+    /// A proxy's subscription was to be moved from a running node, or to one without sessions.
+    #[error(
+        "a gateway's backlog can be moved only if that gateway is absent, and after its clients have subscribed on \
+         this one with persistent sessions"
+    )]
     NotMovable,
     /// The node has no data directory in which to persist the subscription.
     #[error("a durable subscription needs a data directory, and this node has none")]

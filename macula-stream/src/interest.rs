@@ -13,6 +13,7 @@
 mod adoption;
 mod gossip;
 mod matcher;
+mod namesakes;
 mod orders;
 mod reconcile;
 mod registry;
@@ -21,6 +22,7 @@ mod table;
 pub(crate) use self::adoption::adoption_sums;
 pub(crate) use self::gossip::Gossip;
 pub(crate) use self::matcher::Matcher;
+pub(crate) use self::namesakes::Namesakes;
 pub(crate) use self::table::{Announcement, Table};
 
 /// Maximum number of durable subscriptions on one node.

@@ -10,7 +10,7 @@ use macula_transport::Transport;
 use tokio::time::sleep;
 
 use crate::DropReason;
-use crate::interest::Gossip;
+use crate::interest::{Gossip, Namesakes};
 use crate::service::Shared;
 use crate::store::{Ledger, Reader, ReaderId};
 
@@ -35,12 +35,14 @@ impl Shared {
         };
         let mut warned: BTreeMap<ReaderId, Warned> = self.store.ledger().readers().map(initial).collect();
         let mut generation = None;
+        let mut namesakes = Namesakes::at_start(self);
         for tick in 1_u64.. {
             // A node without peers cannot distinguish their absence from its own loss of connectivity.
             let has_peers = gossip.has_peers();
             gossip.spread_later(self.remove_readers(&self.expire(has_peers)));
             if has_peers {
                 self.age_announcements(TICK.as_secs());
+                gossip.spread_later(self.succeed_namesakes(&mut namesakes));
             }
             // Announcements are sealed with realm keys, which change with the gate's generation.
             let has_new_keys = generation.replace(self.gate.generation()) != generation;

@@ -53,6 +53,9 @@ pub struct Environment {
 /// Transport-independent state of the service.
 pub(crate) struct Shared {
     pub(crate) me: NodeId,
+    pub(crate) node_name: String,
+    /// See [`DurableConfig::succeeds_namesakes`].
+    pub(crate) succeeds_namesakes: bool,
     pub(crate) realms: BTreeSet<Realm>,
     /// Whether the log is in memory.
     pub(crate) is_volatile: bool,
@@ -107,6 +110,8 @@ impl<T: Transport> Durable<T> {
         let last_for_own_proxy = AtomicU64::new(store.ledger().synced_index());
         let shared = Arc::new(Shared {
             me: transport.local().id,
+            node_name: config.node_name,
+            succeeds_namesakes: config.succeeds_namesakes,
             realms: config.realms,
             is_volatile,
             default_expiry: Mutex::new(limits.expiry),
@@ -311,6 +316,9 @@ impl<T: Transport> Durable<T> {
     ///
     /// A message that `owner` has stored without telling its publisher, or delivered without an acknowledgement, is
     /// delivered again.
+    ///
+    /// For the [subscription of a proxy](GATEWAY_SUBSCRIPTION) that is absent or has lost its disk, publishers send
+    /// this node's proxy a copy of the messages that match its patterns, and keep their backlogs.
     ///
     /// # Errors
     /// As for [`subscribe`](Self::subscribe) and [`delete_on`](Self::delete_on).
@@ -548,6 +556,21 @@ impl<T: Transport> Durable<T> {
             .filter(|(id, reader)| self.shared.is_active(*id, reader))
             .map(|(_, it)| it.queued_bytes())
             .sum()
+    }
+
+    /// Waits until all messages and acknowledgements so far are on disk.
+    ///
+    /// # Errors
+    /// [`DurableError::Storage`] if the disk fails.
+    pub async fn sync(&self) -> Result<(), DurableError> {
+        self.shared.store.sync().await
+    }
+
+    /// Runs `work` while the log's files do not change, for a backup. Blocks on disk I/O.
+    ///
+    /// Afterwards, the files are only appended to, replaced or deleted, unless a write has failed.
+    pub fn without_writes<R>(&self, work: impl FnOnce() -> R) -> R {
+        self.shared.store.without_writes(work)
     }
 
     /// Syncs the log and closes all consumers. No further writes are made to the directory.

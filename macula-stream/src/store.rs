@@ -252,6 +252,12 @@ impl Store {
         self.is_closed.load(Relaxed)
     }
 
+    /// Runs `work` while the files do not change. Blocks until the current write has finished.
+    pub(crate) fn without_writes<R>(&self, work: impl FnOnce() -> R) -> R {
+        let _files = self.files.lock();
+        work()
+    }
+
     /// Performs the pending writes, deletions and compaction. Blocks on disk I/O.
     fn commit(&self) -> io::Result<()> {
         let mut files = self.files.lock();

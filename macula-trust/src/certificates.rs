@@ -1,6 +1,7 @@
 //! Certificate management for a running node: renews the node's certificate, persists the authorities learned
 //! by gossip, and issues certificates if the node holds the authority's key.
 
+mod backup;
 mod catch_up;
 mod enrolment;
 mod files;
@@ -43,6 +44,7 @@ use crate::policy::NodeGate;
 use crate::realm_keys::{KEY_TRANSITION_MS, KeyRing, Sealing};
 use crate::{CredentialFiles, MeshError, NodeStatus};
 
+pub use self::backup::KeyVersion;
 pub use self::enrolment::enrol_with_retries;
 pub use self::files::MeshFiles;
 pub use self::invitations::{Invitation, USES_MAX, Use};

@@ -65,6 +65,8 @@ struct Shared {
     metrics: NoticeMetrics,
     clock: Arc<dyn Clock>,
     file: Option<GossipFile>,
+    /// Held while the file is written, so that an older table cannot replace a newer one.
+    saving: Mutex<()>,
 }
 
 impl TrustStore {
@@ -90,8 +92,20 @@ impl TrustStore {
             metrics: NoticeMetrics::default(),
             clock,
             file,
+            saving: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Writes the notices to the file now, instead of shortly after each change. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// The system's error if the file cannot be written.
+    pub fn save(&self) -> std::io::Result<()> {
+        let Some(file) = &self.shared.file else { return Ok(()) };
+        let _saving = self.shared.saving.lock();
+        let notices: Vec<Notice> = self.shared.table.read().in_order().cloned().collect();
+        file.save(&notices)
     }
 
     /// Returns a node's certification status.
@@ -181,6 +195,11 @@ impl TrustStore {
     /// Returns the expiry date of a node's newest known certificate.
     pub fn expires(&self, id: &NodeId) -> Option<UnixMillis> {
         self.shared.table.read().expires(id)
+    }
+
+    /// Returns whether a node's certificate says that it holds the authority's key.
+    pub fn is_key_holder(&self, id: &NodeId) -> bool {
+        matches!(self.status(id), NodeStatus::Member(claims) if holds_key(&claims))
     }
 
     /// Returns a node's newest known certificate, with the claims that a renewal may carry over.

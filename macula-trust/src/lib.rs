@@ -63,8 +63,9 @@ mod status;
 mod ticket;
 
 pub use certificates::{
-    CertificateManager, CertificateSettings, Invitation, Invite, MeshFiles, NodeHooks, NodeParts, Refused,
-    USES_MAX, Use, check_mesh_name, decrypt_backup, encrypt_backup, enrol_with_retries, is_encrypted,
+    CertificateManager, CertificateSettings, Invitation, Invite, KeyVersion, MeshFiles, NodeHooks, NodeParts,
+    Refused, USES_MAX, Use, check_mesh_name, decrypt_backup, encrypt_backup, enrol_with_retries,
+    is_encrypted,
 };
 pub use credentials::{CertificateRefusal, CredentialFiles, CredentialPaths};
 pub use error::MeshError;

@@ -108,6 +108,8 @@
 
 pub mod admin;
 pub mod authorization;
+#[cfg(feature = "backup")]
+pub mod backup;
 pub mod bootstrap;
 pub mod config;
 #[cfg(feature = "coordination")]

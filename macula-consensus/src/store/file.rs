@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use macula_transport::file::adopt;
-use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageError};
 
 use super::StoreError;
@@ -29,7 +28,7 @@ use super::replacement::{NO_JOURNAL, NO_STORE};
 use super::reserve::Reserve;
 use super::staleness::record_birth;
 use super::tables::builder;
-use macula_storage::{commit_staged, discard_staged, staging_path, sync_directory, with_suffix};
+use macula_storage::{StoreFile, commit_staged, discard_staged, staging_path, sync_directory, with_suffix};
 
 /// Suffix of the marker which records that the store was created.
 const MARKER_SUFFIX: &str = ".made";
@@ -104,7 +103,7 @@ pub(super) fn open(location: &StoreLocation, options: StoreOptions) -> Result<Da
     if file.metadata().is_ok_and(|found| found.len() == 0) {
         return Err(open_error(path, &format_args!("it is empty{NO_STORE}")));
     }
-    let backend = FileBackend::new(file).map_err(|cause| open_error(path, &cause))?;
+    let backend = StoreFile::new(file).map_err(|cause| open_error(path, &cause))?;
     let database = builder(options).create_with_backend(location.reserve.wrap(backend));
     let database = database.map_err(|cause| match cause {
         // An I/O error without an OS error code means that redb rejected the content.
@@ -203,7 +202,7 @@ pub(super) fn make<O>(
     let path = &location.path;
     let new = staging_path(&location.path);
     let file = open_staging_file(&new, path).map_err(|cause| open_error(path, &cause))?;
-    let backend = FileBackend::new(file).map_err(|cause| open_error(path, &cause))?;
+    let backend = StoreFile::new(file).map_err(|cause| open_error(path, &cause))?;
     let database = builder(options).create_with_backend(location.reserve.wrap(backend));
     let database = database.map_err(|cause| open_error(path, &cause))?;
     let started = start(database).map_err(|cause| open_error(path, &cause))?;
@@ -227,7 +226,7 @@ pub(super) fn journal(location: &StoreLocation, is_needed: bool) -> Result<Journ
     adopt(&journal);
     // Sync even if the journal existed, since an earlier attempt may have stopped right after creating it.
     sync_directory(&location.path).map_err(|cause| open_error(&cause))?;
-    let backend = FileBackend::new(file).map_err(|cause| open_error(&cause))?;
+    let backend = StoreFile::new(file).map_err(|cause| open_error(&cause))?;
     Ok(JournalFile { name: journal.display().to_string(), backend: Box::new(location.reserve.wrap(backend)) })
 }
 

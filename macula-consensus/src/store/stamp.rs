@@ -110,6 +110,18 @@ pub(super) fn remove(store: &Path) -> io::Result<()> {
     }
 }
 
+/// Marks the closed [`RedbStore`](super::RedbStore) at `store` as restored from a backup, also on a file system that
+/// records no creation times. Its voters then confirm their data with their groups before they vote.
+///
+/// # Errors
+/// The system's error if the mark cannot be written.
+#[allow(clippy::disallowed_methods, reason = "the random number is only an identifier")]
+pub fn mark_restored(store: &Path) -> io::Result<()> {
+    let stamper = Stamper::new(store, rand::random());
+    stamper.write(0)?;
+    File::open(&stamper.path)?.sync_all()
+}
+
 /// Updates the stamp of an open store.
 #[derive(Debug)]
 pub(super) struct Stamper {

@@ -127,14 +127,14 @@ fn decrypt(file: &Path, pem: &str, passphrase: &str) -> Result<String, CliError>
         .map_err(|error| CliError::new(Kind::Usage, format!("{}: {error}", file.display())))
 }
 
-/// The node that `mesh create` or `mesh import` acts on.
-enum TargetNode {
+/// The node that a command acts on, if it also works without a running node.
+pub(super) enum TargetNode {
     Running(Client),
     Stopped(Box<Config>),
 }
 
 /// Returns the selected node if it is running, and otherwise the configuration that `start` would use.
-async fn target_node(global: &Global, stopped: &StoppedNodeArgs) -> Result<TargetNode, CliError> {
+pub(super) async fn target_node(global: &Global, stopped: &StoppedNodeArgs) -> Result<TargetNode, CliError> {
     let is_stopped = stopped.data_dir.is_some() || stopped.config.is_some();
     match (&global.site, is_stopped) {
         (None, _) => {}
@@ -162,18 +162,23 @@ async fn target_node(global: &Global, stopped: &StoppedNodeArgs) -> Result<Targe
             client => return client.map(TargetNode::Running),
         }
     }
+    let config = stopped_config(chosen, stopped)?;
+    Ok(TargetNode::Stopped(Box::new(config)))
+}
+
+/// Returns the configuration that `start` would use with these options.
+pub(super) fn stopped_config(name: Option<String>, stopped: &StoppedNodeArgs) -> Result<Config, CliError> {
     let mut config = RawConfig::new().env();
     if let Some(file) = &stopped.config {
         config = read(config, file)?;
     }
-    if let Some(name) = chosen {
+    if let Some(name) = name {
         config = config.set("node.name", name);
     }
     if let Some(directory) = &stopped.data_dir {
         config = config.set("node.data_dir", directory.display());
     }
-    let config = config.build().map_err(|errors| misconfigured(&errors))?;
-    Ok(TargetNode::Stopped(Box::new(config)))
+    config.build().map_err(|errors| misconfigured(&errors))
 }
 
 /// Prints the result of `mesh create` or `mesh import` for a stopped node. `has_become` describes its new
@@ -509,6 +514,11 @@ async fn export(
     key: bool,
     passphrase: Option<&str>,
 ) -> Result<(), CliError> {
+    // The node counts the key as backed up once it has answered, so find out first whether the file can be created.
+    if let Some(file) = file {
+        let created = OpenOptions::new().write(true).create_new(true).open(file);
+        created.and_then(|_| std::fs::remove_file(file)).map_err(CliError::io(file.display()))?;
+    }
     let mut text: AuthorityText = client.get(&format!("/v1/mesh/export?key={key}")).await?;
     if let Some(passphrase) = passphrase {
         let locked = encrypt_backup(&text.pem, passphrase);

@@ -51,6 +51,7 @@ pages! {
     mesh: "docs/MESH.md";
     pubsub: "docs/PUBSUB.md";
     delivery: "docs/DELIVERY.md";
+    backup: "docs/BACKUP.md";
     calls: "docs/CALLS.md";
     gateway: "docs/GATEWAY.md";
     links: "docs/LINKS.md";

@@ -10,6 +10,7 @@ mod admin;
 mod application;
 mod attack;
 mod authority;
+mod backup;
 mod bench;
 mod bridge_failover;
 mod calls;

@@ -81,6 +81,18 @@ pub enum Renewal {
     },
 }
 
+/// Whether the authority's current key has a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyBackup {
+    /// This node does not hold the key.
+    Unknown,
+    /// No backup or export was made on this node since the key was created or rotated.
+    Missing,
+    /// A backup or export has the key.
+    Taken,
+}
+
 /// A data directory and the file system that holds it.
 #[derive(Clone, Debug)]
 pub struct DataDisk {
@@ -144,8 +156,14 @@ pub enum AnonymousAccess {
 
 /// Returns the findings for all checklist items that apply to `deployment`.
 pub fn evaluate(deployment: &Deployment) -> Vec<CheckupFinding> {
+    evaluate_with_backup(deployment, KeyBackup::Unknown)
+}
+
+/// Like [`evaluate`], for a node that may hold the authority's key.
+pub fn evaluate_with_backup(deployment: &Deployment, backup: KeyBackup) -> Vec<CheckupFinding> {
     let mut findings = vec![access(deployment), rights(deployment)];
-    findings.extend(deployment.renewal.as_ref().map(renewal));
+    findings.extend(deployment.renewal.as_ref().map(|it| renewal(it, backup)));
+    findings.extend(key_backup(deployment.renewal.as_ref(), backup));
     findings.push(data(deployment.disk.as_ref()));
     findings.extend(voters(&deployment.groups, deployment.voters_wanted));
     findings.push(machines(deployment.machines));
@@ -213,7 +231,20 @@ fn rights(deployment: &Deployment) -> CheckupFinding {
     Finding::ok(Subject::Rights, format!("the policy has {}", count(rules, "rule", "rules")))
 }
 
-fn renewal(renewal: &Renewal) -> CheckupFinding {
+/// Warns if losing this node's disk would lose the authority's key.
+fn key_backup(renewal: Option<&Renewal>, backup: KeyBackup) -> Option<CheckupFinding> {
+    let Renewal::ByMesh { holders, is_locked, .. } = renewal? else { return None };
+    let is_only_holder = *holders + usize::from(*is_locked) <= 1;
+    (is_only_holder && backup == KeyBackup::Missing).then(|| {
+        let message = "the authority's key exists only on this node, and no backup was taken since it was \
+                       created or rotated: if this disk is lost, every node needs a new ticket";
+        let advice = "run `macula_ctl backup FILE` or `macula_ctl cert export --key FILE`, and keep the file \
+                      on another machine";
+        Finding::warning(Subject::Backup, message, advice)
+    })
+}
+
+fn renewal(renewal: &Renewal, backup: KeyBackup) -> CheckupFinding {
     match renewal {
         Renewal::ByOperator { until } => {
             Finding::ok(Subject::Renewal, format!("replace `quic.cert_file` before {until}"))
@@ -230,6 +261,10 @@ fn renewal(renewal: &Renewal) -> CheckupFinding {
             let advice = "start a node that holds it, or restore a backup with `macula_ctl mesh import FILE`";
             Finding::failure(Subject::Renewal, message, advice)
         }
+        Renewal::ByMesh { holders: 1, .. } if backup == KeyBackup::Taken => Finding::ok(
+            Subject::Renewal,
+            "this node renews all certificates, and its authority can be restored",
+        ),
         Renewal::ByMesh { holders: 1, .. } => {
             let message =
                 "only 1 live member holds the authority's key: without it, no certificate is renewed";

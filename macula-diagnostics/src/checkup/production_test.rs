@@ -68,6 +68,20 @@ fn sound_deployment_has_no_problems() {
 }
 
 #[test]
+fn key_on_one_node_needs_a_backup() {
+    let subjects = |holders, is_locked, backup| {
+        let deployment = Deployment { renewal: by_mesh(holders, is_locked), ..sound() };
+        let findings = evaluate_with_backup(&deployment, backup).into_iter();
+        findings.filter(Finding::is_problem).map(|finding| finding.subject).collect::<Vec<_>>()
+    };
+    assert_eq!(subjects(1, false, KeyBackup::Missing), [Subject::Renewal, Subject::Backup]);
+    assert_eq!(subjects(0, true, KeyBackup::Missing), [Subject::Renewal, Subject::Backup]);
+    assert_eq!(subjects(1, true, KeyBackup::Missing), [Subject::Renewal]);
+    assert_eq!(subjects(1, false, KeyBackup::Taken), []);
+    assert_eq!(subjects(2, false, KeyBackup::Missing), []);
+}
+
+#[test]
 fn open_mesh_fails_with_advice_on_closing_it() {
     let external = Some(Renewal::ByOperator { until: "2030-01-31".into() });
     for (renewal, advice) in

@@ -44,6 +44,10 @@ pub struct BacklogOutlook {
     pub expiry: Duration,
     /// The reason why it is parked, if it is.
     pub parked: Option<&'static str>,
+    /// The node that seems to have replaced the absent subscribing node, as a phrase such as "this node".
+    pub replaced_by: Option<String>,
+    /// Whether it holds the messages for a gateway's persistent sessions.
+    pub is_for_sessions: bool,
     /// The advice for an operator if it does not drain.
     pub remedy: String,
 }
@@ -123,7 +127,8 @@ pub fn durable_findings(facts: &DurableFacts) -> Vec<HealthFinding> {
 }
 
 /// The checks of a single backlog, most urgent first. Each returns the rest of a sentence about it.
-const PROBLEMS: [fn(&BacklogOutlook) -> Option<String>; 5] = [parked, full, filling, expiring, old];
+const PROBLEMS: [fn(&BacklogOutlook) -> Option<String>; 7] =
+    [parked, full, filling, expiring, stranded_subscription, stranded, old];
 
 fn parked(backlog: &BacklogOutlook) -> Option<String> {
     let messages = count(backlog.facts.messages, "message", "messages");
@@ -146,6 +151,22 @@ fn expiring(backlog: &BacklogOutlook) -> Option<String> {
     let left = backlog.expiry.checked_sub(backlog.idle).filter(|left| *left < backlog.expiry / 4)?;
     let messages = count(backlog.facts.messages, "message", "messages");
     (backlog.facts.messages > 0).then(|| format!("expires with {messages} in {}", rough_duration(left)))
+}
+
+/// Reports subscriptions apart from sessions, since their remedies differ.
+fn stranded_subscription(backlog: &BacklogOutlook) -> Option<String> {
+    stranded(backlog).filter(|_| !backlog.is_for_sessions)
+}
+
+fn stranded(backlog: &BacklogOutlook) -> Option<String> {
+    let successor = backlog.replaced_by.as_ref()?;
+    let extent = match backlog.facts.messages {
+        0 => "on its publishers".into(),
+        messages => format!("with {}", count(messages, "message", "messages")),
+    };
+    Some(format!(
+        "is stranded {extent}, because that node is absent and {successor} seems to have replaced it"
+    ))
 }
 
 fn old(backlog: &BacklogOutlook) -> Option<String> {

@@ -121,7 +121,7 @@ impl OpenError {
 /// Opening a file that is in order needs no disk space, so that its messages can be delivered from a full disk.
 pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, RefCounts), OpenError> {
     let load = || -> Result<_, OpenError> {
-        let database = storage::verifying_builder().create(path).map_err(Error::from)?;
+        let database = storage::create_verified(path)?;
         macula::data_dir::file::adopt(path);
         prepare(&database)?;
         let (mut sessions, counts) = read(&database)?;

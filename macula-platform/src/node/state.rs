@@ -58,6 +58,7 @@ impl SharedState {
         all_sealed(realm: &'a Realm, prefix: &'a str, with_over: bool) -> Result<(Vec<SealedValue>, usize), StateError>;
         blob(realm: &'a Realm, name: &'a Name, value: Bytes) -> Option<Bytes>;
         close_store() -> ();
+        flush() -> Result<(), StateError>;
         hand_over(within: Duration) -> Result<(), HandoverError>;
         object_list(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<ObjectList, StateError>;
         objects(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<Vec<ObjectInfo>, StateError>;

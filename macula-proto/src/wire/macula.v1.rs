@@ -2787,6 +2787,9 @@ pub struct DurableList {
     /// a subscription that is missing from `entries` is deleted only if an order says so
     #[prost(bool, tag = "4")]
     pub is_explicit: bool,
+    /// the name of the list's node; empty: unknown
+    #[prost(string, tag = "5")]
+    pub node_name: ::prost::alloc::string::String,
 }
 /// An instruction about a subscription of the list's node or of another one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

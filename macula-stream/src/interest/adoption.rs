@@ -144,7 +144,15 @@ fn new_sources(table: &Table, ledger: &Ledger, heir: ReaderId) -> Vec<ReaderId> 
         pending.extend(new.map(|(source, _)| source).filter(|source| adopted.insert(*source)));
     }
     adopted.remove(&key);
-    let sources = adopted.into_iter().flat_map(readers_of);
+    // A proxy that has lost its disk adopts its own earlier subscriptions.
+    let adopts_itself =
+        table.adoptions_of(key).any(|(source, number)| source == key && number > heir.adopted_through);
+    let earlier = readers_of(key).filter(|(_, reader)| {
+        adopts_itself
+            && reader.destination.subscription != heir.subscription
+            && !reader.destination.is_inherited()
+    });
+    let sources = adopted.into_iter().flat_map(readers_of).chain(earlier);
     sources.filter(|(_, reader)| reader.queued_messages() > 0).map(|(id, _)| id).collect()
 }
 

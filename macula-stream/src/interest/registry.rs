@@ -146,6 +146,9 @@ impl Shared {
         name: &Name,
     ) -> Result<Option<Announcement>, DurableError> {
         self.check_operator(self.me, realm)?;
+        if name.as_str() == GATEWAY_SUBSCRIPTION {
+            return self.adopt_lost_proxy(realm, owner, name);
+        }
         let found: Vec<Destination> = {
             let ledger = self.store.ledger();
             self.named(&ledger, realm, owner, name)?.into_iter().map(|(_, it)| it.clone()).collect()
@@ -171,6 +174,29 @@ impl Shared {
                 ..order(DurableAction::Move, &owner, it.subscription)
             };
             self.issue(table, ledger, &found.iter().map(moved).collect::<Vec<_>>())
+        })
+    }
+
+    /// Orders publishers to copy their backlogs for the proxy of `owner` to the local one. `owner` is absent, or is
+    /// this node before it lost its disk.
+    fn adopt_lost_proxy(
+        &self,
+        realm: &Realm,
+        owner: NodeId,
+        name: &Name,
+    ) -> Result<Option<Announcement>, DurableError> {
+        let has_sessions = !self.proxy_definition(realm).patterns.is_empty();
+        self.update(|table, ledger| {
+            self.named(ledger, realm, owner, name)?;
+            if !has_sessions || owner != self.me && self.liveness.is_present(&owner) {
+                return Err(DurableError::NotMovable);
+            }
+            let owner_version = table.get(&self.me).map_or(0, |own| own.list.version);
+            self.issue(
+                table,
+                ledger,
+                &[DurableOrder { owner_version, ..order(DurableAction::Adopt, &owner, 0) }],
+            )
         })
     }
 
@@ -405,7 +431,10 @@ impl Shared {
         let current = table.get(&self.me).map(|current| &current.list);
         let orders = own_orders(self, table, new_orders);
         let is_unchanged = current.map_or(entries.is_empty() && orders.is_empty(), |current| {
-            current.entries == entries && current.orders == orders && current.is_explicit
+            current.entries == entries
+                && current.orders == orders
+                && current.is_explicit
+                && current.node_name == self.node_name
         });
         if is_unchanged && !table.is_disputed {
             return Ok(None);
@@ -417,7 +446,13 @@ impl Shared {
             current.map_or(0, |current| current.version.saturating_add(step)).max(self.clock.unix().0).max(1);
         let signed = Announcement::sign(
             &*self.signer,
-            wire::DurableList { version, entries, orders, is_explicit: true },
+            wire::DurableList {
+                version,
+                entries,
+                orders,
+                is_explicit: true,
+                node_name: self.node_name.clone(),
+            },
         );
         signed.map(Some).ok_or(DurableError::TooManySubscriptions)
     }

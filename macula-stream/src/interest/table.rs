@@ -19,6 +19,8 @@ const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long an offline node's announcement is retained after its subscriptions expire. This prevents stale
 /// copies from being gossiped again, and lets a returning node learn how many messages it missed.
 const GRACE_SECS: u64 = 30 * 24 * 60 * 60;
+/// Maximum length of a node's name.
+const NAME_BYTES_MAX: usize = 64;
 /// Maximum number of orders in a list from a peer.
 const ORDERS_MAX: usize = 1_000;
 
@@ -119,6 +121,14 @@ impl Table {
         least[..8].copy_from_slice(&key.to_be_bytes());
         let next = self.announcements.range(NodeId::from_bytes(least)..).next();
         next.map(|(_, announcement)| announcement).filter(|announcement| announcement.key() == key)
+    }
+
+    /// Returns the name that a node has announced, unless it is unfit for display.
+    pub(crate) fn name_of(&self, node: &NodeId) -> Option<&str> {
+        let name = self.get(node)?.list.node_name.as_str();
+        let is_fit =
+            (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic());
+        is_fit.then_some(name)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Announcement> {

@@ -11,4 +11,5 @@ mod limits;
 mod mesh;
 mod moves;
 mod outage;
+mod rebuilds;
 mod subscriptions;

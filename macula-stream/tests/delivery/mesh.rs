@@ -33,6 +33,8 @@ pub(crate) struct Mesh {
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) clock: Arc<SteppingClock>,
     pub(crate) disks: BTreeMap<u16, MemoryDisk>,
+    /// The names of the nodes that succeed their namesakes.
+    pub(crate) servers: BTreeMap<u16, &'static str>,
     pub(crate) rng: StdRng,
     /// The address book of all nodes.
     book: Arc<AddressBook>,
@@ -72,6 +74,7 @@ impl Mesh {
             gate: Arc::new(AllowAll),
             clock: Arc::default(),
             disks: BTreeMap::new(),
+            servers: BTreeMap::new(),
             rng: StdRng::seed_from_u64(seed),
             book: Arc::new(AddressBook::new(NODES_MAX)),
             presence: Arc::default(),
@@ -96,6 +99,8 @@ impl Mesh {
         let mut config = DurableConfig::default();
         config.storage = storage;
         config.limits = self.limits;
+        config.node_name = self.servers.get(&n).copied().unwrap_or_default().into();
+        config.succeeds_namesakes = self.servers.contains_key(&n);
         let environment = Environment {
             signer: Arc::new(key(n)),
             verifier: Arc::new(Ed25519Verifier),

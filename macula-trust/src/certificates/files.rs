@@ -10,6 +10,8 @@
 //!  ├── ticket              id of the ticket that the node enrolled with
 //!  ├── authority.key       on issuers: the authority's certificate and private key
 //!  ├── authority.old.key   the previous authority, until it is retired
+//!  ├── backed-up           the authority's certificate, once its key has a backup
+//!  ├── restored            empty marker: the key was recently restored from a backup
 //!  ├── issued              latest start date of any certificate issued here
 //!  └── tickets.json        tickets created here
 //! ```
@@ -101,7 +103,15 @@ impl MeshFiles {
         self.directory.join("ticket")
     }
 
-    fn key(&self) -> PathBuf {
+    pub(super) fn backed_up(&self) -> PathBuf {
+        self.directory.join("backed-up")
+    }
+
+    pub(super) fn restored(&self) -> PathBuf {
+        self.directory.join("restored")
+    }
+
+    pub(super) fn key(&self) -> PathBuf {
         self.directory.join("authority.key")
     }
 

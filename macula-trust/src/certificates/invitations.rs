@@ -162,6 +162,18 @@ impl Invitations {
         Some(invitation.clone())
     }
 
+    /// Withdraws all tickets that have uses left and have not expired, and returns their number.
+    pub(super) fn withdraw_open(&mut self, now: UnixMillis) -> usize {
+        let mut withdrawn = 0;
+        for it in &mut self.0 {
+            if !it.is_withdrawn && now < it.expires && it.used.len() < it.uses_max as usize {
+                it.is_withdrawn = true;
+                withdrawn += 1;
+            }
+        }
+        withdrawn
+    }
+
     fn find(&self, id: &NodeId) -> Option<&Invitation> {
         self.0.iter().find(|it| it.id == *id)
     }

@@ -13,6 +13,7 @@ use macula_proto::{
 };
 use macula_transport::{Applicant, Authority, CertificateDer, Certified, Claims, Issuer, Refusal};
 
+use super::backup::RecoveryPeriod;
 use super::files::MeshFiles;
 use super::invitations::{Enrollee, InvitationStore};
 use super::metrics::MeshMetrics;
@@ -53,6 +54,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     limits: Limits,
     latest_issue: LatestIssue,
+    recovery: Option<RecoveryPeriod>,
     metrics: MeshMetrics,
     events: Events,
 }
@@ -70,6 +72,7 @@ impl CertificateIssuer {
         let invitations = InvitationStore::open(files.tickets());
         let authority = ArcSwapOption::empty();
         let former = ArcSwapOption::empty();
+        let recovery = RecoveryPeriod::start(files, clock.now());
         let shared = Shared {
             id,
             authority,
@@ -79,6 +82,7 @@ impl CertificateIssuer {
             clock,
             limits,
             latest_issue: LatestIssue::open(files.latest_issue()),
+            recovery,
             metrics,
             events,
         };
@@ -141,6 +145,25 @@ impl CertificateIssuer {
         key: &PublicKey,
         claims: &Claims,
     ) -> Result<CertificateDer<'static>, MeshError> {
+        self.issue_backdated(key, claims, BACKDATED)
+    }
+
+    /// Returns how far a renewal is backdated. After a restore, that is as far as possible, so that the renewal
+    /// does not supersede a revocation which this node has yet to learn from a member.
+    fn renewal_backdating(&self) -> Duration {
+        let Shared { recovery, clock, limits, .. } = &*self.shared;
+        match recovery {
+            Some(recovery) if !recovery.has_ended(clock.now()) => limits.lifetime,
+            _ => BACKDATED,
+        }
+    }
+
+    fn issue_backdated(
+        &self,
+        key: &PublicKey,
+        claims: &Claims,
+        backdated: Duration,
+    ) -> Result<CertificateDer<'static>, MeshError> {
         let shared = &self.shared;
         let authority = self.authority().ok_or(MeshError::NoKey(Vec::new()))?;
         let id = key.node_id();
@@ -153,8 +176,8 @@ impl CertificateIssuer {
             announced.map_err(|refused| MeshError::Unsaid(refused.to_string()))?;
         }
         let previous = shared.store.issued(&id).filter(|issued| !is_postdated(*issued, now));
-        let (from, until) =
-            validity_period(now, shared.limits.lifetime, previous.max(shared.store.revoked_until(&id)));
+        let later = previous.max(shared.store.revoked_until(&id));
+        let (from, until) = backdated_period(now, shared.limits.lifetime, backdated, later);
         let certificate = authority.certify(key, claims, from, until)?;
         // Announce the certificate, so that other nodes have it before the node connects to them.
         let notice = Notice::certificate(std::slice::from_ref(&certificate));
@@ -171,6 +194,8 @@ impl CertificateIssuer {
         self.check_key()?;
         let id = key.node_id();
         let store = &self.shared.store;
+        let is_renewal = applicant.certified.is_some() || applicant.key == id;
+        let backdated = if is_renewal { self.renewal_backdating() } else { BACKDATED };
         let claims = match applicant.certified {
             Some(certified) if certified.id == id => self.renewal_claims(id, Some(certified))?,
             Some(_) => return Err(Refused::Other("the request is for another node's key".into())),
@@ -180,7 +205,8 @@ impl CertificateIssuer {
             None => self.redeem(applicant.key, id, name.clone()).await?,
         };
         let previous = store.issued(&id);
-        let chain = self.issue(&key, &claims).map_err(|error| Refused::Other(error.to_string()))?;
+        let chain = self.issue_backdated(&key, &claims, backdated);
+        let chain = chain.map_err(|error| Refused::Other(error.to_string()))?;
         if let Some(date) = previous.max(store.issued(&id)) {
             let shared = self.shared.clone();
             let raised = tokio::task::spawn_blocking(move || shared.latest_issue.raise(date)).await;
@@ -318,8 +344,17 @@ pub(super) fn validity_period(
     lifetime: Duration,
     later: Option<UnixMillis>,
 ) -> (UnixMillis, UnixMillis) {
+    backdated_period(now, lifetime, BACKDATED, later)
+}
+
+fn backdated_period(
+    now: UnixMillis,
+    lifetime: Duration,
+    backdated: Duration,
+    later: Option<UnixMillis>,
+) -> (UnixMillis, UnixMillis) {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let usual = now.0.saturating_sub(millis(lifetime.min(BACKDATED)));
+    let usual = now.0.saturating_sub(millis(lifetime.min(backdated)));
     // Certificate dates have a resolution of one second.
     let from = later.map_or(usual, |later| usual.max(later.0.saturating_add(1_000)));
     (UnixMillis(from), UnixMillis(now.0.saturating_add(millis(lifetime)).max(from + 1_000)))
@@ -427,6 +462,33 @@ mod tests {
         for presented in certified {
             assert_eq!(issuer.renewal_claims(presented.id, Some(presented)).unwrap().roles, ["guest"]);
         }
+    }
+
+    #[test]
+    fn renewal_after_a_restore_does_not_supersede_an_unknown_revocation() {
+        const DAY: u64 = 24 * 3_600 * 1_000;
+        let authority = Authority::generate("home");
+        let (first, _, dir) = issuer_of(&authority);
+        let Shared { id, store, clock, .. } = &*first.shared;
+        let files = MeshFiles::of(dir.path());
+        files.save_authority(&authority).unwrap();
+        files.mark_restored().unwrap();
+        let limits = Limits { lifetime: Duration::from_millis(30 * DAY), grace: None };
+        let (metrics, events) = (MeshMetrics::default(), Events::default());
+        let issuer =
+            CertificateIssuer::open(&files, *id, store.clone(), clock.clone(), limits, metrics, events);
+        issuer.set_authority(authority.clone());
+
+        let key = SecretKey::from_seed([7; 32]).public_key();
+        issuer.issue_backdated(&key, &roles(&[]), issuer.renewal_backdating()).unwrap();
+        let node = key.node_id();
+        announce(
+            &issuer,
+            &authority,
+            clock.unix().0 - 5 * DAY,
+            &Statement::Revoked { node, is_lifted: false },
+        );
+        assert_eq!(store.status(&node), NodeStatus::Revoked);
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl CertificateManager {
     pub async fn import(&self, pem: &str) -> Result<Vec<NodeId>, MeshError> {
         let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes())?;
         if !self.files.is_member() {
-            return self.found_mesh(authority, Vec::new()).await;
+            return self.found_mesh(authority, Vec::new()).await.inspect(|_| self.record_backup());
         }
         if !self.store.authorities().contains(authority.certificate()) {
             let theirs = certificate_name(authority.certificate());
@@ -38,6 +38,7 @@ impl CertificateManager {
         self.issuer.set_authority(authority.clone());
         let own = self.certify_itself(&self.transport.identity())?;
         self.install(Enrolled { authority: Some(authority), ..own }).await?;
+        self.record_backup();
         Ok(self.uncertified_members())
     }
 
@@ -162,7 +163,17 @@ impl CertificateManager {
     /// Returns the authority's certificate as PEM, optionally with its private key.
     pub fn export(&self, with_key: bool) -> Result<String, MeshError> {
         let authority = self.authority()?;
-        Ok(if with_key { authority_pem(&authority) } else { authority.certificate_pem() })
+        if !with_key {
+            return Ok(authority.certificate_pem());
+        }
+        self.record_backup();
+        Ok(authority_pem(&authority))
+    }
+
+    fn record_backup(&self) {
+        if let Some(version) = self.files.key_version() {
+            self.files.record_backup(&version);
+        }
     }
 
     /// Returns the authority if this node holds its key and the key is unlocked.

@@ -228,11 +228,10 @@ impl<T: Transport> CertificateGossip<T> {
     }
 
     async fn save(&self) {
-        let shared = &self.store.shared;
-        let Some(file) = shared.file.clone() else { return };
-        let notices: Vec<Notice> = shared.table.read().in_order().cloned().collect();
+        let Some(file) = &self.store.shared.file else { return };
         let path = file.path().display().to_string();
-        let saved = tokio::task::spawn_blocking(move || file.save(&notices)).await;
+        let store = self.store.clone();
+        let saved = tokio::task::spawn_blocking(move || store.save()).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%path, %error, "could not save certificates and revocations; will retry after the next change");
         }

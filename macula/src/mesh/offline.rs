@@ -44,7 +44,9 @@ pub fn create(config: &Config, name: &str, realms: &[Realm]) -> Result<PathBuf, 
 /// As for [`create`], and also if `pem` does not contain an authority and its key.
 pub fn import(config: &Config, pem: &str) -> Result<PathBuf, StartError> {
     let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes()).map_err(MeshError::from)?;
-    create_with(config, &authority, &[])
+    let directory = create_with(config, &authority, &[])?;
+    MeshFiles::of(&directory).mark_restored()?;
+    Ok(directory)
 }
 
 fn create_with(config: &Config, authority: &Authority, realms: &[Realm]) -> Result<PathBuf, StartError> {

@@ -77,7 +77,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 33] = [
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 28] = [
+const FACADE: [&str; 29] = [
     "data_dir",
     "descriptors",
     "directory",
@@ -103,6 +103,7 @@ const FACADE: [&str; 28] = [
     "rpc Call CallRequest HandlerError Registration Reply",
     "state State",
     "coordination Election Lock Log",
+    "backup",
     "trace",
     "diagnostics",
     "deprecated",

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use macula_diagnostics::checkup::production::{
-    AnonymousAccess, Deployment, GatewayFacts, GatewayListener, Renewal, count_machines, count_seed_nodes,
+    AnonymousAccess, Deployment, GatewayFacts, GatewayListener, KeyBackup, Renewal, count_machines,
+    count_seed_nodes,
 };
 use macula_diagnostics::probe::{descriptors, host};
+use macula_trust::MeshFiles;
 
 use super::resolve::resolve_all;
 use crate::authorization::{Principal, Right};
@@ -45,6 +47,14 @@ impl Node {
             files_max: descriptors::limit(),
             buffer_bytes: quic.and_then(|quic| host::udp_buffer_bytes(quic.local_addr()).ok()),
             unsaved_keys: self.unsaved_keys(),
+        }
+    }
+
+    pub(super) fn key_backup(&self) -> KeyBackup {
+        match self.operator().data_dir().and_then(|data| MeshFiles::of(data).is_key_backed_up()) {
+            Some(true) => KeyBackup::Taken,
+            Some(false) => KeyBackup::Missing,
+            None => KeyBackup::Unknown,
         }
     }
 

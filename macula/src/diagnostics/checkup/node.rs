@@ -183,7 +183,7 @@ impl Operator<'_> {
         let node = self.node.clone();
         self.node.on_node(async move {
             let (deployment, network) = tokio::join!(node.deployment(), node.network_findings(None));
-            let mut findings = production::evaluate(&deployment);
+            let mut findings = production::evaluate_with_backup(&deployment, node.key_backup());
             findings.extend(network.into_iter().filter(Finding::is_problem));
             Ok(into_checks(findings))
         })

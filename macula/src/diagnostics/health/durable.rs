@@ -1,11 +1,18 @@
 //! Collects the facts about backlogs and losses.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use macula_diagnostics::health::{
     BacklogFacts, BacklogOutlook, DurableFacts, HealthFinding, LossFacts, durable_findings,
 };
-use macula_stream::{Backlog, Loss, Parked, WhenFull};
+use macula_stream::{Backlog, GATEWAY_SUBSCRIPTION, LINK_PREFIX, Loss, Parked, WhenFull};
 
-use crate::Node;
+use crate::node::wiring::durable::is_chosen_name;
+use crate::{Node, NodeId};
+
+/// Time for which a subscribing node must be absent before another one counts as its replacement.
+const REPLACED_AFTER: Duration = Duration::from_secs(3);
 
 impl Node {
     pub(super) fn durable_checks(&self) -> Vec<HealthFinding> {
@@ -15,7 +22,16 @@ impl Node {
         // An operator has given these up.
         backlogs.retain(|backlog| backlog.parked != Some(Parked::Stopped));
         let mut facts = DurableFacts::default();
-        facts.backlogs = backlogs.into_iter().map(outlook).collect();
+        let members = if backlogs.iter().any(is_orphaned) { self.live_names() } else { BTreeMap::new() };
+        let describe = |backlog: &Backlog| {
+            let successor =
+                self.replacement(backlog, &backlogs, &members).map(|id| match id == self.node_id() {
+                    true => "this node".into(),
+                    false => format!("node {}", id.short()),
+                });
+            outlook(backlog.clone(), successor)
+        };
+        facts.backlogs = backlogs.iter().map(describe).collect();
         facts.losses = durable.losses().into_iter().map(loss_facts).collect();
         facts.bytes = usage.bytes;
         facts.bytes_max = usage.bytes_max;
@@ -23,9 +39,57 @@ impl Node {
         facts.disk_error = durable.storage_error();
         durable_findings(&facts)
     }
+
+    fn live_names(&self) -> BTreeMap<NodeId, String> {
+        let name = |id: NodeId| (id, self.operator().name_of(&id).as_deref().unwrap_or_default().to_owned());
+        self.members().iter().map(|member| name(member.id())).collect()
+    }
+
+    /// Returns the member that seems to have replaced the absent node of a backlog. It has the same chosen name, or
+    /// both hold the authority's key and share their name or that of the subscription.
+    ///
+    /// An empty backlog matters only to the new node, which cannot see those of the publishers.
+    fn replacement(
+        &self,
+        old: &Backlog,
+        all: &[Backlog],
+        members: &BTreeMap<NodeId, String>,
+    ) -> Option<NodeId> {
+        if !is_orphaned(old) {
+            return None;
+        }
+        let holds_key = |id: &NodeId| self.inner.trust_store.is_key_holder(id);
+        let held_key = holds_key(&old.owner);
+        // Every server may have the subscriptions of gateways, plugins and links.
+        let is_distinctive = old.name != GATEWAY_SUBSCRIPTION
+            && !old.name.starts_with('_')
+            && !old.name.starts_with(LINK_PREFIX);
+        let has_subscription = |id: &NodeId| {
+            is_distinctive
+                && all.iter().any(|new| new.owner == *id && new.name == old.name && new.realm == old.realm)
+        };
+        let is_replacement = |(id, name): &(&NodeId, &String)| {
+            let is_namesake = old.owner_name.as_ref() == Some(*name);
+            is_namesake && is_chosen_name(name)
+                || held_key && holds_key(id) && (is_namesake || has_subscription(id))
+        };
+        let mut candidates = members.iter().filter(|(id, _)| old.messages > 0 || **id == self.node_id());
+        candidates.find(is_replacement).map(|(id, _)| *id)
+    }
 }
 
-fn outlook(backlog: Backlog) -> BacklogOutlook {
+/// Returns whether publishers still store messages for a subscription whose node is absent.
+fn is_orphaned(backlog: &Backlog) -> bool {
+    !backlog.is_local
+        && !backlog.is_active
+        && backlog.idle >= REPLACED_AFTER
+        && !backlog.is_expired()
+        && backlog.parked.is_none()
+        && backlog.moved_to.is_none()
+        && !backlog.patterns.is_empty()
+}
+
+fn outlook(backlog: Backlog, replaced_by: Option<String>) -> BacklogOutlook {
     let mut outlook = BacklogOutlook::default();
     outlook.bytes = backlog.bytes;
     outlook.bytes_max = backlog.bytes_max;
@@ -36,7 +100,9 @@ fn outlook(backlog: Backlog) -> BacklogOutlook {
     let is_relevant =
         |parked: &Parked| *parked != Parked::Forbidden || backlog.is_local || backlog.messages > 0;
     outlook.parked = backlog.parked.filter(is_relevant).map(Parked::explanation);
-    outlook.remedy = backlog.remedy();
+    outlook.remedy = replaced_by.as_ref().map_or_else(|| backlog.remedy(), |new| backlog.redirection(new));
+    outlook.replaced_by = replaced_by;
+    outlook.is_for_sessions = backlog.name == GATEWAY_SUBSCRIPTION;
     outlook.facts = BacklogFacts {
         owner: (!backlog.is_local).then_some(backlog.owner),
         messages: backlog.messages,

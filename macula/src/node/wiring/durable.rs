@@ -7,10 +7,11 @@ use macula_proto::{Name, Realm};
 use macula_pubsub::{Payload, PubSub, RetainError};
 use macula_stream::{Durable, DurableConfig, Exemption, GroupMessage, Limits, Outgoing, Recorded, Storage};
 use macula_transport::AnyTransport;
+use macula_trust::MeshFiles;
 use tokio_util::sync::CancellationToken;
 
 use crate::Error;
-use crate::config::Config;
+use crate::config::{Config, KEYS};
 use crate::data_dir::DataDir;
 use crate::layers::AnyDirectory;
 
@@ -36,7 +37,16 @@ pub(crate) fn config(config: &Config, data: Option<&DataDir>) -> DurableConfig {
     durable.realms = config.node.realms.iter().cloned().collect();
     durable.storage = data.map_or(Storage::Memory, |data| Storage::Directory(data.durable_dir()));
     durable.limits = limits(config);
+    durable.node_name.clone_from(&config.node.name);
+    // The authority's key and a chosen name together identify a server that was rebuilt.
+    let holds_key = data.is_some_and(|data| MeshFiles::of(data.path()).key_version().is_some());
+    durable.succeeds_namesakes = holds_key && is_chosen_name(&config.node.name);
     durable
+}
+
+/// Returns whether a node's name differs from the default, which many nodes may share.
+pub(crate) fn is_chosen_name(name: &str) -> bool {
+    KEYS.iter().any(|key| key.name == "node.name" && key.default != Some(name))
 }
 
 pub(crate) fn limits(config: &Config) -> Limits {

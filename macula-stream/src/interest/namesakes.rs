@@ -1,0 +1,103 @@
+//! Moves the subscriptions of a lost node to the node that was rebuilt in its place.
+//!
+//! The rebuilt node has a new id but the old name. A second node that merely shares the name must not lose its
+//! subscriptions during an outage, so only a node that this one has never met counts as its predecessor.
+
+use std::collections::BTreeMap;
+
+use macula_proto::{Name, NodeId, Realm, report};
+
+use super::table::Announcement;
+use crate::service::Shared;
+use crate::store::{Destination, Ledger};
+
+/// Time for which a predecessor must be absent. A node that has just joined learns the lists before the members.
+const ABSENT_SECS_MIN: u64 = 10;
+
+/// Time for which members may still report a predecessor as alive, if it was rebuilt quickly.
+const PRESENT_SECS_MAX: u64 = 60;
+
+/// The history of each other node with this node's name.
+pub(crate) struct Namesakes(BTreeMap<NodeId, Presence>);
+
+#[derive(Clone, Copy, Default)]
+struct Presence {
+    /// Total time as a member.
+    present_secs: u64,
+    /// Time since it was last a member.
+    absent_secs: u64,
+}
+
+impl Namesakes {
+    /// Counts the namesakes from earlier runs as met, since their history is not stored.
+    pub(crate) fn at_start(shared: &Shared) -> Self {
+        let met = Presence { present_secs: u64::MAX, absent_secs: 0 };
+        Self(shared.namesakes().into_iter().map(|node| (node, met)).collect())
+    }
+}
+
+impl Shared {
+    /// Advances the history by a second, and takes over each predecessor's subscriptions that this node has too.
+    /// Returns the new announcement.
+    pub(crate) fn succeed_namesakes(&self, Namesakes(history): &mut Namesakes) -> Option<Announcement> {
+        let namesakes = self.namesakes();
+        history.retain(|node, _| namesakes.contains(node));
+        let mut announcement = None;
+        for node in namesakes {
+            let Presence { present_secs, absent_secs } = history.entry(node).or_default();
+            if self.liveness.is_present(&node) {
+                *present_secs = present_secs.saturating_add(1);
+                *absent_secs = 0;
+                continue;
+            }
+            *absent_secs += 1;
+            if *present_secs > PRESENT_SECS_MAX || *absent_secs < ABSENT_SECS_MIN {
+                continue;
+            }
+            let recreated = recreated(&self.store.ledger(), node);
+            for (realm, name) in recreated {
+                // If the policy forbids the move, the health check reports the backlog.
+                let Ok(Some(moved)) = self.take_over(&realm, node, &name) else { continue };
+                report!(
+                    self.events,
+                    Info,
+                    "durable_inherited",
+                    "took over a durable subscription from an absent node with this node's name",
+                    name = name,
+                    owner = node,
+                );
+                announcement = Some(moved);
+            }
+        }
+        announcement
+    }
+
+    fn namesakes(&self) -> Vec<NodeId> {
+        if !self.succeeds_namesakes {
+            return Vec::new();
+        }
+        let table = self.table.lock();
+        let namesakes = table.iter().filter(|it| it.owner != self.me && it.list.node_name == self.node_name);
+        namesakes.map(|announcement| announcement.owner).collect()
+    }
+}
+
+/// Returns the open subscriptions of `node` for which this node has one with the same name and patterns.
+fn recreated(ledger: &Ledger, node: NodeId) -> Vec<(Realm, Name)> {
+    let all = || ledger.readers().map(|(_, reader)| &reader.destination);
+    let has_twin = |old: &&Destination| {
+        all().any(|own| {
+            own.is_local()
+                && !own.is_unannounced
+                && own.realm == old.realm
+                && own.definition.name == old.definition.name
+                && own.definition.patterns == old.definition.patterns
+        })
+    };
+    all()
+        .filter(|old| old.remote_owner() == Some(node) && !old.is_closed && !old.is_discarded)
+        .filter(|old| !old.definition.is_proxy())
+        .filter(has_twin)
+        .filter_map(|old| Some((Realm::from_wire(&old.realm).ok()?, old.definition.name.parse().ok()?)))
+        .collect()
+}

@@ -1,0 +1,114 @@
+//! The backlogs for a node that has lost its disk, and is rebuilt with the same or a new id.
+
+use std::time::Duration;
+
+use macula_proto::Realm;
+use macula_stream::{DurableError, GATEWAY_SUBSCRIPTION, Parked};
+use tokio::time::sleep;
+
+use crate::mesh::{Mesh, Node, backlog, id, next, publish, subscribe};
+
+const SITE: u16 = 1;
+const OLD: u16 = 2;
+const NEW: u16 = 3;
+
+/// Starts a site and the old server. Both servers have the same name.
+async fn fleet() -> (Mesh, Node, Node) {
+    let mut mesh = Mesh::new(1);
+    mesh.servers = [(OLD, "cloud"), (NEW, "cloud")].into();
+    let site = mesh.start(SITE);
+    let old = mesh.start(OLD);
+    mesh.connect(OLD, SITE).await;
+    (mesh, site, old)
+}
+
+async fn lose_old_server(mesh: &mut Mesh, topics: &[&str]) {
+    mesh.cut_power(OLD).await;
+    mesh.disks.remove(&OLD);
+    for topic in topics {
+        publish(mesh.node(SITE), topic, topic).await.unwrap();
+    }
+}
+
+async fn rebuild(mesh: &mut Mesh, n: u16) -> Node {
+    let new = mesh.start(n);
+    mesh.connect(n, SITE).await;
+    new
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rebuilt_server_inherits_the_subscriptions_that_it_has_too() {
+    let (mut mesh, site, old) = fleet().await;
+    for name in ["archive", "other", "narrowed"] {
+        subscribe(&old, name, "meter.#").await;
+    }
+    lose_old_server(&mut mesh, &["meter.a"]).await;
+    let new = rebuild(&mut mesh, NEW).await;
+    let mut archive = subscribe(&new, "archive", "meter.#").await;
+    subscribe(&new, "narrowed", "meter.b").await;
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!(next(&mut archive).await, "meter.a");
+    let waiting = site.backlogs().into_iter().filter(|it| it.owner == id(OLD) && it.messages == 1);
+    assert_eq!(waiting.map(|it| it.name).collect::<Vec<_>>(), ["narrowed", "other"]);
+    assert_eq!(backlog(&new, "other").unwrap().owner_name.as_deref(), Some("cloud"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_with_the_same_name_keeps_its_subscription_during_an_outage() {
+    let (mut mesh, site, old) = fleet().await;
+    subscribe(&old, "archive", "meter.#").await;
+    let new = rebuild(&mut mesh, NEW).await;
+    subscribe(&new, "archive", "meter.#").await;
+    sleep(Duration::from_secs(90)).await;
+    lose_old_server(&mut mesh, &["meter.a"]).await;
+    sleep(Duration::from_secs(30)).await;
+    mesh.cut_power(NEW).await;
+    rebuild(&mut mesh, NEW).await;
+    sleep(Duration::from_secs(30)).await;
+    assert!(
+        site.backlogs().iter().any(|it| it.owner == id(OLD) && it.messages == 1 && it.moved_to.is_none())
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_with_its_old_key_gets_the_parked_backlog() {
+    let (mut mesh, site, old) = fleet().await;
+    subscribe(&old, "archive", "meter.#").await;
+    lose_old_server(&mut mesh, &["meter.a"]).await;
+    let new = rebuild(&mut mesh, OLD).await;
+    sleep(Duration::from_secs(60)).await;
+    let parked = backlog(&site, "archive").unwrap();
+    assert_eq!((parked.messages, parked.parked), (1, Some(Parked::Unknown)));
+    assert_eq!(next(&mut subscribe(&new, "archive", "meter.#").await).await, "meter.a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_messages_for_lost_sessions_are_copied_to_the_rebuilt_gateway() {
+    for rebuilt in [NEW, OLD] {
+        let (mut mesh, site, old) = fleet().await;
+        let realm = Realm::default();
+        let name = GATEWAY_SUBSCRIPTION.parse().unwrap();
+        old.set_proxy_patterns(&realm, &["meter.#".parse().unwrap()]).await.unwrap();
+        lose_old_server(&mut mesh, &["meter.a", "meter.b"]).await;
+        let new = rebuild(&mut mesh, rebuilt).await;
+        assert!(new.take_over(&realm, id(OLD), &name).await.is_err(), "no client has subscribed");
+
+        new.set_proxy_patterns(&realm, &["meter.b".parse().unwrap()]).await.unwrap();
+        let mut sessions = new.attach_proxy(&realm).unwrap();
+        new.take_over(&realm, id(OLD), &name).await.unwrap();
+        assert_eq!(next(&mut sessions).await, "meter.b");
+        assert!(site.backlogs().iter().any(|it| it.messages == 2), "other clients may still return");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_gateway_keeps_its_backlog() {
+    let (mut mesh, _site, old) = fleet().await;
+    let realm = Realm::default();
+    let new = rebuild(&mut mesh, NEW).await;
+    for gateway in [&old, &new] {
+        gateway.set_proxy_patterns(&realm, &["meter.#".parse().unwrap()]).await.unwrap();
+    }
+    let moved = new.take_over(&realm, id(OLD), &GATEWAY_SUBSCRIPTION.parse().unwrap()).await;
+    assert_eq!(moved, Err(DurableError::NotMovable));
+}
