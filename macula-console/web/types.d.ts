@@ -445,12 +445,13 @@ export interface PluginSpec {
   errors: string | null;
 }
 
-export type PluginCondition = 'running' | 'standby' | 'starting' | 'outdated' | 'failed' | 'offline';
+export type PluginCondition = 'running' | 'standby' | 'starting' | 'outdated' | 'failed' | 'failing' | 'offline';
 
 export interface PluginStatus {
   node_name: string;
   version: number | null;
   error: string | null;
+  failing?: string;
   /** Only known for the node that serves the console. */
   counts: PluginCounts | null;
 }

@@ -33,6 +33,7 @@ mod bindings;
 mod catalog;
 mod deploy;
 mod deployment;
+mod failure_detector;
 mod host;
 mod metrics;
 mod monitor;

@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Notify;
 
+use crate::failure_detector::{Activity, FailureDetector};
 use crate::runner::Validator;
 use crate::sandbox::log_line;
 use crate::storage::Version;
@@ -32,6 +33,7 @@ pub(crate) struct Monitor {
     pub(crate) fuel: Counter,
     status: Mutex<Status>,
     errors: Mutex<Errors>,
+    failures: Mutex<FailureDetector>,
     lines: Mutex<VecDeque<LogLine>>,
     validator: RwLock<Option<Arc<Validator>>>,
     events: Events,
@@ -70,6 +72,7 @@ impl Monitor {
             fuel: Counter::default(),
             status: Mutex::default(),
             errors: Mutex::default(),
+            failures: Mutex::default(),
             lines: Mutex::default(),
             validator: RwLock::default(),
             events,
@@ -83,6 +86,7 @@ impl Monitor {
         counts.outputs = self.outputs.get();
         counts.errors = self.errors.lock().by_kind.values().sum();
         counts.dropped = self.dropped.get();
+        let failing = self.failures.lock().verdict(tokio::time::Instant::now());
 
         let status = self.status.lock();
         let mut result = PluginStatus::default();
@@ -97,6 +101,7 @@ impl Monitor {
             (None, Some(_)) => PluginState::Failed,
             (None, None) => PluginState::Starting,
         };
+        result.failing = failing.filter(|_| result.state == PluginState::Running);
         result
     }
 
@@ -110,10 +115,11 @@ impl Monitor {
             PluginStatus { error: Some(error), version: Some(version), .. } => {
                 format!("plugin `{name}` still runs version {version}: {error}")
             }
-            _ => {
-                let (_, error) =
-                    self.errors.lock().last.clone().filter(|(at, _)| at.elapsed() < ERROR_PERIOD)?;
-                format!("plugin `{name}` had an error in the last minute: {error}")
+            PluginStatus { failing, .. } => {
+                match self.errors.lock().last.as_ref().filter(|(at, _)| at.elapsed() < ERROR_PERIOD) {
+                    Some((_, error)) => format!("plugin `{name}` had an error in the last minute: {error}"),
+                    None => format!("plugin `{name}`: {}", failing?),
+                }
             }
         };
         Some((problem, format!("see `macula_ctl plugin logs {name}`, then fix the plugin or roll it back")))
@@ -138,6 +144,7 @@ impl Monitor {
 
     pub(crate) fn set_running(&self, version: Option<Version>) {
         if let Some(Version { number, .. }) = &version {
+            *self.failures.lock() = FailureDetector::default();
             self.log(LogLevel::Info, format_args!("started version {number}"));
             report!(
                 self.events,
@@ -171,7 +178,23 @@ impl Monitor {
         report!(self.events, Warn, "plugin_failed", "a plugin cannot run", plugin = self.name, error = error);
     }
 
+    /// Records that an input was handled or an output was published.
+    pub(crate) fn succeeded(&self, activity: Activity) {
+        if activity == Activity::Output {
+            self.outputs.inc();
+        }
+        self.failures.lock().record_success(activity);
+    }
+
     /// Counts and logs an input or output that has failed.
+    pub(crate) fn failed(&self, activity: Activity, kind: &'static str, error: impl Display) {
+        self.error(kind, error);
+        if self.failures.lock().record_failure(activity, kind, tokio::time::Instant::now()) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Counts and logs an error for which the plugin itself is not to blame.
     pub(crate) fn error(&self, kind: &'static str, error: impl Display) {
         *self.errors.lock().by_kind.entry(kind).or_default() += 1;
         self.warn(error);

@@ -138,6 +138,9 @@ pub struct PluginStatus {
     pub latest_version: u32,
     /// The reason why the newest version is not running. `None` while it is still starting.
     pub error: Option<String>,
+    /// The work on which the running version keeps failing, such as its messages. `None` if it works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing: Option<String>,
     /// Counts since the plugin started. Only known for the local node.
     pub counts: Option<PluginCounts>,
 }

@@ -69,6 +69,8 @@ pub enum PluginCondition {
     Failed,
     /// The node is down or unreachable, so its report may be out of date.
     Offline,
+    /// The node runs the current version, which keeps failing on its inputs or outputs.
+    Failing,
 }
 
 impl PluginCondition {
@@ -87,6 +89,7 @@ impl fmt::Display for PluginCondition {
             Self::Outdated => "outdated",
             Self::Failed => "failed",
             Self::Offline => "offline",
+            Self::Failing => "failing",
         })
     }
 }

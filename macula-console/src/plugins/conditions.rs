@@ -36,6 +36,7 @@ fn condition(status: &PluginStatus, version: u32) -> PluginCondition {
     let is_current = status.version >= Some(version);
     match status.state {
         PluginState::Failed => PluginCondition::Failed,
+        PluginState::Running if is_current && status.failing.is_some() => PluginCondition::Failing,
         PluginState::Running if is_current => PluginCondition::Running,
         PluginState::Standby if is_current => PluginCondition::Standby,
         PluginState::Running | PluginState::Standby if status.error.is_some() => PluginCondition::Outdated,
@@ -68,5 +69,16 @@ mod tests {
             status.error = error.map(String::from);
             assert_eq!(condition(&status, 2), expected, "{status:?}");
         }
+    }
+
+    #[test]
+    fn a_version_that_fails_on_its_messages_is_not_shown_as_running() {
+        let mut status = PluginStatus::default();
+        status.state = PluginState::Running;
+        status.version = Some(1);
+        status.latest_version = 1;
+        status.failing = Some("`on_message` keeps failing (trap)".into());
+        assert_eq!(condition(&status, 1), PluginCondition::Failing);
+        assert_eq!(condition(&status, 2), PluginCondition::Starting);
     }
 }

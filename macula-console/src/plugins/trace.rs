@@ -102,5 +102,9 @@ fn failures(plugin: &api::Plugin) -> Vec<String> {
         let error = status.error.as_deref().unwrap_or("no reason was reported");
         format!("version {} failed on {}: {error}", status.latest_version, status.node_name)
     });
-    lines.collect()
+    let failing = plugin.nodes_in(PluginCondition::Failing).filter_map(|id| {
+        let status = plugin.info.nodes.get(id)?;
+        Some(format!("on {}, {}", status.node_name, status.failing.as_ref()?))
+    });
+    lines.chain(failing.take(FAILURES_MAX)).collect()
 }

@@ -11,7 +11,7 @@ import { to } from '../lib/route.js';
 import { operatorsOnly, session } from '../lib/session.js';
 import { poll } from '../lib/stream.js';
 import { table } from '../lib/table.js';
-import { badge, button, card, empty, facts, failure, toast } from '../lib/ui.js';
+import { badge, button, card, empty, facts, failure, prose, toast } from '../lib/ui.js';
 
 /** @typedef {import('../types.d.ts').Context} Context */
 /** @typedef {import('../types.d.ts').Plugin} Plugin */
@@ -26,7 +26,7 @@ const LOG_PERIOD_MS = 2000;
 const HASH_CHARS = 12;
 
 /** Badge colour of each condition, with the most urgent first. @type {Map<Condition, string>} */
-const CONDITIONS = new Map([['failed', 'failed'], ['outdated', 'warning'], ['starting', 'none'], ['offline', 'none'], ['standby', 'none'], ['running', 'ok']]);
+const CONDITIONS = new Map([['failed', 'failed'], ['failing', 'failed'], ['outdated', 'warning'], ['starting', 'none'], ['offline', 'none'], ['standby', 'none'], ['running', 'ok']]);
 
 /** @type {import('../types.d.ts').Page} */
 export default {
@@ -196,8 +196,8 @@ function nodeTable(name) {
       { title: 'Node', width: '7rem', by: ({ node_name }) => node_name, show: ({ id, node_name }) => h('a', { href: to('members', [id]), title: id }, node_name) },
       {
         title: 'State', kind: 'wrap',
-        by: ({ condition, node_name, error }) => `${urgency.indexOf(condition)} ${node_name} ${condition} ${error ?? ''}`,
-        show: ({ condition, error }) => [conditionBadge(condition), ' ', error],
+        by: ({ condition, node_name, error, failing }) => `${urgency.indexOf(condition)} ${node_name} ${condition} ${error ?? failing ?? ''}`,
+        show: ({ condition, error, failing }) => [conditionBadge(condition), ' ', error ?? (failing && prose(failing))],
       },
       { title: 'Version', kind: 'number', width: '5.5rem', wide: true, by: ({ version }) => version ?? 0, show: ({ version }) => version },
       counter('Inputs', 'inputs'), counter('Outputs', 'outputs'), counter('Errors', 'errors', true), counter('Dropped', 'dropped', true),

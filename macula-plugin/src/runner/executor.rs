@@ -16,6 +16,7 @@ use super::Plugin;
 use super::outlet::Batch;
 use super::progress::Position;
 use super::source::Incoming;
+use crate::failure_detector::Activity;
 use crate::monitor::Monitor;
 use crate::sandbox::{Fault, Guest, GuestState, Handler, Input, Outcome, Output, PATH_HEADER};
 
@@ -171,20 +172,28 @@ pub(super) fn run(
     monitor.inputs.inc();
     let result = guest.run(handler, input);
     monitor.append(guest.take_log());
+    let activity = Activity::Handler(handler);
     match (&result, handler) {
-        (Ok(outcome), _) => _ = monitor.fuel.inc_by(outcome.fuel),
+        (Ok(outcome), _) => {
+            monitor.fuel.inc_by(outcome.fuel);
+            monitor.succeeded(activity);
+        }
         (Err(Fault::Returned(reason)), Handler::Validate) => {
             monitor.rejected.inc();
+            monitor.succeeded(activity);
             monitor.log(
                 LogLevel::Warning,
                 format_args!("rejected a message on `{}`: {reason}", spelled(topic.as_ref())),
             );
         }
         // The caller gets this error, and it may well be the right answer.
-        (Err(Fault::Returned(_)), Handler::Call) => {}
-        (Err(fault), Handler::Tick) => monitor.error(fault.kind(), format_args!("`on_tick` failed: {fault}")),
+        (Err(Fault::Returned(_)), Handler::Call) => monitor.succeeded(activity),
+        (Err(fault), Handler::Tick) => {
+            monitor.failed(activity, fault.kind(), format_args!("`on_tick` failed: {fault}"));
+        }
         (Err(fault), _) => {
-            monitor.error(
+            monitor.failed(
+                activity,
                 fault.kind(),
                 format_args!("`{}` failed on `{}`: {fault}", handler.export(), spelled(topic.as_ref())),
             );

@@ -16,6 +16,7 @@ use tokio::task::unconstrained;
 use tokio::time::sleep;
 
 use super::{Failure, Plugin, subscription_name};
+use crate::failure_detector::Activity;
 use crate::sandbox::Output;
 
 const BATCH_MESSAGES: usize = 256;
@@ -85,7 +86,11 @@ impl Outlet {
         let mut sending: Vec<Sending<'_>> = Vec::new();
         for (output, is_acknowledged) in batch.outputs {
             if let Err(refusal) = self.plugin.check(Right::Publish, output.topic.as_str()) {
-                self.plugin.monitor.error("forbidden", format_args!("dropped an output: {refusal}"));
+                self.plugin.monitor.failed(
+                    Activity::Output,
+                    "forbidden",
+                    format_args!("dropped an output: {refusal}"),
+                );
             } else if !is_acknowledged && !output.retain && sending.is_empty() {
                 self.publish_plain(output).await?;
             } else {
@@ -98,7 +103,7 @@ impl Outlet {
                 // The first poll stores the output or is refused. Later outputs must not overtake a refused one, nor
                 // a clearing message, which is stored later.
                 match unconstrained(&mut send).now_or_never() {
-                    Some((_, Ok(()))) => _ = self.plugin.monitor.outputs.inc(),
+                    Some((_, Ok(()))) => self.plugin.monitor.succeeded(Activity::Output),
                     None if !is_clearing => sending.push(send),
                     result => {
                         sending.push(result.map_or(send, |result| Box::pin(std::future::ready(result))));
@@ -135,9 +140,11 @@ impl Outlet {
         for (output, mut result) in join_all(sending).await {
             while let (Err(SendError::Temporary(cause)), Some(_)) = (&result, &self.subscription) {
                 let topic = readable(output.topic.as_str());
-                self.plugin
-                    .monitor
-                    .error("publish", format_args!("waiting to publish on `{topic}`: {cause}"));
+                self.plugin.monitor.failed(
+                    Activity::Output,
+                    "publish",
+                    format_args!("waiting to publish on `{topic}`: {cause}"),
+                );
                 sleep(RETRY_DELAY).await;
                 result = self.send(&output).await;
             }
@@ -168,10 +175,11 @@ impl Outlet {
     fn record(&self, topic: &Name, result: Result<(), SendError>) -> Result<(), Failure> {
         let monitor = &self.plugin.monitor;
         match result {
-            Ok(()) => _ = monitor.outputs.inc(),
+            Ok(()) => monitor.succeeded(Activity::Output),
             Err(SendError::Closed) => return Err(Error::Closed.into()),
             Err(SendError::Temporary(cause) | SendError::Permanent(cause)) => {
-                monitor.error(
+                monitor.failed(
+                    Activity::Output,
                     "publish",
                     format_args!("dropped an output on `{}`: {cause}", readable(topic.as_str())),
                 );

@@ -6,7 +6,7 @@ use macula::plugin::{OBJECT_PREFIX, PluginError, PluginState};
 use macula_testkit::{wait_for, wait_until};
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::support::{Host, builder, counted, counter, forwarder, next, next_stored, spec};
+use crate::support::{Host, builder, counted, counter, faulty, forwarder, next, next_stored, spec};
 
 async fn shut_down(hosts: impl IntoIterator<Item = &Host>) {
     futures_util::future::join_all(hosts.into_iter().map(|host| host.node.shutdown())).await;
@@ -51,6 +51,26 @@ async fn a_large_module_reaches_a_node_that_was_offline_which_then_starts_it_alo
     site.node.publish("raw.t", "offline").await.unwrap();
     assert_eq!(next(&mut outputs).await.payload, "offline");
     site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plugin_that_fails_on_its_messages_is_reported_until_it_works_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = Host::founder(builder(dir.path(), "hub")().set("plugins.enabled", "false")).await;
+    let site = hub.invite(builder(dir.path(), "site")(), Invite::new()).await;
+    hub.plugins.deploy("copy", faulty(), spec("raw.t", "out")).await.unwrap();
+    site.wait_running("copy", 1).await;
+
+    for (payload, expected) in [("trap", Some("`on_message` keeps failing (trap)")), ("ok", None)] {
+        site.node.publish("raw.t", payload).await.unwrap();
+        wait_for("the site's report", async || {
+            let nodes = hub.plugins.list().await.unwrap().remove(0).nodes;
+            let reported: Vec<_> = nodes.values().map(|status| status.failing.as_deref()).collect();
+            if reported == [expected] { Ok(()) } else { Err(nodes.clone()) }
+        })
+        .await;
+    }
+    shut_down([&hub, &site]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

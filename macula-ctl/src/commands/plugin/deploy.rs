@@ -78,6 +78,7 @@ async fn deploy(
 fn status_lines(plugin: &Plugin) -> Vec<String> {
     let conditions = [
         (PluginCondition::Running, "running on"),
+        (PluginCondition::Failing, "running, but failing on"),
         (PluginCondition::Standby, "on standby on"),
         (PluginCondition::Starting, "still starting on"),
         (PluginCondition::Offline, "waiting for the return of"),

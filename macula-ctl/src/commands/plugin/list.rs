@@ -19,7 +19,7 @@ const HASH_CHARS: usize = 12;
 pub(super) async fn all(client: &Client) -> Result<(), CliError> {
     let plugins: Vec<Plugin> = client.get("/v1/plugins").await?;
     output::rows(&plugins)?;
-    let has_failed = |plugin: &&Plugin| plugin.conditions.values().any(|condition| condition.is_failure());
+    let has_failed = |plugin: &&Plugin| plugin.conditions.values().copied().any(is_problem);
     if let Some(failed) = plugins.iter().find(has_failed).filter(|_| output::is_human_readable()) {
         output::say(&format!("note: `macula_ctl plugin list {}` shows the errors", failed.info.name));
     }
@@ -36,6 +36,10 @@ pub(super) async fn one(client: &Client, name: &str) -> Result<(), CliError> {
         output::rows(&rows)?;
     }
     Ok(())
+}
+
+fn is_problem(condition: PluginCondition) -> bool {
+    condition.is_failure() || condition == PluginCondition::Failing
 }
 
 impl Row for Plugin {
@@ -128,7 +132,7 @@ fn node_rows(plugin: &Plugin) -> Vec<NodeRow<'_>> {
         Some(NodeRow { id, condition: *condition, status: plugin.info.nodes.get(id)? })
     });
     let mut rows: Vec<_> = rows.collect();
-    rows.sort_by_key(|row| (row.condition.is_failure(), row.condition, &row.status.node_name));
+    rows.sort_by_key(|row| (is_problem(row.condition), row.condition, &row.status.node_name));
     rows
 }
 
@@ -146,7 +150,10 @@ impl Row for NodeRow<'_> {
             ("outputs", count(|counts| counts.outputs)),
             ("errors", count(|counts| counts.errors)),
             ("dropped", count(|counts| counts.dropped)),
-            ("problem", status.error.as_deref().map(one_line).unwrap_or_default()),
+            (
+                "problem",
+                status.error.as_deref().or(status.failing.as_deref()).map(one_line).unwrap_or_default(),
+            ),
         ]
     }
 }

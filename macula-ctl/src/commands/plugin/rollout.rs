@@ -77,6 +77,7 @@ impl Rollout {
         let any_in = |condition| self.plugin.nodes_in(condition).next().is_some();
         let is_electing = any_in(PluginCondition::Standby)
             && !any_in(PluginCondition::Running)
+            && !any_in(PluginCondition::Failing)
             && !any_in(PluginCondition::Outdated);
         if is_electing || any_in(PluginCondition::Starting) {
             return false;
