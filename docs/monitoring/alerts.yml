@@ -43,6 +43,14 @@ groups:
           summary: "{{ $labels.instance }} sees only {{ $value }} members"
           description: "The node has lost more than half of the members it saw in the last hour. They are down, or the network is partitioned."
 
+      - alert: MaculaSiteMissing
+        expr: max by (site, id) (macula_site_missing) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Site {{ $labels.site }} is missing"
+          description: "Run `macula_ctl sites` to see when it was last seen. If it is gone for good, run `macula_ctl sites retire {{ $labels.id }}`."
+
       - alert: MaculaGroupWithoutLeader
         expr: max by (realm) (macula_group_has_leader) == 0
         for: 1m

@@ -121,3 +121,19 @@ tests:
               summary: "van has dropped durable messages: full"
               description: "Their subscribers will see a gap. Run `macula_ctl durable list --all` to find them."
       - { eval_time: 28m, alertname: MaculaDurableMessagesDropped, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      # Server a restarts without ever having seen the van in its new run, and the home rejoins within minutes.
+      - { series: 'macula_site_missing{instance="a", site="van", id="v1", state="missing"}', values: "1x20" }
+      - { series: 'macula_site_missing{instance="b", site="van", id="v1", state="left"}', values: "1x20" }
+      - { series: 'macula_site_missing{instance="a", site="home", id="h1", state="missing"}', values: "1 1 1 stale" }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: MaculaSiteMissing, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: MaculaSiteMissing
+        exp_alerts:
+          - exp_labels: { severity: ticket, site: van, id: v1 }
+            exp_annotations:
+              summary: "Site van is missing"
+              description: "Run `macula_ctl sites` to see when it was last seen. If it is gone for good, run `macula_ctl sites retire v1`."

@@ -7,6 +7,7 @@
 //!  ├── peers.json             peers saved for the next run
 //!  ├── routing.table          the saved routing table
 //!  ├── notices                members' certificates and statements of the mesh's authorities
+//!  ├── sites.json             the names of enrolled nodes, and when they were last seen
 //!  ├── mesh/                  the node's certificate in a closed mesh (docs/MESH.md)
 //!  ├── policy.deployed        the signed policy that an operator deployed to the mesh
 //!  ├── port                   the last port used, if none is configured
@@ -297,6 +298,11 @@ impl DataDir {
     /// Returns the path of the members' certificates and the authorities' statements.
     pub fn notices_file(&self) -> PathBuf {
         self.path.join("notices")
+    }
+
+    /// Returns the path of the list of sites.
+    pub fn sites_file(&self) -> PathBuf {
+        self.path.join("sites.json")
     }
 
     /// Returns the path of the policy that an operator deployed to the mesh.

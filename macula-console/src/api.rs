@@ -30,6 +30,7 @@ mod mesh;
 mod network;
 mod plugins;
 mod queues;
+mod sites;
 mod state;
 mod survey;
 mod topics;
@@ -68,6 +69,7 @@ pub use queues::{
     Capture, CapturedMessage, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, Job, JobBatch,
     JobReceipt, OpenConsumer, StartCapture, StopCapture,
 };
+pub use sites::{RetireSite, RetiredSubscription, Site, SiteBacklog, SiteRetired};
 pub use state::*;
 pub use survey::{NodeEntry, SurveyEntry, SurveyedNode};
 pub use topics::*;

@@ -63,6 +63,7 @@ mod request;
 mod retained;
 mod routes;
 mod serve;
+mod sites;
 mod socket;
 mod socket_links;
 mod state;

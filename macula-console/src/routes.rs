@@ -30,7 +30,7 @@ use crate::request::Request;
 use crate::serve::{self, Server};
 use crate::{
     authz, clients, durable, events, groups, health, members, mesh, mesh_clients, messages, node, openapi,
-    plugins, previews, queues, retained, state, survey, web,
+    plugins, previews, queues, retained, sites, state, survey, web,
 };
 
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
@@ -139,6 +139,8 @@ fn members_routes() -> Vec<Route> {
     vec![
         get("/v1/members", VIEWER, members::members, "Lists the members of the mesh."),
         get("/v1/members/events", VIEWER, members::events, "Streams the member list and its changes."),
+        get("/v1/sites", VIEWER, sites::list, "Lists every enrolled node that has not been retired."),
+        post("/v1/sites/{site}/retire", OPERATOR, sites::retire, "Retires a site, given by name or id."),
         get("/v1/names", VIEWER, members::names, "Returns the members' names by id."),
         get("/v1/tags", VIEWER, members::tags, "Returns the node's tags."),
         patch("/v1/tags", OPERATOR, members::change_tags, "Changes the node's tags."),

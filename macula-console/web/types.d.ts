@@ -547,3 +547,32 @@ export interface SurveyEntry {
   lost: number;
   full: boolean;
 }
+
+/** A row of the list of sites. The map's sites are groups of members instead. */
+export interface FleetSite {
+  id: string;
+  name: string | null;
+  is_self: boolean;
+  state: 'alive' | 'suspect' | 'missing' | 'left' | 'revoked';
+  last_seen_ms: number | null;
+  last_seen_is_approximate: boolean;
+  version: string | null;
+  address: string | null;
+  path: string | null;
+  via: string | null;
+  backlog: { messages: number; bytes: number };
+  health: string | null;
+  failed_checks: string[];
+  outbox: { messages: number; bytes: number } | null;
+  failing_plugins: string[];
+  reported_ms: number | null;
+  /** Never set in the live view. */
+  error: string | null;
+}
+
+export interface SiteRetired {
+  subscriptions: { name: string; messages: number }[];
+  sessions: number;
+  session_messages: number;
+  everywhere: boolean;
+}

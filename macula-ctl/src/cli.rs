@@ -20,6 +20,7 @@ mod plugin;
 mod released_test;
 mod run;
 mod settings;
+mod sites;
 mod state;
 mod trace;
 mod usage_error;
@@ -50,6 +51,7 @@ pub(crate) use monitoring::{DebugCommand, Events, Top};
 pub(crate) use plugin::{PluginAdd, PluginCommand, PluginTest};
 pub(crate) use run::{Dev, Start, Stop};
 pub(crate) use settings::{ConfigCommand, ContextCommand, TagsCommand};
+pub(crate) use sites::{SitesArgs, SitesCommand};
 pub(crate) use state::{Elements, Replication, StateCommand, StatePath};
 pub(crate) use trace::{TraceCall, TraceCommand, TracePublish};
 use usage_error::refuse;
@@ -229,6 +231,11 @@ pub(crate) enum Command {
     Trace(TraceCommand),
     /// List the members of the mesh, or watch for changes
     Members(Members),
+    /// List every enrolled node, including absent ones, or retire one
+    ///
+    /// Live sites are asked for their health, backlog and failing plugins. BACKLOG HERE counts the messages that wait
+    /// on this node for the site, and BACKLOG THERE those that wait on the site for other nodes.
+    Sites(SitesArgs),
     /// List the node's open connections
     Peers,
     /// Show the directory's (Kademlia) routing table

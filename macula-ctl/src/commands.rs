@@ -38,6 +38,7 @@ pub(crate) mod restore;
 pub(crate) mod retained;
 mod script;
 pub(crate) mod serve;
+pub(crate) mod sites;
 pub(crate) mod start;
 pub(crate) mod state;
 pub(crate) mod stop;

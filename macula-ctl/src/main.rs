@@ -122,6 +122,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Publish(args) => messages::publish(&node().await?, &args).await,
         Command::Retained(args) => retained::retained(&node().await?, &args).await,
         Command::Durable(command) => durable::durable(&node().await?, command).await,
+        Command::Sites(args) => commands::sites::sites(&node().await?, args).await,
         Command::Outbox(args) => durable::outbox(&node().await?, args).await,
         Command::Call(args) => calls::call(&node().await?, &args).await,
         Command::Serve(args) => serve::serve(&node().await?, args).await,

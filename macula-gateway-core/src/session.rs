@@ -61,6 +61,7 @@ mod refresh;
 mod replica;
 mod replication;
 mod restore;
+mod retirement;
 mod revocation;
 mod roles;
 mod sequences;

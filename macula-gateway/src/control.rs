@@ -70,6 +70,14 @@ impl GatewayHooks for GatewayControl {
         all.len().max(forgotten)
     }
 
+    fn sessions_of(&self, gateway: NodeId) -> (usize, u64) {
+        self.hub.upgrade().map_or((0, 0), |hub| hub.sessions.count_of(gateway))
+    }
+
+    fn end_retired_sessions(&self) {
+        self.hub.upgrade().iter().for_each(|hub| hub.sessions.end_retired(true));
+    }
+
     fn request_clients(
         &self,
         gateway: Option<NodeId>,

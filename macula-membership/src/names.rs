@@ -106,6 +106,14 @@ impl Names {
         self.by_id.lock().get(id).cloned()
     }
 
+    /// Records the name that an absent node had, unless one is known.
+    pub fn restore(&self, id: NodeId, name: &str) {
+        let mut names = self.by_id.lock();
+        if names.len() < NAMES_MAX && check_name(name).is_ok() {
+            names.entry(id).or_insert_with(|| name.into());
+        }
+    }
+
     /// Records the name in a member's raw tags.
     pub fn learn(&self, member: &Member) {
         let mut names = self.by_id.lock();

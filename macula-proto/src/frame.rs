@@ -203,6 +203,10 @@ kinds! {
     TRACE_ASK = 64;
     /// Response to [`TRACE_ASK`](Self::TRACE_ASK).
     TRACE_TOLD = 65;
+    /// Asks a node for its status, for the list of sites.
+    SITE_ASK = 66;
+    /// Response to [`SITE_ASK`](Self::SITE_ASK).
+    SITE_TOLD = 67;
 
     /// Reports the address that the receiver's packets come from.
     PATH_OBSERVED = 72;

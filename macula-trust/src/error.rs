@@ -154,6 +154,17 @@ pub enum MeshError {
     /// The node uses a custom transport, membership or directory layer. Contains the name of the layer.
     #[error("a node with a custom {0} cannot be in a closed mesh: use the default {0} instead")]
     CustomLayer(&'static str),
+
+    // Caller errors in retiring a site.
+    /// A node cannot retire itself.
+    #[error("a node cannot retire itself: do it on another node that holds the authority's key")]
+    RetiresItself,
+    /// The node to retire is not in the list of sites.
+    #[error("node {} is not in the list of sites", .0.short())]
+    NoSite(NodeId),
+    /// The site to retire is alive, and the retirement was not forced.
+    #[error("node {} is alive, and retiring it would disconnect it and delete its backlogs", .0.short())]
+    SiteIsAlive(NodeId),
 }
 
 impl MeshError {

@@ -151,8 +151,36 @@ impl TrustStore {
         now: UnixMillis,
         statement: &Statement,
     ) -> Result<(), NoticeError> {
+        // Revoking a retired node again must not bring it back into the list of sites.
+        if let Statement::Revoked { node, is_lifted: false } = statement
+            && self.is_retired(node)
+        {
+            return self.announce_retirement(authority, now, *node);
+        }
         let at = self.shared.table.read().date(now, &authority.id(), statement);
         self.announce(&Notice::statement(authority.secret(), at, statement)?)
+    }
+
+    /// Like [`announce_statement`](Self::announce_statement), for a revocation that also retires `node`.
+    pub(crate) fn announce_retirement(
+        &self,
+        authority: &Authority,
+        now: UnixMillis,
+        node: NodeId,
+    ) -> Result<(), NoticeError> {
+        let revocation = Statement::Revoked { node, is_lifted: false };
+        let at = self.shared.table.read().date(now, &authority.id(), &revocation);
+        self.announce(&Notice::retirement(authority.secret(), at, node)?)
+    }
+
+    /// Returns whether a node is retired: revoked, and no longer in the list of sites.
+    pub fn is_retired(&self, id: &NodeId) -> bool {
+        self.shared.table.read().is_retired(id)
+    }
+
+    /// Returns the nodes whose certificate is known, including expired and revoked ones, unless they are retired.
+    pub fn enrolled(&self) -> Vec<NodeId> {
+        self.shared.table.read().enrolled()
     }
 
     /// Returns whether the node's certificate is known or not required. A certificate is required once an

@@ -54,6 +54,14 @@ pub trait GatewayHooks: Send + Sync + 'static {
         Box::pin(async { None })
     }
 
+    /// Returns the number of sessions whose clients last connected to `gateway`, and of the messages queued in them.
+    fn sessions_of(&self, _gateway: NodeId) -> (usize, u64) {
+        (0, 0)
+    }
+
+    /// Ends those sessions now for all retired gateways, which otherwise happens within seconds.
+    fn end_retired_sessions(&self) {}
+
     /// Returns the current problems, each as a description and a suggested fix.
     fn troubles(&self) -> Vec<(String, String)>;
 

@@ -130,6 +130,7 @@ pub mod payload;
 pub mod plugin;
 pub mod pubsub;
 pub mod rpc;
+pub mod sites;
 #[cfg(feature = "coordination")]
 pub mod state;
 pub mod supervisor;

@@ -58,6 +58,7 @@ use crate::node::wiring::authorization::Authorization;
 use crate::node::wiring::certificates::Certificates;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
+use crate::node::wiring::sites::SiteKeeper;
 use crate::plugin::PluginHost;
 use crate::supervisor::{Supervisor, TaskStatus};
 use crate::{Answer, Error, StartError};
@@ -98,6 +99,7 @@ pub struct Node {
 /// | task | methods |
 /// |---|---|
 /// | monitor | [`health_report`](Self::health_report), [`metrics`](Self::metrics), [`events`](Self::events) |
+/// | oversee a fleet | [`sites`](Self::sites), [`retire_site`](Self::retire_site) |
 /// | troubleshoot | [`check`](Self::check), [`trace_publish`](Self::trace_publish), [`peers`](Self::peers) |
 /// | configure | [`config`](Self::config), [`set_config`](Self::set_config), [`set_tags`](Self::set_tags) |
 /// | control access | [`mesh`](Self::mesh), [`set_policy`](Self::set_policy) |
@@ -129,6 +131,7 @@ pub(crate) struct Inner {
     pub(crate) trust_store: TrustStore,
     pub(crate) credentials: CredentialFiles,
     pub(crate) certificates: Certificates,
+    pub(crate) sites: Arc<SiteKeeper>,
     pub(crate) clock: Arc<dyn macula_proto::Clock>,
     pub(crate) admin: AdminSocket,
     pub(crate) gateway: OnceLock<Arc<dyn GatewayHooks>>,
@@ -180,7 +183,9 @@ impl Node {
 
     pub(crate) fn from_inner(inner: Inner) -> Self {
         let inner = Opaque::new(inner);
-        Self { _lifetime: Some(LifetimeGuard::of(&inner)), inner }
+        let node = Self { _lifetime: Some(LifetimeGuard::of(&inner)), inner };
+        node.answer_site_queries();
+        node
     }
 
     /// Shuts the node down gracefully.

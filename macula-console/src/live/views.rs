@@ -26,6 +26,7 @@ use crate::network::{NodePaths, own_network};
 use crate::node::{node_status, subscriptions_of, visible_registrations};
 use crate::plugins;
 use crate::request::{micros, millis, now_ms, texts};
+use crate::sites;
 
 /// Default polling interval of a view.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -94,6 +95,9 @@ pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
         "members" => view(move |node| {
             let start_ms = times.start_ms(&node);
             async move { members(&node, start_ms) }
+        }),
+        "sites" => view(|node| async move {
+            rows(sites::for_live_view(&node).into_iter().map(|site| (site.id.clone(), site)))
         }),
         "certificates" => view(|node| async move { certificates(&node) }),
         "clients" => view(|node| async move {

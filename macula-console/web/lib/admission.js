@@ -100,7 +100,7 @@ export const revokeButton = (id, access, signal) => button('Revoke …', () => {
 }, { class: 'danger' });
 
 /** Explains why this node cannot sign, or returns null if it can. @param {Access} access */
-function missingKey({ holds_key, key_locked, holders }) {
+export function missingKey({ holds_key, key_locked, holders }) {
   if (key_locked) return h('p', {}, 'The authority’s key is locked. Run ', h('code', {}, 'macula_ctl cert unlock'), ' on this node’s machine.');
   if (holds_key) return null;
   return h('div', { class: 'stack' },

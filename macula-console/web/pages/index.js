@@ -10,6 +10,7 @@ import metrics from './metrics.js';
 import overview from './overview.js';
 import plugins from './plugins.js';
 import procedures from './procedures.js';
+import sites from './sites.js';
 import state from './state.js';
 import topics from './topics.js';
 import trace from './trace.js';
@@ -18,7 +19,7 @@ import users from './users.js';
 /** @type {{title?: string, pages: import('../types.d.ts').Page[]}[]} */
 export const groups = [
   { pages: [overview] },
-  { title: 'Mesh', pages: [members, directory] },
+  { title: 'Mesh', pages: [members, sites, directory] },
   { title: 'Messages', pages: [topics, procedures, plugins, clients, users, trace] },
   { title: 'Shared', pages: [coordination, state] },
   { title: 'Node', pages: [metrics, events, access] },

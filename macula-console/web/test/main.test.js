@@ -1,6 +1,8 @@
 // End-to-end tests of the web console, using a real browser and real nodes.
 
 import assert from 'node:assert/strict';
+import { rmSync } from 'node:fs';
+import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 
 import { checkAccessibility, openBrowser, openTab, PHONE, reach, saveScreenshot } from './browser.js';
@@ -16,6 +18,7 @@ import { connectClient, CONTROLS, escaped, fill, injectFaults, MARKUP, NODES } f
 const PAGES = /** @type {Record<string, string>} */ ({
   overview: 'kitchen',
   members: 'attic',
+  sites: 'attic',
   topics: 'temperature',
   'topics/home.kitchen.temperature': '21.5',
   procedures: 'lights.switch',
@@ -681,6 +684,51 @@ test('viewers and nodes without the key cannot invite or revoke', async (context
   await tab.getByRole('dialog').getByRole('link', { name: 'server' }).click();
   await tab.getByRole('dialog').waitFor({ state: 'detached' });
   await close();
+});
+
+test('the sites page tells a replaced board apart after a restart, and retires it', async (context) => {
+  const closed = await closedMesh(context);
+  const [server] = closed.nodes;
+  const { ticket } = await server.post('/v1/mesh/tickets', { count: 3 });
+  await closed.add('home', ticket);
+  const old = await closed.add('van', ticket);
+  await old.post('/v1/durable/archive/messages', { pattern: 'meter.#', wait_ms: 0 });
+  await until('the server knows the subscription', async () => (await server.get('/v1/outbox')).backlogs.length > 0);
+  await server.get('/v1/sites');
+  await old.run('stop');
+  await server.run('publish', 'meter.gas', '1');
+  await server.run('stop');
+  await server.start();
+  rmSync(join(closed.home, 'van'), { recursive: true });
+  const replacement = await closed.add('van', ticket);
+  await until('all live sites have joined', async () => (await server.get('/v1/members')).length === 3);
+
+  const { tab, faults, close } = await openConsole({}, server);
+  const row = (/** @type {{id: string}} */ { id }) => tab.getByRole('row', { name: id.slice(0, 10) });
+  await show(tab, 'sites', '1 left');
+  for (const text of ['van', 'left', /ago$/, /^was /, '1 here']) await row(old).getByText(text).waitFor();
+  for (const text of ['van', 'alive', /healthy|degraded/, 'direct']) await row(replacement).getByText(text).waitFor();
+  await checkAccessibility(tab, 'sites-closed');
+  await row(old).getByRole('link').click();
+  await tab.getByText('1 message').waitFor();
+  await checkAccessibility(tab, 'site-left');
+  await tab.getByRole('button', { name: 'Retire' }).click();
+  const dialog = tab.getByRole('dialog');
+  await dialog.getByText(old.id).waitFor();
+  await checkAccessibility(tab, 'site-retire');
+  await dialog.getByRole('button', { name: 'Retire' }).click();
+  await dialog.getByText('archive').waitFor();
+  await checkAccessibility(tab, 'site-retired');
+  await dialog.getByRole('link', { name: 'Back to the sites' }).click();
+  await row(replacement).waitFor();
+  await row(old).waitFor({ state: 'detached' });
+  assert.deepEqual([(await server.get('/v1/mesh')).revoked, faults], [[old.id], []]);
+  await close();
+
+  const viewer = await openAsViewer(server);
+  await show(viewer.tab, `sites/${replacement.id}`, 'Last answer');
+  assert.equal(await viewer.tab.getByRole('button', { name: 'Retire' }).count(), 0);
+  await viewer.close();
 });
 
 /** Test case for each cause of a lost message: topic, payload and expected explanation. */

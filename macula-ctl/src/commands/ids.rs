@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::NodeId;
-use macula_console::api::{Group, Member, Peer};
+use macula_console::api::{ErrorCode, Group, Member, Peer, Site};
 
 use super::names;
 use crate::client::Client;
@@ -36,7 +36,7 @@ pub(super) async fn resolve_with(
     choose(text, &known(client).await?, &names::all(client).await, is_preferred)
 }
 
-/// Returns all members, peers and Raft members with their membership state, which is empty for non-members.
+/// Returns all members, sites, peers and Raft members with their state, which is empty if it is unknown.
 async fn known(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
     let members: Vec<Member> = client.get("/v1/members?all=true").await?;
     let peers: Vec<Peer> = client.get("/v1/peers").await?;
@@ -44,6 +44,14 @@ async fn known(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
     let groups: Vec<Group> = client.get("/v1/groups").await?;
     let voters = groups.into_iter().flat_map(|group| group.voters.into_iter().chain(group.learners));
     let mut known: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member.state)).collect();
+    let sites: Vec<Site> = match client.get("/v1/sites?cached=true").await {
+        // An older node has no list of sites.
+        Err(CliError::Node(info)) if info.code == ErrorCode::NotFound => Vec::new(),
+        sites => sites?,
+    };
+    for site in sites {
+        known.entry(site.id).or_insert(site.state);
+    }
     for id in peers.into_iter().map(|peer| peer.id).chain(voters) {
         known.entry(id).or_default();
     }
@@ -57,10 +65,15 @@ fn choose(
     is_preferred: impl Fn(&str, &str) -> bool,
 ) -> Result<String, CliError> {
     let wrong = |message: String| {
-        CliError::usage(message, "`macula_ctl members` lists ids and names; any unique prefix of an id works")
+        CliError::usage(message, "`macula_ctl sites` lists ids and names; any unique prefix of an id works")
     };
     let state = |id: &str| known.get(id).map_or("", String::as_str);
-    let named: BTreeSet<&String> = names.iter().filter(|(_, name)| *name == text).map(|(id, _)| id).collect();
+    let mut named: BTreeSet<&String> =
+        names.iter().filter(|(_, name)| *name == text).map(|(id, _)| id).collect();
+    // A retired site keeps its name, but yields it to its replacement.
+    if named.iter().any(|id| known.contains_key(*id)) {
+        named.retain(|id| known.contains_key(*id));
+    }
     let by_prefix = known.keys().filter(|id| !text.is_empty() && id.starts_with(text));
     let is_coincidence = !named.is_empty() && text.len() < AMBIGUOUS_PREFIX_CHARS;
     let by_prefix: BTreeSet<&String> = by_prefix.filter(|_| !is_coincidence).collect();
@@ -118,6 +131,12 @@ mod tests {
         assert_eq!(chosen("b").unwrap(), "zzz", "a short id prefix loses to a name");
         assert_eq!(chosen("core").unwrap_err(), "`core` matches 2 nodes: abcxefghijkl (alive), bbb");
         assert!(chosen("edg").is_err(), "names do not match by prefix");
+    }
+
+    #[test]
+    fn absent_site_takes_its_name_from_a_retired_one() {
+        let names = map(&[("old", "van"), ("new", "van")]);
+        assert_eq!(choose("van", &map(&[("new", "missing")]), &names, |_, _| false).unwrap(), "new");
     }
 
     #[test]

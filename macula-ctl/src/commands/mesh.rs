@@ -436,7 +436,8 @@ async fn revoke(client: &Client, node: &str, undo: bool) -> Result<(), CliError>
     // Search the revocation list first, since departed nodes expire from the membership.
     let node = match (meant.next(), meant.next()) {
         (Some(one), None) => one.clone(),
-        _ => ids::resolve(client, node).await?,
+        // Preferring the live node would revoke the replacement of a stolen one.
+        _ => ids::resolve_with(client, node, |id, _| access.revoked.iter().any(|it| it == id) == undo).await?,
     };
     let revoked: Revoked = post(client, "/v1/mesh/revoke", &Revoke { node, undo }).await?;
     let node = short(&revoked.node);

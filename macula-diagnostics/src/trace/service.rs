@@ -128,7 +128,8 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
         rx.stop(code);
     }
 
-    fn admit(&self, requester: NodeId) -> bool {
+    /// Counts a query against the rate limits, and returns whether it may be answered.
+    pub fn admit(&self, requester: NodeId) -> bool {
         self.limiter.lock().try_acquire(requester, self.clock.now())
     }
 

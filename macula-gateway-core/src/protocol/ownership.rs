@@ -82,6 +82,9 @@ pub struct Claim {
     /// The stamp of that connection, if the owner took the session over without its client.
     #[serde(skip)]
     pub inherited_from: Option<u64>,
+    /// The other gateway to which the client last connected, if it is known.
+    #[serde(skip)]
+    pub home: Option<NodeId>,
     /// The epoch of the client's last clean start, which ends all earlier sessions.
     pub clean_start: Option<Epoch>,
     /// Whether the owner started the session without knowing about an earlier one.
@@ -226,6 +229,7 @@ impl Ownership {
     pub fn connected(&mut self, epoch: Epoch, clean_start: Option<Epoch>, now: Duration) {
         self.claim.epoch = epoch.max(clean_start.unwrap_or_default());
         self.claim.inherited_from = None;
+        self.claim.home = None;
         self.claim.clean_start = clean_start.or(self.claim.clean_start);
         self.connected_at = Some(now);
     }
@@ -235,6 +239,7 @@ impl Ownership {
         if !self.is_owner() {
             return Decision::Nothing;
         }
+        self.claim.home = Some(from);
         self.follow(from, Leftover::Keep, now)
     }
 
@@ -270,7 +275,8 @@ impl Ownership {
             _ => Leftover::Keep,
         };
         let decision = self.follow(from, leftover, now);
-        self.claim = Claim { epoch: record.epoch, inherited_from: record.inherited_from, ..own };
+        let home = if record.inherited_from.is_some() { record.home.or(own.home) } else { Some(from) };
+        self.claim = Claim { epoch: record.epoch, inherited_from: record.inherited_from, home, ..own };
         decision
     }
 
@@ -292,7 +298,7 @@ impl Ownership {
         }
         let is_unknown = claim.is_original && self.has_served_client();
         let decision = self.follow(from, if is_unknown { Leftover::Forward } else { Leftover::Keep }, now);
-        self.claim = Claim { epoch: claim.epoch, inherited_from: None, ..self.claim };
+        self.claim = Claim { epoch: claim.epoch, inherited_from: None, home: Some(from), ..self.claim };
         decision
     }
 

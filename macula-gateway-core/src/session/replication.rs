@@ -334,6 +334,7 @@ impl Replication {
             duty => duty,
         };
         sessions.review_owners(duty, has_newcomer);
+        sessions.end_retired(false);
         has_found
     }
 

@@ -375,7 +375,7 @@ impl SessionState {
     pub(super) fn head(&self) -> SavedSession {
         let away_since =
             self.attachment.is_none().then(|| unix_millis().saturating_sub(millis(self.since.elapsed())));
-        let Claim { epoch, inherited_from, clean_start, .. } = self.ownership.claim();
+        let Claim { epoch, inherited_from, home, clean_start, .. } = self.ownership.claim();
         SavedSession {
             user: self.name.user.to_string(),
             id: self.name.id.to_string(),
@@ -383,6 +383,7 @@ impl SessionState {
             stamp: epoch.stamp,
             fraction: epoch.fraction,
             inherited_from,
+            home: home.map(|id| id.to_string()),
             is_original: self.is_original(),
             clean_start,
             is_copy: self.ownership.is_copy(),

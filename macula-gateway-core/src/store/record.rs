@@ -30,6 +30,9 @@ pub struct SavedSession {
     /// The stamp of the last connection, if the sender took the session over without its client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inherited_from: Option<u64>,
+    /// The id in [`Claim::home`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) home: Option<String>,
     /// The epoch of the clean start with which the session began, if the sender knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_start: Option<Epoch>,
@@ -121,9 +124,10 @@ impl SavedSession {
         Epoch { stamp: self.stamp, fraction: self.fraction }
     }
 
-    pub const fn claim(&self) -> Claim {
+    pub fn claim(&self) -> Claim {
         let Self { inherited_from, clean_start, is_original, .. } = *self;
-        Claim { epoch: self.epoch(), inherited_from, clean_start, is_original }
+        let home = self.home.as_deref().and_then(|id| id.parse().ok());
+        Claim { epoch: self.epoch(), inherited_from, home, clean_start, is_original }
     }
 
     /// Returns the session's subscriptions, skipping invalid ones, which a later version may have written.

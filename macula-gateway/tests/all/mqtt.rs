@@ -20,6 +20,7 @@ mod probe;
 mod properties;
 mod replacement;
 mod restarts;
+mod retirement;
 mod simulated;
 mod stale_values;
 mod websocket;

@@ -957,6 +957,59 @@ pub struct TraceEntry {
     #[prost(string, tag = "10")]
     pub description: ::prost::alloc::string::String,
 }
+/// SITE_ASK. Asks for the responder's status, for the list of sites.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SiteAsk {
+    /// ids of up to 256 absent nodes whose last sightings are wanted
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub absent: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// SITE_TOLD
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SiteTold {
+    /// the responder's policy forbids the query; all other fields are empty
+    #[prost(bool, tag = "1")]
+    pub is_refused: bool,
+    /// 0: healthy, 1: degraded, 2: unhealthy
+    #[prost(uint32, tag = "2")]
+    pub health: u32,
+    /// names of up to 32 health checks with a warning or a failure
+    #[prost(string, repeated, tag = "3")]
+    pub failed_checks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// sum of the backlogs for other nodes
+    #[prost(uint64, tag = "4")]
+    pub outbox_messages: u64,
+    #[prost(uint64, tag = "5")]
+    pub outbox_bytes: u64,
+    /// up to 32 names
+    #[prost(string, repeated, tag = "6")]
+    pub failing_plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// for those of `absent` that the responder knows
+    #[prost(message, repeated, tag = "7")]
+    pub sightings: ::prost::alloc::vec::Vec<SiteSighting>,
+}
+/// The details that a node had when the responder last saw it. Empty strings are unknown.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SiteSighting {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    /// an IP address
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    /// milliseconds since 1970; zero: never
+    #[prost(uint64, tag = "5")]
+    pub at_ms: u64,
+    /// the node may have been alive later
+    #[prost(bool, tag = "6")]
+    pub is_approximate: bool,
+    /// it left in order
+    #[prost(bool, tag = "7")]
+    pub has_left: bool,
+}
 /// A position in a realm's replicated log. Positions are unique and increase by epoch, then by index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogPlace {
@@ -2642,6 +2695,9 @@ pub struct StatementBody {
     /// with `realm_keys`: when that generation was first announced
     #[prost(uint64, tag = "9")]
     pub since_ms: u64,
+    /// with `revoked`: the node is also removed from the list of sites
+    #[prost(bool, tag = "10")]
+    pub is_node_retired: bool,
 }
 /// A digest of a node's notices. Each hash is the first 8 bytes, little-endian, of the SHA-256 of a Notice
 /// encoded with its fields in order and without unknown fields.

@@ -3,6 +3,30 @@
 use super::*;
 
 #[test]
+fn frames_of_the_list_of_sites() {
+    let asked = wire::SiteAsk { absent: vec![id_bytes(2)] };
+    let sighting = wire::SiteSighting {
+        id: id_bytes(2),
+        name: "van".into(),
+        at_ms: 1_767_312_000_000,
+        ..Default::default()
+    };
+    let told = wire::SiteTold {
+        health: 1,
+        failed_checks: vec!["disk".into()],
+        sightings: vec![sighting],
+        ..Default::default()
+    };
+    check_file(
+        "sites.txt",
+        &[
+            frame("site-ask", "Also asks about one absent node.", FrameKind::SITE_ASK, asked, b""),
+            frame("site-told", "A degraded node that has seen that node.", FrameKind::SITE_TOLD, told, b""),
+        ],
+    );
+}
+
+#[test]
 fn frames_of_traces() {
     let asked = wire::TraceAsk { topic: "home.kitchen".into(), ..Default::default() };
     let entry = wire::TraceEntry {

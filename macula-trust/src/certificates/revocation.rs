@@ -1,4 +1,4 @@
-//! Revoking and readmitting nodes.
+//! Revoking, retiring and readmitting nodes.
 
 use macula_proto::{NodeId, UnixMillis, report};
 use macula_transport::{CertificateWarning, Refusal, Transport as _};
@@ -24,6 +24,19 @@ impl CertificateManager {
         self.announce_revocation(node, false)
     }
 
+    /// Like [`revoke`](Self::revoke), and also removes `node` from the list of sites.
+    pub fn retire_node(&self, node: NodeId) -> Result<bool, MeshError> {
+        if node == self.transport.local().id {
+            return Err(MeshError::RetiresItself);
+        }
+        let authority = self.authority()?;
+        let holds_key = self.holders().contains(&node);
+        let at = self.clock.unix().max(self.revocation_date(&node));
+        let announced = self.store.announce_retirement(&authority, at, node);
+        announced.map_err(|refused| MeshError::Unsaid(refused.to_string()))?;
+        Ok(holds_key)
+    }
+
     /// Lifts the revocation of `node`.
     pub fn readmit(&self, node: NodeId) -> Result<(), MeshError> {
         if self.store.status(&node) != NodeStatus::Revoked {
@@ -38,10 +51,7 @@ impl CertificateManager {
             return Err(MeshError::Itself);
         }
         let holds_key = self.holders().contains(&node);
-        // Date the statement after every certificate and ticket that the node may have, regardless of clock
-        // errors.
-        let later = self.issuer.latest_date().max(self.store.issued(&node).unwrap_or(UnixMillis(0))).0 + 1;
-        self.try_announce(&authority, &Statement::Revoked { node, is_lifted }, UnixMillis(later))?;
+        self.try_announce(&authority, &Statement::Revoked { node, is_lifted }, self.revocation_date(&node))?;
         let events = &self.events;
         if is_lifted {
             report!(events, Info, "node_readmitted", "readmitted a revoked node", node = node);
@@ -49,5 +59,10 @@ impl CertificateManager {
             report!(events, Info, "node_revoked", "revoked a node", node = node);
         }
         Ok(holds_key)
+    }
+
+    /// Returns a date after every certificate and ticket that the node may have, regardless of clock errors.
+    fn revocation_date(&self, node: &NodeId) -> UnixMillis {
+        UnixMillis(self.issuer.latest_date().max(self.store.issued(node).unwrap_or(UnixMillis(0))).0 + 1)
     }
 }

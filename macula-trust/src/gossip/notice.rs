@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use macula_proto::{Domain, Frame, FrameKind, Signer, UnixMillis, seal, wire};
+use macula_proto::{Domain, Frame, FrameKind, NodeId, Signer, UnixMillis, seal, wire};
 use macula_transport::CertificateDer;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
@@ -50,8 +50,21 @@ impl Notice {
         at: UnixMillis,
         statement: &Statement,
     ) -> Result<Self, NoticeError> {
-        let body = statement.to_wire(at).encode_to_vec();
-        let signed = seal(authority, Domain::STATEMENT, body.into());
+        Self::sign(authority, &statement.to_wire(at))
+    }
+
+    /// Creates a revocation that also retires the node.
+    pub(crate) fn retirement(
+        authority: &dyn Signer,
+        at: UnixMillis,
+        node: NodeId,
+    ) -> Result<Self, NoticeError> {
+        let revocation = Statement::Revoked { node, is_lifted: false }.to_wire(at);
+        Self::sign(authority, &wire::StatementBody { is_node_retired: true, ..revocation })
+    }
+
+    fn sign(authority: &dyn Signer, body: &wire::StatementBody) -> Result<Self, NoticeError> {
+        let signed = seal(authority, Domain::STATEMENT, body.encode_to_vec().into());
         Self::new(&wire::Notice { chain: Vec::new(), statement: Some(signed) })
     }
 

@@ -59,6 +59,8 @@ pub(super) struct SignedStatement {
     pub(super) by: NodeId,
     pub(super) at: UnixMillis,
     pub(super) statement: Statement,
+    /// Whether a revocation also retires its node. Older releases see only the revocation.
+    pub(super) is_node_retired: bool,
 }
 
 /// Returns the SHA-256 of a certificate.
@@ -130,6 +132,6 @@ impl SignedStatement {
             open(&Ed25519Verifier, Domain::STATEMENT, Some(signed)).map_err(|_| NoticeError::Forged)?;
         let body: wire::StatementBody = decode(body).map_err(|_| NoticeError::Garbage)?;
         let statement = Statement::from_wire(&body).ok_or(NoticeError::Garbage)?;
-        Ok(Self { by, at: UnixMillis(body.at_ms), statement })
+        Ok(Self { by, at: UnixMillis(body.at_ms), statement, is_node_retired: body.is_node_retired })
     }
 }

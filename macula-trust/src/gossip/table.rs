@@ -203,6 +203,16 @@ impl Table {
         !self.is_closed_by_authority || self.certificates.contains_key(id)
     }
 
+    /// Returns whether a node is revoked by a retirement, or by a revocation list, whose issuer makes no statements.
+    pub(crate) fn is_retired(&self, id: &NodeId) -> bool {
+        let is_retirement = || self.latest_statement(Subject::Node(*id)).is_some_and(|it| it.is_node_retired);
+        self.status(id) == NodeStatus::Revoked && (self.listed.contains(id) || is_retirement())
+    }
+
+    pub(crate) fn enrolled(&self) -> Vec<NodeId> {
+        self.certificates.keys().filter(|id| !self.is_retired(id)).copied().collect()
+    }
+
     pub(crate) fn revoked_until(&self, id: &NodeId) -> Option<UnixMillis> {
         self.revoked.get(id).copied()
     }

@@ -117,6 +117,7 @@ impl Node {
             .set(self.operator().subscriptions().iter().map(|subscription| subscription.queued as i64).sum());
         registry.register("pubsub_queued", "Messages queued for this node's subscribers", queued);
         self.register_groups(&mut registry);
+        self.register_sites(&mut registry);
         if let Some(gateway) = self.operator().gateway() {
             gateway.register(&mut registry);
         }

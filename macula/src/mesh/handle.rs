@@ -345,6 +345,11 @@ impl Mesh {
         matches!(self.store().status(node), NodeStatus::Revoked)
     }
 
+    /// Returns whether a node is [retired](Operator::retire_site).
+    pub fn is_retired(&self, node: &NodeId) -> bool {
+        self.store().is_retired(node)
+    }
+
     /// Returns whether this node is revoked. Unlike [`is_revoked`](Self::is_revoked), this also counts a
     /// peer's refusal, which is often all that a revoked node receives.
     pub fn is_self_revoked(&self) -> bool {

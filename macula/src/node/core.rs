@@ -11,7 +11,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use macula_dht::{Kademlia, KademliaConfig};
@@ -79,6 +79,8 @@ pub(crate) struct Core {
     pub(crate) recorder: Recorder,
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) admin: AdminService,
+    /// Answers status queries, once the node has started.
+    pub(crate) site_queries: Arc<OnceLock<Streams>>,
     pub(crate) peer_view: Arc<PeerView>,
     pub(crate) names: Arc<Names>,
     /// Serialises changes to this node's tags, which several tasks make.
@@ -94,7 +96,7 @@ pub(crate) struct Core {
     misplaced: Counter,
 }
 
-/// A handler for coordination streams. It is type-erased because coordination is an optional feature.
+/// A handler for the streams of an optional feature, or of one that is built on top of the layers.
 pub(crate) type Streams = Arc<dyn Fn(NodeId, Frame, AnyTx, AnyRx) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A handler for inbound shared state frames.
@@ -128,6 +130,7 @@ pub(crate) mod task {
     pub(crate) const BRIDGE: &str = "bridge";
     pub(crate) const BOOTSTRAP: &str = "bootstrap";
     pub(crate) const POLICY: &str = "policy";
+    pub(crate) const SITES: &str = "sites";
     /// Runs only on the QUIC transport.
     pub(crate) const NETWORK: &str = "network";
     /// Runs only on the QUIC transport.
@@ -272,6 +275,7 @@ impl Core {
             durable,
             traces,
             admin: AdminService::new(),
+            site_queries: Arc::default(),
             peer_view,
             names,
             tags_lock: Arc::default(),
@@ -356,6 +360,7 @@ impl Core {
         Router {
             gossip: self.gossip.clone(),
             traces: self.traces.clone(),
+            site_queries: self.site_queries.clone(),
             admin: self.admin.clone(),
             deployed_policy: self.deployed_policy.clone(),
             membership: self.membership.clone(),

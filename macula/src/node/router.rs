@@ -1,6 +1,6 @@
 //! Dispatches inbound traffic to the layer that handles it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use macula_diagnostics::trace::TraceService;
 use macula_proto::{Events, Frame, FrameKind, NodeId, Service, report};
@@ -12,7 +12,7 @@ use macula_trust::policy::DeployedPolicy;
 use prometheus_client::metrics::counter::Counter;
 
 use crate::layers::{AnyDirectory, AnyMembership, reject_stream};
-use crate::node::core::Platform;
+use crate::node::core::{Platform, Streams};
 use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::gossip::NodeGossip;
 
@@ -25,6 +25,7 @@ pub(crate) struct Router {
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) admin: AdminService,
     pub(crate) deployed_policy: Option<Arc<DeployedPolicy>>,
+    pub(crate) site_queries: Arc<OnceLock<Streams>>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
     pub(crate) durable: Durable<AnyTransport>,
     pub(crate) platform: Option<Platform>,
@@ -99,6 +100,10 @@ impl Inbound<AnyTransport> for Router {
         match (first.kind().service(), &self.platform) {
             // Boxed to keep the future of each RPC stream small.
             (Service::Mesh, _) => Box::pin(self.gossip.on_stream(from, first, tx, rx)).await,
+            (Service::Trace, _) if first.kind() == FrameKind::SITE_ASK => match self.site_queries.get() {
+                Some(answer) => answer(from, first, tx, rx).await,
+                None => reject_stream(tx, rx),
+            },
             (Service::Trace, _) => Box::pin(self.traces.on_stream(from, first, tx, rx)).await,
             (Service::Admin, _) => {
                 match self.deployed_policy.as_ref().filter(|_| first.kind() == FrameKind::POLICY_OFFER) {

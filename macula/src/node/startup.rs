@@ -14,6 +14,7 @@
 //! | `bridge` | feeds membership events to the address book and routing table | reads a new snapshot |
 //! | `network` | publishes the node's reachability and relays in its tags | publishes them again |
 //! | `advertise`, `port_mapping` | resolve advertised names; renew the router's mapping | start again |
+//! | `sites` | follows the membership, and saves the list of sites | state is preserved |
 //! | `usage` | samples traffic and disk writes | start again |
 //! | `tunnel` | accepts tunnels over TCP | open tunnels are redialled |
 //! | `bootstrap` | dials seeds and saved peers | starts a new plan |
@@ -71,6 +72,7 @@ use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::network;
+use crate::node::wiring::sites::SiteKeeper;
 use crate::node::wiring::{durable, enrolment, tags};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
@@ -285,6 +287,8 @@ fn open(
     let discovery = discovery(&config, &core, &groups, clock.clone(), data.as_ref(), seed.wrapping_add(2));
     let certificates =
         Certificates::open(&config, data.as_ref(), &core, &credentials, &discovery, &authorization.gate)?;
+    let manager = certificates.running().ok().cloned();
+    let sites = SiteKeeper::open(&config, data.as_ref(), &core, manager, Arc::new(DatedClock(clock.clone())));
 
     let supervision = SupervisorMetrics::default();
     let registry =
@@ -311,6 +315,7 @@ fn open(
         trust_store,
         credentials,
         certificates,
+        sites,
         clock: clock.clone(),
         data,
         started: StartTime::now(),
@@ -397,6 +402,8 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     let authorization = inner.authorization.clone();
     let transport = inner.core.transport.clone();
     supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(transport.clone(), stop))?;
+    let sites = inner.sites.clone();
+    supervisor.spawn(task::SITES, move |stop| sites.clone().run(stop))?;
     network::spawn(&inner.core, inner.advertiser.as_deref(), supervisor)?;
     if let Some(metrics) = inner.core.transport.as_quic().map(|quic| quic.metrics().clone()) {
         let usage = inner.usage.clone();

@@ -16,6 +16,7 @@ pub(crate) mod multicast;
 pub(crate) mod network;
 #[cfg(feature = "coordination")]
 mod retained;
+pub(crate) mod sites;
 #[cfg(feature = "coordination")]
 pub(crate) mod state;
 pub(crate) mod tags;

@@ -22,6 +22,7 @@ mod policy;
 mod queues;
 mod retained;
 mod runtime;
+mod sites;
 mod startup;
 #[cfg(feature = "coordination")]
 mod state;

@@ -70,7 +70,7 @@ async fn tasks_restart_individually_and_transparently() {
     assert_call_succeeds(&a, "a reply before any restart").await;
 
     let tasks: Vec<String> = restarts(&b).into_keys().collect();
-    assert_eq!(tasks.len(), 15, "{tasks:?}");
+    assert_eq!(tasks.len(), 16, "{tasks:?}");
     for node in [&b, &a] {
         for task in &tasks {
             let before = restarts(node);

@@ -77,7 +77,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 33] = [
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 29] = [
+const FACADE: [&str; 30] = [
     "data_dir",
     "descriptors",
     "directory",
@@ -106,6 +106,7 @@ const FACADE: [&str; 29] = [
     "backup",
     "trace",
     "diagnostics",
+    "sites",
     "deprecated",
 ];
 

@@ -1,0 +1,94 @@
+//! The list of sites, and their retirement.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// An enrolled node that has not been retired. An element of `GET /v1/sites`, and a row of the live view `sites`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Site {
+    /// Node id.
+    pub id: String,
+    /// The last known name. Two sites may have the same.
+    pub name: Option<String>,
+    /// Whether this is the node that responds.
+    pub is_self: bool,
+    /// `alive`, `suspect`, `missing`, `left` or `revoked`.
+    pub state: String,
+    /// The last time at which the site was alive, in Unix milliseconds. The live view omits it while the site is alive.
+    pub last_seen_ms: Option<u64>,
+    /// Whether the site may have been alive after `last_seen_ms`, as after a crash of this node.
+    pub last_seen_is_approximate: bool,
+    /// The last known release, such as `0.2.0`.
+    pub version: Option<String>,
+    /// The last known external address of the site's NAT, or else its own address.
+    pub address: Option<String>,
+    /// `direct`, `relayed` or `tunnelled`, if the site is connected to this node.
+    pub path: Option<String>,
+    /// Id of the relay on a relayed path.
+    pub via: Option<String>,
+    /// The messages that wait in this node's outbox for the site.
+    pub backlog: SiteBacklog,
+    /// `healthy`, `degraded` or `unhealthy`. This and the next three fields are from the site's last answer.
+    pub health: Option<String>,
+    /// Names of the health checks that report a warning or a failure.
+    pub failed_checks: Vec<String>,
+    /// The messages that wait in the site's own outbox for other nodes.
+    pub outbox: Option<SiteBacklog>,
+    /// Names of the plugins that cannot start their latest version, or keep failing.
+    pub failing_plugins: Vec<String>,
+    /// Time of the site's last answer in Unix milliseconds. Absent if it has never answered, and for this node.
+    pub reported_ms: Option<u64>,
+    /// The reason why a live site has not answered this request.
+    pub error: Option<String>,
+}
+
+/// The total size of several backlogs. A message counts once for each subscription that waits for it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SiteBacklog {
+    /// Number of messages.
+    pub messages: u64,
+    /// Size of the messages in bytes.
+    pub bytes: u64,
+}
+
+/// Body of `POST /v1/sites/{site}/retire`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RetireSite {
+    /// Whether to retire the site even if it is alive.
+    pub force: bool,
+}
+
+/// Response to `POST /v1/sites/{site}/retire`. The figures cover this node, since the others follow on their own.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SiteRetired {
+    /// Node id.
+    pub id: String,
+    /// The site's last known name.
+    pub name: Option<String>,
+    /// The site's durable subscriptions, each with the backlog that was discarded.
+    pub subscriptions: Vec<RetiredSubscription>,
+    /// Number of sessions of the site's MQTT clients that were ended.
+    pub sessions: usize,
+    /// Number of messages that were queued in those sessions.
+    pub session_messages: u64,
+    /// Whether the other nodes discard their backlogs too, which with a policy needs `admin = "operator"`.
+    pub everywhere: bool,
+    /// Whether the site holds the authority's key, with which it could readmit itself.
+    pub holds_key: bool,
+}
+
+/// A durable subscription of a retired site.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RetiredSubscription {
+    /// The subscription's name.
+    pub name: String,
+    /// The subscription's realm.
+    pub realm: String,
+    /// Number of discarded messages.
+    pub messages: u64,
+    /// Size of the discarded messages in bytes.
+    pub bytes: u64,
+}

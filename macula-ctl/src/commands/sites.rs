@@ -1,0 +1,191 @@
+//! `sites`: lists and retires the enrolled nodes.
+
+use std::collections::BTreeMap;
+
+use hyper::Method;
+use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
+use macula_console::api::{RetireSite, Site, SiteRetired};
+
+use super::messages::query;
+use super::names;
+use crate::cli::{SitesArgs, SitesCommand};
+use crate::client::Client;
+use crate::error::CliError;
+use crate::output::{self, Cell, Row, count, seconds_since, span};
+
+/// Maximum number of sites that one note names.
+const NAMED_MAX: usize = 5;
+
+/// Age from which a site's answer is shown with its age.
+const FRESH_SECS: u64 = 15;
+
+pub(crate) async fn sites(client: &Client, args: SitesArgs) -> Result<(), CliError> {
+    match args.command {
+        Some(SitesCommand::Retire { name, yes }) => retire(client, &name, yes).await,
+        None => list(client, args.cached).await,
+    }
+}
+
+async fn list(client: &Client, cached: bool) -> Result<(), CliError> {
+    let mut sites: Vec<Site> = client.get(&format!("/v1/sites?cached={cached}")).await?;
+    if !output::is_human_readable() {
+        return output::rows(&sites);
+    }
+    sites.iter().for_each(|site| names::note(&site.id, site.name.as_deref()));
+    // Problems come last, where they remain visible after a long table.
+    sites.sort_by_key(|site| (site.state != "alive", has_problem(site)));
+    output::rows(&sites)?;
+    notes(&sites).iter().for_each(|note| output::say(note));
+    Ok(())
+}
+
+fn has_problem(site: &Site) -> bool {
+    !site.failed_checks.is_empty() || !site.failing_plugins.is_empty() || site.error.is_some()
+}
+
+/// Returns the number of sites in each state, and one line for each reason why sites have not answered.
+fn notes(sites: &[Site]) -> Vec<String> {
+    let mut states = BTreeMap::<&str, usize>::new();
+    let mut errors = BTreeMap::<&str, Vec<String>>::new();
+    for site in sites {
+        *states.entry(&site.state).or_default() += 1;
+        if let Some(error) = &site.error {
+            errors.entry(error).or_default().push(names::name_or_prefix(&site.id));
+        }
+    }
+    let states: Vec<_> = states.iter().map(|(state, number)| format!("{number} {state}")).collect();
+    let summary = format!("{}: {}", count(sites.len(), "site"), states.join(", "));
+    let unanswered = errors.into_iter().map(|(error, sites)| {
+        let more = sites.len().saturating_sub(NAMED_MAX);
+        let named = sites[..sites.len() - more].join(", ");
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        format!("no status from {named}{more}: {error}")
+    });
+    [summary].into_iter().chain(unanswered).collect()
+}
+
+impl Row for Site {
+    fn cells(&self) -> Vec<Cell> {
+        let or_dash = |text: Option<String>| text.filter(|it| !it.is_empty()).unwrap_or_else(|| "-".into());
+        let this_node = if self.is_self { " (this node)" } else { "" };
+        let via = self.via.as_deref().map(|relay| format!("via:{}", names::name_or_prefix(relay)));
+        vec![
+            ("name", or_dash(self.name.clone())),
+            ("id", format!("{}{this_node}", names::id_prefix(&self.id))),
+            ("state", self.state.clone()),
+            ("last seen", last_seen(self)),
+            ("version", or_dash(self.version.clone())),
+            ("address", or_dash(self.address.clone())),
+            ("path", or_dash(via.or_else(|| self.path.clone()))),
+            ("health", or_dash(health(self))),
+            ("backlog here", or_dash((!self.is_self).then(|| self.backlog.messages.to_string()))),
+            ("backlog there", or_dash(self.outbox.map(|outbox| outbox.messages.to_string()))),
+            ("failing plugins", or_dash(Some(self.failing_plugins.join(",")))),
+        ]
+    }
+}
+
+fn last_seen(site: &Site) -> String {
+    match site.last_seen_ms.map(|at_ms| span(seconds_since(at_ms))) {
+        _ if site.state == "alive" => "now".into(),
+        Some(age) if site.last_seen_is_approximate => format!("within {age}"),
+        Some(age) => format!("{age} ago"),
+        None => "unknown".into(),
+    }
+}
+
+/// Describes a site's last answer, as in `degraded: disk (3h 2m ago)`.
+fn health(site: &Site) -> Option<String> {
+    let mut text = site.health.clone()?;
+    if !site.failed_checks.is_empty() {
+        text = format!("{text}: {}", site.failed_checks.join(","));
+    }
+    let is_current = |age: &u64| *age < FRESH_SECS && site.state == "alive" && site.error.is_none();
+    Some(match site.reported_ms.map(seconds_since).filter(|age| !is_current(age)) {
+        Some(age) => format!("{text} ({} ago)", span(age)),
+        None => text,
+    })
+}
+
+async fn retire(client: &Client, site: &str, force: bool) -> Result<(), CliError> {
+    if site.is_empty() {
+        return Err(CliError::usage("the site's name is empty", "`macula_ctl sites` lists names and ids"));
+    }
+    let path = format!("/v1/sites/{}/retire", query(site));
+    let retired: SiteRetired = client.send(Method::POST, &path, &RetireSite { force }).await?;
+    names::note(&retired.id, retired.name.as_deref());
+    output::done(&retired, &outcome(&retired).join("\n"))?;
+    if !retired.everywhere {
+        output::say(
+            "warning: the other nodes keep their backlogs for it, because the policy does not give this node \
+             `admin = \"operator\"`. Grant that, and retire the site again",
+        );
+    }
+    if retired.holds_key {
+        output::say(
+            "note: it holds the authority's key and could readmit itself. If the machine may be in other hands, run \
+             `macula_ctl cert rotate --at-once`",
+        );
+    }
+    Ok(())
+}
+
+fn outcome(retired: &SiteRetired) -> Vec<String> {
+    let mut lines = vec![format!("{} is retired, and its certificate is revoked", names::short(&retired.id))];
+    for subscription in &retired.subscriptions {
+        let messages = count(subscription.messages, "message");
+        lines.push(match subscription.name.as_str() {
+            GATEWAY_SUBSCRIPTION => format!("discarded {messages} for its MQTT clients"),
+            name => format!("deleted its durable subscription `{name}`, with {messages}"),
+        });
+    }
+    if retired.sessions > 0 {
+        let messages = count(retired.session_messages, "queued message");
+        lines.push(format!("ended {}, with {messages}", count(retired.sessions, "MQTT session")));
+    }
+    if lines.len() == 1 {
+        lines.push("this node held no subscriptions or sessions for it".into());
+    } else if retired.everywhere {
+        lines.push(
+            "the other nodes discard theirs too, and those that are offline do so when they return".into(),
+        );
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn site(fields: Value) -> Site {
+        let mut site = json!({
+            "id": "abcdefghijklmn", "is_self": false, "state": "alive", "last_seen_is_approximate": false,
+            "backlog": {"messages": 7, "bytes": 70}, "failed_checks": [], "failing_plugins": [],
+        });
+        site.as_object_mut().unwrap().extend(serde_json::from_value::<BTreeMap<_, _>>(fields).unwrap());
+        serde_json::from_value(site).unwrap()
+    }
+
+    #[test]
+    fn old_knowledge_is_shown_with_its_age() {
+        let three_days_ago = (seconds_since(0) - 3 * 86_400) * 1_000;
+        let missing = site(json!({
+            "state": "missing", "last_seen_ms": three_days_ago, "last_seen_is_approximate": true,
+            "health": "degraded", "failed_checks": ["disk"], "reported_ms": three_days_ago,
+        }));
+        assert_eq!(last_seen(&missing), "within 3d 0h");
+        assert_eq!(health(&missing).unwrap(), "degraded: disk (3d 0h ago)");
+        assert_eq!(last_seen(&site(json!({"state": "missing"}))), "unknown");
+    }
+
+    #[test]
+    fn notes_stay_short_for_a_thousand_sites() {
+        let mut sites = vec![site(json!({"error": "it did not answer"})); 999];
+        sites.push(site(json!({"state": "left"})));
+        let notes = notes(&sites);
+        assert_eq!((notes.len(), &*notes[0]), (2, "1000 sites: 999 alive, 1 left"));
+        assert!(notes[1].ends_with("abcdefghij and 994 more: it did not answer"), "{notes:?}");
+    }
+}

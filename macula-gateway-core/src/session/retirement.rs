@@ -1,0 +1,41 @@
+//! Ends the sessions that this gateway has replicated or inherited from a site that is now retired.
+
+use std::sync::Arc;
+
+use macula::NodeId;
+
+use super::sessions::Sessions;
+use super::state::Session;
+use crate::protocol::Decision;
+
+impl Sessions {
+    /// Returns the number of sessions whose clients last connected to `gateway`, and of the messages queued in them.
+    pub fn count_of(&self, gateway: NodeId) -> (usize, u64) {
+        let sessions = self.with_home(|home| *home == gateway);
+        (sessions.len(), sessions.iter().map(|session| session.state.lock().backlog()).sum())
+    }
+
+    /// Ends the sessions whose clients last connected to a retired gateway. If `spares_replicas` is set, those that
+    /// await a takeover stay, so that their wills are published first.
+    pub fn end_retired(&self, spares_replicas: bool) {
+        let mesh = self.node().operator().mesh();
+        for session in self.with_home(|home| mesh.is_retired(home)) {
+            let state = session.state.lock();
+            if !state.ownership.is_copy() {
+                drop(state);
+                self.end_now(&session);
+            } else if !spares_replicas {
+                self.carry_out(&session, state, Decision::End);
+            }
+        }
+    }
+
+    fn with_home(&self, is_meant: impl Fn(&NodeId) -> bool) -> Vec<Arc<Session>> {
+        let mut sessions = self.all();
+        sessions.retain(|session| {
+            let state = session.state.lock();
+            state.attachment.is_none() && state.ownership.claim().home.as_ref().is_some_and(&is_meant)
+        });
+        sessions
+    }
+}

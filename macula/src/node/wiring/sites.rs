@@ -1,0 +1,167 @@
+//! Keeps the [`Roster`] in step with the certificates and the membership, and saves it in `sites.json`.
+//!
+//! The roster causes no traffic. Every node saves new names, and saves when it stops. Only servers also save that a
+//! node has come or gone, so a flapping site causes no writes at the other sites.
+
+pub(crate) mod roster;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_membership::{EventError, Membership as _};
+use macula_proto::{Clock, RateLimit, RateLimiter, Reachability};
+use macula_transport::file::{load_or_quarantine, replace_own};
+use macula_trust::CertificateManager;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use self::roster::{Occasion, Roster, Sighting, Unsaved};
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::node::core::Core;
+
+/// Time for which changes are collected before the roster is updated, for each entry that an update has to visit.
+const UPDATE_DELAY_PER_ENTRY: Duration = Duration::from_millis(2);
+
+/// Limit on the writes of the file. A further change waits for its turn.
+const WRITE_RATE: RateLimit = RateLimit::per(20, Duration::from_hours(1));
+
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Maximum number of status queries in progress. Further ones wait.
+const QUERIES_MAX: usize = 128;
+
+pub(crate) struct SiteKeeper {
+    core: Core,
+    manager: Option<Arc<CertificateManager>>,
+    clock: Arc<dyn Clock>,
+    file: Option<PathBuf>,
+    /// Whether the node opens a port on a home router, which makes it public without making it a server.
+    maps_port: bool,
+    roster: Mutex<Roster>,
+    /// Wakes the task after a change from another source than the membership or the certificates.
+    pub(crate) changed: Notify,
+    pub(crate) queries: Semaphore,
+}
+
+impl SiteKeeper {
+    /// Loads the saved roster. Blocks on disk I/O.
+    pub(crate) fn open(
+        config: &Config,
+        data: Option<&DataDir>,
+        core: &Core,
+        manager: Option<Arc<CertificateManager>>,
+        clock: Arc<dyn Clock>,
+    ) -> Arc<Self> {
+        let file = data.map(DataDir::sites_file);
+        let load =
+            |path: &PathBuf| load_or_quarantine(path, "the list of sites", FILE_BYTES_MAX, Roster::decode);
+        let keeper = Self {
+            core: core.clone(),
+            manager,
+            clock,
+            roster: Mutex::new(file.as_ref().and_then(load).unwrap_or_default()),
+            file,
+            maps_port: config.node.port_mapping,
+            changed: Notify::new(),
+            queries: Semaphore::new(QUERIES_MAX),
+        };
+        drop(keeper.updated());
+        Arc::new(keeper)
+    }
+
+    /// Returns the roster as it is.
+    pub(crate) fn roster(&self) -> MutexGuard<'_, Roster> {
+        self.roster.lock()
+    }
+
+    /// Returns the roster after applying the current certificates and membership.
+    pub(crate) fn updated(&self) -> MutexGuard<'_, Roster> {
+        let core = &self.core;
+        let store = &core.peer_view.trust_store;
+        let mut roster = self.roster.lock();
+        roster.prune(|id| store.is_retired(id));
+        store.enrolled().into_iter().for_each(|id| roster.enrol(id));
+        let members = core.membership.members();
+        let present = members.iter().filter(|member| member.state.is_present());
+        roster.observe(present, &core.membership.gone(), self.clock.unix());
+        if roster.entries().values().any(|entry| entry.sighting.at_ms.is_none()) {
+            self.add_ticket_uses(&mut roster);
+        }
+        for (id, entry) in roster.entries().iter().filter(|(_, entry)| entry.presence.is_none()) {
+            entry.sighting.name.iter().for_each(|name| core.names.restore(*id, name));
+        }
+        roster
+    }
+
+    /// Completes the entries of nodes that have enrolled here, but were never seen as members.
+    fn add_ticket_uses(&self, roster: &mut Roster) {
+        let invitations = self.manager.iter().flat_map(|manager| manager.invitations());
+        for used in invitations.flat_map(|invitation| invitation.used) {
+            if roster.entries().get(&used.node).is_some_and(|entry| entry.sighting.at_ms.is_none()) {
+                let at_ms = Some(used.at.0);
+                let seen =
+                    Sighting { name: Some(used.name), at_ms, is_approximate: true, ..Default::default() };
+                roster.merge(&used.node, seen);
+            }
+        }
+    }
+
+    /// Returns whether this node has the authority's key, even if it is locked.
+    pub(crate) fn has_key(&self) -> bool {
+        self.manager.as_ref().is_some_and(|manager| manager.holds_key() || manager.is_locked())
+    }
+
+    fn is_server(&self) -> bool {
+        let network = self.core.transport.as_quic().map(|quic| quic.network().info).unwrap_or_default();
+        self.has_key()
+            || network.reachability == Reachability::Public && !network.is_metered && !self.maps_port
+    }
+
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let mut writes = RateLimiter::default();
+        let mut certificates = self.core.peer_view.trust_store.subscribe();
+        while !stop.is_cancelled() {
+            // A new subscription skips the events that the update covers.
+            let mut members = self.core.membership.subscribe();
+            certificates.mark_unchanged();
+            let threshold = if self.is_server() { Unsaved::Presence } else { Unsaved::Identity };
+            let is_due = self.updated().unsaved >= threshold;
+            let delay = writes.delay(WRITE_RATE, self.clock.now()).filter(|_| is_due);
+            if is_due && delay.is_none() {
+                writes.charge(WRITE_RATE, 1, self.clock.now());
+                self.save(false).await;
+            }
+            tokio::select! {
+                () = stop.cancelled() => {}
+                Ok(_) | Err(EventError::Lagged(_)) = members.recv() => {}
+                Ok(()) = certificates.changed() => {}
+                () = self.changed.notified() => {}
+                () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
+            }
+            let entries = u32::try_from(self.roster().entries().len()).unwrap_or(u32::MAX);
+            stop.run_until_cancelled(sleep(UPDATE_DELAY_PER_ENTRY * entries)).await;
+        }
+        drop(self.updated());
+        self.save(true).await;
+    }
+
+    async fn save(&self, is_final: bool) {
+        let occasion = Occasion { tracks_presence: self.is_server(), is_final };
+        let (unsaved, content) = {
+            let mut roster = self.roster.lock();
+            (std::mem::take(&mut roster.unsaved), roster.encode(occasion))
+        };
+        let Some((path, content)) = self.file.clone().zip(content) else { return };
+        if let Ok(Err(error)) = spawn_blocking(move || replace_own(&path, &content)).await {
+            tracing::warn!(%error, "could not save the list of sites");
+            let mut roster = self.roster.lock();
+            roster.unsaved = roster.unsaved.max(unsaved);
+            self.changed.notify_one();
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! This node's memory of the other nodes, which outlasts their membership. Performs no I/O.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use macula_membership::names::{check_name, claimed_name};
+use macula_membership::{Member, MemberState};
+use macula_proto::{NodeId, UnixMillis};
+use macula_transport::is_global;
+use serde::{Deserialize, Serialize};
+
+use crate::node::wiring::tags::version_of;
+
+/// Maximum number of entries. At the limit, retired nodes are forgotten first, and then new nodes are not recorded.
+const ENTRIES_MAX: usize = 16_384;
+
+const FILE_VERSION: u32 = 1;
+
+/// A site's answer to a status query.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SiteReport {
+    /// Time of the answer in Unix milliseconds, by the clock of the node that asked.
+    pub at_ms: u64,
+    /// The site's overall health.
+    pub health: SiteHealth,
+    /// Names of the health checks that report a warning or a failure.
+    pub failed_checks: Vec<String>,
+    /// The messages that wait in the site's outbox for other nodes.
+    pub outbox: BacklogSize,
+    /// Names of the plugins that cannot start their latest version, or keep failing.
+    pub failing_plugins: Vec<String>,
+}
+
+/// The overall health of a site, without the reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SiteHealth {
+    /// All health checks pass.
+    #[default]
+    Healthy,
+    /// A check reports a warning.
+    Degraded,
+    /// A check has failed.
+    Unhealthy,
+}
+
+/// The total size of several backlogs. A message counts once for each subscription that waits for it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BacklogSize {
+    /// Number of messages.
+    pub messages: u64,
+    /// Size of the messages in bytes.
+    pub bytes: u64,
+}
+
+/// The details that a node had when it was last seen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Sighting {
+    pub(crate) name: Option<String>,
+    pub(crate) version: Option<String>,
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) at_ms: Option<u64>,
+    /// Whether the node may have been seen later, without a record of it.
+    pub(crate) is_approximate: bool,
+    pub(crate) has_left: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) sighting: Sighting,
+    pub(crate) report: Option<SiteReport>,
+    /// The node's state while it is alive or suspect.
+    pub(crate) presence: Option<MemberState>,
+    /// Whether the node has had a certificate. Other nodes are forgotten with their membership.
+    pub(crate) is_enrolled: bool,
+}
+
+/// The importance of the changes that the file lacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Unsaved {
+    #[default]
+    Nothing,
+    /// A node has come or gone, or has another address or version.
+    Presence,
+    /// A node is new or has another name.
+    Identity,
+}
+
+/// The circumstances of a write, which determine how accurate its times will be when they are loaded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Occasion {
+    /// Whether this node also saves changes of presence.
+    pub(crate) tracks_presence: bool,
+    /// Whether this node is stopping.
+    pub(crate) is_final: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Roster {
+    entries: BTreeMap<NodeId, Entry>,
+    pub(crate) unsaved: Unsaved,
+}
+
+#[derive(Serialize, Deserialize)]
+struct File {
+    version: u32,
+    sites: BTreeMap<String, SavedEntry>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SavedEntry {
+    seen: Sighting,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    report: Option<SiteReport>,
+}
+
+impl Roster {
+    pub(crate) const fn entries(&self) -> &BTreeMap<NodeId, Entry> {
+        &self.entries
+    }
+
+    /// Adds a node that has a certificate.
+    pub(crate) fn enrol(&mut self, id: NodeId) {
+        if let Some(entry) = entry(&mut self.entries, id).filter(|entry| !entry.is_enrolled) {
+            entry.is_enrolled = true;
+            self.unsaved = Unsaved::Identity;
+        }
+    }
+
+    /// Drops the last reports of retired nodes. Their names stay while there is room.
+    pub(crate) fn prune(&mut self, is_retired: impl Fn(&NodeId) -> bool) {
+        let is_full = self.entries.len() >= ENTRIES_MAX;
+        self.entries.retain(|id, entry| {
+            let is_retired = is_retired(id);
+            entry.report.take_if(|_| is_retired);
+            !(is_retired && is_full)
+        });
+    }
+
+    /// Applies the membership: the `present` members with their raw tags, and the states of the `gone` ones.
+    pub(crate) fn observe<'a>(
+        &mut self,
+        present: impl IntoIterator<Item = &'a Member>,
+        gone: &BTreeMap<NodeId, MemberState>,
+        now: UnixMillis,
+    ) {
+        let present: BTreeMap<NodeId, &Member> = present.into_iter().map(|it| (it.id(), it)).collect();
+        present.keys().for_each(|id| _ = entry(&mut self.entries, *id));
+        self.entries
+            .retain(|id, entry| entry.is_enrolled || present.contains_key(id) || gone.contains_key(id));
+        for (id, entry) in &mut self.entries {
+            let change = entry.observe(present.get(id).copied(), gone.get(id).copied(), now);
+            if entry.is_enrolled {
+                self.unsaved = self.unsaved.max(change);
+            }
+        }
+    }
+
+    /// Completes the entry of an absent node with another source's knowledge.
+    pub(crate) fn merge(&mut self, id: &NodeId, other: Sighting) {
+        let Some(entry) = self.entries.get_mut(id).filter(|entry| entry.presence.is_none()) else { return };
+        let known = entry.sighting.clone();
+        let is_approximate = known.is_approximate && other.is_approximate;
+        let (newer, older) = match other.at_ms > known.at_ms {
+            true => (other, known),
+            false => (Sighting { is_approximate, ..known }, other),
+        };
+        let merged = Sighting {
+            name: newer.name.or(older.name).filter(|name| check_name(name).is_ok()),
+            version: newer.version.or(older.version),
+            address: newer.address.or(older.address),
+            ..newer
+        };
+        if merged.name != entry.sighting.name {
+            self.unsaved = Unsaved::Identity;
+        }
+        entry.sighting = merged;
+    }
+
+    /// Records a node's answer. It reaches the file with the next change, such as the node's disappearance.
+    pub(crate) fn set_report(&mut self, id: &NodeId, report: Option<SiteReport>) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.report = report;
+        }
+    }
+
+    /// Returns the file's content, or `None` if no node is enrolled.
+    pub(crate) fn encode(&self, occasion: Occasion) -> Option<Vec<u8>> {
+        let saved = |(id, entry): (&NodeId, &Entry)| {
+            let may_be_seen_later =
+                !occasion.tracks_presence || entry.presence.is_some() && !occasion.is_final;
+            let mut seen = entry.sighting.clone();
+            seen.is_approximate |= may_be_seen_later;
+            (id.to_string(), SavedEntry { seen, report: entry.report.clone() })
+        };
+        let sites: BTreeMap<_, _> = self.entries.iter().filter(|(_, it)| it.is_enrolled).map(saved).collect();
+        let file = Some(File { version: FILE_VERSION, sites }).filter(|file| !file.sites.is_empty())?;
+        Some(serde_json::to_vec(&file).expect("the keys are strings"))
+    }
+
+    pub(crate) fn decode(content: &[u8]) -> Result<Self, String> {
+        let File { version, sites } = serde_json::from_slice(content).map_err(|error| error.to_string())?;
+        if version != FILE_VERSION {
+            return Err(format!("unsupported version {version}: this release reads version {FILE_VERSION}"));
+        }
+        let mut entries = BTreeMap::new();
+        for (id, SavedEntry { seen, report }) in sites.into_iter().take(ENTRIES_MAX) {
+            let id = id.parse::<NodeId>().map_err(|error| error.to_string())?;
+            entries.insert(id, Entry { sighting: seen, report, presence: None, is_enrolled: true });
+        }
+        Ok(Self { entries, unsaved: Unsaved::Nothing })
+    }
+}
+
+/// Returns a node's entry, and creates it if there is room.
+fn entry(entries: &mut BTreeMap<NodeId, Entry>, id: NodeId) -> Option<&mut Entry> {
+    (entries.len() < ENTRIES_MAX || entries.contains_key(&id)).then(|| entries.entry(id).or_default())
+}
+
+impl Entry {
+    fn observe(&mut self, member: Option<&Member>, gone: Option<MemberState>, now: UnixMillis) -> Unsaved {
+        let before = std::mem::replace(&mut self.presence, member.map(|member| member.state));
+        let seen = &mut self.sighting;
+        // A suspected node has already stopped answering.
+        if [before, self.presence].contains(&Some(MemberState::Alive)) {
+            seen.at_ms = Some(now.0);
+            seen.is_approximate = false;
+        }
+        let has_left = member.is_none() && gone.map_or(seen.has_left, |state| state == MemberState::Left);
+        let mut has_changed = before.is_some() != member.is_some();
+        has_changed |= std::mem::replace(&mut seen.has_left, has_left) != has_left;
+        if let Some(member) = member {
+            let name = claimed_name(&member.tags);
+            let version = version_of(&member.tags);
+            let address = public_address(member);
+            let is_renamed = seen.name.as_deref() != name;
+            if is_renamed || seen.version.as_deref() != version || seen.address != address {
+                has_changed = true;
+                seen.name = name.map(Into::into);
+                seen.version = version.map(Into::into);
+                seen.address = address;
+            }
+            if is_renamed {
+                return Unsaved::Identity;
+            }
+        }
+        if has_changed { Unsaved::Presence } else { Unsaved::Nothing }
+    }
+}
+
+/// Returns the external address of a member's NAT, or else its own address.
+fn public_address(member: &Member) -> Option<IpAddr> {
+    let own = || member.contact.addrs.iter().map(std::net::SocketAddr::ip);
+    let site = member.network().and_then(|network| network.site);
+    site.or_else(|| own().find(|ip| is_global(*ip))).or_else(|| own().next())
+}
+
+#[cfg(test)]
+#[path = "roster_test.rs"]
+mod tests;

@@ -1,0 +1,187 @@
+//! The list of sites: every enrolled node until it is retired, whether or not it is a member at the moment.
+//!
+//! Start with [`Operator::sites`] and [`Operator::retire_site`]. The list is derived from the certificates, which every
+//! member has, and from each node's own memory of the membership. A site sends nothing for it until it is asked.
+//!
+//! In a mesh without an authority nobody enrols, so a node is listed only while the membership remembers it.
+
+mod metrics;
+mod query;
+mod retire;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+
+use macula_membership::MemberState;
+use macula_proto::{NodeId, UnixMillis};
+use macula_stream::Backlog;
+use macula_transport::PeerPath;
+
+pub use self::query::SiteQueryError;
+pub use self::retire::Retirement;
+use crate::node::wiring::sites::roster::Entry;
+pub use crate::node::wiring::sites::roster::{BacklogSize, SiteHealth, SiteReport};
+use crate::{Answer, Operator};
+
+/// A node in the list of sites, as far as this node knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Site {
+    /// The node's id.
+    pub id: NodeId,
+    /// The node's last known name. Two sites may have the same.
+    pub name: Option<String>,
+    /// Whether the node is a member at the moment.
+    pub state: SiteState,
+    /// The last time at which the node was alive, which is now if it is. `None` if it was never seen.
+    pub last_seen: Option<UnixMillis>,
+    /// Whether the node may have been alive after `last_seen`, as after a crash of this node.
+    pub is_last_seen_approximate: bool,
+    /// The node's last known release, such as `0.2.0`.
+    pub version: Option<String>,
+    /// The last known external address of the node's NAT, or else its own address.
+    pub address: Option<IpAddr>,
+    /// The path from this node, if the two are connected.
+    pub path: Option<PeerPath>,
+    /// The messages that wait in this node's outbox for the site.
+    pub backlog: BacklogSize,
+    /// The site's last answer, which is old if the site is absent.
+    pub report: Option<SiteReport>,
+    /// The reason why a live site has not answered the current query.
+    pub query_error: Option<SiteQueryError>,
+}
+
+/// The state of a [`Site`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum SiteState {
+    /// The node is a member.
+    Alive,
+    /// The node has stopped answering, and has not been declared dead yet.
+    Suspect,
+    /// The node has been declared dead, or has not appeared since this node started.
+    Missing,
+    /// The node was stopped in order, or has left the mesh.
+    Left,
+    /// The node's certificate is revoked, but it has not been retired.
+    Revoked,
+}
+
+impl SiteState {
+    /// Returns the state in lower case, such as `missing`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Alive => "alive",
+            Self::Suspect => "suspect",
+            Self::Missing => "missing",
+            Self::Left => "left",
+            Self::Revoked => "revoked",
+        }
+    }
+
+    /// Returns whether the state is `Alive` or `Suspect`.
+    pub const fn is_present(self) -> bool {
+        matches!(self, Self::Alive | Self::Suspect)
+    }
+}
+
+impl fmt::Display for SiteState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl BacklogSize {
+    fn add(&mut self, backlog: &Backlog) {
+        self.messages += backlog.messages;
+        self.bytes += backlog.bytes;
+    }
+}
+
+/// The list of sites.
+impl Operator<'_> {
+    /// Asks the live sites for their status, and lists all sites, sorted by name. Takes at most 8 s.
+    ///
+    /// A site with a policy answers only nodes that have the right `admin`.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// for site in node.operator().sites().await? {
+    ///     println!("{:?} is {}: {:?}", site.name, site.state, site.report.map(|report| report.health));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Closed`](crate::Error::Closed) if the node is shut down. A site that does not answer is reported in
+    /// [`Site::query_error`].
+    pub fn sites(self) -> Answer<Vec<Site>> {
+        let node = self.node.clone();
+        self.node.on_node(async move {
+            let mut errors = query::ask_all(&node).await;
+            let mut sites = node.operator().known_sites();
+            sites.iter_mut().for_each(|site| site.query_error = errors.remove(&site.id));
+            Ok(sites)
+        })
+    }
+
+    /// Like [`sites`](Self::sites), but with the sites' last answers. Causes no traffic.
+    pub fn known_sites(self) -> Vec<Site> {
+        let mut sites = self.site_states();
+        let mut backlogs = BTreeMap::<NodeId, BacklogSize>::new();
+        for backlog in self.backlogs().iter().filter(|backlog| !backlog.is_local) {
+            backlogs.entry(backlog.moved_to.unwrap_or(backlog.owner)).or_default().add(backlog);
+        }
+        let versions = self.member_versions();
+        for site in &mut sites {
+            site.backlog = backlogs.remove(&site.id).unwrap_or_default();
+            site.path = self.path_to(&site.id).filter(|_| site.state.is_present());
+            // Older releases tell their version only to their peers.
+            let of_peer = || Some(versions.get(&site.id)?.strip_prefix("macula/")?.to_owned());
+            site.version = site.version.take().or_else(of_peer);
+            if site.state == SiteState::Alive && self.is_silent(&site.id) {
+                site.state = SiteState::Suspect;
+            }
+            if site.id == self.node.node_id() {
+                site.report = Some(query::own_report(self.node));
+            }
+        }
+        sites.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
+        sites
+    }
+
+    /// Returns the sites with the details that the roster has.
+    fn site_states(self) -> Vec<Site> {
+        let store = &self.node.inner.trust_store;
+        let revoked = store.revoked();
+        let describe = |(id, entry): (&NodeId, &Entry)| {
+            let seen = entry.sighting.clone();
+            let state = match entry.presence {
+                _ if revoked.contains(id) => SiteState::Revoked,
+                Some(MemberState::Alive) => SiteState::Alive,
+                Some(_) => SiteState::Suspect,
+                None if seen.has_left => SiteState::Left,
+                None => SiteState::Missing,
+            };
+            Site {
+                id: *id,
+                name: seen.name,
+                state,
+                last_seen: seen.at_ms.map(UnixMillis),
+                is_last_seen_approximate: seen.is_approximate,
+                version: seen.version,
+                address: seen.address,
+                path: None,
+                backlog: BacklogSize::default(),
+                report: entry.report.clone(),
+                query_error: None,
+            }
+        };
+        let roster = self.node.inner.sites.updated();
+        roster.entries().iter().filter(|(id, _)| !store.is_retired(id)).map(describe).collect()
+    }
+}

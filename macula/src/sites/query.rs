@@ -1,0 +1,273 @@
+//! Both sides of the status query: `SITE_ASK` and `SITE_TOLD`, on one stream.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_proto::erase::boxed;
+use macula_proto::{Clock as _, Frame, FrameKind, NodeId, SystemClock, wire};
+use macula_transport::{AnyRx, AnyTx, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::{BacklogSize, SiteHealth, SiteReport};
+use crate::authorization::{AdminLevel, Permission, Principal};
+use crate::diagnostics::{Health, Verdict};
+use crate::node::wiring::sites::roster::{Roster, Sighting};
+use crate::plugin::PluginStatus;
+use crate::{BoxFuture, Node};
+
+/// Timeout for one site, including the time to connect.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Timeout for all sites together.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Maximum number of absent nodes in one query.
+const ABSENT_MAX: usize = 256;
+
+/// Maximum number of checks and of plugins in a report.
+const NAMES_MAX: usize = 32;
+
+/// Maximum length of the name of a check or a plugin, and of a version.
+const WORD_BYTES_MAX: usize = 64;
+
+/// The reason why a live site has not reported its status.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SiteQueryError {
+    /// The site's policy does not give this node the right `admin`.
+    #[error("its policy does not give this node the right `admin = \"viewer\"`")]
+    Forbidden,
+    /// The site runs a release without this query.
+    #[error("its release is too old to report its status")]
+    Unsupported,
+    /// The site is at its limit of queries per second.
+    #[error("it is busy with other queries")]
+    Busy,
+    /// The site could not be reached, or did not answer in time.
+    #[error("it did not answer")]
+    NoAnswer,
+}
+
+/// Asks all live sites, and records their answers in the roster. Returns the failures.
+pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
+    let (live, absent) = {
+        let roster = node.inner.sites.updated();
+        (live_sites(node, &roster), absent_sites(node, &roster))
+    };
+    let key_holders = node.inner.trust_store.key_holders();
+    let mut errors: BTreeMap<_, _> = live.iter().map(|id| (*id, SiteQueryError::NoAnswer)).collect();
+    let mut queries = JoinSet::new();
+    for id in live {
+        // Only a holder of the authority's key is believed about other nodes.
+        let absent = if key_holders.contains(&id) { absent.clone() } else { Vec::new() };
+        let node = node.clone();
+        queries.spawn(boxed(async move { (id, ask(&node, id, &absent).await) }));
+    }
+    let collect = async {
+        while let Some(Ok((id, outcome))) = queries.join_next().await {
+            match outcome {
+                Ok(()) => errors.remove(&id),
+                Err(error) => errors.insert(id, error),
+            };
+        }
+    };
+    // The sites that remain keep their error.
+    let _ = timeout(SURVEY_TIMEOUT, collect).await;
+    node.inner.sites.changed.notify_one();
+    errors
+}
+
+/// Returns the other live sites, starting with the oldest report, so that repeated surveys reach all of them.
+fn live_sites(node: &Node, roster: &Roster) -> Vec<NodeId> {
+    let others = roster.entries().iter().filter(|(id, it)| it.presence.is_some() && **id != node.node_id());
+    let mut others: Vec<_> = others.map(|(id, it)| (it.report.as_ref().map(|it| it.at_ms), *id)).collect();
+    others.sort_unstable();
+    others.into_iter().map(|(_, id)| id).collect()
+}
+
+/// Returns the absent sites, starting with those about which this node knows least.
+fn absent_sites(node: &Node, roster: &Roster) -> Vec<NodeId> {
+    let absent = roster.entries().iter().filter(|(_, entry)| entry.presence.is_none());
+    let mut absent: Vec<_> = absent.filter(|(id, _)| !node.inner.trust_store.is_retired(id)).collect();
+    absent.sort_by_key(|(_, entry)| (entry.sighting.at_ms.is_some(), !entry.sighting.is_approximate));
+    absent.into_iter().take(ABSENT_MAX).map(|(id, _)| *id).collect()
+}
+
+async fn ask(node: &Node, site: NodeId, absent: &[NodeId]) -> Result<(), SiteQueryError> {
+    let keeper = &node.inner.sites;
+    let _permit = keeper.queries.acquire().await;
+    let told = timeout(QUERY_TIMEOUT, request(node, site, absent)).await;
+    let mut told = told.unwrap_or(Err(SiteQueryError::NoAnswer))?;
+    let mut roster = keeper.roster();
+    if told.is_refused {
+        roster.set_report(&site, None);
+        return Err(SiteQueryError::Forbidden);
+    }
+    let sightings = std::mem::take(&mut told.sightings).into_iter().filter_map(sighting_from_wire);
+    sightings.filter(|(id, _)| absent.contains(id)).for_each(|(id, seen)| roster.merge(&id, seen));
+    roster.set_report(&site, Some(report_from_wire(told)));
+    Ok(())
+}
+
+async fn request(node: &Node, site: NodeId, absent: &[NodeId]) -> Result<wire::SiteTold, SiteQueryError> {
+    let absent = absent.iter().map(|id| Bytes::copy_from_slice(id.as_bytes())).collect();
+    let frame = Frame::new(FrameKind::SITE_ASK, &wire::SiteAsk { absent }, Bytes::new());
+    let opened = node.inner.core.transport.stream(site, frame.expect("the ids fit in a header")).await;
+    let (mut tx, mut rx) = opened.map_err(|_| SiteQueryError::NoAnswer)?;
+    // If the peer has stopped reading, `recv` reports the reason.
+    let _ = tx.finish();
+    match rx.recv().await {
+        Ok(Some(frame)) if frame.kind() == FrameKind::SITE_TOLD => {
+            frame.header().map_err(|_| SiteQueryError::NoAnswer)
+        }
+        Err(StreamError::Reset(ResetCode::UNKNOWN | ResetCode::PROTOCOL)) => Err(SiteQueryError::Unsupported),
+        Err(StreamError::Reset(ResetCode::OVERLOADED)) => Err(SiteQueryError::Busy),
+        _ => Err(SiteQueryError::NoAnswer),
+    }
+}
+
+impl Node {
+    /// Starts answering the status queries of other nodes.
+    pub(crate) fn answer_site_queries(&self) {
+        let node = self.downgrade();
+        self.inner.core.site_queries.get_or_init(|| {
+            Arc::new(move |from: NodeId, first: Frame, tx: AnyTx, _: AnyRx| -> BoxFuture<'static, ()> {
+                let told =
+                    node.upgrade().ok_or(ResetCode::OVERLOADED).and_then(|it| answer(&it, from, &first));
+                Box::pin(respond(told, tx))
+            })
+        });
+    }
+}
+
+async fn respond(told: Result<wire::SiteTold, ResetCode>, mut tx: AnyTx) {
+    let encode =
+        |told| Frame::new(FrameKind::SITE_TOLD, &told, Bytes::new()).map_err(|_| ResetCode::OVERLOADED);
+    match told.and_then(encode) {
+        // Sending fails only if the requester has gone away.
+        Ok(frame) => _ = tx.send(frame).await.and_then(|()| tx.finish()),
+        Err(code) => tx.reset(code),
+    }
+}
+
+fn answer(node: &Node, from: NodeId, first: &Frame) -> Result<wire::SiteTold, ResetCode> {
+    let asked: wire::SiteAsk = first.header().map_err(|_| ResetCode::PROTOCOL)?;
+    if !node.inner.core.traces.admit(from) {
+        return Err(ResetCode::OVERLOADED);
+    }
+    if !may_see_status(node, from) {
+        return Ok(wire::SiteTold { is_refused: true, ..Default::default() });
+    }
+    let report = own_report(node);
+    let roster = node.inner.sites.roster();
+    let sightings = asked.absent.into_iter().take(ABSENT_MAX).filter_map(|id| {
+        let entry = roster.entries().get(&NodeId::try_from(&*id).ok()?)?;
+        Some(sighting_to_wire(id, entry.sighting.clone()))
+    });
+    Ok(wire::SiteTold {
+        is_refused: false,
+        health: report.health as u32,
+        failed_checks: report.failed_checks,
+        outbox_messages: report.outbox.messages,
+        outbox_bytes: report.outbox.bytes,
+        failing_plugins: report.failing_plugins,
+        sightings: sightings.collect(),
+    })
+}
+
+/// Without a policy every member may ask, as it may for a survey. The answer has no topics and no free text.
+fn may_see_status(node: &Node, member: NodeId) -> bool {
+    let operator = node.operator();
+    let permission = Permission::Admin(AdminLevel::Viewer);
+    operator.policy().policy.is_none()
+        || operator.explain(&Principal::Node(member), &node.realm(), &permission).is_allowed
+}
+
+pub(super) fn own_report(node: &Node) -> SiteReport {
+    let operator = node.operator();
+    let checked = node.health_now();
+    let health = match checked.health() {
+        Health::Healthy => SiteHealth::Healthy,
+        Health::Degraded(_) => SiteHealth::Degraded,
+        _ => SiteHealth::Unhealthy,
+    };
+    let failed = checked.checks.iter().filter(|check| check.verdict != Verdict::Ok);
+    let mut outbox = BacklogSize::default();
+    operator.backlogs().iter().filter(|backlog| !backlog.is_local).for_each(|backlog| outbox.add(backlog));
+    let is_failing = |status: &PluginStatus| status.error.is_some() || status.failing.is_some();
+    let plugins = operator.plugins().map(|host| host.statuses()).unwrap_or_default();
+    SiteReport {
+        at_ms: SystemClock::default().unix().0,
+        health,
+        failed_checks: words(failed.map(|check| check.name.to_owned())),
+        outbox,
+        failing_plugins: words(plugins.into_iter().filter(|(_, it)| is_failing(it)).map(|(name, _)| name)),
+    }
+}
+
+fn report_from_wire(told: wire::SiteTold) -> SiteReport {
+    SiteReport {
+        at_ms: SystemClock::default().unix().0,
+        health: match told.health {
+            0 => SiteHealth::Healthy,
+            1 => SiteHealth::Degraded,
+            _ => SiteHealth::Unhealthy,
+        },
+        failed_checks: words(told.failed_checks),
+        outbox: BacklogSize { messages: told.outbox_messages, bytes: told.outbox_bytes },
+        failing_plugins: words(told.failing_plugins),
+    }
+}
+
+fn sighting_to_wire(id: Bytes, seen: Sighting) -> wire::SiteSighting {
+    wire::SiteSighting {
+        id,
+        name: seen.name.unwrap_or_default(),
+        version: seen.version.unwrap_or_default(),
+        address: seen.address.map(|address| address.to_string()).unwrap_or_default(),
+        at_ms: seen.at_ms.unwrap_or(0),
+        is_approximate: seen.is_approximate,
+        has_left: seen.has_left,
+    }
+}
+
+fn sighting_from_wire(seen: wire::SiteSighting) -> Option<(NodeId, Sighting)> {
+    let id = NodeId::try_from(&*seen.id).ok()?;
+    let sighting = Sighting {
+        name: Some(seen.name).filter(|name| is_word(name)),
+        version: Some(seen.version).filter(|version| is_word(version)),
+        address: seen.address.parse().ok(),
+        at_ms: Some(seen.at_ms.min(SystemClock::default().unix().0)),
+        is_approximate: seen.is_approximate,
+        has_left: seen.has_left,
+    };
+    (seen.at_ms > 0).then_some((id, sighting))
+}
+
+/// Returns the first names that are fit to be stored and shown.
+fn words(names: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut names: Vec<String> = names.into_iter().filter(|name| is_word(name)).take(NAMES_MAX).collect();
+    names.dedup();
+    names
+}
+
+fn is_word(text: &str) -> bool {
+    (1..=WORD_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_keeps_only_a_bounded_number_of_printable_names() {
+        let unfit = ["\u{1b}[2J".to_owned(), String::new(), "x".repeat(WORD_BYTES_MAX + 1)];
+        let failing_plugins = unfit.into_iter().chain((0..100).map(|number| format!("p{number}"))).collect();
+        let report = report_from_wire(wire::SiteTold { health: 7, failing_plugins, ..Default::default() });
+        assert_eq!((report.failing_plugins.len(), &*report.failing_plugins[0]), (NAMES_MAX, "p0"));
+        assert_eq!(report.health, SiteHealth::Unhealthy);
+    }
+}

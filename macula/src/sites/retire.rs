@@ -1,0 +1,117 @@
+//! Retirement of a site.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula_membership::{EventError, Membership as _};
+use macula_proto::{Name, NodeId, report};
+use macula_stream::{Backlog, DurableError};
+use macula_trust::MeshError;
+use tokio::time::timeout;
+
+use crate::{Answer, Error, Node, Operator};
+
+/// Maximum time for the membership to expel a revoked node.
+const EXPULSION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The outcome of [`Operator::retire_site`]. It covers this node, since the others follow on their own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Retirement {
+    /// The site's durable subscriptions, each with the backlog that this node has discarded.
+    pub backlogs: Vec<Backlog>,
+    /// Number of sessions of the site's MQTT clients that this node has ended.
+    pub sessions: usize,
+    /// Number of messages that were queued in those sessions.
+    pub session_messages: u64,
+    /// Whether the other nodes discard their backlogs too, which with a policy needs `admin = "operator"`.
+    pub is_everywhere: bool,
+    /// Whether the site holds the authority's key. See [`Mesh::revoke`](crate::mesh::Mesh::revoke).
+    pub holds_key: bool,
+}
+
+impl Operator<'_> {
+    /// Retires a site on all members, including those that are offline.
+    ///
+    /// This revokes the site's certificate, removes it from the [list](Self::sites), deletes its durable subscriptions
+    /// with their backlogs, and ends the sessions of the MQTT clients that last connected to it. Subscriptions that
+    /// were [moved](Self::move_durable) are kept. Retiring a site again is harmless.
+    ///
+    /// # Errors
+    /// [`Error::Mesh`] if this node does not hold the authority's key, if `site` is this node or unknown, or if it is
+    /// alive and `forced` is not set. [`Error::Durable`] if the disk fails, in which case the site is revoked.
+    pub fn retire_site(self, site: NodeId, forced: bool) -> Answer<Retirement> {
+        let node = self.node.clone();
+        self.node.on_node(async move {
+            let operator = node.operator();
+            let manager = node.inner.certificates.running().map_err(MeshError::clone)?;
+            if site == node.node_id() {
+                return Err(MeshError::RetiresItself.into());
+            }
+            // Without the key, the manager's error is the more useful one.
+            if manager.holds_key() {
+                check_retirable(&node, site, forced)?;
+            }
+            let (sessions, session_messages) = operator.gateway().map_or((0, 0), |it| it.sessions_of(site));
+            let holds_key = manager.retire_node(site)?;
+            // An order to discard is void while its subject is a member.
+            let _ = timeout(EXPULSION_TIMEOUT, until_expelled(&node, site)).await;
+            let backlogs = backlogs_for(&node, site);
+            let messages: u64 = backlogs.iter().map(|backlog| backlog.messages).sum();
+            delete_subscriptions(&node, site).await?;
+            operator.gateway().iter().for_each(|gateway| gateway.end_retired_sessions());
+            let events = &node.inner.core.events;
+            report!(
+                events,
+                Info,
+                "site_retired",
+                "retired a site",
+                node = site,
+                messages = messages,
+                sessions = sessions
+            );
+            let is_everywhere = backlogs.iter().all(|backlog| operator.may_manage_backlogs(&backlog.realm));
+            Ok(Retirement { backlogs, sessions, session_messages, is_everywhere, holds_key })
+        })
+    }
+}
+
+fn check_retirable(node: &Node, site: NodeId, forced: bool) -> Result<(), MeshError> {
+    let is_live = node.inner.sites.updated().entries().get(&site).map(|entry| entry.presence.is_some());
+    match is_live {
+        Some(true) if !forced => Err(MeshError::SiteIsAlive(site)),
+        None if backlogs_for(node, site).is_empty() => Err(MeshError::NoSite(site)),
+        _ => Ok(()),
+    }
+}
+
+fn backlogs_for(node: &Node, site: NodeId) -> Vec<Backlog> {
+    let mut backlogs = node.operator().backlogs();
+    backlogs.retain(|backlog| backlog.owner == site && backlog.moved_to.is_none());
+    backlogs
+}
+
+/// Orders all nodes to delete the site's subscriptions, and to discard their backlogs for any that this node lacks.
+async fn delete_subscriptions(node: &Node, site: NodeId) -> Result<(), Error> {
+    let durable = &node.inner.core.durable;
+    // An order covers all subscriptions with one name, so it must spare a name under which one has moved.
+    let mut has_moved = BTreeMap::new();
+    for backlog in durable.backlogs().into_iter().filter(|backlog| backlog.owner == site) {
+        *has_moved.entry((backlog.realm, backlog.name)).or_insert(false) |= backlog.moved_to.is_some();
+    }
+    has_moved.retain(|(realm, _), has_moved| !*has_moved && durable.is_operator(realm));
+    for (realm, name) in has_moved.into_keys() {
+        match durable.delete_on(&realm, site, &name.parse::<Name>()?).await {
+            Ok(()) | Err(DurableError::NotFound(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    durable.retire(site).await?;
+    Ok(())
+}
+
+async fn until_expelled(node: &Node, site: NodeId) {
+    let membership = &node.inner.core.membership;
+    let mut events = membership.subscribe();
+    while membership.is_member(&site) && !matches!(events.recv().await, Err(EventError::Closed)) {}
+}
