@@ -81,7 +81,8 @@
 //!
 //! # Private nodes
 //! Report members with [`Kademlia::set_member`] to keep nodes behind NAT out of the routing tables. They then
-//! store their records at the reachable members, and at two nodes of their own site.
+//! store their records at the reachable members, and at two nodes of their own site. While no reachable member
+//! responds, or all of them have only just started, nodes also exchange records directly with their connected peers.
 //!
 //! # Malicious nodes
 //! Records are signed and cannot be forged, but malicious nodes can withhold records, return only other

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::lookup::LookupTrace;
 use super::member_queue::{MemberQueue, MemberReport};
 use super::message::{Request, Response};
-use super::node::{Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
+use super::node::{ConnectedPeer, Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
 use super::requester::{Completion, Requester};
 use super::service::contact_of;
 use super::table::TableSnapshot;
@@ -56,7 +56,7 @@ pub(super) enum Command {
     Persistent(ReplySender<Vec<wire::Signed>>),
     KeepAbandoned(bool),
     Contact(Contact),
-    PeerUp(Contact),
+    PeerUp(Contact, u64),
     PeerLost(NodeId),
     PeerSuspected(NodeId),
     PeerBack(NodeId, u64),
@@ -118,12 +118,14 @@ pub(super) struct State<T> {
 impl<T: Transport> State<T> {
     pub(super) fn new(
         transport: T,
-        node: Node,
+        mut node: Node,
         clock: Arc<dyn Clock>,
         commands: mpsc::Receiver<Command>,
         registry: Arc<WatchRegistry>,
         members: Arc<MemberQueue>,
     ) -> Self {
+        let connections = transport.clone();
+        node.set_peer_list(Box::new(move || connected_peers(&connections)));
         Self {
             requests: Requester::new(transport.clone()),
             transport,
@@ -234,7 +236,10 @@ impl<T: Transport> State<T> {
             Command::Persistent(reply) => send_reply(reply, self.node.persistent_records()),
             Command::KeepAbandoned(keeps) => self.node.keep_abandoned(keeps),
             Command::Contact(contact) => self.node.add_contact(now, contact, &mut self.effects),
-            Command::PeerUp(contact) => self.node.peer_up(now, contact, &mut self.effects),
+            Command::PeerUp(contact, instance) => {
+                self.node.note_connection(now, contact.id, instance);
+                self.node.peer_up(now, contact, &mut self.effects);
+            }
             Command::PeerSuspected(id) => self.node.peer_suspected(&id),
             Command::PeerLost(id) => self.node.peer_lost(now, &id, &mut self.effects),
             Command::PeerBack(id, instance) => {
@@ -270,10 +275,8 @@ impl<T: Transport> State<T> {
         let count = self.node.server_count();
         let before = std::mem::replace(&mut *self.members.server_count.lock(), count);
         if before.is_some() && count.is_none() {
-            for peer in self.transport.peers() {
-                if peer.capabilities.contains(Capabilities::DIRECTORY) {
-                    self.node.peer_up(now, contact_of(&peer), &mut self.effects);
-                }
+            for peer in connected_peers(&self.transport) {
+                self.node.peer_up(now, peer.contact, &mut self.effects);
             }
         }
     }
@@ -373,6 +376,19 @@ impl<T: Transport> State<T> {
 
 pub(super) fn now(clock: &dyn Clock) -> Now {
     Now { at: clock.now(), unix: clock.unix() }
+}
+
+/// Returns the connected peers that take part in the directory.
+fn connected_peers(transport: &impl Transport) -> Vec<ConnectedPeer> {
+    let peers = transport.peers().into_iter();
+    peers
+        .filter(|peer| peer.capabilities.contains(Capabilities::DIRECTORY))
+        .map(|peer| ConnectedPeer {
+            contact: contact_of(&peer),
+            rtt: peer.rtt,
+            is_silent: transport.silent_for(&peer.id).is_some(),
+        })
+        .collect()
 }
 
 /// Sends a reply, ignoring the error if the caller is no longer waiting.

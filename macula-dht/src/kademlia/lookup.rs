@@ -275,6 +275,12 @@ impl Lookup {
         now >= self.params.deadline || self.holders_agree() || self.paths.iter().all(is_settled)
     }
 
+    /// Returns whether the previous request to every peer that has yet to respond has failed.
+    pub(super) fn awaits_only_unresponsive(&self) -> bool {
+        let mut candidates = self.paths.iter().flat_map(|path| path.candidates.values());
+        candidates.all(|it| matches!(it.state, State::Silent(_) | State::Answered | State::Failed))
+    }
+
     pub(super) fn finish(self, now: Timestamp) -> Outcome {
         let candidates = self.paths.iter().flat_map(|path| path.candidates.values());
         let timed_out = candidates.filter(|it| matches!(it.state, State::Slow(until) if until <= now));

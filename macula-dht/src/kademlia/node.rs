@@ -7,6 +7,7 @@
 mod announcing;
 mod assigning;
 mod effect;
+mod fallback;
 mod finding;
 mod hedge;
 mod maintenance;
@@ -39,10 +40,12 @@ use super::watchers::Watchers;
 
 pub use effect::{Done, Effect, Failure, Now, Op, ReplyTo, RequestId};
 
+pub(super) use fallback::ConnectedPeer;
 #[cfg(test)]
 pub(super) use watching::WATCHES_SCANNED;
 
 use announcing::{OwnRecord, StoreOp};
+use fallback::Connections;
 use finding::{Bootstrap, RunningLookup};
 use hedge::HedgeTimer;
 use reminding::Reminders;
@@ -64,6 +67,7 @@ pub struct Node {
     rng: StdRng,
     table: Table,
     roles: Roles,
+    connections: Connections,
     store: Store,
     /// Whether to retain persistent records that their announcer has stopped renewing.
     keeps_abandoned: bool,
@@ -150,6 +154,7 @@ struct Sent {
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
     Lookup(LookupId),
+    Fallback { lookup: LookupId, key: Key },
     Store(StoreOpId),
     Push { push: PushId, key: Key },
     Handover(u64),
@@ -204,6 +209,7 @@ impl Node {
             metrics,
             events: Events::default(),
             roles: Roles::default(),
+            connections: Connections::default(),
             keeps_abandoned: true,
             instances: PeerInstances::default(),
             skew: Skew::default(),
@@ -330,6 +336,7 @@ impl Node {
     pub fn peer_lost(&mut self, now: Now, id: &NodeId, out: &mut Vec<Effect>) {
         self.table.remove(id);
         self.silent.remove(id);
+        self.connections.mark_lost(id);
         self.store.hide(id);
         self.hide_watched(id, now, out);
         self.owe_reminder(now, id, Duration::ZERO);
@@ -416,7 +423,7 @@ impl Node {
         let Some(sent) = self.take_request(id) else { return };
         let took = now.at - sent.at;
         // The round trips within a site would make every server appear slow.
-        if !self.roles.is_site_holder(&sent.to.id) {
+        if !(self.roles.is_client() && self.roles.is_private(&sent.to.id)) {
             self.hedge_timer.sample(took);
         }
         self.observe(now, sent.to.clone(), Some(took), out);
@@ -426,6 +433,9 @@ impl Node {
         match (sent.purpose, response) {
             (Purpose::Lookup(lookup), Response::Found(found)) => {
                 self.lookup_answered(now, lookup, &sent.to.id, found, out);
+            }
+            (Purpose::Fallback { lookup, key }, Response::Found(found)) => {
+                self.fallback_answered(now, lookup, key, &sent.to.id, &found, out);
             }
             (Purpose::Store(storing), Response::Stored(stored)) => {
                 self.store_answered(now, storing, sent.to, stored, out);
@@ -577,6 +587,7 @@ impl Node {
     ) {
         match purpose {
             Purpose::Lookup(lookup) => self.lookup_failed(now, lookup, &to.id, out),
+            Purpose::Fallback { lookup, .. } => self.fallback_failed(now, lookup, &to.id, out),
             Purpose::Store(storing) => self.store_failed(now, storing, out),
             Purpose::Push { push, .. } => {
                 self.owe_reminder(now, &to.id, self.config.request_timeout);

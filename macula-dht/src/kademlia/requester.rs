@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use macula_proto::erase::boxed;
 use macula_proto::{Contact, Frame, FrameKind, NodeId};
-use macula_transport::{StreamRx as _, StreamTx as _, Target, Transport};
+use macula_transport::{StreamError, StreamRx as _, StreamTx as _, Target, Transport};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -116,7 +116,11 @@ struct Exchange<T> {
 impl<T: Transport> Exchange<T> {
     async fn run(mut self) {
         let count = self.requests.len();
-        self.attempt().await;
+        let is_find = self.requests.front().is_some_and(|(_, frame)| frame.kind() == FrameKind::DHT_FIND);
+        // The first packet to a restarted peer ends the old connection, although the peer is ready to respond.
+        if matches!(self.attempt().await, Some(StreamError::Lost)) && is_find && !self.requests.is_empty() {
+            self.attempt().await;
+        }
         if self.requests.len() == count || Instant::now() >= self.deadline {
             return;
         }
@@ -135,12 +139,13 @@ impl<T: Transport> Exchange<T> {
         while retries.join_next().await.is_some() {}
     }
 
-    /// Sends the requests on one stream, and removes those that are answered by the deadline.
-    async fn attempt(&mut self) {
-        let _ = timeout_at(self.deadline, self.transfer()).await;
+    /// Sends the requests on one stream, and removes those that are answered by the deadline. Returns the
+    /// error that interrupted the responses, if any.
+    async fn attempt(&mut self) -> Option<StreamError> {
+        timeout_at(self.deadline, self.transfer()).await.ok()?
     }
 
-    async fn transfer(&mut self) -> Option<()> {
+    async fn transfer(&mut self) -> Option<StreamError> {
         self.transport.connect(Target::Contact(self.to.clone())).await.ok()?;
         let first = self.requests.front()?.1.clone();
         let (mut tx, mut rx) = self.transport.stream(self.to.id, first).await.ok()?;
@@ -152,10 +157,13 @@ impl<T: Transport> Exchange<T> {
         }
         let _ = tx.finish();
         while !self.requests.is_empty() {
-            let frame = rx.recv().await.ok()??;
+            let frame = match rx.recv().await {
+                Ok(frame) => frame?,
+                Err(error) => return Some(error),
+            };
             self.complete_next(Response::from_frame(&frame).ok());
         }
-        Some(())
+        None
     }
 }
 

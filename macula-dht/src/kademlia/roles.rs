@@ -30,6 +30,10 @@ pub(super) struct Roles {
     private: usize,
     /// `None` while there are no roles.
     assignment: Option<Assignment>,
+    /// Time at which the roles last began.
+    assigned_at: Timestamp,
+    /// Whether any member has ever been public.
+    has_seen_public: bool,
 }
 
 /// The part of a member's [`NetworkInfo`] that determines its role.
@@ -73,6 +77,7 @@ impl Roles {
             (Some(_), _) => Position::Local { probation_ends: now + PROBATION },
         };
         self.remove(&contact.id);
+        self.has_seen_public |= position == Position::Public;
         self.private += usize::from(matches!(position, Position::Private { .. }));
         self.members.insert(contact.id, (contact, position));
         before != Some(position)
@@ -109,6 +114,9 @@ impl Roles {
         // The lookups of a legacy member may end at clients, so it relies on holding every record itself.
         let suits_legacy = legacy == 0 || assignment.servers.len() + legacy <= k;
         let has_roles = self.private > 0 && !assignment.servers.is_empty() && suits_legacy;
+        if has_roles && self.assignment.is_none() {
+            self.assigned_at = now;
+        }
         self.assignment = has_roles.then_some(assignment);
     }
 
@@ -120,6 +128,10 @@ impl Roles {
         self.assignment.is_some()
     }
 
+    pub(super) const fn assigned_at(&self) -> Timestamp {
+        self.assigned_at
+    }
+
     /// Returns whether this node is a client.
     pub(super) fn is_client(&self) -> bool {
         self.assignment.as_ref().is_some_and(|it| it.is_client)
@@ -127,6 +139,12 @@ impl Roles {
 
     pub(super) fn is_server(&self, id: &NodeId) -> bool {
         self.assignment.as_ref().is_some_and(|it| it.servers.contains(id))
+    }
+
+    /// Returns whether every client can store its records at `id`. In a mesh with public members, a `local` server
+    /// may be a private node that has started without its uplink.
+    pub(super) fn serves_all_sites(&self, id: &NodeId) -> bool {
+        if self.has_seen_public { self.position(id) == Some(Position::Public) } else { self.is_server(id) }
     }
 
     pub(super) fn is_site_holder(&self, id: &NodeId) -> bool {

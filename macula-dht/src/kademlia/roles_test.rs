@@ -7,6 +7,7 @@ use std::time::Duration;
 use macula_proto::{NetworkInfo, NodeId};
 
 use super::mesh_test::{SimulatedMesh, key};
+use super::node::ConnectedPeer;
 
 const SETTLE: Duration = Duration::from_secs(10);
 
@@ -52,6 +53,88 @@ fn contacts(mesh: &SimulatedMesh, id: NodeId) -> BTreeSet<NodeId> {
 
 fn found(mesh: &mut SimulatedMesh, id: NodeId, n: u8) -> usize {
     mesh.find(id, key(n), 1).unwrap().records.len()
+}
+
+/// Gives `id` a connection to `peer`.
+fn connect(mesh: &mut SimulatedMesh, id: NodeId, peer: NodeId) {
+    let contact = mesh.nodes[&peer].local().clone();
+    let peer = ConnectedPeer { contact, rtt: Duration::from_millis(50), is_silent: false };
+    mesh.with(id, |node, _, _| node.set_peer_list(Box::new(move || vec![peer.clone()])));
+}
+
+/// Returns a mesh of a server and two connected homes of one node each.
+fn connected_homes() -> (SimulatedMesh, [NodeId; 3]) {
+    let mut mesh = SimulatedMesh::joined(1, 3);
+    let [server, east, west] = mesh.ids[..] else { unreachable!() };
+    publish(&mut mesh, server, Some("public"), None);
+    publish(&mut mesh, east, Some("private site=198.51.100.1"), None);
+    publish(&mut mesh, west, Some("private site=198.51.100.2"), None);
+    connect(&mut mesh, east, west);
+    connect(&mut mesh, west, east);
+    mesh.run_for(Duration::from_mins(2));
+    (mesh, [server, east, west])
+}
+
+#[test]
+fn connected_peers_are_left_alone_while_the_server_responds() {
+    let (mut mesh, [_, east, west]) = connected_homes();
+    mesh.with(east, |node, _, _| node.set_peer_list(Box::new(|| panic!("the node has fallen back"))));
+    mesh.announce(west, key(1), "lamp").unwrap();
+    mesh.announce(east, key(2), "switch").unwrap();
+    mesh.watch(east, key(1));
+    assert_eq!((found(&mut mesh, east, 1), found(&mut mesh, east, 3)), (1, 0));
+    mesh.run_for(Duration::from_hours(1));
+}
+
+#[test]
+fn fallback_result_is_completed_when_the_server_returns_and_renewals_do_not_fall_back() {
+    let (mut mesh, [server, east, west]) = connected_homes();
+    mesh.announce(west, key(1), "west").unwrap();
+    mesh.announce(server, key(1), "server").unwrap();
+    mesh.dead.insert(server);
+    mesh.watch(east, key(1));
+    mesh.run_for(Duration::from_secs(4));
+    assert_eq!(mesh.values(east, key(1)), ["west"]);
+    mesh.with(east, |node, _, _| node.set_peer_list(Box::new(|| panic!("a renewal has fallen back"))));
+    mesh.run_for(Duration::from_mins(2));
+    mesh.dead.clear();
+    mesh.run_for(SETTLE);
+    assert_eq!(mesh.values(east, key(1)).len(), 2);
+}
+
+#[test]
+fn peer_that_missed_a_fallback_is_queried_again() {
+    let (mut mesh, [server, east, west]) = connected_homes();
+    mesh.announce(west, key(1), "lamp").unwrap();
+    mesh.dead.extend([server, west]);
+    mesh.watch(east, key(1));
+    mesh.run_for(Duration::from_secs(4));
+    assert!(mesh.shown[&(east, key(1))].is_err(), "no response is not an empty result");
+    mesh.dead.remove(&west);
+    mesh.run_for(SETTLE);
+    assert_eq!(mesh.values(east, key(1)), ["lamp"]);
+}
+
+#[test]
+fn node_with_an_empty_table_queries_its_connected_peers() {
+    let (mut mesh, [server, east, west]) = connected_homes();
+    mesh.announce(west, key(1), "lamp").unwrap();
+    mesh.dead.insert(server);
+    mesh.lose(east, server);
+    mesh.watch(east, key(1));
+    assert!(!mesh.shown.contains_key(&(east, key(1))), "the watch should wait for the peer");
+    assert_eq!(found(&mut mesh, east, 1), 1);
+    mesh.run_for(Duration::from_millis(100));
+    assert_eq!(mesh.values(east, key(1)), ["lamp"]);
+}
+
+#[test]
+fn empty_response_of_a_restarted_server_is_not_final() {
+    let (mut mesh, [server, east, west]) = connected_homes();
+    mesh.announce(west, key(1), "lamp").unwrap();
+    mesh.restart(server, 0);
+    mesh.with(east, |node, now, _| node.note_connection(now, server, 1));
+    assert_eq!(found(&mut mesh, east, 1), 1);
 }
 
 #[test]

@@ -127,7 +127,7 @@ impl<T: Transport> Kademlia<T> {
             let Some(dialled) = dials.join_next().await else { break };
             if let Ok(Ok(peer)) = dialled {
                 reached += 1;
-                self.command(Command::PeerUp(contact_of(&peer))).await?;
+                self.command(Command::PeerUp(contact_of(&peer), peer.instance)).await?;
             }
         }
         let outcome = self.ask(Command::Bootstrap).await?;
@@ -150,7 +150,7 @@ impl<T: Transport> Kademlia<T> {
     /// are ignored.
     pub fn peer_up(&self, peer: &PeerInfo) {
         if peer.capabilities.contains(Capabilities::DIRECTORY) {
-            self.hint(Command::PeerUp(contact_of(peer)));
+            self.hint(Command::PeerUp(contact_of(peer), peer.instance));
         }
     }
 

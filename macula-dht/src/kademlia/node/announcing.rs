@@ -87,8 +87,10 @@ pub(super) struct StoreOp {
     is_looking: bool,
     /// The number of holders that have not answered yet.
     waiting: usize,
-    /// Whether notifications to the watchers registered at this node are still pending.
-    is_pushing: bool,
+    /// Number of pending pushes, to the watchers registered at this node and to the connected peers.
+    pushes: usize,
+    /// Whether the connected peers must be notified unless a complete holder stores the record.
+    may_fall_back: bool,
     asked: usize,
     holders: BTreeMap<NodeId, Contact>,
     is_holder: bool,
@@ -322,7 +324,7 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         if let Some(storing) = self.storing.get_mut(&id) {
-            storing.is_pushing = false;
+            storing.pushes -= 1;
             storing.notified.extend(notified);
             storing.lapsed.extend(lapsed);
             self.settle_storing(now, id, out);
@@ -395,7 +397,8 @@ impl Node {
             op,
             is_looking: !is_alone,
             waiting: 0,
-            is_pushing: is_changed,
+            pushes: usize::from(is_changed),
+            may_fall_back: is_changed && self.may_fall_back(now),
             asked: 0,
             holders: BTreeMap::new(),
             is_holder: true,
@@ -413,6 +416,9 @@ impl Node {
         // The next republish is scheduled when this operation completes.
         self.timers.cancel(Timer::Republish(key));
         if is_changed {
+            if !self.expects_complete_holder(now) {
+                self.notify_peers(now, id, out);
+            }
             self.push(now, &[record], Vec::new(), AfterPush::StoreOp(id), out);
         }
         if is_alone {
@@ -429,6 +435,16 @@ impl Node {
             LookupPurpose::Announce { storing: id, background: op.is_none() },
             out,
         );
+    }
+
+    /// Pushes a changed record to the connected peers, at most once. See `fallback.rs`.
+    fn notify_peers(&mut self, now: Now, id: StoreOpId, out: &mut Vec<Effect>) {
+        let Some(storing) = self.storing.get_mut(&id).filter(|storing| storing.may_fall_back) else { return };
+        storing.may_fall_back = false;
+        storing.pushes += 1;
+        let record = storing.record.clone();
+        let changes = vec![(&*record, self.peers_to_notify(now))];
+        self.push_to(now, changes, Vec::new(), AfterPush::Fallback(id), out);
     }
 
     fn sign(&mut self, now: Now, key: Key, value: Bytes, kind: Kind) -> Arc<SignedRecord> {
@@ -467,7 +483,11 @@ impl Node {
 
     fn settle_storing(&mut self, now: Now, id: StoreOpId, out: &mut Vec<Effect>) {
         let Some(storing) = self.storing.get(&id) else { return };
-        if storing.is_looking || storing.waiting > 0 || storing.is_pushing {
+        if storing.is_looking || storing.waiting > 0 || storing.pushes > 0 {
+            return;
+        }
+        if storing.may_fall_back && !storing.holders.keys().any(|id| self.is_complete_holder(now, id)) {
+            self.notify_peers(now, id, out);
             return;
         }
         let Some(storing) = self.storing.remove(&id) else { return };

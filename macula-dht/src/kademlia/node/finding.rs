@@ -9,6 +9,7 @@ use macula_proto::{Contact, Key, NodeId, Timestamp, UnixMillis, report};
 use super::super::lookup::{Answer, Lookup, LookupParams, LookupTrace, Outcome};
 use super::super::message::{Findings, Request};
 use super::super::record::SignedRecord;
+use super::fallback::Fallback;
 use super::{
     BUSY_PAUSE, Done, Effect, LookupId, Node, Now, Op, Purpose, SELF_LOOKUP_BACKOFF,
     SELF_LOOKUPS_PER_REFRESH, StoreOpId, Timer,
@@ -26,8 +27,19 @@ pub(in super::super) const PATHS_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct RunningLookup {
-    lookup: Lookup,
+    pub(super) lookup: Lookup,
     purpose: LookupPurpose,
+    /// `None` if the lookup does not fall back, or no longer needs to.
+    pub(super) fallback: Option<Fallback>,
+}
+
+impl RunningLookup {
+    fn is_done(&self, now: Timestamp) -> bool {
+        let Some(fallback) = &self.fallback else { return self.lookup.is_done(now) };
+        let has_result =
+            self.lookup.is_done(now) || (fallback.answered > 0 && self.lookup.awaits_only_unresponsive());
+        now >= self.lookup.params().deadline || (has_result && fallback.next_timeout(now).is_none())
+    }
 }
 
 /// The operation that a lookup belongs to.
@@ -83,7 +95,7 @@ impl Node {
     /// Looks up the records under `key` over `paths` disjoint paths, or the
     /// [configured](super::super::KademliaConfig::paths) number if `None`. Completes with [`Done::Found`].
     pub fn find(&mut self, now: Now, op: Op, key: Key, paths: Option<usize>, out: &mut Vec<Effect>) {
-        if self.table.is_empty() {
+        if self.table.is_empty() && !self.has_fallback_peers(now) {
             let found = to_found(self.local_records(&key).values(), now.unix, 0);
             let is_unknown = found.records.is_empty() && !self.is_only_server();
             let outcome = if is_unknown { Err(DirectoryError::NoPeers) } else { Ok(found) };
@@ -223,10 +235,13 @@ impl Node {
         let id = LookupId(self.number());
         self.timers.set(Timer::Lookup(id), params.deadline);
         self.background += usize::from(purpose.is_background());
-        self.running.insert(
-            id,
-            RunningLookup { lookup: Lookup::new(now.at, self.local.id, params, starts), purpose },
-        );
+        let needs_records = match purpose {
+            LookupPurpose::Watch { key, .. } => self.watched.get(&key).is_some_and(|it| !it.has_all_peers()),
+            _ => params.records,
+        };
+        let fallback = needs_records.then(|| self.new_fallback(now)).flatten();
+        let lookup = Lookup::new(now.at, self.local.id, params, starts);
+        self.running.insert(id, RunningLookup { lookup, purpose, fallback });
         self.drive(now, id, out);
     }
 
@@ -274,17 +289,19 @@ impl Node {
             // too.
             silent.iter().for_each(|id| running.lookup.mark_unresponsive(now.at, id));
         }
-        let deadline = running.lookup.params().deadline;
-        let next =
-            running.lookup.next_hedge(now.at, hedge_after).map_or(deadline, |hedge| hedge.min(deadline));
-        let is_done = running.lookup.is_done(now.at) || now.at >= deadline;
-        self.timers.set(Timer::Lookup(id), next);
         for (to, find) in asks {
             self.send(now, to, Request::Find(find), Purpose::Lookup(id), self.config.request_timeout, out);
         }
-        if is_done {
+        self.drive_fallback(now, id, out);
+        let Some(running) = self.running.get(&id) else { return };
+        if running.is_done(now.at) {
             self.finish(now, id, out);
+            return;
         }
+        let hedge = running.lookup.next_hedge(now.at, hedge_after);
+        let fallback = running.fallback.as_ref().and_then(|fallback| fallback.next_timeout(now.at));
+        let next = hedge.into_iter().chain(fallback).fold(running.lookup.params().deadline, Ord::min);
+        self.timers.set(Timer::Lookup(id), next);
     }
 
     pub(super) fn lookup_answered(
@@ -304,6 +321,7 @@ impl Node {
         if let Some(running) = self.running.get_mut(&id) {
             running.lookup.answered(now.at, from, answer);
         }
+        self.holder_answered(now, id, from);
         self.settle_lookup(now, id, out);
     }
 
@@ -322,7 +340,7 @@ impl Node {
     /// Finishes the lookup if it is done, and otherwise sends its next requests.
     fn settle_lookup(&mut self, now: Now, id: LookupId, out: &mut Vec<Effect>) {
         match self.running.get(&id) {
-            Some(running) if running.lookup.is_done(now.at) => self.finish(now, id, out),
+            Some(running) if running.is_done(now.at) => self.finish(now, id, out),
             Some(_) => self.drive(now, id, out),
             None => {}
         }
@@ -330,7 +348,13 @@ impl Node {
 
     /// Returns the valid records of a response, skipping signature checks for envelopes that are already
     /// known.
-    fn checked(&self, now: Now, id: LookupId, key: &Key, found: &Findings) -> Vec<Arc<SignedRecord>> {
+    pub(super) fn checked(
+        &self,
+        now: Now,
+        id: LookupId,
+        key: &Key,
+        found: &Findings,
+    ) -> Vec<Arc<SignedRecord>> {
         let mut records = Vec::new();
         for envelope in found.records.iter().take(ANSWER_RECORDS_MAX) {
             let Ok(body) = SignedRecord::peek(envelope) else {
@@ -380,9 +404,10 @@ impl Node {
             asked = outcome.asked,
             took_ms = outcome.trace.took.as_millis(),
         );
+        let fallback = running.fallback.unwrap_or_default();
         match running.purpose {
             LookupPurpose::Find(op) => {
-                let found = self.found(now, &outcome);
+                let found = self.found(now, &outcome, fallback);
                 out.push(Effect::Done { op, outcome: Done::Found(found) });
             }
             LookupPurpose::Nodes(op) => {
@@ -391,22 +416,24 @@ impl Node {
                 out.push(Effect::Done { op, outcome: Done::Nodes(nodes) });
             }
             LookupPurpose::Trace(op) => {
-                let traced = self.found(now, &outcome).map(|found| (outcome.trace, found));
+                let traced = self.found(now, &outcome, fallback).map(|found| (outcome.trace, found));
                 out.push(Effect::Done { op, outcome: Done::Traced(traced) });
             }
             LookupPurpose::Announce { storing, .. } => self.store_at(now, storing, outcome, out),
-            LookupPurpose::Watch { key, .. } => self.watch_found(now, key, outcome, out),
+            LookupPurpose::Watch { key, .. } => self.watch_found(now, key, outcome, &fallback, out),
             LookupPurpose::Refresh => {}
             LookupPurpose::Bootstrap => self.bootstrap_step(now, out),
         }
         self.catch_up(now, out);
     }
 
-    fn found(&self, now: Now, outcome: &Outcome) -> Result<Found, DirectoryError> {
+    fn found(&self, now: Now, outcome: &Outcome, fallback: Fallback) -> Result<Found, DirectoryError> {
         let mut records = outcome.records.clone();
+        merge(&mut records, fallback.records);
         merge(&mut records, self.local_records(&outcome.trace.key));
         let found = to_found(records.values(), now.unix, outcome.unseen);
-        if outcome.answered == 0 && found.records.is_empty() {
+        let is_answered = outcome.answered + fallback.answered > 0 || self.is_only_server();
+        if !is_answered && found.records.is_empty() {
             return Err(unreachable(outcome));
         }
         Ok(found)

@@ -55,6 +55,7 @@ impl Node {
     fn run_maintenance(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.watchers.expire(now.at);
         self.prune_hidden();
+        self.prune_arrivals(now);
         self.silent.retain(|id| self.table.get(id).is_some());
         self.refresh_stale(now, out);
         self.schedule_maintenance(now);

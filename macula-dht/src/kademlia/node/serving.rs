@@ -38,6 +38,8 @@ pub(super) struct Push {
 pub(super) enum AfterPush {
     Reply(ReplyTo, Vec<StoreOutcome>),
     StoreOp(StoreOpId),
+    /// Continues a store operation whose recipients were connected peers, which need not be watchers.
+    Fallback(StoreOpId),
     Nothing,
 }
 
@@ -195,11 +197,24 @@ impl Node {
         then: AfterPush,
         out: &mut Vec<Effect>,
     ) {
+        let changes = changed.iter().map(|record| (&**record, self.watchers.of(now.at, &record.body().key)));
+        self.push_to(now, changes.collect(), notified, then, out);
+    }
+
+    /// Like [`push`](Self::push), but with the recipients of each record.
+    pub(super) fn push_to(
+        &mut self,
+        now: Now,
+        changes: Vec<(&SignedRecord, Vec<Contact>)>,
+        notified: Vec<NodeId>,
+        then: AfterPush,
+        out: &mut Vec<Effect>,
+    ) {
         let id = PushId(self.number());
         let mut push = Push { waiting: BTreeMap::new(), notified, lapsed: Vec::new(), then };
-        for record in changed {
+        for (record, watchers) in changes {
             let key = record.body().key;
-            for watcher in self.watchers.of(now.at, &key) {
+            for watcher in watchers {
                 // The announcer does not need to be notified of its own record.
                 if watcher.id == record.body().announcer.id {
                     continue;
@@ -262,6 +277,7 @@ impl Node {
             }
             AfterPush::Nothing => {}
             AfterPush::StoreOp(storing) => self.storing_pushed(now, storing, push.notified, push.lapsed, out),
+            AfterPush::Fallback(storing) => self.storing_pushed(now, storing, Vec::new(), Vec::new(), out),
         }
     }
 

@@ -11,6 +11,7 @@ use super::super::lookup::{LookupParams, Outcome};
 use super::super::record::SignedRecord;
 use super::super::watchers::LAPSE_MAX;
 use super::announcing::{is_wanted, reach};
+use super::fallback::Fallback;
 use super::finding::{LookupPurpose, PATHS_MAX, merge, to_found, unreachable};
 use super::serving::may_announce;
 use super::{Effect, Node, Now, Timer};
@@ -60,6 +61,9 @@ pub(super) struct WatchedKey {
     /// Whether the last lookup asked the holders to keep the watch for as long as they can.
     is_registered_long: bool,
     failures: u32,
+    /// Number of consecutive lookups that reached neither a complete holder nor all connected peers. `None` until
+    /// the first lookup has completed.
+    fallback_failures: Option<u32>,
     /// Completion time of the last lookup.
     looked_up: Option<Timestamp>,
 }
@@ -216,7 +220,14 @@ impl Node {
         self.watched.get(key)?.records.get(announcer)
     }
 
-    pub(super) fn watch_found(&mut self, now: Now, key: Key, outcome: Outcome, out: &mut Vec<Effect>) {
+    pub(super) fn watch_found(
+        &mut self,
+        now: Now,
+        key: Key,
+        outcome: Outcome,
+        fallback: &Fallback,
+        out: &mut Vec<Effect>,
+    ) {
         let wanted = self.config.watch_holders;
         let local = self.local_records(&key);
         let cache_ttl = self.config.cache_ttl;
@@ -231,6 +242,10 @@ impl Node {
         let Some(watched) = self.watched.get_mut(&key) else { return };
         watched.is_looking = false;
         watched.looked_up = Some(now.at);
+        let fallback_failures =
+            if fallback.unanswered == 0 { 0 } else { watched.fallback_failures.unwrap_or(0) + 1 };
+        watched.fallback_failures = Some(fallback_failures);
+        let pause = if fallback_failures == 0 { pause } else { retry_after(fallback_failures, cache_ttl) };
         // A slow node may have had more records, so repeat the lookup once.
         let is_partial = !outcome.silent.is_empty();
         let was_partial = std::mem::replace(&mut watched.is_partial, is_partial);
@@ -238,9 +253,12 @@ impl Node {
         let again = is_due_again || (is_partial && !was_partial);
         if outcome.answered == 0 {
             watched.failures += 1;
-            let retry = RETRY_INTERVAL_MIN * (1 << watched.failures.min(10));
+            // The records of the connected peers serve until a holder responds. If there was no holder to query,
+            // this node is alone or is the only server.
+            watched.is_ready |= fallback.answered > 0 || outcome.asked == 0;
+            let retry = retry_after(watched.failures, cache_ttl);
             // Don't back off if a holder appeared during the lookup, because it has not been queried yet.
-            let at = if is_due_again { watched.next_lookup(now) } else { now.at + retry.min(cache_ttl) };
+            let at = if is_due_again { watched.next_lookup(now) } else { now.at + retry };
             self.timers.set(Timer::Renew(key), at);
             self.show_failure(now, key, &outcome, out);
             return;
@@ -271,7 +289,8 @@ impl Node {
 
     fn look_up_watched(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
         let local = self.local_records(&key);
-        let is_alone = self.table.is_empty();
+        let is_new = self.watched.get(&key).is_some_and(|watched| !watched.is_ready);
+        let is_alone = self.table.is_empty() && !(is_new && self.has_fallback_peers(now));
         let is_only_server = self.is_only_server();
         let is_client = self.roles.is_client();
         let Some(watched) = self.watched.get_mut(&key) else { return };
@@ -333,6 +352,11 @@ std::thread_local! {
     pub(in super::super) static WATCHES_SCANNED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
+/// Returns the delay before the next lookup after consecutive `failures`.
+fn retry_after(failures: u32, max: Duration) -> Duration {
+    (RETRY_INTERVAL_MIN * (1 << failures.min(10))).min(max)
+}
+
 /// Applies `change` to every watch and returns the keys whose results must be published again.
 fn change(
     watches: &mut BTreeMap<Key, WatchedKey>,
@@ -346,6 +370,12 @@ fn change(
 }
 
 impl WatchedKey {
+    /// Returns whether a lookup has covered all connected peers. They push their later changes, so renewals need
+    /// no fallback.
+    pub(super) fn has_all_peers(&self) -> bool {
+        self.is_ready && self.fallback_failures == Some(0)
+    }
+
     pub(super) fn may_be_held_by(&self, id: &NodeId) -> bool {
         self.is_looking || self.holders.contains_key(id)
     }
