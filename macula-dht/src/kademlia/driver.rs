@@ -15,7 +15,7 @@ use super::lookup::LookupTrace;
 use super::member_queue::{MemberQueue, MemberReport};
 use super::message::{Request, Response};
 use super::node::{ConnectedPeer, Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
-use super::requester::{Completion, Requester};
+use super::requester::{Answer, Completion, Requester};
 use super::service::contact_of;
 use super::table::TableSnapshot;
 use super::watch_registry::WatchRegistry;
@@ -289,12 +289,17 @@ impl<T: Transport> State<T> {
     fn completions(&mut self, first: Completion) {
         let mut spent = 0;
         let mut next = Some(first);
-        while let Some(Completion { id, response }) = next {
-            let is_cheap = matches!(&response, Some(Response::Found(found)) if found.records.is_empty());
+        while let Some(Completion { id, answer }) = next {
+            let response = answer.as_ref().map(|answer| &answer.response);
+            let is_cheap = matches!(response, Some(Response::Found(found)) if found.records.is_empty());
             spent += if is_cheap { 1 } else { VERIFYING_COST };
             let now = self.now();
-            match response {
-                Some(response) => self.node.on_response(now, id, response, &mut self.effects),
+            match answer {
+                Some(Answer { response, peer, instance }) => {
+                    // A restarted peer's first response can overtake the report of its connection.
+                    self.node.note_connection(now, peer, instance);
+                    self.node.on_response(now, id, response, &mut self.effects);
+                }
                 None => self.node.on_failure(now, id, Failure::Peer, &mut self.effects),
             }
             self.apply_effects();

@@ -23,7 +23,14 @@ const REQUESTS_MAX: usize = 4_096;
 pub(super) struct Completion {
     pub(super) id: RequestId,
     /// `None` if the request failed or timed out.
-    pub(super) response: Option<Response>,
+    pub(super) answer: Option<Answer>,
+}
+
+/// A response, and the process that sent it.
+pub(super) struct Answer {
+    pub(super) response: Response,
+    pub(super) peer: NodeId,
+    pub(super) instance: u64,
 }
 
 /// The outbound requests of one node. Each accepted request yields exactly one [`Completion`].
@@ -146,7 +153,7 @@ impl<T: Transport> Exchange<T> {
     }
 
     async fn transfer(&mut self) -> Option<StreamError> {
-        self.transport.connect(Target::Contact(self.to.clone())).await.ok()?;
+        let peer = self.transport.connect(Target::Contact(self.to.clone())).await.ok()?;
         let first = self.requests.front()?.1.clone();
         let (mut tx, mut rx) = self.transport.stream(self.to.id, first).await.ok()?;
         // A peer that stops reading may still have answered, so errors only show in the responses.
@@ -161,17 +168,18 @@ impl<T: Transport> Exchange<T> {
                 Ok(frame) => frame?,
                 Err(error) => return Some(error),
             };
-            self.complete_next(Response::from_frame(&frame).ok());
+            let answer = |response| Answer { response, peer: peer.id, instance: peer.instance };
+            self.complete_next(Response::from_frame(&frame).ok().map(answer));
         }
         None
     }
 }
 
 impl<T> Exchange<T> {
-    fn complete_next(&mut self, response: Option<Response>) {
+    fn complete_next(&mut self, answer: Option<Answer>) {
         if let Some((id, _)) = self.requests.pop_front() {
             // This only fails once the requester has been dropped.
-            let _ = self.completions.try_send(Completion { id, response });
+            let _ = self.completions.try_send(Completion { id, answer });
         }
     }
 }

@@ -123,8 +123,7 @@ impl Node {
         self.connections.list = Some(list);
     }
 
-    /// Records a connection to a peer's process `instance`. It reveals a restart before membership does, and before
-    /// the peer's first response.
+    /// Records a connection to a peer's process `instance`. It reveals a restart before membership does.
     pub(in super::super) fn note_connection(&mut self, now: Now, id: NodeId, instance: u64) {
         let arrivals = &mut self.connections.arrivals;
         let known = arrivals.get(&id);
