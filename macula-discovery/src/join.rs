@@ -514,7 +514,9 @@ impl<M: Mesh> Joiner<M> {
                 self.report_failure(plan, target, &error);
                 self.record_attempt(plan, target, Some(&error));
                 if matches!(target, BootstrapTarget::Peer(id) if self.hub_contact(*id).is_some()) {
-                    self.shared.anchors.lock().refusal = Some(error.clone()).filter(|it| !it.is_unanswered());
+                    // An exchange that fails on a connection that has gone silent is no refusal.
+                    let is_refusal = matches!(error, JoinError::Connect { .. }) && !error.is_unanswered();
+                    self.shared.anchors.lock().refusal = is_refusal.then(|| error.clone());
                 }
                 if error.is_unanswered() {
                     plan.on_silence(now, target);

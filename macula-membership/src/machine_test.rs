@@ -605,8 +605,8 @@ fn run_sync(initiator: &mut Machine, responder: &mut Machine) {
 fn final_leave_is_told_from_a_stop() {
     let (mut machine, now) = with_peer(&[2, 3]);
     for (n, is_final) in [(2, false), (3, true)] {
-        let key = macula_proto::SecretKey::from_seed([n; 32]);
-        let sent = Statement::leave(&key, id(n), Incarnation(9), macula_proto::UnixMillis(0), is_final);
+        let key = SecretKey::from_seed([n; 32]);
+        let sent = Statement::leave(&key, id(n), Incarnation(9), UnixMillis(0), is_final);
         let received = Statement::parse_leave(sent.signed().clone()).unwrap();
         receive(&mut machine, now, vec![Update::Statement(Arc::new(received))]);
         assert_eq!(machine.state_of(&id(n)), Some(MemberState::Left));

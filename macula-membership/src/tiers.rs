@@ -57,6 +57,8 @@ pub(crate) struct Tiers {
     next_heartbeats: BTreeMap<NodeId, Timestamp>,
     /// When this node, being private, lost its last hub.
     stranded_since: Option<Timestamp>,
+    /// Whether this node has raised its incarnation since it lost its last hub.
+    has_announced_stranding: bool,
     /// Members that this node marked dead only because it had no hub. That view is never passed on.
     pub(crate) presumed_dead: BTreeSet<NodeId>,
     /// Start of the first probe since the latest packet from any member.
@@ -258,6 +260,7 @@ impl Machine {
     fn review_stranding(&mut self, now: Timestamp, out: &mut Effects) {
         if self.roster.census().untiered > 0 || !self.has_no_hub() {
             self.tiers.stranded_since = None;
+            self.tiers.has_announced_stranding = false;
             return;
         }
         let since = *self.tiers.stranded_since.get_or_insert(now);
@@ -268,8 +271,10 @@ impl Machine {
         let remote = self.roster.present_statements().filter(|it| it.is_private() && !it.shares_site(own));
         let unreachable = remote.map(Statement::id).filter(|id| *id != self.me && !self.links.contains(id));
         let unreachable: Vec<NodeId> = unreachable.collect();
-        if !unreachable.is_empty() && self.tiers.presumed_dead.is_empty() {
-            // The other sites have given up on this node too, so its first sync must carry a newer statement.
+        if !unreachable.is_empty() && !self.tiers.has_announced_stranding {
+            // The other sites have given up on this node too, so its first sync must carry a newer statement. Only
+            // once, or two sites that hear of each other through a third would revive each other for ever.
+            self.tiers.has_announced_stranding = true;
             self.raise_incarnation(now, Incarnation::default());
         }
         for id in unreachable {

@@ -198,3 +198,17 @@ fn other_members_wait_as_long_as_the_hub_asks() {
     run(&mut machine, &mut now, 15, true);
     assert_eq!(machine.state_of(&id(10)), Some(MemberState::Dead));
 }
+
+#[test]
+fn stranded_node_does_not_answer_the_announcements_of_other_stranded_sites() {
+    let (mut machine, mut now) = node("private");
+    run(&mut machine, &mut now, 120, false);
+    let announced = machine.local().incarnation;
+    receive(
+        &mut machine,
+        now,
+        (10..30).map(|n| alive(n, 7, tags(&format!("private site=8.8.8.{n}")))).collect(),
+    );
+    run(&mut machine, &mut now, 120, false);
+    assert_eq!((machine.members_len(), machine.local().incarnation), (1, announced));
+}

@@ -26,7 +26,7 @@ const GRACE: Duration = Duration::from_secs(20);
 /// The interval between attempts is this fraction of the outage so far, up to the limits below.
 const OUTAGE_SHARE: u32 = 10;
 
-const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(6);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const METERED_PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum interval between tunnels to one address, if the lost uplink was a tunnel and if it was not.
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn long_outage_costs_a_few_probes_however_often_the_node_dials() {
-        for (is_metered, server_probes) in [(false, 600), (true, 120)] {
+        for (is_metered, server_probes) in [(false, 360), (true, 120)] {
             let mut outage = outage(is_metered);
             let mut steps = Vec::new();
             for second in HOUR..2 * HOUR {
