@@ -53,7 +53,7 @@ impl RawConfig {
             findings: Findings { errors, warnings: config.warnings().to_vec() },
         };
         checker.data_dir();
-        checker.credentials();
+        checker.credentials(Scrutiny::Change);
         let all_keys: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
         checker.report(listener_findings(&config, &all_keys));
         if let Some(Err(error)) = config.security.passphrase_file.as_deref().map(read_passphrase) {
@@ -66,6 +66,44 @@ impl RawConfig {
         extension(&config, &mut checker.findings);
         checker.findings
     }
+}
+
+/// The occasion on which files are checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Scrutiny {
+    /// A start, which only needs to load the files. The clock may still be wrong.
+    Start,
+    /// A change, for which peers must also accept the node's certificate.
+    Change,
+}
+
+/// Checks the files that `keys` name. The errors do not quote their content.
+pub fn named_files(config: &Config, keys: &[&str], scrutiny: Scrutiny) -> Vec<ConfigError> {
+    let mut checker = ConfigChecker { config, findings: Findings::default() };
+    if credential_files(config).iter().any(|file| file.path.is_some() && keys.contains(&file.key)) {
+        checker.data_dir();
+        checker.credentials(scrutiny);
+        // A missing key would be generated, and give the node a new identity.
+        let key_file = setting("quic.key_file", &config.quic.key_file);
+        checker.report(startup::openable(key_file, false).filter(|_| keys.contains(&key_file.key)));
+    }
+    checker.report(listener_findings(config, keys));
+    let selected = |key, path| setting(key, path).path.filter(|_| keys.contains(&key));
+    let passphrase_file = selected("security.passphrase_file", &config.security.passphrase_file);
+    if let Some(Err(error)) = passphrase_file.map(read_passphrase) {
+        checker.fail("security.passphrase_file", &error);
+    }
+    if let Some(Err(errors)) =
+        selected("security.policy_file", &config.security.policy_file).map(Policy::read)
+    {
+        let cause = match errors.0.first() {
+            Some(ConfigError::Unreadable { cause, .. }) => cause.as_str(),
+            _ => "it is not a valid policy; `macula_ctl authz check FILE` shows the errors",
+        };
+        checker.fail("security.policy_file", &cause);
+    }
+    checker.findings.errors
 }
 
 struct ConfigChecker<'a> {
@@ -87,7 +125,7 @@ impl ConfigChecker<'_> {
         }
     }
 
-    fn credentials(&mut self) {
+    fn credentials(&mut self, scrutiny: Scrutiny) {
         let config = self.config;
         // The node generates a missing key, unless the key has to match a certificate.
         let is_generated = |key| key == "quic.key_file" && config.quic.cert_file.is_none();
@@ -105,6 +143,7 @@ impl ConfigChecker<'_> {
         // lists.
         let identity = identity.unwrap_or_else(Identity::generate);
         match files.warnings(&identity) {
+            Ok(_) if scrutiny == Scrutiny::Start => {}
             Ok(warnings) => {
                 for warning in &warnings {
                     self.report(startup::certificate(files.key_of(warning), warning, has_all_files));

@@ -9,6 +9,7 @@ use macula_trust::Ticket;
 
 use crate::RawConfig;
 use crate::constraint::{CONSTRAINTS, Constraint};
+use crate::disclosure::redacted;
 use crate::error::{ConfigError, Origin};
 use crate::hint::nearest;
 use crate::schema::field::NodeIdSetting;
@@ -149,6 +150,15 @@ impl Config {
                 Setting { value: entry.value.clone(), origin: entry.origin.clone() };
         }
         self.replace_settings(settings)
+    }
+
+    /// Validates one value without regard to the other keys.
+    pub(crate) fn parse(&self, key: &str, raw: &Raw, origin: Origin) -> Result<Entry, ConfigError> {
+        let entry = self.entry(key)?;
+        match read(entry.key, raw, &origin, &mut Vec::new()) {
+            Ok(value) => Ok(Entry { value, origin, ..entry }),
+            Err(rule) => Err(invalid(entry.key.name, raw, rule, origin)),
+        }
     }
 
     fn replace_settings(&mut self, settings: Vec<Setting>) -> Result<(), ConfigError> {
@@ -341,5 +351,6 @@ fn invalid(key: &'static str, raw: &Raw, rule: String, origin: Origin) -> Config
         Some((_, host)) if value.contains("://") => format!("\"…@{host}"),
         _ => value,
     };
-    ConfigError::Invalid { key, value, rule, origin }
+    // A rule may quote the value.
+    ConfigError::Invalid { key, value, rule: redacted(&rule), origin }
 }

@@ -11,6 +11,7 @@
 //!  ├── mesh/                  the node's certificate in a closed mesh (docs/MESH.md)
 //!  ├── policy.deployed        the signed policy that an operator deployed to the mesh
 //!  ├── port                   the last port used, if none is configured
+//!  ├── saved-config.json      values saved with `config set --save`, and their trials
 //!  ├── tokens.json            hashes of access tokens (docs/CONSOLE.md)
 //!  ├── sessions.json          browser sessions, keyed by cookie hash
 //!  ├── https.pem              the generated HTTPS certificate, if none is configured

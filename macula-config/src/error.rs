@@ -28,6 +28,8 @@ pub enum Origin {
     Runtime,
     /// The node's certificate.
     Certificate,
+    /// A value saved in the data directory. It overrides the program, and a change at run time overrides it.
+    Saved,
 }
 
 impl fmt::Display for Origin {
@@ -39,6 +41,7 @@ impl fmt::Display for Origin {
             Self::Program => f.write_str("program"),
             Self::Runtime => f.write_str("changed at run time"),
             Self::Certificate => f.write_str("this node's certificate"),
+            Self::Saved => f.write_str("saved"),
         }
     }
 }
@@ -100,6 +103,26 @@ pub enum ConfigError {
         key: &'static str,
         /// The reason why a restart is required.
         why: &'static str,
+    },
+    /// The key cannot be saved in the data directory.
+    #[error("`{key}` cannot be saved: {why}. Set it in the configuration and restart")]
+    Unsavable {
+        /// The name of the key.
+        key: &'static str,
+        /// The reason why it cannot.
+        why: &'static str,
+    },
+    /// The saved values cannot be written.
+    #[error("the change cannot be saved: {cause}")]
+    Storage {
+        /// The I/O error, or the reason why there is no file to write.
+        cause: String,
+    },
+    /// Another node has asked to change a key that controls its own access.
+    #[error("`{key}` can only be changed at the site itself")]
+    LocalOnly {
+        /// The name of the key.
+        key: &'static str,
     },
 }
 

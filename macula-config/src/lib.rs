@@ -41,14 +41,17 @@ mod constraint;
 pub mod credentials;
 pub mod data_dir;
 mod deprecated;
+mod disclosure;
 mod error;
 mod hint;
 pub mod policy;
+mod saved;
 mod schema;
 mod source;
 mod value;
 
 pub use config::{Config, Entry};
+pub use disclosure::redacted;
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use schema::field::{
     Anonymous, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting, RemoteAdmin,

@@ -560,8 +560,8 @@ schema! {
         /// file.
         https_key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
-        /// Access that the operators of a closed mesh have to this node from other members, with `macula_ctl
-        /// --site` or the console. `read` lets them look, `change` also lets them make changes, which are
+        /// Access that the operators of a closed mesh have to this node from other members, with
+        /// `--site` or the console. `read` lets them look, `change` also lets them make changes, which are
         /// logged, and `off` refuses them. See docs/FLEET.md.
         remote: RemoteAdmin = Kind::Choice(RemoteAdmin::WORDS), Some("read"), Change::Live;
     }

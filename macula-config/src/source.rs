@@ -236,7 +236,7 @@ fn rank(origin: &Origin) -> u8 {
         Origin::File { .. } => 1,
         Origin::Env(_) => 2,
         Origin::Program => 3,
-        Origin::Runtime | Origin::Certificate => 4,
+        Origin::Saved | Origin::Runtime | Origin::Certificate => 4,
     }
 }
 
@@ -263,7 +263,7 @@ fn parse_toml(text: &str) -> (Spanned<DeTable<'_>>, Vec<toml::de::Error>) {
     (table, errors)
 }
 
-fn line_of(text: &str, at: usize) -> usize {
+pub(crate) fn line_of(text: &str, at: usize) -> usize {
     1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count()
 }
 

@@ -19,6 +19,7 @@ mod access;
 mod authz;
 mod calls;
 mod clients;
+mod config;
 mod deprecated;
 mod discovery;
 mod durable;
@@ -46,6 +47,7 @@ pub use clients::{
     ClientPattern, ClientWill, Disconnect, DisconnectInMesh, Disconnected, GatewayClient, GatewayListener,
     LinkWithRole, MeshClient, MeshClients, MeshLink, QueriedGateway, SetUser, User, UserChanged,
 };
+pub use config::{ConfigState, Restarting, UnsetKeys};
 pub use deprecated::*;
 pub use discovery::{Check, CheckResult, Seed};
 pub use durable::{

@@ -38,6 +38,7 @@ mod backup;
 mod caller;
 mod calls;
 mod clients;
+mod config;
 mod durable;
 mod events;
 mod forward;

@@ -1,35 +1,26 @@
-//! Handlers for the node's status, configuration, seeds and lifecycle.
+//! Handlers for the node's status, seeds and lifecycle.
 
 use std::collections::BTreeSet;
 
 use macula::Node;
 use macula::bootstrap::TargetStatus;
-use macula::config::{self, Change, Entry};
 use macula::diagnostics::Health;
 use macula::directory::{Key, StepOutcome};
 use macula::pubsub::spelling::{canonical, readable};
 use macula_proto::erase::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::answer::{Document, LINES_MAX, Stream, done, json, lines, send};
 use crate::api;
 use crate::clients;
 use crate::failure::Failure;
-use crate::input::{Body, Path, Query, Which};
+use crate::input::{Body, Query, Which};
 use crate::members::mesh;
 use crate::mesh::access;
 use crate::network::{NodePaths, own_network};
-use crate::reconfigure;
 use crate::request::{Request, micros, millis, now_ms, texts};
 use crate::state;
-
-/// Configuration key of the join ticket, which is a secret.
-const TICKET: &str = "bootstrap.ticket";
-
-/// Configuration key of the seeds, which can also change at run time.
-const SEEDS: &str = "bootstrap.seeds";
 
 pub(crate) async fn status(request: Request) -> Document<api::StatusWithNetwork> {
     let http = request.shared.http_server.url(&request.node);
@@ -242,79 +233,6 @@ impl From<macula::rpc::RegistrationInfo> for api::Registration {
             cache_ms: info.cache_for.map(millis),
         }
     }
-}
-
-/// Converts a configuration value to JSON. Durations become strings with a unit.
-fn json_value(value: config::Value) -> Value {
-    match value {
-        config::Value::Text(text) => text.into(),
-        config::Value::Count(count) => count.into(),
-        config::Value::Flag(flag) => flag.into(),
-        config::Value::List(items) => items.into(),
-        config::Value::Duration(_) => value.to_string().trim_matches('"').into(),
-        _ => Value::Null,
-    }
-}
-
-/// Returns an entry with its effective value. Redacts the ticket, and reflects seeds that changed at run
-/// time.
-fn effective_entry(request: &Request, entry: Entry) -> api::ConfigEntry {
-    let node = &request.node;
-    let shown = api::ConfigEntry {
-        key: entry.key.name.to_owned(),
-        value: json_value(entry.value),
-        source: entry.origin.to_string(),
-        runtime: entry.key.change == Change::Live,
-    };
-    if shown.key == TICKET && request.caller.check_secrets().is_err() {
-        return api::ConfigEntry { value: Value::Null, ..shown };
-    }
-    if shown.key == TICKET
-        && let Some(ticket) = &node.operator().config().bootstrap.ticket
-    {
-        return api::ConfigEntry { value: format!("[ticket {}]", ticket.id().short()).into(), ..shown };
-    }
-    let seeds: BTreeSet<_> = node.operator().seeds().into_iter().map(|entry| entry.seed).collect();
-    let configured: BTreeSet<_> = node.operator().config().bootstrap.seeds.iter().cloned().collect();
-    if shown.key != SEEDS || seeds == configured {
-        return shown;
-    }
-    let seeds: Vec<_> = seeds.iter().map(ToString::to_string).collect();
-    api::ConfigEntry { value: seeds.into(), source: config::Origin::Runtime.to_string(), ..shown }
-}
-
-pub(crate) async fn config(request: Request) -> Document<Vec<api::ConfigEntry>> {
-    let entries = request.node.operator().config_entries().into_iter();
-    json(entries.map(|entry| effective_entry(&request, entry)).collect())
-}
-
-pub(crate) async fn config_get(request: Request, Path(key): Path<String>) -> Document<api::ConfigEntry> {
-    json(effective_entry(&request, request.node.operator().get_config(&key)?))
-}
-
-pub(crate) async fn config_set(
-    request: Request,
-    Path(key): Path<String>,
-    Body(api::SetValue { value }): Body<api::SetValue>,
-) -> Document<api::ConfigEntry> {
-    let mut changed = reconfigure::set(&request, vec![(key, value)]).await?;
-    json(effective_entry(&request, changed.remove(0)))
-}
-
-pub(crate) async fn config_set_all(
-    request: Request,
-    Body(api::SetValues { values }): Body<api::SetValues>,
-) -> Document<Vec<api::ConfigEntry>> {
-    let changed = reconfigure::set(&request, values.into_iter().collect()).await?;
-    json(changed.into_iter().map(|entry| effective_entry(&request, entry)).collect())
-}
-
-pub(crate) async fn log(
-    request: Request,
-    Body(api::SetValue { value }): Body<api::SetValue>,
-) -> Document<()> {
-    reconfigure::set(&request, vec![(reconfigure::LOG_LEVEL.to_owned(), value)]).await?;
-    done()
 }
 
 /// Returns all bootstrap addresses with the result of their last attempt.

@@ -2,7 +2,7 @@
 //! undone entirely.
 
 use macula::Node;
-use macula::config::{ConfigError, Entry};
+use macula::config::{ConfigEdit, ConfigError, Entry};
 
 use crate::AdminError;
 use crate::api::ErrorCode;
@@ -22,31 +22,34 @@ const GATEWAY_PAIR: [&str; 2] = ["gateway.cert_file", "gateway.key_file"];
 const RSA_PAIR: [&str; 2] = ["gateway.rsa_cert_file", "gateway.rsa_key_file"];
 
 /// Changes the keys, and waits until the log and the listeners use the new values.
-pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) -> Result<Vec<Entry>, Failure> {
+pub(crate) async fn edit(request: &Request, mut edit: ConfigEdit) -> Result<Vec<Entry>, Failure> {
     let node = &request.node;
+    if let Some(remote) = &request.caller.remote {
+        edit = edit.requested_by(remote.peer);
+    }
     // Deleted sessions cannot be restored, so the gateway enforces nothing until the outcome is known.
     let _deferral = node.operator().gateway().map(|gateway| gateway.defer_revocations());
     // A policy ends subscriptions as soon as it is set, so it comes after all steps that can fail.
-    let policy_index = values.iter().position(|(key, _)| key == POLICY_FILE);
-    let policy = policy_index.map(|index| (index, values.remove(index)));
-    let keys: Vec<&str> = values.iter().map(|(key, _)| key.as_str()).collect();
+    let policy_index = edit.keys().position(|key| key == POLICY_FILE);
+    let policy = policy_index.zip(edit.split_off(POLICY_FILE));
+    let keys: Vec<&str> = edit.keys().collect();
     let advise = |failure: Failure| match half_of_pair(&keys) {
         Some(advice) => failure.hint(Some(advice.as_str())),
         None => failure,
     };
     let known = gateway_errors(node);
-    let change = node.operator().set_configs(values.clone()).map_err(|error| match error {
+    let change = node.operator().edit_config(&edit).map_err(|error| match error {
         ConfigError::Invalid { key, .. } if is_of_pair(key) => advise(error.into()),
-        error => error.into(),
+        error => refusal(node, error),
     })?;
     let mut entries = change.entries().to_vec();
     let mut result = apply(request, &keys, &known).await.map_err(advise);
     if result.is_ok()
-        && let Some((index, value)) = policy
+        && let Some((index, policy)) = policy
     {
-        match node.operator().set_configs([value]) {
-            Ok(policy_change) => entries.insert(index, policy_change.entries()[0].clone()),
-            Err(error) => result = Err(error.into()),
+        match node.operator().edit_config(&policy) {
+            Ok(policy_change) => entries.insert(index.min(entries.len()), policy_change.entries()[0].clone()),
+            Err(error) => result = Err(refusal(node, error)),
         }
     }
     if let Err(failure) = result {
@@ -58,6 +61,22 @@ pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) ->
     // A new policy or host name can take rights away.
     request.shared.http_server.streams.recheck();
     Ok(entries)
+}
+
+fn refusal(node: &Node, error: ConfigError) -> Failure {
+    match error {
+        ConfigError::LocalOnly { .. } => Failure::new(ErrorCode::Forbidden, error),
+        ConfigError::Storage { .. } => Failure::new(ErrorCode::Conflict, error),
+        ConfigError::Fixed { key, .. } if can_be_saved_for_later(node, key) => {
+            Failure::from(error).hint(Some("add `--save`, and then run `macula_ctl restart`"))
+        }
+        error => error.into(),
+    }
+}
+
+fn can_be_saved_for_later(node: &Node, key: &str) -> bool {
+    let config = node.operator().config();
+    config.check_savable(key).is_ok() && config.entry(key).is_ok_and(|entry| !entry.runtime)
 }
 
 fn is_of_pair(key: &str) -> bool {

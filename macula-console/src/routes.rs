@@ -29,8 +29,8 @@ use crate::live::{self, Sources};
 use crate::request::Request;
 use crate::serve::{self, Server};
 use crate::{
-    authz, clients, durable, events, groups, health, members, mesh, mesh_clients, messages, node, openapi,
-    plugins, previews, queues, retained, sites, state, survey, web,
+    authz, clients, config, durable, events, groups, health, members, mesh, mesh_clients, messages, node,
+    openapi, plugins, previews, queues, retained, sites, state, survey, web,
 };
 
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
@@ -108,8 +108,9 @@ fn node_routes() -> Vec<Route> {
             "Streams the node's recent events, and optionally new ones.",
         ),
         get("/v1/log", OPERATOR_READ, events::log, "Returns the last lines of the process's log."),
-        put("/v1/log", OPERATOR, node::log, "Sets the log level."),
+        put("/v1/log", OPERATOR, config::set_log, "Sets the log level."),
         post("/v1/stop", LOCAL, node::stop, "Stops the node."),
+        post("/v1/restart", OPERATOR, config::restart, "Shuts the node down and starts it again."),
         get("/v1/backup", LOCAL, crate::backup::backup, "Streams a backup, with the node's secrets."),
         get("/v1/health", VIEWER, health::report, "Returns the health report."),
         get(
@@ -128,10 +129,11 @@ fn node_routes() -> Vec<Route> {
 
 fn configuration_routes() -> Vec<Route> {
     vec![
-        get("/v1/config", VIEWER, node::config, "Lists all configuration keys and their values."),
-        patch("/v1/config", OPERATOR, node::config_set_all, "Sets several configuration keys atomically."),
-        get("/v1/config/{key}", VIEWER, node::config_get, "Returns one configuration key."),
-        put("/v1/config/{key}", OPERATOR, node::config_set, "Sets a key until the node stops."),
+        get("/v1/config", VIEWER, config::list, "Lists all configuration keys and their values."),
+        patch("/v1/config", OPERATOR, config::set_all, "Sets several configuration keys atomically."),
+        get("/v1/config/{key}", VIEWER, config::get, "Returns one configuration key."),
+        put("/v1/config/{key}", OPERATOR, config::set, "Sets a key until the node stops, or saves it."),
+        delete("/v1/config", OPERATOR, config::unset, "Removes the saved and run-time values of keys."),
     ]
 }
 

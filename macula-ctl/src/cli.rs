@@ -220,6 +220,11 @@ pub(crate) enum Command {
     Dev(Dev),
     /// Stop one, several or all nodes
     Stop(Stop),
+    /// Restart a node that `start` runs, and wait until it answers again
+    ///
+    /// The node shuts down in order, and its process runs the same command again. That reads the configuration
+    /// file and the saved values anew, and runs the release that is now installed.
+    Restart,
     /// Show the node's health, addresses and tasks
     Status,
     /// Run the node's health checks, including liveness and readiness

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::CliError;
 use crate::logging::LogHandle;
 use crate::signals::second_stop_signal;
-use crate::{log_buffer, output, process, stderr};
+use crate::{log_buffer, output, process, reexec, stderr};
 
 /// Runs until the future from `signal` completes or `stop` has been sent to every node. `ready` is called once the
 /// admin sockets accept requests.
@@ -28,12 +28,15 @@ pub(crate) async fn run<F: Future<Output = Result<(), CliError>>>(
         let log = log.clone();
         let control = Control::new(stop.clone(), move |level| log.set(level)).with_log(log_buffer::last);
         let socket = node.operator().admin_socket().to_owned();
-        admins.push(Admin::bind(&socket, node.clone(), control).map_err(|error| failed(&error))?);
+        let blame = |error: &CliError| reexec::set_requested(node.operator().report_start_failure(error));
+        admins.push(
+            Admin::bind(&socket, node.clone(), control).map_err(|error| failed(&error)).inspect_err(blame)?,
+        );
         // Validators must be in place before the gateway accepts its first message.
         macula_plugin::open(node).await;
-        macula_gateway::open(node).map_err(|error| {
-            CliError::start(error.to_string(), Some(error.hint().into()), error.is_in_use())
-        })?;
+        macula_gateway::open(node)
+            .map_err(|error| CliError::start(error.to_string(), Some(error.hint().into()), error.is_in_use()))
+            .inspect_err(blame)?;
     }
     let sockets: Vec<_> = admins.into_iter().map(|admin| tokio::spawn(boxed(admin.serve()))).collect();
     // Programs that wait for the ready document expect the startup log to be complete.
@@ -83,6 +86,7 @@ async fn shut_down_on_request(
     tokio::select! {
         _ = shutdowns.join_all() => {}
         outcome = second_stop_signal() => {
+            reexec::set_requested(false);
             outcome?;
             output::say("stopped immediately, without leaving the mesh gracefully");
         }

@@ -18,6 +18,7 @@ mod logging;
 mod output;
 mod passphrase;
 mod process;
+mod reexec;
 mod scratch_dir;
 mod signals;
 mod socket_discovery;
@@ -29,11 +30,11 @@ use std::process::ExitCode;
 use macula_console::api;
 use macula_proto::erase::boxed;
 
-use crate::cli::{Cli, Command, ConfigCommand, LogArgs};
+use crate::cli::{Cli, Command, LogArgs};
 use crate::commands::access;
 use crate::commands::{
     authz, bench, calls, check, clients, dev, durable, generate, groups, health, inspect, logs, manage,
-    members, mesh, messages, remote, retained, serve, start, state, stop, survey, validate,
+    members, mesh, messages, remote, retained, serve, start, state, stop, survey,
 };
 use crate::error::CliError;
 
@@ -62,6 +63,7 @@ fn main() -> ExitCode {
     logging::traces::end();
     // Drain the queue, so that the error message is not dropped.
     stderr::flush();
+    let outcome = if reexec::is_requested() { restart(outcome) } else { outcome };
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -77,6 +79,17 @@ fn main() -> ExitCode {
     code
 }
 
+/// Starts the process again after a run that ended with `outcome`. Returns only if that fails.
+fn restart(outcome: Result<(), CliError>) -> Result<(), CliError> {
+    let has_run = outcome.is_ok();
+    if let Err(error) = outcome {
+        output::say(&format!("warning: {error}"));
+        output::say("starting again, without the saved values that may have caused this");
+        stderr::flush();
+    }
+    Err(CliError::io("cannot restart")(reexec::exec(has_run)))
+}
+
 async fn run(cli: Cli) -> Result<(), CliError> {
     let global = &cli.global;
     if let Some(at) = &global.at {
@@ -90,6 +103,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Start(args) => start::start(args).await,
         Command::Dev(args) => dev::dev(args).await,
         Command::Stop(args) => stop::stop(&args, global).await,
+        Command::Restart => commands::restart::restart(&node().await?).await,
         Command::Status => inspect::status(&node().await?).await,
         Command::Health(args) => health::health(&args, global).await,
         Command::Check(args) => check::check(&args, global).await,
@@ -127,8 +141,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Call(args) => calls::call(&node().await?, &args).await,
         Command::Serve(args) => serve::serve(&node().await?, args).await,
         Command::Bench(command) => bench::bench(command, global).await,
-        Command::Config(ConfigCommand::Check { file }) => validate::check(file.as_deref()),
-        Command::Config(command) => manage::config(&node().await?, &command).await,
+        Command::Config(command) => commands::config::config(global, command).await,
         Command::Authz(command) => authz::authz(command, global).await,
         Command::Console(args) => access::console(&node().await?, &args).await,
         Command::Token(command) => access::token(&node().await?, command).await,

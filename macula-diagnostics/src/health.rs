@@ -55,6 +55,8 @@ pub mod name {
     pub const COMPATIBILITY: &str = "compatibility";
     /// Availability of file descriptors.
     pub const FILES: &str = "files";
+    /// Saved configuration values, and remote changes of the configuration.
+    pub const CONFIG: &str = "config";
     /// The access policy file.
     pub const POLICY: &str = "policy";
     /// The certificate that the node presents to peers.

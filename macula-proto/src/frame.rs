@@ -240,6 +240,10 @@ kinds! {
     POLICY_OFFER = 91;
     /// A request for the offered policy, or the policy itself.
     POLICY = 92;
+    /// Asks the receiver to test whether it can open a new connection to the sender.
+    ADMIN_PROBE = 93;
+    /// Response to [`ADMIN_PROBE`](Self::ADMIN_PROBE).
+    ADMIN_PROBED = 94;
 }
 
 impl FrameKind {

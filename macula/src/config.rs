@@ -3,6 +3,15 @@
 //! [`RawConfig`] collects values from files, the environment and the program, and validates them into a
 //! [`Config`]. [`KEYS`] and `docs/CONFIGURATION.md` describe every key.
 
+mod edit;
+mod file;
+mod ledger;
+pub mod saved;
+
+use std::sync::Arc;
+
+pub use edit::ConfigEdit;
+pub(crate) use ledger::ConfigLedger;
 pub use macula_config::check::Findings;
 pub use macula_config::{
     AdminSection, Anonymous, AuthMethods, BootstrapSection, Change, Config, ConfigError, ConfigErrors,
@@ -11,21 +20,24 @@ pub use macula_config::{
     NodeSection, Origin, PlatformSection, PluginsSection, PubsubSection, QuicSection, Raw, RawConfig,
     RelaySection, RemoteAdmin, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections, SecuritySection,
     StateSection, SupervisionSection, Tag, TagError, TextError, TopicSpelling, TunnelSection, Value,
-    WhenFull, decoded, expanded, first_line, reference_page,
+    WhenFull, decoded, expanded, first_line, redacted, reference_page,
 };
 pub use macula_discovery::AdvertisedAddr;
 pub use macula_transport::tls_files;
 
-/// A change made by [`Operator::set_configs`](crate::Operator::set_configs), which
+/// A change made by [`Operator::edit_config`](crate::Operator::edit_config), which
 /// [`Operator::revert_config`](crate::Operator::revert_config) can undo.
 #[derive(Debug)]
 pub struct ConfigChange {
     pub(crate) entries: Vec<Entry>,
     pub(crate) previous: Vec<Entry>,
+    /// The saved values and trials before the change.
+    pub(crate) ledger: Arc<ConfigLedger>,
+    pub(crate) is_remote: bool,
 }
 
 impl ConfigChange {
-    /// Returns the changed keys with their new values, in the order in which they were given.
+    /// Returns the changed keys with the values now in force, in the order in which they were given.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }

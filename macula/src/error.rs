@@ -193,6 +193,9 @@ pub enum StartError {
     /// A custom layer cannot be created, or cannot enforce a security setting.
     #[error("{0}")]
     Layer(#[from] crate::layers::LayerError),
+    /// Saved values may have caused this error. The next start leaves them out, so the program should try again.
+    #[error("{0}; the next start leaves out the saved values that may have caused this")]
+    SavedConfig(Box<StartError>),
 }
 
 impl StartError {

@@ -9,6 +9,7 @@ mod handover;
 pub(crate) mod lifetime;
 mod plugins;
 mod reconfigure;
+mod restart;
 mod router;
 mod shutdown;
 mod start_time;
@@ -16,6 +17,7 @@ mod startup;
 #[cfg(test)]
 #[cfg(feature = "otel")]
 mod telemetry_test;
+mod trial;
 pub(crate) mod undelivered;
 pub(crate) mod wiring;
 
@@ -46,7 +48,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::{Joined, SeedEntry, SeedError, SeedOrigin, TargetStatus};
-use crate::config::{Config, ConfigError, Entry, Raw};
+use crate::config::{Config, ConfigError, ConfigLedger, Entry, Raw};
 use crate::data_dir::DataDir;
 use crate::error::JoinError;
 use crate::gateway::GatewayHooks;
@@ -101,7 +103,7 @@ pub struct Node {
 /// | monitor | [`health_report`](Self::health_report), [`metrics`](Self::metrics), [`events`](Self::events) |
 /// | oversee a fleet | [`sites`](Self::sites), [`retire_site`](Self::retire_site) |
 /// | troubleshoot | [`check`](Self::check), [`trace_publish`](Self::trace_publish), [`peers`](Self::peers) |
-/// | configure | [`config`](Self::config), [`set_config`](Self::set_config), [`set_tags`](Self::set_tags) |
+/// | configure | [`config`](Self::config), [`edit_config`](Self::edit_config), [`set_tags`](Self::set_tags) |
 /// | control access | [`mesh`](Self::mesh), [`set_policy`](Self::set_policy) |
 /// | manage Raft groups | `groups`, `manage_group`, `recover_group` |
 #[derive(Clone, Copy, Debug)]
@@ -119,7 +121,9 @@ pub(crate) struct Inner {
     pub(crate) config: ArcSwap<Config>,
     /// The first configured realm.
     pub(crate) realm: Realm,
-    /// Serialises changes of `config`.
+    pub(crate) ledger: ArcSwap<ConfigLedger>,
+    pub(crate) restart: OnceLock<restart::RestartHook>,
+    /// Serialises changes of `config` and `ledger`.
     pub(crate) config_lock: Mutex<()>,
     pub(crate) discovery: Arc<Discovery>,
     /// `None` with a custom transport.
@@ -185,6 +189,7 @@ impl Node {
         let inner = Opaque::new(inner);
         let node = Self { _lifetime: Some(LifetimeGuard::of(&inner)), inner };
         node.answer_site_queries();
+        node.resume_trial();
         node
     }
 

@@ -30,12 +30,49 @@ const PREFACE: &str = "\
 
 # Configuration
 
-A node reads its configuration from a TOML file, from environment variables and from the program (command-line
-options, or a builder in code). The program overrides the environment, which overrides the file, which overrides the
-defaults. The whole configuration is validated before the node starts, and all errors are reported together.
+A node reads its configuration from a TOML file, from environment variables, from the program (command-line options, or
+a builder in code) and from its [saved values](#saved-values). Each of these sources overrides those before it, and
+`macula_ctl config list` shows the source of every value. The whole configuration is validated before the node starts,
+and all errors are reported together.
 
 `macula_ctl config check FILE` validates a file and the environment without starting a node. It also reads the files that
 they name: certificates, keys, the policy, users and links. Keys marked *live* can be changed while the node runs.
+
+## Saved values
+
+| Command | Effect |
+|---|---|
+| `config set KEY VALUE…` | changes live keys until the node stops |
+| `config set KEY VALUE… --save` | also saves the values; keys that need a restart change at the next start |
+| `config unset KEY…` | removes saved values, and returns live keys to the values of the other sources |
+| `restart` | shuts the node down in order, and runs its `macula_ctl start` command again in the same process |
+
+Saved values are stored in `saved-config.json` in the data directory, and override even command-line options. The node
+logs a warning at startup for each value that it overrides, and so does `config check`. For a stopped node, use
+`config unset KEY --data-dir DIR` or `--config FILE`, or delete the file. These keys cannot be saved: `node.id`,
+`node.name`, `node.data_dir`, `node.realms`, `admin.socket` and `bootstrap.ticket`.
+
+A node starts without a saved value that has become unusable, for example because its file is gone or its port is taken,
+and tries it again at the next start. It likewise starts without a damaged `saved-config.json`. The health check
+`config` reports both. If a node must never run without its policy, set `security.policy_file` in the file instead.
+
+## Remote changes
+
+A change made with `--site` is on trial, unless it is to `log.level`. It is confirmed once the requesting node still has
+an operator's rights, and it, a holder of the mesh's key or a public node completes a new handshake with the site.
+After a change of `node.advertise`, a node that is not behind a NAT must be reached at one of the new addresses.
+
+| Case | Rollback |
+|---|---|
+| the change takes the operator's rights away | after 5 s |
+| no new handshake succeeds | after a minute |
+| the node restarts during the trial | a minute after the start, or at the fourth start |
+| a key that needs a restart keeps the node out of the mesh | three minutes after the start, with another restart |
+| the node cannot start with the change | at once, with another start |
+
+A rollback restores the running and the saved values of all keys on trial. It causes the event `config_rolled_back`, and
+a warning of the health check `config` until the next `config set` or `config unset`. A local change ends the trial of
+its keys. `admin.remote` cannot be changed remotely.
 
 ## Value syntax
 

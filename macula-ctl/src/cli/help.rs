@@ -17,7 +17,10 @@ const GROUPS: [(&str, &[&str]); 9] = [
         &["retained", "durable", "outbox", "subscriptions", "registrations", "providers", "survey", "plugin"],
     ),
     ("Shared state and coordination", &["state", "lock", "election", "log", "raft"]),
-    ("Nodes and membership", &["nodes", "sites", "join", "leave", "seeds", "tags", "config", "backup", "restore"]),
+    (
+        "Nodes and membership",
+        &["nodes", "sites", "join", "leave", "seeds", "tags", "config", "restart", "backup", "restore"],
+    ),
     ("Security", &["mesh", "invite", "cert", "authz", "token"]),
     ("Gateway", &["clients", "user", "links", "import"]),
     ("Monitoring", &["top", "health", "events", "metrics", "bench"]),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use super::mesh::StoppedNodeArgs;
 use super::values::{pair, text};
 
 #[derive(Debug, Subcommand)]
@@ -27,6 +28,18 @@ pub(crate) enum ConfigCommand {
         /// replaced together
         #[arg(value_parser = text, value_name = "KEY VALUE")]
         more: Vec<String>,
+        /// Keep the values across restarts, where they override the file, the environment and options. A key
+        /// that needs a restart changes at the next start
+        #[arg(long)]
+        save: bool,
+    },
+    /// Remove saved values, and return live keys to their configured values. Also works on a stopped node
+    Unset {
+        /// Keys, e.g. gateway.mqtt
+        #[arg(required = true, value_name = "KEY")]
+        keys: Vec<String>,
+        #[command(flatten)]
+        stopped: StoppedNodeArgs,
     },
     /// Validate a configuration file, the files it refers to and the environment, without starting a node.
     /// Exits with 2 on errors
@@ -43,7 +56,7 @@ pub(crate) enum TagsCommand {
     List,
     /// Add or update tags until the node stops
     ///
-    /// To keep a tag across restarts, use `start --tag` or the `node.tags` configuration key.
+    /// To keep a tag across restarts, use `start --tag` or `config set node.tags … --save`.
     Set {
         /// Tags to set, e.g. zone=eu-west
         #[arg(required = true, value_name = "NAME=VALUE", value_parser = pair)]

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use macula_console::api::{
-    Access, Bucket, ConfigEntry, Lookup, LookupAnswer, LookupQuestion, LookupRecord, Mesh, Peer, Provider,
-    Registration, Seed, StateHeld, Status, StatusWithNetwork, Subscription, Task, Tree, Usage, WithPath,
+    Access, Bucket, Lookup, LookupAnswer, LookupQuestion, LookupRecord, Mesh, Peer, Provider, Registration,
+    Seed, StateHeld, Status, StatusWithNetwork, Subscription, Task, Tree, Usage, WithPath,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -365,18 +365,6 @@ impl Row for Provider {
 /// Formats the time for which responses may be cached.
 fn cache_time(cache_ms: Option<u64>) -> String {
     cache_ms.map_or_else(|| "-".into(), |millis| micros(millis.saturating_mul(1_000)))
-}
-
-impl Row for ConfigEntry {
-    fn cells(&self) -> Vec<Cell> {
-        let runtime = if self.runtime { "yes" } else { "restart" };
-        vec![
-            ("key", self.key.clone()),
-            ("value", config_value(&self.value)),
-            ("set by", self.source.clone()),
-            ("at run time", runtime.into()),
-        ]
-    }
 }
 
 impl Row for LookupQuestion {

@@ -1,17 +1,14 @@
-//! `join`, `leave`, `config`, `seeds`, `tags`, `log LEVEL` and `context`.
+//! `join`, `leave`, `seeds`, `tags`, `log LEVEL` and `context`.
 
 use std::collections::BTreeMap;
-use std::path::absolute;
 
 use hyper::Method;
-use macula::config::{self, KEYS, Raw};
 use macula::mesh::Ticket;
-use macula_console::api::{Address, ChangeTags, ConfigEntry, Joined, Seed, SetValue, SetValues};
+use macula_console::api::{Address, ChangeTags, Joined, Seed, SetValue};
 use serde_json::{Value, json};
 
-use super::messages::{query, short_input};
 use super::names;
-use crate::cli::{ConfigCommand, ContextCommand, SeedsCommand, TagsCommand};
+use crate::cli::{ContextCommand, SeedsCommand, TagsCommand};
 use crate::client::Client;
 use crate::context;
 use crate::error::{CliError, Kind};
@@ -40,80 +37,6 @@ pub(crate) async fn leave(client: &Client) -> Result<(), CliError> {
         &super::stop::with_warning(json!({ "left": true }), failure),
         "left the mesh; the node keeps running alone",
     )
-}
-
-pub(crate) async fn config(client: &Client, command: &ConfigCommand) -> Result<(), CliError> {
-    match command {
-        ConfigCommand::List => super::inspect::list::<ConfigEntry>(client, "/v1/config").await,
-        ConfigCommand::Get { key } => {
-            let entry: ConfigEntry = client.get(&format!("/v1/config/{}", query(key))).await?;
-            output::one(&entry, || super::inspect::config_value(&entry.value))
-        }
-        ConfigCommand::Set { key, value, more } if more.is_empty() => {
-            let body = SetValue { value: absolute_if_path(key, short_input(value.clone())?)? };
-            let entry: ConfigEntry =
-                client.send(Method::PUT, &format!("/v1/config/{}", query(key)), &body).await?;
-            output::done(&entry, &assignment(&entry))?;
-            warn_if_surprising(key, &body.value);
-            Ok(())
-        }
-        ConfigCommand::Set { key, value, more } => {
-            let words = [&[key.clone(), value.clone()][..], more].concat();
-            let body = SetValues { values: values_by_key(&words)? };
-            let entries: Vec<ConfigEntry> = client.send(Method::PATCH, "/v1/config", &body).await?;
-            output::done(&entries, &entries.iter().map(assignment).collect::<Vec<_>>().join("\n"))?;
-            body.values.iter().for_each(|(key, value)| warn_if_surprising(key, value));
-            Ok(())
-        }
-        ConfigCommand::Check { .. } => unreachable!("handled by the caller, without a node"),
-    }
-}
-
-/// Parses alternating keys and values.
-fn values_by_key(words: &[String]) -> Result<BTreeMap<String, String>, CliError> {
-    let usage = |message: String| {
-        CliError::usage(
-            message,
-            "write `config set KEY VALUE [KEY VALUE]...`, and quote a value that has spaces",
-        )
-    };
-    let (pairs, rest) = words.as_chunks::<2>();
-    if let [key] = rest {
-        return Err(usage(format!("`{key}` has no value")));
-    }
-    if pairs.iter().filter(|[_, value]| value == "-").count() > 1 {
-        return Err(usage("only one value can be read from stdin".into()));
-    }
-    let mut values = BTreeMap::new();
-    for [key, value] in pairs {
-        if values.insert(key.clone(), absolute_if_path(key, short_input(value.clone())?)?).is_some() {
-            return Err(usage(format!("`{key}` is given twice")));
-        }
-    }
-    Ok(values)
-}
-
-fn assignment(entry: &ConfigEntry) -> String {
-    format!("{} = {}", entry.key, super::inspect::config_value(&entry.value))
-}
-
-/// Prints a note if the value may not mean what the user intended.
-fn warn_if_surprising(key: &str, value: &str) {
-    let known = KEYS.iter().find(|known| known.name == key);
-    if let Some(doubt) = known.and_then(|known| known.unit_warning(&Raw::from(value))) {
-        output::say(&format!("note: {doubt}"));
-    }
-}
-
-/// Makes the value of a path key absolute, because the node has a different working directory.
-fn absolute_if_path(key: &str, value: String) -> Result<String, CliError> {
-    let is_path = KEYS.iter().any(|known| known.name == key && matches!(known.kind, config::Kind::Path));
-    if !is_path || value.trim().is_empty() {
-        return Ok(value);
-    }
-    let path = config::expanded(&value).and_then(|path| absolute(path).map_err(|error| error.to_string()));
-    let path = path.map_err(|error| CliError::usage(error, "use an absolute path"))?;
-    Ok(path.display().to_string())
 }
 
 impl Row for Seed {

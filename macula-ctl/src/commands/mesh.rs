@@ -163,7 +163,7 @@ pub(super) async fn target_node(global: &Global, stopped: &StoppedNodeArgs) -> R
         }
     }
     let config = stopped_config(chosen, stopped)?;
-    Ok(TargetNode::Stopped(Box::new(config)))
+    Ok(TargetNode::Stopped(Box::new(macula::config::saved::preview(&config))))
 }
 
 /// Returns the configuration that `start` would use with these options.
@@ -437,7 +437,9 @@ async fn revoke(client: &Client, node: &str, undo: bool) -> Result<(), CliError>
     let node = match (meant.next(), meant.next()) {
         (Some(one), None) => one.clone(),
         // Preferring the live node would revoke the replacement of a stolen one.
-        _ => ids::resolve_with(client, node, |id, _| access.revoked.iter().any(|it| it == id) == undo).await?,
+        _ => {
+            ids::resolve_with(client, node, |id, _| access.revoked.iter().any(|it| it == id) == undo).await?
+        }
     };
     let revoked: Revoked = post(client, "/v1/mesh/revoke", &Revoke { node, undo }).await?;
     let node = short(&revoked.node);

@@ -2,20 +2,22 @@
 
 use std::path::{Path, absolute};
 
-use macula::config::{ConfigError, ConfigErrors, Origin, RawConfig};
+use macula::config::{ConfigError, ConfigErrors, Origin, RawConfig, expanded, saved};
 use macula::data_dir::DataDirError;
 use macula::error::BindError;
 use macula::mesh::Ticket;
 use macula::{Config, Node, StartError};
 use macula_console::api::ErrorInfo;
 use serde::Serialize;
+use tokio_util::sync::CancellationToken;
 
 use super::messages::text_of_stdin;
 use crate::cli::Start;
 use crate::daemon;
 use crate::error::CliError;
+use crate::logging::LogHandle;
 use crate::signals::stop_requested;
-use crate::{logging, output, stderr};
+use crate::{logging, output, reexec, stderr};
 
 /// JSON document that `start` prints once the node is running.
 #[derive(Debug, Serialize)]
@@ -29,15 +31,30 @@ struct Ready {
 
 pub(crate) async fn start(args: Start) -> Result<(), CliError> {
     let config = resolve(&args)?;
-    let traces = config.log.traces.as_deref().map(|collector| (collector, config.node.name.as_str()));
-    let log = logging::init(&config.log.level, config.log.format, traces)?;
+    reexec::prepare();
+    let log = open_log(&saved::preview(&config)).or_else(|_| open_log(&config))?;
     if output::is_human_readable() {
         // Keep the startup log back until `announce` has printed its line.
         stderr::hold();
     }
     let name = config.node.name.clone();
     let has_own_socket = config.admin.socket.is_some();
-    let node = Node::start(config.clone()).await.map_err(|error| failed(&error, &config))?;
+    let can_restart = args.config.as_deref().is_none_or(can_be_read_again);
+    let node = Node::start(config.clone()).await.map_err(|error| match error {
+        StartError::SavedConfig(cause) if can_restart => {
+            reexec::set_requested(true);
+            failed(&cause, &config)
+        }
+        error => failed(&error, &config),
+    })?;
+    let restart = CancellationToken::new();
+    let requested = restart.clone();
+    node.operator().on_restart(move || {
+        if !can_restart {
+            return Err("its configuration came from a pipe, which cannot be read again".into());
+        }
+        check_restart(&args).inspect(|()| requested.cancel())
+    });
     let ready = Ready {
         event: "ready",
         name,
@@ -54,12 +71,44 @@ pub(crate) async fn start(args: Start) -> Result<(), CliError> {
         socket if has_own_socket => socket.clone(),
         _ => ready.name.clone(),
     };
-    daemon::run(vec![node], log, stop_requested, async || announce(&ready, &reached_by)).await
+    let signal = || stop_or_restart(restart);
+    let outcome = daemon::run(vec![node], log, signal, async || announce(&ready, &reached_by)).await;
+    reexec::set_requested(can_restart && reexec::is_requested());
+    outcome
+}
+
+fn open_log(config: &Config) -> Result<LogHandle, CliError> {
+    let traces = config.log.traces.as_deref().map(|collector| (collector, config.node.name.as_str()));
+    logging::init(&config.log.level, config.log.format, traces)
+}
+
+fn can_be_read_again(file: &Path) -> bool {
+    let path = file.to_str().and_then(|file| expanded(file).ok());
+    file != Path::new("-") && path.as_deref().unwrap_or(file).is_file()
+}
+
+/// Fails if the node would not come back, for example because its configuration file has a new mistake.
+fn check_restart(args: &Start) -> Result<(), String> {
+    // The details may quote the file, which another site must not see.
+    let config = resolve(args)
+        .map_err(|_| "its configuration is no longer valid; `macula_ctl config check FILE` shows why")?;
+    saved::unusable_files(&config).first().map_or(Ok(()), |error| Err(error.to_string()))
+}
+
+/// Waits for a stop signal or for `restart`.
+fn stop_or_restart(restart: CancellationToken) -> impl Future<Output = Result<(), CliError>> {
+    let stop = stop_requested();
+    async move {
+        let stopped = restart.run_until_cancelled(stop).await;
+        reexec::set_requested(stopped.is_none());
+        stopped.unwrap_or(Ok(()))
+    }
 }
 
 fn announce(ready: &Ready, reached_by: &str) -> Result<(), CliError> {
     if !output::is_human_readable() {
-        return output::line(ready);
+        // The reader may have closed the pipe after the first document.
+        return if reexec::has_announced() { Ok(()) } else { output::line(ready) };
     }
     output::say_first(&format!(
         "node `{}` ({}) listens on {}; press Ctrl-C or run `macula_ctl --node {reached_by} stop` to stop it",

@@ -23,7 +23,10 @@ pub(crate) fn check(file: Option<&Path>) -> Result<(), CliError> {
     if let Some(file) = file {
         sources = read(sources, file)?;
     }
-    let findings = sources.check_with(macula_gateway::check_files);
+    let findings = sources.check_with(|config, findings| {
+        macula_gateway::check_files(config, findings);
+        findings.warnings.extend(macula::config::saved::warnings(config));
+    });
     let manual = "docs/CONFIGURATION.md lists every key, docs/CERTIFICATES.md shows how to make certificates";
     report(&findings.errors, findings.warnings, file, "configuration", manual)
 }

@@ -57,6 +57,8 @@ const COMMANDS: &[&str] = &[
     "config list",
     "config get rpc.default_timeout",
     "config set rpc.default_timeout 5s",
+    "config unset rpc.default_timeout",
+    "restart",
     "config check none.toml",
     "authz check none.toml",
     "authz explain node publish a.b",

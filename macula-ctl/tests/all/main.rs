@@ -55,6 +55,7 @@ mod recovery;
 mod refusals;
 mod released;
 mod restart;
+mod saved_config;
 mod serve;
 mod sessions;
 mod state;

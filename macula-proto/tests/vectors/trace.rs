@@ -62,6 +62,8 @@ fn frames_of_remote_administration() {
             frame("admin-opened", "The connection is accepted.", FrameKind::ADMIN_OPENED, (), b""),
             frame("admin-refused", "The reason is `no`.", FrameKind::ADMIN_OPENED, (), b"no"),
             frame("admin-data", "The bytes `GET`.", FrameKind::ADMIN_DATA, (), b"GET"),
+            frame("admin-probe", "Any path will do.", FrameKind::ADMIN_PROBE, (), b""),
+            frame("admin-probed", "The handshake succeeded.", FrameKind::ADMIN_PROBED, (), b""),
             frame(
                 "policy-offer",
                 "All 40 bytes of version and signer are 01.",

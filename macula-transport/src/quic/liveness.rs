@@ -1,6 +1,7 @@
 //! Handling of links whose peer has stopped acknowledging. Most recover after a network outage, but some are
 //! dead because the peer's address has changed.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +10,42 @@ use macula_proto::erase::boxed;
 use tokio::time::timeout;
 
 use super::attempt::Attempt;
-use super::codes::ABANDONED;
-use super::transport::Inner;
-use crate::CloseReason;
+use super::codes::{ABANDONED, refusal_of};
+use super::path::RelaySearch;
+use super::transport::{Inner, QuicTransport};
+use crate::{CloseReason, TransportError};
 
 /// How long to wait for an acknowledgement on an existing link after a new handshake with its peer has
 /// succeeded. The link is pinged several times during this period.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Minimum time for which a probe waits for the peer to refuse this node's certificate. TLS 1.3 lets the client
+/// finish first.
+const REFUSAL_WAIT_MIN: Duration = Duration::from_millis(500);
+
+impl QuicTransport {
+    /// Checks that a new TLS handshake with `id` succeeds, as if there were no connection to it. Existing connections
+    /// are not affected. If `only_at` is empty, any known address or relay will do.
+    ///
+    /// # Errors
+    /// [`TransportError`] if the peer cannot be reached, or if either side refuses the other.
+    pub async fn probe(&self, id: NodeId, only_at: &[SocketAddr]) -> Result<(), TransportError> {
+        let inner = &self.inner;
+        let relays = only_at.is_empty().then_some(RelaySearch::Any);
+        let addrs = if only_at.is_empty() { inner.addresses_of(&id) } else { only_at.to_vec() };
+        let attempt = Attempt::new(inner, Some(id));
+        // Relays and tunnels join the race late.
+        let waited = inner.config.handshake_timeout * 3 / 2;
+        let raced = timeout(waited, attempt.clone().any_path(addrs.clone(), relays)).await;
+        let (connection, dialled) = raced.unwrap_or_else(|_| Err(attempt.timed_out(addrs, waited)))?;
+        let closed = timeout(REFUSAL_WAIT_MIN.max(connection.rtt() * 3), connection.closed()).await;
+        connection.close(ABANDONED.into(), b"");
+        match closed.ok().as_ref().and_then(refusal_of) {
+            Some(refusal) => Err(TransportError::Refused { addr: inner.paths.next_hop(dialled), refusal }),
+            None => Ok(()),
+        }
+    }
+}
 
 impl Inner {
     /// Pings every peer that has not acknowledged the data sent to it.

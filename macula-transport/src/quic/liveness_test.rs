@@ -1,7 +1,5 @@
 //! Tests of temporary outages and dead connections, using real sockets with paused time.
 
-use std::net::SocketAddr;
-
 use macula_proto::Contact;
 use tokio::time::{Instant, sleep};
 

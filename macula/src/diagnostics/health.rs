@@ -1,5 +1,6 @@
 //! Health reports of a node, evaluated by [`macula_diagnostics::health`].
 
+mod config;
 mod durable;
 mod facts;
 mod network;
@@ -18,7 +19,7 @@ use crate::diagnostics::Verdict;
 pub struct HealthCheck {
     /// Name of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`, `rpc`,
     /// `mesh`, `files`, `policy`, `network`, `relay`, `compatibility`, `disk`, `store`, `group`, `state`,
-    /// `gateway`, `plugins`, `port_certificate` or `certificate`. Future versions may add more.
+    /// `gateway`, `plugins`, `config`, `port_certificate` or `certificate`. Future versions may add more.
     pub name: &'static str,
     /// Severity of the result.
     pub verdict: Verdict,

@@ -24,7 +24,8 @@ use crate::{Node, StartError};
 /// the Raft groups behind elections, locks and logs.
 ///
 /// Values set on the builder override the [environment](Self::environment), which overrides
-/// [files](Self::file), regardless of the order of calls. [`start`](Self::start) reports invalid values.
+/// [files](Self::file), regardless of the order of calls. Values that were [saved](crate::config::ConfigEdit::save)
+/// in the data directory override all three. [`start`](Self::start) reports invalid values.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), macula::StartError> {
@@ -325,8 +326,10 @@ impl NodeBuilder {
         let node = startup::start(config, start_options).await?;
         for act in self.on_start {
             if let Err(error) = act(&node) {
+                let is_blamed = node.operator().report_start_failure(&error);
                 node.shutdown().await;
-                return Err(StartError::OnStart(error));
+                let error = StartError::OnStart(error);
+                return Err(if is_blamed { StartError::SavedConfig(error.into()) } else { error });
             }
         }
         Ok(node)

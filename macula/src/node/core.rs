@@ -362,6 +362,7 @@ impl Core {
             traces: self.traces.clone(),
             site_queries: self.site_queries.clone(),
             admin: self.admin.clone(),
+            transport: self.transport.clone(),
             deployed_policy: self.deployed_policy.clone(),
             membership: self.membership.clone(),
             directory: self.directory.clone(),

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use macula_config::check::{self, OWN_FILES};
+use macula_proto::{NodeId, report};
 
-use crate::config::{Config, ConfigChange, ConfigError, Entry, Raw};
+use crate::config::{Config, ConfigChange, ConfigEdit, ConfigError, ConfigLedger, Entry, Raw, redacted};
 use crate::node::wiring::{durable, tags};
 use crate::{Node, Operator};
 
@@ -17,24 +18,90 @@ impl Node {
     ) -> Result<Entry, ConfigError> {
         let _guard = self.inner.config_lock.lock();
         let value = value(&self.inner.config.load());
-        let mut change = self.set_locked(vec![(key.to_owned(), value)])?;
+        let mut change = self.edit_locked(&ConfigEdit::set([(key, value)]))?;
         Ok(change.entries.remove(0))
     }
 
     /// Changes several keys. The caller must hold `config_lock`.
-    fn set_locked(&self, values: Vec<(String, Raw)>) -> Result<ConfigChange, ConfigError> {
-        let mut config = Config::clone(&self.inner.config.load());
-        let previous = values.iter().map(|(key, _)| config.entry(key)).collect::<Result<_, _>>()?;
-        let entries = config.set_all(values)?;
-        let keys: Vec<&str> = entries.iter().map(|entry| entry.key.name).collect();
-        if let Some(error) = check::listener_files(&config, &keys).into_iter().next() {
+    fn edit_locked(&self, edit: &ConfigEdit) -> Result<ConfigChange, ConfigError> {
+        let current = self.operator().config();
+        let earlier = self.inner.ledger.load_full();
+        let mut config = Config::clone(&current);
+        let mut ledger = ConfigLedger::clone(&earlier);
+        let keys = ledger.edit(edit, &mut config)?;
+        let previous = entries_of(&current, &keys);
+        let entries = entries_of(&config, &keys);
+        // Setting a path again reloads the file.
+        let changed = match edit.assignments().next() {
+            Some(_) => entries.iter().filter(|entry| entry.runtime).cloned().collect(),
+            None => self.differing(&entries),
+        };
+        let changed_keys: Vec<&str> = changed.iter().map(|entry| entry.key.name).collect();
+        if let Some(error) = check::listener_files(&config, &changed_keys).into_iter().next() {
             return Err(error);
         }
-        self.apply_config(config, &entries)?;
-        Ok(ConfigChange { entries, previous })
+        // Write first, because a policy ends subscriptions as soon as it is applied.
+        if edit.is_saved {
+            ledger.write()?;
+        }
+        if let Err(error) = self.apply_config(config, &changed) {
+            ledger.revert(&keys, &earlier);
+            ledger.generation = earlier.generation;
+            self.store_ledger(ledger);
+            return Err(error);
+        }
+        let ledger = Arc::new(ledger);
+        self.inner.ledger.store(ledger.clone());
+        if ledger.generation != earlier.generation {
+            self.start_trial(&ledger);
+        }
+        if let Some(requester) = edit.requester {
+            self.report_remote_edit(requester, edit, &keys);
+        }
+        Ok(ConfigChange { entries, previous, ledger: earlier, is_remote: edit.requester.is_some() })
     }
 
-    fn apply_config(&self, config: Config, changed: &[Entry]) -> Result<(), ConfigError> {
+    /// Replaces the ledger, even if it cannot be written. The caller must hold `config_lock`.
+    pub(super) fn store_ledger(&self, mut ledger: ConfigLedger) {
+        if let Err(error) = ledger.write() {
+            tracing::warn!(%error, "the file of saved values is out of date");
+        }
+        self.inner.ledger.store(Arc::new(ledger));
+    }
+
+    fn report_remote_edit(&self, peer: NodeId, edit: &ConfigEdit, keys: &[&'static str]) {
+        let name = self.operator().name_of(&peer).unwrap_or_default();
+        let (action, entries) = match (edit.is_saved, edit.assignments().next()) {
+            (false, _) => ("set", entries_of(&self.operator().config(), keys)),
+            (true, Some(_)) => ("save", entries_of(&self.inner.ledger.load().next, keys)),
+            (true, None) => ("unset", entries_of(&self.inner.ledger.load().next, keys)),
+        };
+        for Entry { key, value, .. } in entries {
+            report!(
+                self.inner.core.events,
+                Info,
+                "config_changed",
+                "another node changed the configuration",
+                action = action,
+                key = key.name,
+                value = redacted(&value.to_string()),
+                peer = peer,
+                name = name,
+            );
+        }
+    }
+
+    /// Returns the entries whose value is not the one in force.
+    pub(super) fn differing(&self, entries: &[Entry]) -> Vec<Entry> {
+        let config = self.inner.config.load();
+        entries
+            .iter()
+            .filter(|entry| config.get(entry.key.name).as_ref() != Ok(&entry.value))
+            .cloned()
+            .collect()
+    }
+
+    pub(super) fn apply_config(&self, config: Config, changed: &[Entry]) -> Result<(), ConfigError> {
         let is_changed = |key: &str| changed.iter().any(|entry| entry.key.name == key);
         // Run the fallible steps first, so that an error leaves the node unchanged.
         tags::check_supported(&self.inner.core, &config)?;
@@ -75,8 +142,60 @@ impl Node {
     }
 }
 
+fn entries_of(config: &Config, keys: &[&str]) -> Vec<Entry> {
+    keys.iter().filter_map(|key| config.entry(key).ok()).collect()
+}
+
 /// Atomic configuration changes.
 impl Operator<'_> {
+    /// Sets, saves or unsets several keys atomically, and clears the health warning about the last rollback.
+    ///
+    /// ```
+    /// use macula::config::ConfigEdit;
+    ///
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let dir = tempfile::tempdir()?;
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").data_dir(&dir).start().await?;
+    /// let operator = node.operator();
+    /// operator.edit_config(&ConfigEdit::save([("rpc.cache_enabled", "false"), ("node.metered", "true")]))?;
+    /// assert_eq!(operator.get_config("rpc.cache_enabled")?.origin.to_string(), "saved");
+    /// assert_eq!(operator.get_config_at_next_start("node.metered")?.value.to_string(), "true");
+    /// operator.edit_config(&ConfigEdit::unset(["rpc.cache_enabled"]))?;
+    /// assert!(operator.config().rpc.cache_enabled);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`set_config`](Self::set_config), or [`ConfigError::Unsavable`], [`ConfigError::Storage`] or
+    /// [`ConfigError::LocalOnly`]. Saved values must also suit the configuration of the next start. Nothing has
+    /// changed after an error.
+    pub fn edit_config(self, edit: &ConfigEdit) -> Result<ConfigChange, ConfigError> {
+        let _guard = self.node.inner.config_lock.lock();
+        let change = self.node.edit_locked(edit)?;
+        if change.ledger.last_rollback().is_some() {
+            let mut ledger = ConfigLedger::clone(&self.node.inner.ledger.load());
+            ledger.forget_rollback();
+            self.node.store_ledger(ledger);
+        }
+        Ok(change)
+    }
+
+    /// Returns the value that a key would have after a restart, unless the file, the environment or the program changes.
+    ///
+    /// # Errors
+    /// [`ConfigError::Unknown`] if there is no such key.
+    pub fn get_config_at_next_start(self, key: &str) -> Result<Entry, ConfigError> {
+        self.node.inner.ledger.load().next.entry(key)
+    }
+
+    /// Returns the keys whose value in force is a [remote change](ConfigEdit::requested_by) that may still be rolled
+    /// back.
+    pub fn config_on_trial(self) -> Vec<&'static str> {
+        self.node.inner.ledger.load().on_trial().map(|(key, _)| key).collect()
+    }
+
     /// Changes several configuration keys atomically, such as a certificate and its private key. Constraints
     /// between keys are checked only on the result.
     ///
@@ -99,12 +218,12 @@ impl Operator<'_> {
         self,
         values: impl IntoIterator<Item = (K, V)>,
     ) -> Result<ConfigChange, ConfigError> {
-        let values = values.into_iter().map(|(key, value)| (key.as_ref().to_owned(), value.into())).collect();
+        let edit = ConfigEdit::set(values);
         let _guard = self.node.inner.config_lock.lock();
-        self.node.set_locked(values)
+        self.node.edit_locked(&edit)
     }
 
-    /// Restores the values and sources that the keys had before `change`.
+    /// Restores the values, sources and saved values that the keys had before `change`.
     ///
     /// # Errors
     /// [`ConfigError::Invalid`] if the old values conflict with keys that have changed since, or if the old
@@ -113,6 +232,21 @@ impl Operator<'_> {
         let _guard = self.node.inner.config_lock.lock();
         let mut config = Config::clone(&self.node.inner.config.load());
         config.restore(&change.previous)?;
-        self.node.apply_config(config, &change.previous)
+        self.node.apply_config(config, &self.node.differing(&change.previous))?;
+        let keys: Vec<_> = change.previous.iter().map(|entry| entry.key.name).collect();
+        let mut ledger = ConfigLedger::clone(&self.node.inner.ledger.load());
+        ledger.revert(&keys, &change.ledger);
+        self.node.store_ledger(ledger);
+        if change.is_remote && !keys.is_empty() {
+            let change = format!("a remote change of `{}` could not be applied", keys.join("`, `"));
+            report!(
+                self.node.inner.core.events,
+                Warn,
+                "config_rolled_back",
+                "rolled back a remote change",
+                change = change
+            );
+        }
+        Ok(())
     }
 }

@@ -24,6 +24,7 @@ pub(crate) struct Router {
     pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) admin: AdminService,
+    pub(crate) transport: AnyTransport,
     pub(crate) deployed_policy: Option<Arc<DeployedPolicy>>,
     pub(crate) site_queries: Arc<OnceLock<Streams>>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
@@ -105,6 +106,9 @@ impl Inbound<AnyTransport> for Router {
                 None => reject_stream(tx, rx),
             },
             (Service::Trace, _) => Box::pin(self.traces.on_stream(from, first, tx, rx)).await,
+            (Service::Admin, _) if first.kind() == FrameKind::ADMIN_PROBE => {
+                Box::pin(self.admin.on_probe(&self.transport, from, &first, tx, rx)).await;
+            }
             (Service::Admin, _) => {
                 match self.deployed_policy.as_ref().filter(|_| first.kind() == FrameKind::POLICY_OFFER) {
                     Some(policy) => Box::pin(policy.on_stream(&first, tx, rx)).await,

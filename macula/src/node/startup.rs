@@ -58,13 +58,14 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::{PeersFile, SeedList, SeedOrigin, TableFile};
-use crate::config::{Config, Origin};
+use crate::config::{Config, ConfigLedger, Origin};
 use crate::data_dir::{BaseDirs, DataDir};
 use crate::layers::{self, CustomLayers, LayerError, TransportContext};
 use crate::node::Inner;
 use crate::node::clock::DatedClock;
 use crate::node::core::{Core, CoreConfig, Environment, task};
 use crate::node::lifetime::AdminSocket;
+use crate::node::restart::{blame_saved_values, open_ledger};
 use crate::node::start_time::StartTime;
 use crate::node::wiring::authorization::Authorization;
 use crate::node::wiring::certificates::Certificates;
@@ -203,22 +204,26 @@ async fn enter_and_open(
         .is_persistent
         .then(|| base_dirs.data_dir(&config).and_then(DataDir::open))
         .transpose()?;
+    let ledger = open_ledger(config, data.as_ref());
+    let config = &ledger.next;
     if let Some(layer) = start_options.layers.lowest() {
-        enrolment::check_open(&config, data.as_ref(), layer)?;
+        enrolment::check_open(config, data.as_ref(), layer)?;
     }
-    enrolment::enter(&config, data.as_ref()).await?;
-    open(config, start_options, &base_dirs, data, handlers_on, dropped)
+    enrolment::enter(config, data.as_ref()).await?;
+    open(ledger.clone(), start_options, &base_dirs, data, handlers_on, dropped)
+        .map_err(|error| blame_saved_values(ledger, error))
 }
 
 /// Creates and starts all components in dependency order.
 fn open(
-    mut config: Config,
+    ledger: ConfigLedger,
     mut start_options: StartOptions,
     base_dirs: &BaseDirs,
     data: Option<DataDir>,
     handlers_on: Option<Handle>,
     dropped: CancellationToken,
 ) -> Result<Inner, StartError> {
+    let mut config = ledger.next.clone();
     let clock = Arc::new(TokioClock::default());
     let feed = EventLog::default();
     let credentials = credentials::files(&config, data.as_ref());
@@ -300,6 +305,8 @@ fn open(
         gateway: OnceLock::new(),
         plugins: OnceLock::new(),
         signer,
+        ledger: ArcSwap::from_pointee(ledger),
+        restart: OnceLock::new(),
         config_lock: Mutex::new(()),
         realm: config.node.realms.first().cloned().unwrap_or_default(),
         config: ArcSwap::from_pointee(config),

@@ -20,8 +20,10 @@ mod network_report;
 mod policy;
 #[cfg(feature = "coordination")]
 mod queues;
+mod remote_config;
 mod retained;
 mod runtime;
+mod server_outage;
 mod sites;
 mod startup;
 #[cfg(feature = "coordination")]

@@ -2,13 +2,16 @@
 //!
 //! The node that is asked answers `ADMIN_OPEN` with `ADMIN_OPENED`, whose payload is empty or the reason for a refusal.
 //! Both sides then send their bytes in `ADMIN_DATA` frames. The connection ends when either side finishes.
+//!
+//! `ADMIN_PROBE` is answered in the same way by `ADMIN_PROBED`, after a new handshake with the node that asked.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use bytes::{Bytes, BytesMut};
 use macula_proto::erase::boxed;
-use macula_proto::{Frame, FrameKind, NodeId};
+use macula_proto::{Frame, FrameKind, NodeId, decode_addrs, encode_addrs};
 use macula_transport::{AnyRx, AnyTransport, AnyTx, ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::Semaphore;
@@ -17,6 +20,9 @@ use crate::layers::reject_stream;
 
 /// Maximum number of connections that other nodes have open at once. Further ones are refused.
 const CONNECTIONS_MAX: usize = 64;
+
+/// Maximum number of probes that run at once for other nodes. Further ones are refused.
+const PROBES_MAX: usize = 4;
 
 /// Maximum number of bytes that are buffered in each direction, and that one frame carries.
 const BUFFER_BYTES: usize = 32 * 1024;
@@ -50,15 +56,40 @@ pub(crate) type Accept = Box<dyn Fn(NodeId, DuplexStream) -> Result<(), String> 
 pub(crate) struct AdminService {
     accept: Arc<ArcSwapOption<Accept>>,
     connections: Arc<Semaphore>,
+    probes: Arc<Semaphore>,
 }
 
 impl AdminService {
     pub(crate) fn new() -> Self {
-        Self { accept: Arc::default(), connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
+        Self {
+            accept: Arc::default(),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            probes: Arc::new(Semaphore::new(PROBES_MAX)),
+        }
     }
 
     pub(crate) fn set_handler(&self, accept: Accept) {
         self.accept.store(Some(Arc::new(accept)));
+    }
+
+    /// Tests whether this node can connect anew to `from`, and tells it the outcome.
+    pub(crate) async fn on_probe(
+        &self,
+        transport: &AnyTransport,
+        from: NodeId,
+        request: &Frame,
+        mut tx: AnyTx,
+        rx: AnyRx,
+    ) {
+        let Some((quic, addrs)) = transport.as_quic().zip(decode_addrs(request.payload()).ok()) else {
+            return reject_stream(tx, rx);
+        };
+        let Ok(permit) = self.probes.try_acquire() else { return tx.reset(ResetCode::OVERLOADED) };
+        let cause = boxed(quic.probe(from, &addrs)).await.err().map(|error| error.to_string());
+        drop(permit);
+        if tx.send(frame(FrameKind::ADMIN_PROBED, cause.unwrap_or_default().into())).await.is_ok() {
+            let _ = tx.finish();
+        }
     }
 
     pub(crate) async fn on_stream(&self, from: NodeId, first: Frame, mut tx: AnyTx, rx: AnyRx) {
@@ -90,13 +121,31 @@ pub(crate) async fn connect(transport: AnyTransport, to: NodeId) -> Result<Duple
         Err(error) => return Err(RemoteAdminError::Unreachable(error.to_string())),
     };
     if !reason.is_empty() {
-        let reason = String::from_utf8_lossy(&reason);
-        let printable = reason.chars().filter(|character| !character.is_control());
-        return Err(RemoteAdminError::Refused(printable.take(REASON_CHARS_MAX).collect()));
+        return Err(RemoteAdminError::Refused(printable(&reason)));
     }
     let (ours, theirs) = duplex(BUFFER_BYTES);
     tokio::spawn(boxed(relay(ours, tx, rx)));
     Ok(theirs)
+}
+
+/// Asks `witness` to connect anew to this node, and returns the cause if that fails. If `only_at` is empty, any path
+/// will do.
+pub(crate) async fn ask_for_probe(
+    transport: &AnyTransport,
+    witness: NodeId,
+    only_at: &[SocketAddr],
+) -> Result<(), String> {
+    let opened = transport.stream(witness, frame(FrameKind::ADMIN_PROBE, encode_addrs(only_at))).await;
+    let (_tx, mut rx) = opened.map_err(|error| error.to_string())?;
+    let answer = rx.recv().await.map_err(|error| error.to_string())?;
+    let answer =
+        answer.filter(|answer| answer.kind() == FrameKind::ADMIN_PROBED).ok_or("it did not answer")?;
+    if answer.payload().is_empty() { Ok(()) } else { Err(printable(answer.payload())) }
+}
+
+fn printable(reason: &[u8]) -> String {
+    let reason = String::from_utf8_lossy(reason);
+    reason.chars().filter(|character| !character.is_control()).take(REASON_CHARS_MAX).collect()
 }
 
 /// Copies bytes in both directions until one side closes the connection.

@@ -1,0 +1,60 @@
+//! The saved values of a node that is not running. [`ConfigEdit`](super::ConfigEdit) changes those of a running node.
+
+use macula_config::check::{self, Scrutiny};
+use macula_config::data_dir::{BaseDirs, DataDir};
+use macula_config::{Config, ConfigError, KEYS};
+
+use super::ConfigLedger;
+use super::file::SavedFile;
+
+fn ledger(config: &Config) -> ConfigLedger {
+    ConfigLedger::open(config.clone(), BaseDirs::from_environment().data_dir(config).ok().as_deref())
+}
+
+/// Returns `config` with the saved values of its data directory on top, for settings that a program needs before the
+/// node starts. Pass the original to [`Node::start`](crate::Node::start), which reads the saved values itself.
+pub fn preview(config: &Config) -> Config {
+    ledger(config).next
+}
+
+/// Returns the warnings that a start with `config` would log about the saved values.
+pub fn warnings(config: &Config) -> Vec<String> {
+    let ledger = ledger(config);
+    ledger.overrides().into_iter().chain(ledger.problems().into_iter().map(|it| it.message)).collect()
+}
+
+/// Returns an error for each file that a start with `config` and its saved values could not load.
+pub fn unusable_files(config: &Config) -> Vec<ConfigError> {
+    let config = preview(config);
+    // A missing key is generated unless it has to match a certificate, whose check includes it.
+    let keys: Vec<&str> = KEYS.iter().map(|key| key.name).filter(|key| *key != "quic.key_file").collect();
+    check::named_files(&config, &keys, Scrutiny::Start)
+}
+
+/// Removes saved values from the data directory of a stopped node, and returns the keys that had one.
+///
+/// # Errors
+/// [`ConfigError::Storage`] if the directory is missing, in use or not writable, and [`ConfigError::Unknown`] or
+/// [`ConfigError::Unsavable`] for a key that cannot have a saved value.
+pub fn unset(config: &Config, keys: &[String]) -> Result<Vec<String>, ConfigError> {
+    let failed = |cause: &dyn ToString| ConfigError::Storage { cause: cause.to_string() };
+    let path = BaseDirs::from_environment().data_dir(config).map_err(|error| failed(&error))?;
+    if !path.is_dir() {
+        return Err(failed(&format!("there is no data directory {}", path.display())));
+    }
+    let _lock = DataDir::open(&path).map_err(|error| failed(&error))?;
+    let path = SavedFile::path_in(&path);
+    let mut file = SavedFile::read(&path).map_err(|damage| failed(&format!("{damage}; delete it")))?;
+    let mut removed = Vec::new();
+    for key in keys {
+        file.trials.remove(key);
+        match file.values.remove(key) {
+            Some(_) => removed.push(key.clone()),
+            None if removed.contains(key) => {}
+            None => config.check_savable(key)?,
+        }
+    }
+    file.rollback = None;
+    file.write(&path)?;
+    Ok(removed)
+}

@@ -1,0 +1,83 @@
+//! Starts that saved values are involved in: the restart on request, and the one after a failed start.
+
+use std::fmt::Display;
+
+use macula_proto::report;
+use macula_transport::BindError;
+
+use crate::config::{Config, ConfigLedger};
+use crate::data_dir::DataDir;
+use crate::{Node, Operator, StartError};
+
+/// Begins a restart, or returns the reason why it would fail.
+pub(crate) type RestartHook = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+/// Reads the saved values for a start.
+pub(super) fn open_ledger(base: Config, data: Option<&DataDir>) -> ConfigLedger {
+    let mut ledger = ConfigLedger::open(base, data.map(DataDir::path));
+    // Without a record of this start, a change that crashes the node would never be rolled back.
+    if let Err(error) = ledger.write()
+        && ledger.trial_timeout().is_some()
+    {
+        ledger.roll_back(&error.to_string());
+    }
+    ledger.overrides().iter().for_each(|note| tracing::warn!("{note}"));
+    ledger.problems().iter().for_each(|problem| tracing::warn!("{}", problem.message));
+    ledger
+}
+
+/// Wraps the error of a start if saved values may have caused it, and leaves those out of the next start.
+pub(super) fn blame_saved_values(mut ledger: ConfigLedger, error: StartError) -> StartError {
+    let is_suspect = |key: &str| match &error {
+        StartError::Bind(BindError::Trust(_)) | StartError::Identity(_) => {
+            key.starts_with("quic.") && key.ends_with("_file")
+        }
+        StartError::Bind(_) => key == "node.address",
+        StartError::Membership(_) => key.starts_with("membership."),
+        _ => false,
+    };
+    match ledger.blame(&error.to_string(), is_suspect) && ledger.write().is_ok() {
+        true => StartError::SavedConfig(Box::new(error)),
+        false => error,
+    }
+}
+
+impl Node {
+    /// Reports the last rollback, and resumes the trial of remotely saved values.
+    pub(super) fn resume_trial(&self) {
+        self.report_rollback();
+        self.start_trial(&self.inner.ledger.load());
+    }
+}
+
+/// Restarts.
+impl Operator<'_> {
+    /// Lets the node be restarted, by `macula_ctl restart` or to roll back a remote change. `restart` must not block:
+    /// it arranges for the program to shut the node down and start it again, or returns the reason why it cannot.
+    ///
+    /// Returns `false` if the node already has such a function.
+    pub fn on_restart(self, restart: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> bool {
+        self.node.inner.restart.set(Box::new(restart)).is_ok()
+    }
+
+    /// Asks the program to restart the node, through the function given to [`on_restart`](Self::on_restart).
+    ///
+    /// # Errors
+    /// Returns the reason why the node cannot restart. It then keeps running.
+    pub fn restart(self) -> Result<(), String> {
+        let embedded = "it is part of a program other than `macula_ctl start`, so restart that program";
+        self.node.inner.restart.get().ok_or(embedded)?()?;
+        report!(self.node.inner.core.events, Info, "node_restarting", "restarting");
+        Ok(())
+    }
+
+    /// Reports that a service of this node, such as its gateway, could not start. Returns `true` if saved values may
+    /// have caused `error`. The next start then leaves them out, so the program should start the node again.
+    pub fn report_start_failure(self, error: &dyn Display) -> bool {
+        let _guard = self.node.inner.config_lock.lock();
+        let mut ledger = ConfigLedger::clone(&self.node.inner.ledger.load());
+        let is_blamed = ledger.blame(&error.to_string(), |_| false) && ledger.write().is_ok();
+        self.node.inner.ledger.store(ledger.into());
+        is_blamed
+    }
+}

@@ -1,0 +1,172 @@
+//! Confirms a remote configuration change, or rolls it back.
+//!
+//! An established connection survives a wrong address or certificate, so only a new handshake confirms a change. The
+//! task runs only during a trial.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use macula_membership::{Member, Membership as _};
+use macula_proto::erase::boxed;
+use macula_proto::{NodeId, Reachability, report};
+use macula_trust::policy::AdminLevel;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::config::{Config, ConfigLedger};
+use crate::node::wiring::admin;
+use crate::{Node, WeakNode};
+
+/// Delay before each check. It lets changed addresses reach the other members.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Maximum time for the handshakes with one witness.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Maximum number of members that one check involves.
+const WITNESSES_MAX: usize = 3;
+
+impl Node {
+    /// Starts checking the keys on trial, in place of any earlier check.
+    pub(super) fn start_trial(&self, ledger: &ConfigLedger) {
+        let Some(limit) = ledger.trial_timeout() else { return };
+        let trial = run(self.downgrade(), ledger.generation, limit);
+        self.inner.runtime.spawn(boxed(self.closed().run_until_cancelled_owned(trial)));
+    }
+
+    /// Returns the reason if the trial has cost a requester its rights.
+    fn lost_rights(&self, ledger: &ConfigLedger) -> Option<String> {
+        let operator = self.operator();
+        let requesters = ledger.on_trial().filter(|(key, _)| key.starts_with("security.")).map(|(_, id)| id);
+        // A requester that has been revoked since has lost its rights for another reason.
+        let mut members = requesters.filter(|id| operator.mesh().certificate_of(id).is_some());
+        members.find_map(|id| operator.check_admin(id, AdminLevel::Operator).err())
+    }
+
+    /// Returns the members that can confirm the trial. The requester may be a laptop that has left, so members through
+    /// which it would reach this node count too. A neighbour in the same site proves nothing.
+    fn witnesses(&self, ledger: &ConfigLedger) -> Vec<NodeId> {
+        let is_public =
+            |member: &Member| member.network().is_some_and(|it| it.reachability == Reachability::Public);
+        let membership = &self.inner.core.membership;
+        let is_hub = is_public(&membership.local());
+        let key_holders = self.inner.trust_store.key_holders();
+        let rank = |member: &Member| match member.id() {
+            id if id == self.node_id() => None,
+            id if ledger.on_trial().any(|(_, requester)| requester == id) => Some((0, id)),
+            id if key_holders.contains(&id) => Some((1, id)),
+            id => (is_hub || is_public(member)).then_some((2, id)),
+        };
+        let mut ranked: Vec<_> = membership.members().iter().filter_map(rank).collect();
+        ranked.sort_unstable();
+        ranked.into_iter().take(WITNESSES_MAX).map(|(_, id)| id).collect()
+    }
+
+    /// Checks that a new connection between this node and a witness is possible.
+    async fn check_reachable(&self, ledger: &ConfigLedger) -> Result<(), String> {
+        // Members remember former addresses and find relays, which would hide a wrong one for a while.
+        let is_advertising = ledger.on_trial().any(|(key, _)| key == "node.advertise");
+        let only_at = if is_advertising { self.operator().contact().addrs } else { Vec::new() };
+        if is_advertising && only_at.is_empty() {
+            return Err("the node has no address to advertise".into());
+        }
+        let mut checks = JoinSet::new();
+        for witness in self.witnesses(ledger) {
+            checks
+                .spawn(boxed(timeout(CHECK_TIMEOUT, self.clone().handshake_with(witness, only_at.clone()))));
+        }
+        let mut failure = match checks.is_empty() {
+            true => "the node was not in contact with its mesh".to_owned(),
+            false => "no member answered".to_owned(),
+        };
+        while let Some(check) = checks.join_next().await {
+            match check {
+                Ok(Ok(Ok(()))) => return Ok(()),
+                Ok(Ok(Err(cause))) => failure = self.operator().with_names(&cause),
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+
+    async fn handshake_with(self, witness: NodeId, only_at: Vec<SocketAddr>) -> Result<(), String> {
+        let core = &self.inner.core;
+        let is_private = core.membership.local().network().is_some_and(|it| it.is_private());
+        let outcome = match core.transport.as_quic().filter(|_| is_private) {
+            // Members reach a private node over the connections that it opens.
+            Some(quic) if quic.probe(witness, &[]).await.is_ok() => Ok(()),
+            _ => admin::ask_for_probe(&core.transport, witness, &only_at).await,
+        };
+        outcome.map_err(|cause| format!("node {} could not connect anew: {cause}", witness.short()))
+    }
+
+    /// Confirms or rolls back the keys on trial, unless another remote change has followed `generation`.
+    fn end_trial(&self, generation: u64, outcome: Result<(), String>) {
+        let guard = self.inner.config_lock.lock();
+        let mut ledger = ConfigLedger::clone(&self.inner.ledger.load());
+        if !self.is_on_trial(&ledger, generation) {
+            return;
+        }
+        let events = &self.inner.core.events;
+        let keys = ledger.trial_keys();
+        match &outcome {
+            Ok(()) => ledger.confirm(&self.operator().config()),
+            Err(reason) => self.roll_back(&mut ledger, reason),
+        }
+        let needs_restart = outcome.is_err() && ledger.needs_restart;
+        self.store_ledger(ledger);
+        drop(guard);
+        match outcome {
+            Ok(()) => report!(events, Info, "config_confirmed", "confirmed a remote change", keys = keys),
+            Err(_) => self.report_rollback(),
+        }
+        if needs_restart && let Err(error) = self.operator().restart() {
+            tracing::warn!(%error, "the rollback takes effect at the next start");
+        }
+    }
+
+    fn is_on_trial(&self, ledger: &ConfigLedger, generation: u64) -> bool {
+        // A node that is shutting down is unreachable anyway. Its next start resumes the trial.
+        ledger.generation == generation
+            && ledger.trial_timeout().is_some()
+            && !self.operator().is_shutting_down()
+    }
+
+    fn roll_back(&self, ledger: &mut ConfigLedger, reason: &str) {
+        let mut config = Config::clone(&self.operator().config());
+        let (live, fixed): (Vec<_>, Vec<_>) = ledger.roll_back(reason).into_iter().partition(|it| it.runtime);
+        ledger.needs_restart |=
+            fixed.iter().any(|entry| config.get(entry.key.name).as_ref() != Ok(&entry.value));
+        let changed = self.differing(&live);
+        if let Err(error) = config.restore(&live).and_then(|()| self.apply_config(config, &changed)) {
+            tracing::warn!(%error, "could not restore the previous configuration without a restart");
+            ledger.needs_restart = true;
+        }
+    }
+
+    pub(super) fn report_rollback(&self) {
+        if let Some(change) = self.inner.ledger.load().last_rollback() {
+            let events = &self.inner.core.events;
+            report!(events, Warn, "config_rolled_back", "rolled back a remote change", change = change);
+        }
+    }
+}
+
+async fn run(node: WeakNode, generation: u64, limit: Duration) {
+    let deadline = Instant::now() + limit;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let Some(node) = node.upgrade() else { return };
+        let ledger = node.inner.ledger.load_full();
+        if !node.is_on_trial(&ledger, generation) {
+            return;
+        }
+        if let Some(reason) = node.lost_rights(&ledger) {
+            return node.end_trial(generation, Err(reason));
+        }
+        let outcome = node.check_reachable(&ledger).await;
+        if outcome.is_ok() || Instant::now() + CHECK_INTERVAL >= deadline {
+            return node.end_trial(generation, outcome);
+        }
+    }
+}
