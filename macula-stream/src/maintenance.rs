@@ -42,8 +42,8 @@ impl Shared {
             gossip.spread_later(self.remove_readers(&self.expire(has_peers)));
             if has_peers {
                 self.age_announcements(TICK.as_secs());
-                gossip.spread_later(self.succeed_namesakes(&mut namesakes));
             }
+            gossip.spread_later(self.succeed_namesakes(&mut namesakes, has_peers));
             // Announcements are sealed with realm keys, which change with the gate's generation.
             let has_new_keys = generation.replace(self.gate.generation()) != generation;
             gossip.spread_later(self.review_announcements(has_new_keys));

@@ -50,6 +50,15 @@ fn doubt(folder: &Path) -> Option<Arc<str>> {
 }
 
 #[tokio::test]
+async fn marked_store_is_suspect_although_its_creation_time_is_unchanged() {
+    let folder = tempfile::tempdir().unwrap();
+    let (live, _) = backed_up(folder.path(), false).await;
+    assert_eq!(doubt(&live), None);
+    mark_restored(&live.join(TABLES)).unwrap();
+    assert!(doubt(&live).is_some());
+}
+
+#[tokio::test]
 async fn restored_backup_is_suspect_until_trusted() {
     for names in [&[TABLES, JOURNAL, STAMP][..], &[TABLES, JOURNAL]] {
         let folder = tempfile::tempdir().unwrap();

@@ -108,7 +108,11 @@ fn a_restored_server_revives_neither_tickets_nor_revoked_nodes() {
     assert_fails(&user, &["restore", &file], 9, "already holds a node");
     let directory = path(&user, "rebuilt");
     assert_eq!(user.json(&["restore", &file, "--data-dir", &directory])["withdrawn_tickets"], 1);
-    let _server = user.launch("cloud", &["--listen", &addr, "--data-dir", &directory], &[]);
+    let _server = user.launch(
+        "cloud",
+        &["start", "--name", "cloud", "--listen", &addr, "--data-dir", &directory, "-o", "ndjson"],
+        &[],
+    );
     user.wait_for(&["--node", "cloud", "mesh", "show"], "the server learns the revocation", is_revoked);
     let _third = user.start("third", &[]);
     assert!(user.ctl(&["--node", "third", "mesh", "join", &ticket]).stderr().contains("withdrawn"));
@@ -142,4 +146,37 @@ fn a_stopped_node_is_backed_up_without_overwriting_anything() {
     assert_eq!(user.ctl_with(&["restore", "--check", "-"], &piped).code(), 0);
     let truncated = user.ctl_with(&["restore", "-"], &piped[..piped.len() / 2]);
     assert!(truncated.code() == 2 && truncated.stderr().contains("truncated"), "{}", truncated.stderr());
+}
+
+#[test]
+fn health_names_the_command_that_redirects_messages_to_a_rebuilt_server() {
+    let user = User::new();
+    let old = user.start_reserved("old", &[]);
+    run(&user, &["--node", "old", "mesh", "create", "field"]);
+    let ticket = run(&user, &["--node", "old", "invite"]);
+    let home = user.start("home", &["--join", &ticket]);
+    let key = path(&user, "authority");
+    run(&user, &["--node", "old", "cert", "export", "--key", &key]);
+    let consume = |node: &str, count: &str| {
+        run(&user, &["--node", node, "subscribe", "--durable", "archive", "meter.#", "--count", count])
+    };
+    consume("old", "0");
+    let is_known = |outbox: &Value| outbox["backlogs"][0]["name"] == "archive";
+    user.wait_for(&["--node", "home", "outbox"], "the home knows the subscription", is_known);
+    let id = old.id();
+    run(&user, &["--node", "old", "stop"]);
+    old.wait();
+    run(&user, &["--node", "home", "publish", "meter.hall", "meanwhile", "--ack"]);
+
+    run(&user, &["--node", "new", "mesh", "import", &key]);
+    let _new = user.start("new", &["--join", &home.addr()]);
+    consume("new", "0");
+    let command = format!("durable move archive --from {}", &id[..10]);
+    for node in ["home", "new"] {
+        wait_until("health names the command", || {
+            user.ctl(&["--node", node, "health"]).stdout().contains(&command)
+        });
+    }
+    run(&user, &["--node", "new"].into_iter().chain(command.split(' ')).collect::<Vec<_>>());
+    assert!(consume("new", "1").contains("meanwhile"));
 }

@@ -24,7 +24,7 @@ pub(crate) struct Namesakes(BTreeMap<NodeId, Presence>);
 struct Presence {
     /// Total time as a member.
     present_secs: u64,
-    /// Time since it was last a member.
+    /// Time since it was last a member, or this node last had no peers.
     absent_secs: u64,
 }
 
@@ -39,7 +39,11 @@ impl Namesakes {
 impl Shared {
     /// Advances the history by a second, and takes over each predecessor's subscriptions that this node has too.
     /// Returns the new announcement.
-    pub(crate) fn succeed_namesakes(&self, Namesakes(history): &mut Namesakes) -> Option<Announcement> {
+    pub(crate) fn succeed_namesakes(
+        &self,
+        Namesakes(history): &mut Namesakes,
+        has_peers: bool,
+    ) -> Option<Announcement> {
         let namesakes = self.namesakes();
         history.retain(|node, _| namesakes.contains(node));
         let mut announcement = None;
@@ -50,7 +54,7 @@ impl Shared {
                 *absent_secs = 0;
                 continue;
             }
-            *absent_secs += 1;
+            *absent_secs = if has_peers { *absent_secs + 1 } else { 0 };
             if *present_secs > PRESENT_SECS_MAX || *absent_secs < ABSENT_SECS_MIN {
                 continue;
             }

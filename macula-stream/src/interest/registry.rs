@@ -235,6 +235,11 @@ impl Shared {
                 None => self.of_owner(ledger, owner).filter(|(_, it)| it.successor.is_none()).collect(),
             };
             found.retain(|(_, destination)| !destination.is_local());
+            // A gateway that has lost its disk has a new subscription beside the parked one.
+            let is_lost_proxy = |(_, it): &(ReaderId, &Destination)| it.is_closed && it.definition.is_proxy();
+            if subscription.is_some() && self.liveness.is_present(&owner) && found.iter().any(is_lost_proxy) {
+                found.retain(is_lost_proxy);
+            }
             if let Some((_, name)) = subscription.filter(|_| found.is_empty()) {
                 return Err(DurableError::NotFound(name.to_string()));
             }

@@ -98,6 +98,11 @@ async fn the_messages_for_lost_sessions_are_copied_to_the_rebuilt_gateway() {
         new.take_over(&realm, id(OLD), &name).await.unwrap();
         assert_eq!(next(&mut sessions).await, "meter.b");
         assert!(site.backlogs().iter().any(|it| it.messages == 2), "other clients may still return");
+
+        site.discard(&realm, id(OLD), &name).await.unwrap();
+        assert!(site.backlogs().iter().all(|it| it.messages == 0));
+        publish(&site, "meter.b", "later").await.unwrap();
+        assert_eq!(next(&mut sessions).await, "later");
     }
 }
 
