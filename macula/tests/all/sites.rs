@@ -171,6 +171,27 @@ async fn retiring_a_replaced_board_reaches_a_member_that_was_offline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn retirement_spares_a_subscription_that_was_moved_while_its_publisher_was_offline() {
+    let fleet = Fleet::start().await;
+    let server = &fleet.server;
+    let home = fleet.site("home", "home").await;
+    let old = fleet.site("old", "old").await;
+    let id = old.node_id();
+    subscribe_durably(&old).await;
+    let is_known = || [server, &home].iter().all(|node| backlog_for(node, id).is_some());
+    wait_until("the subscription is known", is_known).await;
+    old.shutdown().await;
+    home.publish("meter.gas", "1").await.unwrap();
+    home.shutdown().await;
+
+    server.operator().move_durable(server.realm(), id, "archive").await.unwrap();
+    assert_eq!(server.operator().retire_site(id, false).await.unwrap().backlogs, []);
+    let home = fleet.site("home", "home").await;
+    wait_until("the reading arrives", || backlog_for(server, server.node_id()) == Some(1)).await;
+    tokio::join!(home.shutdown(), server.shutdown());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_live_site_is_retired_only_by_force_and_stays_retired_until_it_is_readmitted() {
     let fleet = Fleet::start().await;
     let van = fleet.site("van", "van").await;
