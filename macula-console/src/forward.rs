@@ -63,7 +63,7 @@ pub(crate) async fn forward(shared: Arc<Shared>, request: Request) -> Result<Res
     let node = shared.node.upgrade().ok_or(Error::Closed)?;
     let stream = match site == node.node_id() {
         true => connect_to_self(shared, &node, caller),
-        false => node.operator().connect_admin(site).await.map_err(|error| failure(site, &error))?,
+        false => node.operator().connect_admin(site).await.map_err(|error| failure(&node, site, error))?,
     };
     drop(node);
     let lost = |_: hyper::Error| {
@@ -97,7 +97,13 @@ fn connect_to_self(shared: Arc<Shared>, node: &Node, caller: Caller) -> DuplexSt
     ours
 }
 
-fn failure(site: NodeId, error: &RemoteAdminError) -> Failure {
+fn failure(node: &Node, site: NodeId, mut error: RemoteAdminError) -> Failure {
+    // The outcome of dialling the last addresses of an absent node would only distract.
+    if let RemoteAdminError::Unreachable(cause) = &mut error
+        && !node.members().iter().any(|member| member.id() == site)
+    {
+        *cause = "it is offline".into();
+    }
     let (code, what, hint) = match error {
         RemoteAdminError::Refused(_) => (ErrorCode::Forbidden, "refuses remote administration", None),
         RemoteAdminError::Unsupported => {

@@ -54,7 +54,7 @@ logs a warning at startup for each value that it overrides, and so does `config 
 
 A node starts without a saved value that has become unusable, for example because its file is gone or its port is taken,
 and tries it again at the next start. It likewise starts without a damaged `saved-config.json`. The health check
-`config` reports both. If a node must never run without its policy, set `security.policy_file` in the file instead.
+`config` reports both. Only an unusable `security.policy_file` prevents the start, since the node would allow everything.
 
 ## Remote changes
 

@@ -11,6 +11,8 @@ import { ago, bytes, compact, count, id as short, number } from '../lib/format.j
 import { rows } from '../lib/live.js';
 import { nameOf } from '../lib/names.js';
 import { to } from '../lib/route.js';
+import { session } from '../lib/session.js';
+import { showSite } from '../lib/switcher.js';
 import { table } from '../lib/table.js';
 import { badge, button, card, copy, empty, facts, failure, prose } from '../lib/ui.js';
 
@@ -158,7 +160,9 @@ function openOne(root, { signal, heading }, id) {
         ['Address', site.address && h('span', { class: 'mono' }, site.address)],
         ['Path', pathOf(site)],
         ['Backlog here', !site.is_self && shownBacklog(site.backlog)],
-      ]), !site.is_self && mayAdmit(access) && h('p', {}, retireButton(site, access, signal))),
+      ]), !site.is_self && h('p', {},
+        isPresent(site) && access?.closed && session.canSwitchSite && [button('Open its console', () => showSite(id)), ' '],
+        mayAdmit(access) && retireButton(site, access, signal))),
       card('Last answer', error && h('p', {}, 'No current status: ', prose(error), '.'), site.health ? facts([
         ['Age', site.reported_ms && ago(site.reported_ms)],
         ['Health', badge(site.health)],

@@ -662,7 +662,7 @@ test('an operator switches to another site and back', async (context) => {
   await shed.run('config', 'set', 'admin.remote', 'off');
   await tab.locator('.banner').getByText('refuses remote administration').waitFor();
   await saveScreenshot(tab, 'remote-site-refused');
-  await notice.getByRole('link', { name: 'Back to server' }).click();
+  await notice.getByRole('button', { name: 'Back to server' }).click();
   await tab.locator('nav .brand .name').getByText('server').waitFor();
   await close();
 });

@@ -141,6 +141,7 @@ fn shown(status: &api::PolicyStatus, deployment: Vec<(&str, String)>) -> String 
     ];
     if !status.warnings.is_empty() {
         let warnings = count(status.warnings.len(), "warning");
+        let file = if Path::new(file).is_absolute() { file } else { "FILE" };
         facts.push(("warnings", format!("`macula_ctl authz check {file}` shows {warnings}")));
     }
     if let Some(trouble) = &status.trouble {

@@ -31,6 +31,7 @@ use super::{
     ADMIN_KEY, AdminLevel, Grant, PolicyError, PolicyErrors, PolicyLoader, Principal, PrincipalError, Right,
     Section, Subject,
 };
+use crate::certificates::AUTHORITY_ROLE;
 
 /// Maximum number of TOML syntax errors reported for one file.
 const SYNTAX_ERRORS_MAX: usize = 16;
@@ -358,7 +359,10 @@ impl Parser {
             );
             self.error(line, format!("there is no role `{role}`: {advice}"));
         }
-        let alone: Vec<_> = self.roles.iter().filter(|(_, (_, is_given))| !is_given).collect();
+        // These roles are meant to come from certificates.
+        let built_in = [AUTHORITY_ROLE, AdminLevel::Operator.word(), AdminLevel::Viewer.word()];
+        let custom = self.roles.iter().filter(|(role, _)| !built_in.contains(&role.as_str()));
+        let alone: Vec<_> = custom.filter(|(_, (_, is_given))| !is_given).collect();
         if let Some(line) = alone.iter().map(|(_, (line, _))| *line).min() {
             let names: Vec<_> = alone.iter().map(|(role, _)| format!("`{role}`")).collect();
             let names = names.join(", ");

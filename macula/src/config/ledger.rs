@@ -266,6 +266,11 @@ impl ConfigLedger {
         running.into_values().map(|trial| trial.previous).collect()
     }
 
+    /// Returns the reason why the saved value of `key` is left out, if it is.
+    pub(crate) fn rejection(&self, key: &str) -> Option<&ConfigError> {
+        self.rejected.get(key)
+    }
+
     /// Returns the description of the last rollback, unless a change has followed it.
     pub(crate) fn last_rollback(&self) -> Option<&str> {
         self.file.rollback.as_deref()

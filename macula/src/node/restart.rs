@@ -5,15 +5,15 @@ use std::fmt::Display;
 use macula_proto::report;
 use macula_transport::BindError;
 
-use crate::config::{Config, ConfigLedger};
+use crate::config::{ConfigErrors, Config, ConfigLedger};
 use crate::data_dir::DataDir;
 use crate::{Node, Operator, StartError};
 
 /// Begins a restart, or returns the reason why it would fail.
 pub(crate) type RestartHook = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// Reads the saved values for a start.
-pub(super) fn open_ledger(base: Config, data: Option<&DataDir>) -> ConfigLedger {
+/// Reads the saved values for a start. Fails if the saved policy is unusable, because the node would allow everything.
+pub(super) fn open_ledger(base: Config, data: Option<&DataDir>) -> Result<ConfigLedger, StartError> {
     let mut ledger = ConfigLedger::open(base, data.map(DataDir::path));
     // Without a record of this start, a change that crashes the node would never be rolled back.
     if let Err(error) = ledger.write()
@@ -21,9 +21,12 @@ pub(super) fn open_ledger(base: Config, data: Option<&DataDir>) -> ConfigLedger 
     {
         ledger.roll_back(&error.to_string());
     }
+    if let Some(error) = ledger.rejection("security.policy_file") {
+        return Err(StartError::Config(ConfigErrors(vec![error.clone()])));
+    }
     ledger.overrides().iter().for_each(|note| tracing::warn!("{note}"));
     ledger.problems().iter().for_each(|problem| tracing::warn!("{}", problem.message));
-    ledger
+    Ok(ledger)
 }
 
 /// Wraps the error of a start if saved values may have caused it, and leaves those out of the next start.

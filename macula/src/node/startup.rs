@@ -204,7 +204,7 @@ async fn enter_and_open(
         .is_persistent
         .then(|| base_dirs.data_dir(&config).and_then(DataDir::open))
         .transpose()?;
-    let ledger = open_ledger(config, data.as_ref());
+    let ledger = open_ledger(config, data.as_ref())?;
     let config = &ledger.next;
     if let Some(layer) = start_options.layers.lowest() {
         enrolment::check_open(config, data.as_ref(), layer)?;

@@ -190,3 +190,16 @@ async fn saved_address_that_is_taken_is_left_out_of_the_next_start() {
     let node = start().await.unwrap();
     assert!(warning(&node).await.unwrap().contains("`node.address` is not used"));
 }
+
+#[tokio::test]
+async fn node_does_not_start_without_its_saved_policy() {
+    let dir = TempDir::new().unwrap();
+    let start = || builder(&dir, "site").listen("127.0.0.1:0").start();
+    let policy = dir.path().join("policy.toml");
+    fs::write(&policy, "[everybody]\nsubscribe = [\"#\"]\n").unwrap();
+    let node = start().await.unwrap();
+    node.operator().edit_config(&ConfigEdit::save([("security.policy_file", policy.display())])).unwrap();
+    node.shutdown().await;
+    fs::remove_file(&policy).unwrap();
+    assert!(start().await.unwrap_err().to_string().contains("policy.toml"));
+}
