@@ -87,7 +87,7 @@ const COLUMNS = [
   { title: 'Last seen', kind: 'number', wide: true, width: '7.5rem', by: ({ last_seen_ms, state }) => (state === 'alive' ? -Number.MAX_SAFE_INTEGER : -(last_seen_ms ?? 0)), show: lastSeen },
   { title: 'Health', width: '9.25rem', by: (site) => `${healthRank(site)} ${site.health ?? ''} ${site.failed_checks.join(' ')}`, show: shownHealth },
   { title: 'Backlog', kind: 'number', wide: 'wider', width: '8.5rem', by: ({ backlog, outbox }) => backlog.messages + (outbox?.messages ?? 0), show: backlogCell },
-  { title: 'Failing plugins', wide: true, width: '8.75rem', by: ({ failing_plugins }) => failing_plugins.join(' '), show: ({ failing_plugins }) => failing_plugins.join(', ') },
+  { title: 'Failing plugins', wide: true, width: '9.75rem', by: ({ failing_plugins }) => failing_plugins.join(' '), show: ({ failing_plugins }) => failing_plugins.join(', ') },
   { title: 'Version', wide: 'wider', width: '5rem', by: ({ version }) => version ?? '', show: ({ version }) => version },
   { title: 'Path', wide: 'wider', width: '6rem', by: (site) => pathOf(site) ?? '~', show: pathOf },
   { title: 'Address', kind: 'mono', wide: 'wider', width: '8.5rem', by: ({ address }) => address ?? '', show: ({ address }) => address },
