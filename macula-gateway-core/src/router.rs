@@ -187,29 +187,25 @@ impl Router {
     /// Routes a message from the gateway's durable subscription. Waits for clients that are catching up.
     pub(crate) async fn route_durable(&self, message: &Message) {
         let Some(position) = OutboxPosition::of(message, &self.node.node_id()) else { return };
-        // A message that was stored for another gateway only may arrive after later ones.
-        let is_inherited = position.copy == DurableCopy::Queued(0);
-        while is_inherited || !self.cursors.lock().has_passed(&message.publisher, position) {
+        // A message from the backlog for another gateway may arrive after later ones.
+        let is_adopted = position.copy.is_adopted();
+        while is_adopted || !self.cursors.lock().has_passed(&message.publisher, position) {
             let audience = self.audience(&message.topic);
             if let Some(session) = congested(&audience, message) {
                 session.make_room().await;
                 continue;
             }
             let mut cursors = self.cursors.lock();
-            let is_next = !cursors.has_passed(&message.publisher, position);
-            if is_next {
-                cursors.advance(message.publisher, position);
-            }
-            if is_next || is_inherited {
+            let is_new = cursors.take_durable(message.publisher, position);
+            // Only a session that has come from another gateway can lack a message that was routed before.
+            let is_recipient =
+                |it: &&Recipient| it.is_durable() && (is_new || (is_adopted && it.session.has_moved()));
+            if is_new || audience.iter().any(|it| is_recipient(&it)) {
                 if message.publisher != self.node.node_id() {
                     self.known_values.lock().backlog_arrived();
                 }
                 self.record(message, Subscribers::Durable);
-                self.queue(
-                    message,
-                    Some(position),
-                    audience.iter().filter(|recipient| recipient.is_durable()),
-                );
+                self.queue(message, Some(position), audience.iter().filter(is_recipient));
             }
             return;
         }

@@ -6,8 +6,12 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use macula_proto::NodeId;
 use macula_pubsub::Message;
 
+use crate::store::Origin;
+
 /// Maximum number of proxies that one position lists.
 const PROXIES_MAX: usize = 16;
+const SHARED_ORDINAL: u64 = u64::MAX - 1;
+const REPEATED_ORDINAL: u64 = u64::MAX;
 
 /// The position of a message in its publisher's outbox, as seen by one proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,13 +30,27 @@ pub enum DurableCopy {
     /// It is queued with this ordinal, which counts the publisher's messages for the proxy from 1.
     ///
     /// A live copy has 0 if the message must follow another publisher's backlog. For the publisher's own proxy, it
-    /// has the sequence number of the previous message plus one. A durable copy has 0 if it was stored for another
-    /// proxy, from which this one has adopted sessions.
+    /// has the sequence number of the previous message plus one. A durable copy from the backlog of an adopted proxy
+    /// is [`INHERITED`](Self::INHERITED), [`SHARED`](Self::SHARED) or [`REPEATED`](Self::REPEATED).
     Queued(u64),
     /// It is queued for too many proxies to list them all.
     Unlisted,
     /// It is queued for other proxies only.
     None,
+}
+
+impl DurableCopy {
+    /// A durable copy that was stored for an adopted proxy only.
+    pub const INHERITED: Self = Self::Queued(0);
+    /// A durable copy that was stored for an adopted proxy and for this one.
+    pub const SHARED: Self = Self::Queued(SHARED_ORDINAL);
+    /// A [shared](Self::SHARED) copy that this proxy has received before.
+    pub const REPEATED: Self = Self::Queued(REPEATED_ORDINAL);
+
+    /// Returns whether a durable copy comes from the backlog of an adopted proxy. It may follow later messages.
+    pub const fn is_adopted(self) -> bool {
+        matches!(self, Self::INHERITED | Self::SHARED | Self::REPEATED)
+    }
 }
 
 impl OutboxPosition {
@@ -67,6 +85,16 @@ pub(crate) fn encode(run: u64, sequence: u64, ordinals: &[(NodeId, u64)]) -> Byt
         encoded.put_u64(*ordinal);
     }
     encoded.into()
+}
+
+/// Encodes the position of an entry that `proxy` has received.
+pub(crate) fn encode_received(origin: &Origin, proxy: NodeId) -> Bytes {
+    let ordinal = match origin.predecessor {
+        _ if !origin.is_shared => origin.ordinal,
+        Origin::INHERITED => REPEATED_ORDINAL,
+        _ => SHARED_ORDINAL,
+    };
+    encode(origin.run, origin.sequence, &[(proxy, ordinal)])
 }
 
 fn prefix(node: &NodeId) -> &[u8] {

@@ -332,6 +332,12 @@ impl<T: Transport> Durable<T> {
         self.shared.adopt(proxy);
     }
 
+    /// Like [`adopt_clients`](Self::adopt_clients), for sessions that may also lack messages which this node's proxy
+    /// has already received. Publishers send their backlogs again, even if the proxy has gained no pattern.
+    pub fn renew_adoption(&self, proxy: NodeId) {
+        self.shared.renew_adoption(proxy);
+    }
+
     /// Returns whether the policy makes other nodes follow this node's orders about their subscriptions and backlogs.
     pub fn is_operator(&self, realm: &Realm) -> bool {
         self.shared.check_operator(self.shared.me, realm).is_ok()

@@ -244,9 +244,7 @@ impl DurableSubscription {
             None => (self.shared.me, entry.run),
         };
         let outbox_position = match &entry.origin {
-            Some(origin) => {
-                position::encode(origin.run, origin.sequence, &[(self.shared.me, origin.ordinal)])
-            }
+            Some(origin) => position::encode_received(origin, self.shared.me),
             None => position::encode(entry.run, entry.index, &[(self.shared.me, entry.index)]),
         };
         let matching = self.more_patterns.iter().find(|pattern| pattern.matches(&content.topic));

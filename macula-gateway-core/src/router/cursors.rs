@@ -36,6 +36,20 @@ impl Cursors {
             .is_some_and(|last| last.run == position.run && last.sequence >= position.sequence)
     }
 
+    /// Records a durable copy, and returns whether the message is routed for the first time.
+    pub(super) fn take_durable(&mut self, publisher: NodeId, position: OutboxPosition) -> bool {
+        let is_next = position.copy != DurableCopy::REPEATED && !self.has_passed(&publisher, position);
+        if position.copy.is_adopted() {
+            // More of that backlog may follow, which no live copy must overtake.
+            let last = self.0.get(&publisher).copied().unwrap_or(OutboxPosition { sequence: 0, ..position });
+            let last = if is_next { position } else { last };
+            self.advance(publisher, OutboxPosition { copy: DurableCopy::Unlisted, ..last });
+        } else if is_next {
+            self.advance(publisher, position);
+        }
+        is_next || position.copy == DurableCopy::INHERITED
+    }
+
     pub(super) fn advance(&mut self, publisher: NodeId, position: OutboxPosition) {
         if self.0.len() >= PUBLISHERS_MAX {
             self.0.clear();
@@ -59,6 +73,23 @@ mod tests {
         assert!(
             !cursors.is_next(&publisher, position(2, 11)) && !cursors.has_passed(&publisher, position(2, 8))
         );
+    }
+
+    #[test]
+    fn live_copies_wait_for_an_adopted_backlog() {
+        let publisher = NodeId::try_from(&[1; 32][..]).unwrap();
+        let position = |sequence, copy| OutboxPosition { run: 1, sequence, copy };
+        let first = position(20, DurableCopy::Queued(1));
+        let second = position(21, DurableCopy::Queued(2));
+        let mut cursors = Cursors::default();
+        assert!(!cursors.take_durable(publisher, position(4, DurableCopy::REPEATED)));
+        assert!(cursors.take_durable(publisher, position(5, DurableCopy::INHERITED)));
+        assert!(!cursors.is_next(&publisher, first));
+        assert!(cursors.take_durable(publisher, first));
+        assert!(cursors.is_next(&publisher, second));
+        assert!(cursors.take_durable(publisher, position(6, DurableCopy::INHERITED)));
+        assert!(!cursors.take_durable(publisher, position(20, DurableCopy::SHARED)));
+        assert!(!cursors.is_next(&publisher, second));
     }
 
     proptest! {

@@ -19,6 +19,9 @@ pub trait Subscriber: Any + Send + Sync {
     /// Returns whether the session outlives its connection and its gateway.
     fn is_persistent(&self) -> bool;
 
+    /// Returns whether the session may have come from another gateway, after this one routed messages for it.
+    fn has_moved(&self) -> bool;
+
     /// Returns whether a client is attached.
     fn is_connected(&self) -> bool;
 

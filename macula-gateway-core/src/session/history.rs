@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use macula::pubsub::durable::{Span, SpanSet};
+use macula::pubsub::durable::{DurableCopy, Span, SpanSet};
 
 use crate::message::Position;
 use crate::store::{DONE_MAX, Done};
@@ -26,10 +26,31 @@ pub(super) struct History {
     pub(super) queued: SpanSet,
     /// Position ranges in which every message is either completed or still queued.
     pub(super) completed: SpanSet,
-    /// The latest position of each source whose messages have arrived without a gap.
-    open: BTreeMap<u64, u64>,
+    /// The sources whose messages have arrived without a gap.
+    open: BTreeMap<u64, OpenSpans>,
+    /// The messages of each source that were routed to the session since this gateway became its owner.
+    routed: BTreeMap<u64, RoutedRange>,
     /// Whether this gateway has owned the session from the start, and so cannot be missing earlier messages.
     pub(super) is_original: bool,
+    /// Whether the session began on this gateway, and no other one has reported an earlier session of its client.
+    pub(super) began_here: bool,
+}
+
+/// The ends of the spans that the next message of a source extends.
+#[derive(Debug)]
+struct OpenSpans {
+    latest: u64,
+    /// The last message that followed a later one. Such messages come from an adopted backlog, in their own order.
+    late: Option<u64>,
+}
+
+#[derive(Debug)]
+struct RoutedRange {
+    /// The lowest position at which an inherited message may still be missing.
+    first: u64,
+    latest: u64,
+    /// Whether a message has come that is not from an adopted backlog.
+    has_direct: bool,
 }
 
 impl History {
@@ -60,9 +81,48 @@ impl History {
         if self.open.len() >= OPEN_MAX {
             self.open.clear();
         }
-        // An earlier message starts a new span, because more may follow that precede the latest one.
-        let previous = self.open.insert(source, number).unwrap_or(number);
+        let open = self.open.entry(source).or_insert(OpenSpans { latest: number, late: None });
+        let previous = match number < open.latest {
+            true => open.late.replace(number).unwrap_or(number),
+            false => std::mem::replace(&mut open.latest, number),
+        };
         self.queued.insert(Span { source, first: number.min(previous), last: number });
+    }
+
+    /// Records a message for a session that has moved to this gateway, and returns whether the spans are wrong about it.
+    ///
+    /// They assume that the session has no message between two consecutive arrivals. That does not hold while the
+    /// publisher is unaware of the move, and stores some of the session's topics for the previous gateway only.
+    pub(super) fn was_skipped(&mut self, position: Position, copy: DurableCopy) -> bool {
+        let Position { source, number, .. } = position;
+        if !self.routed.contains_key(&source) {
+            if self.completed.contains(position) {
+                return false;
+            }
+            // Messages may be missing since those that were completed at the previous gateway.
+            self.open.remove(&source);
+            if self.routed.len() >= OPEN_MAX {
+                self.routed.clear();
+            }
+        }
+        let is_direct = !copy.is_adopted();
+        let new = RoutedRange { first: number, latest: number, has_direct: is_direct };
+        let routed = self.routed.entry(source).or_insert(new);
+        if is_direct && !std::mem::replace(&mut routed.has_direct, true) {
+            // The rest of the adopted backlog may follow.
+            self.open.remove(&source);
+        }
+        routed.latest = routed.latest.max(number);
+        if copy != DurableCopy::INHERITED || number < routed.first {
+            return false;
+        }
+        routed.first = number.saturating_add(1);
+        number < routed.latest
+    }
+
+    /// Records that this gateway has become the session's owner.
+    pub(super) fn acquired(&mut self) {
+        self.routed.clear();
     }
 
     /// Records that a message was dropped, which another gateway may still have.
@@ -125,5 +185,37 @@ mod tests {
         assert_eq!(range(&history, 25), 20..=25, "more messages may follow the late one");
         history.is_original = true;
         assert_eq!(range(&history, 14), 0..=14);
+    }
+
+    /// Routes a message to the session and completes it. Returns whether the client got it.
+    fn deliver(history: &mut History, number: u64, copy: DurableCopy) -> bool {
+        if history.was_skipped(at(number), copy) {
+            return true;
+        }
+        let is_new = !history.completed.contains(at(number));
+        history.arrived(at(number));
+        history.completed.insert(history.span_up_to(at(number)));
+        is_new
+    }
+
+    #[test]
+    fn messages_that_a_publisher_stored_for_the_previous_gateway_are_delivered_once() {
+        let mut history = History::default();
+        history.completed.insert(Span { source: 1, first: 0, last: 3 });
+        let direct = [1, 3, 5, 7, 9].map(|number| deliver(&mut history, number, DurableCopy::Queued(number)));
+        assert_eq!(direct, [false, false, true, true, true]);
+        let mut inherit = || [2, 4, 6, 8].map(|number| deliver(&mut history, number, DurableCopy::INHERITED));
+        assert_eq!(inherit(), [false, true, true, true]);
+        assert_eq!(inherit(), [false; 4]);
+    }
+
+    #[test]
+    fn new_messages_do_not_complete_the_rest_of_an_adopted_backlog() {
+        let mut history = History::default();
+        for number in 1..10 {
+            assert!(deliver(&mut history, number, DurableCopy::REPEATED), "{number}");
+            assert!(deliver(&mut history, 100 + number, DurableCopy::Queued(number)));
+        }
+        assert!((1..10).all(|number| !deliver(&mut history, number, DurableCopy::REPEATED)));
     }
 }

@@ -10,7 +10,7 @@
 //! order. A gateway's own messages therefore also take this path if another gateway gets them, and while it
 //! restores its sessions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -64,8 +64,8 @@ const PAUSE_WRITE_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) struct Inbox {
     announced: watch::Sender<Announced>,
     is_outdated: Notify,
-    /// The gateways from which sessions have come since the last update.
-    adopted: Mutex<BTreeSet<NodeId>>,
+    /// The gateways from which sessions have come since the last update, and whether any had new subscriptions.
+    adopted: Mutex<BTreeMap<NodeId, bool>>,
     /// Number of messages that are routed, and stay in the subscription only until their deferred write.
     deferred: AtomicU64,
 }
@@ -121,10 +121,10 @@ impl Inbox {
     }
 
     /// Tells publishers that their backlogs for `gateways` may have messages for this gateway's sessions, which must
-    /// have their subscriptions already.
-    pub(super) fn adopt(&self, gateways: BTreeSet<NodeId>) {
-        if !gateways.is_empty() {
-            self.adopted.lock().extend(gateways);
+    /// have their subscriptions already. If those `are_new`, they have also missed the messages that were routed here.
+    pub(super) fn adopt(&self, gateways: BTreeSet<NodeId>, are_new: bool) {
+        for gateway in gateways {
+            *self.adopted.lock().entry(gateway).or_default() |= are_new;
             self.update();
         }
     }
@@ -197,8 +197,11 @@ impl Sessions {
         loop {
             inbox.announced.send_modify(|announced| announced.begun += 1);
             let adopted = std::mem::take(&mut *inbox.adopted.lock());
-            for gateway in adopted {
-                let _ = operator.proxy().adopt_clients(gateway).await;
+            for (gateway, are_new) in adopted {
+                let _ = match are_new {
+                    true => operator.proxy().renew_adoption(gateway).await,
+                    false => operator.proxy().adopt_clients(gateway).await,
+                };
             }
             // Disable the subscription while older gateways are present. They identify messages by the live
             // copy and cannot replicate durable ones.

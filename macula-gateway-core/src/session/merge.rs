@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::Message;
+use macula::pubsub::durable::{OutboxPosition, Span};
 use macula_mqtt::QoS;
 
 use super::combine::{Combined, combine, sort};
@@ -11,7 +13,7 @@ use super::replication::Snapshot;
 use super::state::SessionState;
 use super::subscriptions::Changes;
 use super::unreleased::unreleased;
-use crate::delivery::Delivery;
+use crate::delivery::{Delivery, Incoming};
 use crate::store::{DONE_MAX, SavedDelivery};
 
 impl SessionState {
@@ -124,6 +126,34 @@ impl SessionState {
         self.refill(vec![own]);
     }
 
+    /// Removes the position of a message that [was skipped](super::history::History::was_skipped), so that it is
+    /// recognized by its key alone.
+    pub(super) fn check_position(&mut self, mut incoming: Incoming, message: &Message) -> Incoming {
+        let has_moved = self.ownership.is_owner() && !self.is_original() && self.is_persistent();
+        if let Some(position) =
+            incoming.message.position.filter(|_| has_moved && incoming.quality > QoS::AtMostOnce)
+            && let Some(history) = &mut self.queue.history
+            && let Some(stored) = OutboxPosition::of(message, &self.replication.node().node_id())
+            && history.was_skipped(position, stored.copy)
+        {
+            incoming.message = Arc::new(incoming.message.without_position());
+        }
+        incoming
+    }
+
+    /// Returns whether the session's client last connected to this gateway, as far as it knows.
+    pub(super) fn is_at_home(&self) -> bool {
+        let is_inherited = self.ownership.claim().inherited_from.is_some();
+        !self.ownership.is_copy() && !is_inherited && self.is_persistent() && !self.subscriptions.is_empty()
+    }
+
+    /// Returns whether `owner` seems to have started its session without this one, of whose progress it knows nothing.
+    pub(super) fn is_unknown_to(&self, owner: &Snapshot) -> bool {
+        let mut completed = self.queue.history.iter().flat_map(|history| history.completed.iter());
+        let is_shared = completed.any(|span| owner.completed.contains(Span::at(span.source, span.last)));
+        owner.record.inherited_from.is_none() && (self.ownership.is_predecessor() || !is_shared)
+    }
+
     /// Drops the messages that were restored from disk and have no position to show whether they are completed.
     pub(super) fn discard_restored(&mut self) {
         let restored = self.pending.restored.replace(BTreeSet::new()).unwrap_or_default();
@@ -150,6 +180,7 @@ impl SessionState {
             self.avoid_numbers_after(replica.as_ref().map_or(0, |replica| replica.last_number));
         }
         self.pending.restored = None;
+        self.queue.history.iter_mut().for_each(|history| history.acquired());
         self.refill(snapshots);
         if let Some(replica) = replica {
             self.count_shortfall(replica.shortfall);

@@ -18,7 +18,7 @@ use super::state::{Session, SessionState};
 use super::subscriptions::{Changes, Subscribed};
 use super::takeover::leave_groups;
 use crate::delivery::{SessionName, Subscription};
-use crate::protocol::{Decision, Epoch, Ownership};
+use crate::protocol::{Decision, Epoch, Leftover, Ownership};
 use crate::store::{SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
 
@@ -46,6 +46,8 @@ pub(super) struct Replica {
     fetch: Option<u64>,
     /// Whether the owner has added a subscription since that fetch began.
     has_new_subscription: bool,
+    /// Whether this gateway has lost the session without handing it over, and has not compared it with the owner's yet.
+    pub(super) has_yielded: bool,
     /// Whether the next fetch copies the owner's spill even if little of it is missing, because the owner is leaving.
     pub(super) wants_whole_spill: bool,
     /// When that was last requested.
@@ -119,10 +121,12 @@ impl Sessions {
         let mut state = session.state.lock();
         let has_moved = state.ownership.follows() != Some(from);
         let unreleased = state.unreleased();
+        let was_at_home = state.is_at_home();
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
         let Decision::Follow(leftover) = decision else { return self.carry_out(&session, state, decision) };
         self.replication().report_unreleased(from, &session.name, unreleased);
         state.become_replica(leftover);
+        state.replica().has_yielded |= was_at_home && leftover != Leftover::Discard;
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         if record.inherited_from.is_none() {
@@ -144,20 +148,22 @@ impl Sessions {
         } else {
             state.subscribe_as(wanted)
         };
-        if has_moved && is_persistent {
-            self.inbox().adopt([from].into());
-        }
         let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
         let is_unfinished = state.ownership.is_partial() && (has_moved || state.replica().fetch.is_none());
         // After missed notes, publishers may still forward messages that the client has completed since.
         let has_missed_notes = record.is_first && (has_any || !record.subscriptions.is_empty());
-        let may_lack_some = changes.are_new || is_unfinished || has_missed_notes || (has_moved && has_any);
+        let are_new = changes.are_new;
+        let may_differ = has_moved && (has_any || was_at_home);
+        let may_lack_some = are_new || is_unfinished || has_missed_notes || may_differ;
         if may_lack_some {
             state.ownership.set_partial(true);
         }
         state.changed();
         leave_groups(state);
         self.subscriptions_changed(&session, changes);
+        if has_moved && is_persistent {
+            self.inbox().adopt([from].into(), are_new);
+        }
         if may_lack_some {
             self.resynchronize(session, record.is_first);
         }
@@ -210,7 +216,7 @@ impl Sessions {
             let is_current = state.replica.as_ref().is_some_and(|replica| replica.fetch == Some(id));
             (is_current && state.ownership.follows() == Some(owner)).then_some(state)
         };
-        let has_more = loop {
+        let (has_more, is_unknown) = loop {
             match current() {
                 Some(mut state) => state.replica().has_new_subscription = false,
                 None => return,
@@ -232,26 +238,45 @@ impl Sessions {
                 }
                 let Some(found) = found else { return };
                 let size = found.backlog_size();
+                let is_unknown =
+                    std::mem::take(&mut state.replica().has_yielded) && state.is_unknown_to(&found);
                 let has_more = state.merge_owner(found, has_missed_notes);
                 let is_forced = std::mem::take(&mut state.replica().wants_whole_spill);
                 match self.plan_copy(&mut state, owner, size, is_forced) {
                     // The messages that the owner seems to lack are probably in its spill.
-                    Some(copy) => return copy.spawn(),
+                    Some(copy) => {
+                        copy.spawn();
+                        break (false, is_unknown);
+                    }
                     None => {
                         state.estimate_shortfall(size);
-                        break has_more;
+                        break (has_more, is_unknown);
                     }
                 }
             }
         };
-        if has_more {
-            self.replication().offer(owner, &session.name).await;
+        if is_unknown {
+            // Publishers that are cut off may have messages for the session, even if this gateway has none.
+            let is_followed = || session.state.lock().ownership.follows() == Some(owner);
+            let is_wanted = || {
+                self.known(&session.name).is_some() && is_followed() && !self.node().closed().is_cancelled()
+            };
+            while !self.replication().offer(owner, &session.name, true).await && is_wanted() {
+                tokio::time::sleep(RETRY).await;
+            }
+        } else if has_more {
+            self.replication().offer(owner, &session.name, false).await;
         }
     }
 
     /// Fetches the messages that a replica has and this gateway, the owner, lacks. That happens when the owner was too
-    /// slow for their publishers, or was presumed dead.
-    pub async fn complete(self, replica: NodeId, name: SessionName) {
+    /// slow for their publishers, or was presumed dead. If the replica's session `is_unknown` here, the publishers'
+    /// backlogs for it are requested too.
+    pub async fn complete(self, replica: NodeId, name: SessionName, is_unknown: bool) {
+        if let Some(session) = self.known(&name).filter(|session| is_unknown && session.is_persistent()) {
+            session.state.lock().set_began_here(false);
+            self.inbox().adopt([replica].into(), true);
+        }
         tokio::time::sleep(IN_TRANSIT_GRACE).await;
         let Ok(Some(found)) = self.replication().fetch(replica, &name).await else { return };
         let Some(session) = self.known(&name) else { return };

@@ -521,9 +521,9 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
             }
             return Ok(Reply::new(serde_json::to_vec(&missing).unwrap_or_default()));
         }
-        Request::More { of } => {
+        Request::More { of, is_unknown } => {
             if gateway.may_change(&sessions, &of.name()) {
-                tokio::spawn(boxed(sessions.complete(call.caller, of.name())));
+                tokio::spawn(boxed(sessions.complete(call.caller, of.name(), is_unknown)));
             }
         }
         Request::Unreleased { of, packets } => {

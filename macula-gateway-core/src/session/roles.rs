@@ -16,6 +16,10 @@ use crate::router::{Recipient, Subscriber};
 use crate::store::{SavedSession, SavedSubscription, SpillPage, StoredSession};
 
 impl Session {
+    fn has_moved(&self) -> bool {
+        self.state.lock().queue.history.as_ref().is_some_and(|it| !it.is_original && !it.began_here)
+    }
+
     /// Returns the session behind one of the router's recipients.
     pub(super) fn of(recipient: &Recipient) -> Option<&Self> {
         (&*recipient.session as &dyn Any).downcast_ref()
@@ -29,6 +33,10 @@ impl Subscriber for Session {
 
     fn is_persistent(&self) -> bool {
         self.is_persistent()
+    }
+
+    fn has_moved(&self) -> bool {
+        self.has_moved()
     }
 
     fn is_connected(&self) -> bool {

@@ -392,6 +392,7 @@ impl Sessions {
         if !was_there && options.promise == Promise::Written {
             state.queue.remember();
             state.set_original(has_asked_all && !self.inbox().is_disabled());
+            state.set_began_here(true);
         }
         let received = state.queue.attach(limits);
         state.refill_from_spill();

@@ -201,6 +201,7 @@ impl Session {
             return;
         }
         if state.permissions.may_read(&message.topic) {
+            let incoming = state.check_position(incoming, message);
             state.take(incoming, message);
             state.wake();
         }
@@ -362,6 +363,12 @@ impl SessionState {
     pub(super) fn set_original(&mut self, is_original: bool) {
         if let Some(history) = &mut self.queue.history {
             history.is_original = is_original;
+        }
+    }
+
+    pub(super) fn set_began_here(&mut self, began_here: bool) {
+        if let Some(history) = &mut self.queue.history {
+            history.began_here = began_here;
         }
     }
 

@@ -59,8 +59,8 @@ impl Sessions {
         let previous = found.iter().find(|(_, snapshot)| !snapshot.record.is_copy).or(found.first());
         let former_owners = found.iter().filter(|(_, snapshot)| !snapshot.record.is_copy).map(|(id, _)| *id);
         let followed = known.and_then(|session| session.state.lock().ownership.follows());
-        let adopted = former_owners.chain(followed).collect();
         let previous = previous.map(|(id, _)| *id).filter(|_| !is_complete);
+        let adopted = former_owners.chain(followed).chain(previous).collect();
         let current = found.iter().filter(|(_, snapshot)| !snapshot.may_be_stale);
         let largest = current.map(|(id, it)| (*id, it.backlog_size())).max_by_key(|(_, size)| size.spilled);
         let session = self.known_or_new(&name);
@@ -73,7 +73,6 @@ impl Sessions {
             state.promise = Promise::Written;
             state.queue.remember();
             let changes = state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect());
-            self.inbox().adopt(adopted);
             if let Some(will) = &mut state.will {
                 will.delay = will.delay.max(ATTACH_TIMEOUT);
             }
@@ -83,7 +82,9 @@ impl Sessions {
             }
             (changes, largest.and_then(|(source, size)| self.plan_copy(&mut state, source, size, false)))
         };
+        let are_new = changes.are_new;
         self.subscriptions_changed(&session, changes);
+        self.inbox().adopt(adopted, are_new);
         let subscribing = tokio::spawn(boxed(self.clone().subscribe_all(vec![session.clone()])));
         let _ = timeout(SUBSCRIBE_TIMEOUT, subscribing).await;
         // Messages that arrived between the snapshot and the subscriptions must precede the later ones.
@@ -141,8 +142,10 @@ impl Sessions {
         let mut state = session.state.lock();
         let is_persistent = state.is_persistent();
         let unreleased = state.unreleased();
+        let was_at_home = state.is_at_home();
         let decision = state.ownership.on_claim(from, claim, is_persistent, self.replication().uptime());
         if matches!(decision, Decision::Follow(_)) {
+            state.replica().has_yielded |= was_at_home;
             self.replication().report_unreleased(from, name, unreleased);
         }
         self.carry_out(&session, state, decision);
@@ -174,7 +177,7 @@ impl Sessions {
                 taken.push(session);
             }
         }
-        self.inbox().adopt(departed);
+        self.inbox().adopt(departed, false);
         if !taken.is_empty() {
             tracing::info!(sessions = taken.len(), "took over the sessions of a departed gateway");
             tokio::spawn(boxed(self.clone().subscribe_all(taken)));
@@ -286,6 +289,7 @@ impl SessionState {
         self.disconnect();
         self.charges = Charges::default();
         self.set_original(false);
+        self.set_began_here(false);
         self.will = None;
         self.timer = None;
         self.deferred.clear();

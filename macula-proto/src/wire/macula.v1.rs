@@ -2985,9 +2985,12 @@ pub struct DurableEntry {
     /// the id of the node from which a former subscriber has the message; empty: the sender
     #[prost(bytes = "bytes", tag = "5")]
     pub publisher: ::prost::bytes::Bytes,
-    /// it was stored for an adopted gateway only; `ordinal` repeats the previous one
+    /// it is queued for an adopted gateway only; `ordinal` repeats the previous one
     #[prost(bool, tag = "6")]
     pub is_inherited: bool,
+    /// it was stored both for an adopted gateway and for the receiver
+    #[prost(bool, tag = "7")]
+    pub is_shared: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DurableMessage {

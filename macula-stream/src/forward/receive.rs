@@ -65,7 +65,7 @@ pub(crate) async fn receive(
     tx.send(receiver.stored(0, &mut reported)?).await?;
     let (batches, to_acknowledge) = watch::channel(0);
     tokio::try_join!(
-        receiver.store_batches(rx, batches),
+        receiver.store_batches(rx, batches, reported),
         receiver.acknowledge(tx, to_acknowledge, reported)
     )?;
     Ok(tx.finish()?)
@@ -155,22 +155,31 @@ impl<'a> Receiver<'a> {
 
     /// Builds an acknowledgement. `reported` is the sum of adoptions that this stream has last reported.
     fn stored(&self, batches: u64, reported: &mut u64) -> Result<Frame, SessionError> {
-        let sum = if self.is_proxy { self.shared.own_adoption_sum() } else { 0 };
+        let sum = self.adoption_sum();
         let adoptions = if std::mem::replace(reported, sum) == sum { 0 } else { sum };
         Ok(Frame::new(FrameKind::DURABLE_STORED, &wire::DurableStored { batches, adoptions }, Bytes::new())?)
     }
 
+    fn adoption_sum(&self) -> u64 {
+        if self.is_proxy { self.shared.own_adoption_sum() } else { 0 }
+    }
+
     /// Stores batches until the stream ends or the queue is full, and reports the running count of stored batches.
+    /// `invited` is the sum of adoptions with which the stream began.
     async fn store_batches(
         &self,
         rx: &mut impl StreamRx,
         batches: watch::Sender<u64>,
+        invited: u64,
     ) -> Result<(), SessionError> {
         let store = &self.shared.store;
         while let Some(batch) = Batch::receive(rx).await? {
             let entries = batch.decode().ok_or(SessionError::Protocol)?;
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
-            if !self.store_entries(entries)? {
+            // The batch may lack the messages of sessions that have moved here, which a new stream merges in order.
+            // Every stream stores a batch, so that frequent moves cannot stop the publisher.
+            let is_outdated = self.adoption_sum() != invited && *batches.borrow() > 0;
+            if is_outdated || !self.store_entries(entries)? {
                 break;
             }
             batches.send_modify(|count| *count += 1);
@@ -200,34 +209,39 @@ impl<'a> Receiver<'a> {
             return Ok(false);
         }
         for (checked, entry) in checked {
-            let wire::DurableEntry { run, sequence, ordinal, message, publisher, is_inherited } = entry;
-            // An inherited entry may be older than those received so far. The proxy detects duplicates by position.
-            let is_inherited = is_inherited && self.is_proxy;
-            let ordinal = if is_inherited { 0 } else { ordinal };
-            let origin = Origin {
+            let wire::DurableEntry { run, sequence, ordinal, message, publisher, is_inherited, is_shared } =
+                entry;
+            let is_shared = is_shared && self.is_proxy;
+            let mut origin = Origin {
                 node: self.from_bytes.clone(),
                 run,
                 sequence,
                 ordinal,
                 is_volatile: self.open.is_volatile,
-                predecessor: if is_inherited { Origin::INHERITED } else { self.open.predecessor },
+                predecessor: self.open.predecessor,
                 relayed_for: if self.is_predecessor { publisher } else { Bytes::new() },
+                is_shared,
             };
             let counts = !message.is_empty();
             let Some(reader) = ledger.reader(self.reader) else { break };
-            if !is_inherited && reader.has_received(&origin) {
+            let is_known = reader.has_received(&origin);
+            if (is_inherited && self.is_proxy) || (is_shared && is_known) {
+                // Sessions that have moved here may lack the entry. The proxy detects duplicates by position.
+                origin.predecessor = Origin::INHERITED;
+                origin.ordinal = 0;
+            } else if is_known {
                 metrics.duplicates.inc_by(u64::from(counts));
                 continue;
             }
             let expected =
                 reader.ordinal_before(&origin).max(self.open.ordinal).saturating_add(u64::from(counts));
-            let gap = ordinal.saturating_sub(expected);
+            let gap = origin.ordinal.saturating_sub(expected);
             let mut id_hash = None;
             let mut is_stored = false;
             match checked {
                 Checked::Accepted(content) => {
                     id_hash = hash_id(&content.topic, &content.payload);
-                    is_stored = !ledger.is_duplicate(self.reader, id_hash);
+                    is_stored = is_shared || !ledger.is_duplicate(self.reader, id_hash);
                     if is_stored { &metrics.received } else { &metrics.duplicates }.inc();
                 }
                 Checked::Rejected => ledger.count_dropped(self.reader, 1, DropReason::Forbidden),

@@ -22,7 +22,9 @@ pub(super) type Ends = BTreeMap<ReaderId, Offset>;
 pub(super) struct Route {
     pub(super) node: NodeId,
     pub(super) open: wire::DurableOpen,
-    own: Source,
+    reader: ReaderId,
+    /// The reader's own queue, unless that belongs to this node's proxy.
+    own: Option<Source>,
     /// The backlogs of other proxies, whose entries are sent if they match `patterns`.
     inherited: Vec<Source>,
     patterns: Vec<Pattern>,
@@ -40,9 +42,11 @@ struct Source {
 /// Returns whether a reader needs a forwarder. An inherited backlog is sent by that of its heir.
 pub(super) fn has_work(reader: &Reader) -> bool {
     let destination = &reader.destination;
-    destination.target().is_some()
-        && !destination.is_inherited()
-        && (!reader.is_drained() || !destination.inherited.is_empty())
+    let has_inherited = !destination.inherited.is_empty();
+    match destination.target() {
+        Some(_) => !destination.is_inherited() && (!reader.is_drained() || has_inherited),
+        None => destination.is_local() && has_inherited,
+    }
 }
 
 impl Source {
@@ -61,7 +65,8 @@ impl Route {
     /// Returns `None` if the reader is gone or has no receiver.
     pub(super) fn of(shared: &Shared, ledger: &Ledger, id: ReaderId) -> Option<Self> {
         let Reader { destination, progress, .. } = ledger.reader(id)?;
-        let (node, subscription) = destination.target()?;
+        let local = destination.is_local().then_some((shared.me, destination.subscription));
+        let (node, subscription) = destination.target().or(local)?;
         let mut open =
             wire::DurableOpen { subscription, is_volatile: shared.is_volatile, ..Default::default() };
         if destination.is_closed {
@@ -73,7 +78,8 @@ impl Route {
         let patterns = destination.definition.patterns.iter().filter(|_| !inherited.is_empty());
         let patterns = patterns.filter_map(|it| it.parse().ok()).collect();
         let ordinal = AtomicU64::new(progress.cursor.ordinal);
-        Some(Self { node, open, own: Source::of(ledger, id)?, inherited, patterns, ordinal })
+        let own = Source::of(ledger, id).filter(|_| local.is_none());
+        Some(Self { node, open, reader: id, own, inherited, patterns, ordinal })
     }
 
     /// Returns the readers whose entries are sent.
@@ -82,12 +88,12 @@ impl Route {
     }
 
     fn sources(&self) -> impl Iterator<Item = &Source> {
-        [&self.own].into_iter().chain(&self.inherited)
+        self.own.iter().chain(&self.inherited)
     }
 
     /// Returns whether the reader still has this receiver, and has inherited no further backlog.
     pub(super) fn is_current(&self, ledger: &Ledger) -> bool {
-        ledger.reader(self.own.reader).is_some_and(|Reader { destination, .. }| {
+        ledger.reader(self.reader).is_some_and(|Reader { destination, .. }| {
             destination.target() == Some((self.node, self.open.subscription))
                 && destination.inherited.iter().all(|id| self.readers().any(|known| known == *id))
         })
@@ -119,19 +125,19 @@ impl Route {
     ) -> Vec<wire::DurableEntry> {
         let mut prepared = Vec::with_capacity(entries.len());
         for entry in entries {
-            let own = self.own.offset(entry);
+            let own = self.own.as_ref().and_then(|own| own.offset(entry));
+            let is_adopted = self.inherited.iter().any(|source| source.offset(entry).is_some());
             let is_checked = rights.is_restricted() || own.is_none();
             let topic = is_checked.then(|| Content::decode(&entry.message)).flatten().map(|it| it.topic);
             let is_denied = topic.as_ref().is_some_and(|topic| !rights.allows(shared, topic));
             if let Some(offset) = own {
                 self.ordinal.store(offset.ordinal, Relaxed);
                 if is_denied {
-                    shared.store.ledger().count_dropped(self.own.reader, 1, DropReason::Forbidden);
+                    shared.store.ledger().count_dropped(self.reader, 1, DropReason::Forbidden);
                 }
             } else {
                 let is_wanted = topic.is_some_and(|topic| self.patterns.iter().any(|it| it.matches(&topic)));
-                let has_had = entry.offset(self.own.tag).is_some();
-                if is_denied || !is_wanted || has_had {
+                if is_denied || !is_wanted {
                     continue;
                 }
             }
@@ -140,6 +146,7 @@ impl Route {
                 sequence: entry.index,
                 ordinal: self.ordinal.load(Relaxed),
                 is_inherited: own.is_none(),
+                is_shared: is_adopted && entry.offset(self.reader).is_some(),
                 message: if is_denied { Bytes::new() } else { entry.message.clone() },
                 publisher: entry.origin.as_ref().map(|origin| origin.publisher().clone()).unwrap_or_default(),
             });

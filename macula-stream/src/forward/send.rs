@@ -20,7 +20,7 @@ use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
 use crate::access::ReadRights;
 use crate::service::Shared;
-use crate::store::{Entry, Position, RUNS_MAX, ReaderId};
+use crate::store::{Entry, RUNS_MAX, ReaderId};
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
@@ -76,7 +76,8 @@ pub(crate) async fn run<T: Transport>(transport: &T, shared: &Arc<Shared>) {
         for (id, reader) in shared.store.ledger().readers() {
             if has_work(reader) {
                 running.entry(id).or_insert_with(|| {
-                    let forwarder = Forwarder::new(transport.clone(), shared.clone(), id);
+                    let forwarder =
+                        Forwarder::new(transport.clone(), shared.clone(), id, reader.destination.is_local());
                     forwarders.spawn(boxed(forwarder.run()))
                 });
             }
@@ -93,9 +94,12 @@ pub(crate) async fn run<T: Transport>(transport: &T, shared: &Arc<Shared>) {
 }
 
 impl<T: Transport> Forwarder<T> {
-    fn new(transport: T, shared: Arc<Shared>, reader: ReaderId) -> Self {
+    fn new(transport: T, shared: Arc<Shared>, reader: ReaderId, is_local: bool) -> Self {
         let signal = Arc::default();
-        shared.store.attach(reader, &signal);
+        // A local reader signals its consumer.
+        if !is_local {
+            shared.store.attach(reader, &signal);
+        }
         Self { transport, shared, reader, signal }
     }
 
@@ -142,17 +146,19 @@ impl<T: Transport> Forwarder<T> {
         Some((route, must_wait))
     }
 
-    /// Moves one batch to a successor on this node.
+    /// Moves one batch to a successor on this node, or to this node's proxy.
     async fn pass_to_local(&self, route: &Route, rights: &ReadRights) -> Result<(), SessionError> {
         let store = &self.shared.store;
         let receiver =
             Receiver::open(&self.shared, self.shared.me, route.open).ok_or(SessionError::Refused)?;
         receiver.wait_for_room().await?;
-        let entries = store.read(&mut Position::front(self.reader), INITIAL_WINDOW_BYTES).await?;
+        let entries = Merge::front(route.readers()).read(store, INITIAL_WINDOW_BYTES).await?;
         let last = entries.last().ok_or(SessionError::Refused)?;
         if receiver.store_entries(route.prepare(&self.shared, rights, &entries))? {
             store.sync().await?;
-            store.acknowledge(self.reader, last.offset(self.reader).unwrap_or_default(), last.stored_at);
+            for (reader, end) in route.ends(&entries) {
+                store.acknowledge(reader, end, last.stored_at);
+            }
         }
         Ok(())
     }

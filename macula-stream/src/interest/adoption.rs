@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use macula_proto::NodeId;
 use macula_proto::wire::{DurableAction, DurableOrder};
 use tokio::time::timeout;
@@ -18,7 +19,7 @@ use super::orders::order;
 use super::table::Table;
 use crate::DropReason;
 use crate::service::Shared;
-use crate::store::{Ledger, Reader, ReaderId, node_key};
+use crate::store::{Destination, Ledger, Reader, ReaderId, node_key};
 
 /// How long a forwarder waits for the orders that a proxy has reported.
 const ORDERS_TIMEOUT: Duration = Duration::from_secs(15);
@@ -84,6 +85,12 @@ impl Shared {
         }
     }
 
+    /// Like [`adopt`](Self::adopt), but renews an earlier order even if the proxy has gained no pattern since.
+    pub(crate) fn renew_adoption(&self, proxy: NodeId) {
+        self.table.lock().adoptions.current.remove(&proxy);
+        self.adopt(proxy);
+    }
+
     /// Returns the [sum](adoption_sums) of the orders that concern this node.
     pub(crate) fn own_adoption_sum(&self) -> u64 {
         self.adoption_sums.borrow().get(&node_key(self.me.as_bytes())).copied().unwrap_or(0)
@@ -102,13 +109,14 @@ impl Shared {
     /// Applies the new ADOPT orders of the proxies whose readers are `proxies`.
     pub(super) fn inherit_backlogs(&self, table: &Table, ledger: &mut Ledger, proxies: &[ReaderId]) {
         // A session may have moved several times, so all searches precede the first change.
-        let found: Vec<_> = proxies.iter().map(|heir| (*heir, new_sources(table, ledger, *heir))).collect();
+        let found: Vec<_> =
+            proxies.iter().map(|heir| (*heir, new_sources(table, ledger, self.me, *heir))).collect();
         for (heir, sources) in found {
             for source in sources {
-                inherit(ledger, heir, source);
+                inherit(ledger, self.me, heir, source);
             }
             ledger.change_destination(heir, |destination| {
-                let numbers = table.adoptions_of(node_key(&destination.owner)).map(|(_, number)| number);
+                let numbers = table.adoptions_of(owner_key(destination, self.me)).map(|(_, number)| number);
                 destination.adopted_through = numbers.fold(destination.adopted_through, u64::max);
             });
             self.store.wake_reader(heir);
@@ -122,16 +130,15 @@ impl Shared {
 
 /// Returns the backlogs of the proxies that `heir` has adopted, directly or through others, by orders that are new to
 /// this node. Their own inherited backlogs account for the older orders.
-fn new_sources(table: &Table, ledger: &Ledger, heir: ReaderId) -> Vec<ReaderId> {
+fn new_sources(table: &Table, ledger: &Ledger, me: NodeId, heir: ReaderId) -> Vec<ReaderId> {
     let Some(heir) = ledger.reader(heir).map(|reader| &reader.destination) else { return Vec::new() };
-    let key = node_key(&heir.owner);
+    let key = owner_key(heir, me);
     if table.adoptions_of(key).all(|(_, number)| number <= heir.adopted_through) {
         return Vec::new();
     }
     let readers_of = |node: u64| {
         ledger.readers().filter(move |(_, Reader { destination, .. })| {
-            let Some(owner) = destination.remote_owner() else { return false };
-            node_key(owner.as_bytes()) == node
+            owner_key(destination, me) == node
                 && destination.definition.is_proxy()
                 && destination.realm == heir.realm
         })
@@ -153,11 +160,16 @@ fn new_sources(table: &Table, ledger: &Ledger, heir: ReaderId) -> Vec<ReaderId> 
             && !reader.destination.is_inherited()
     });
     let sources = adopted.into_iter().flat_map(readers_of).chain(earlier);
-    sources.filter(|(_, reader)| reader.queued_messages() > 0).map(|(id, _)| id).collect()
+    let backlogs = sources.filter(|(_, it)| !it.destination.is_local() && it.queued_messages() > 0);
+    backlogs.map(|(id, _)| id).collect()
+}
+
+fn owner_key(destination: &Destination, me: NodeId) -> u64 {
+    node_key(destination.remote_owner().unwrap_or(me).as_bytes())
 }
 
 /// Gives `heir` a copy of the backlog of `source`, unless it has one.
-fn inherit(ledger: &mut Ledger, heir: ReaderId, source: ReaderId) {
+fn inherit(ledger: &mut Ledger, me: NodeId, heir: ReaderId, source: ReaderId) {
     ledger.prune_inherited(heir);
     let Some((reader, backlog)) = ledger.reader(heir).zip(ledger.reader(source)) else { return };
     let inherited = &reader.destination.inherited;
@@ -170,7 +182,8 @@ fn inherit(ledger: &mut Ledger, heir: ReaderId, source: ReaderId) {
         return;
     }
     if inherited.len() < INHERITED_MAX {
-        ledger.inherit(heir, source);
+        let owner = Bytes::copy_from_slice(reader.destination.remote_owner().unwrap_or(me).as_bytes());
+        ledger.inherit(heir, owner, source);
     } else {
         ledger.count_dropped(heir, backlog.queued_messages(), DropReason::Full);
     }

@@ -24,7 +24,9 @@ impl Shared {
     /// Updates the readers for the subscriptions of `owners`, and applies all orders.
     pub(super) fn reconcile(&self, table: &mut Table, ledger: &mut Ledger, owners: &[NodeId]) {
         let orders = Orders::of(self, table);
-        let mut proxies = Vec::new();
+        let is_own_proxy = |it: &Destination| it.is_local() && it.definition.is_proxy();
+        let own_proxies = ledger.readers().filter(|(_, reader)| is_own_proxy(&reader.destination));
+        let mut proxies: Vec<ReaderId> = own_proxies.map(|(id, _)| id).collect();
         for announcement in owners.iter().filter(|owner| **owner != self.me).filter_map(|it| table.get(it)) {
             proxies.extend(self.follow(ledger, announcement, &orders));
         }
@@ -121,7 +123,8 @@ impl Shared {
             let Some(destination) = ledger.reader(id).map(|reader| &reader.destination) else { continue };
             let Some(owner) = destination.remote_owner() else { continue };
             let verdict = orders.verdict(owner, destination.subscription, destination);
-            let is_listed = owner != self.me && listed.contains(&(owner, destination.subscription));
+            let is_listed = (owner != self.me || destination.is_inherited())
+                && listed.contains(&(owner, destination.subscription));
             // Older releases delete a subscription by leaving it out.
             let is_implicitly_deleted = !is_listed
                 && !verdict.has_ended()

@@ -46,6 +46,8 @@ impl Shared {
                     .map(|existing| former_patterns(existing, &wanted.definition.patterns))
                     .unwrap_or_default(),
                 base_ordinal: existing.map_or_else(|| ledger.base_ordinal(name), |it| it.base_ordinal),
+                inherited: existing.map(|it| it.inherited.clone()).unwrap_or_default(),
+                adopted_through: existing.map_or(0, |it| it.adopted_through),
                 ..wanted
             };
             self.check_patterns(realm, &destination, existing)?;

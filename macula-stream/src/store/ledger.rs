@@ -135,10 +135,12 @@ impl Ledger {
     }
 
     /// Adds a copy of the queue of `source` to the [inherited](Destination::inherited) backlogs of `heir`. The two
-    /// queues share their entries, and are consumed independently.
-    pub(crate) fn inherit(&mut self, heir: ReaderId, source: ReaderId) {
+    /// queues share their entries, and are consumed independently. The copy is part of the outbox for `owner`, even if
+    /// `heir` is local.
+    pub(crate) fn inherit(&mut self, heir: ReaderId, owner: Bytes, source: ReaderId) {
         let Some(destination) = self.reader(heir).map(|reader| reader.destination.clone()) else { return };
-        let destination = Destination { inherited: Vec::new(), tag: Some(self.tag(source)), ..destination };
+        let destination =
+            Destination { owner, inherited: Vec::new(), tag: Some(self.tag(source)), ..destination };
         let reader = self.state.last_reader + 1;
         // Recovery must start the copy at the same cursor.
         self.log_progress();

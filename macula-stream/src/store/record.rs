@@ -306,6 +306,9 @@ pub(crate) struct Origin {
     /// The node that published the message, if that is not `node`.
     #[prost(bytes = "bytes", tag = "7")]
     pub(crate) relayed_for: Bytes,
+    /// Whether the publisher has stored the entry both for this proxy and for one that it has adopted.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_shared: bool,
 }
 
 /// Deduplication state for the entries that a subscription has received from one publisher.

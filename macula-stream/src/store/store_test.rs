@@ -376,7 +376,7 @@ async fn an_inherited_backlog_outlives_its_source_through_compaction_and_restart
     let [source, heir, busy] = [(); 3].map(|()| add_reader(&store));
     for number in 0..400 {
         if number == 300 {
-            store.ledger().inherit(heir, source);
+            store.ledger().inherit(heir, Bytes::new(), source);
         }
         assert!(publish(&store, &[if number % 10 == 0 { source } else { busy }], number));
     }

@@ -131,4 +131,17 @@ impl Proxy<'_> {
             Ok(())
         })
     }
+
+    /// Like [`adopt_clients`](Self::adopt_clients), for clients that may also lack messages which this proxy has already
+    /// received. Publishers send their backlogs again, even if the proxy has gained no pattern.
+    ///
+    /// # Errors
+    /// Fails if the node has shut down.
+    pub fn renew_adoption(self, other: NodeId) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        self.node.on_node(async move {
+            durable.renew_adoption(other);
+            Ok(())
+        })
+    }
 }

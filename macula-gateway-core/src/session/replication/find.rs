@@ -55,13 +55,15 @@ impl Replication {
         ask(&self.0.node, source, &Request::Spill { of: Of::from(name), before }).await
     }
 
-    /// Notifies the owner that this replica has messages the owner is missing. A failed offer is retried later.
-    pub(crate) async fn offer(&self, owner: NodeId, name: &SessionName) {
-        let request = Request::More { of: Of::from(name) }.to_bytes().into();
+    /// Notifies the owner that this replica has messages the owner is missing, and returns whether it has answered.
+    pub(crate) async fn offer(&self, owner: NodeId, name: &SessionName, is_unknown: bool) -> bool {
+        let request = Request::More { of: Of::from(name), is_unknown }.to_bytes().into();
         let request = request_to(&self.0.node, owner, request).timeout(TRANSFER_TIMEOUT);
-        if let Err(error) = self.0.node.call_with(request).await {
+        let answer = self.0.node.call_with(request).await;
+        if let Err(error) = &answer {
             tracing::debug!(%error, "could not offer missed messages to a session's owner");
         }
+        answer.is_ok()
     }
 
     /// Sends the identifiers of this gateway's unfinished QoS 2 exchanges to the session's new owner.

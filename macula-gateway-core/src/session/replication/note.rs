@@ -79,6 +79,9 @@ pub(super) enum Request {
     /// Reports that the sender's replica has messages that the owner lacks.
     More {
         of: Of,
+        /// Whether the sender was the owner of a session that the receiver has started anew.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_unknown: bool,
     },
     /// Asks which of these sessions the receiver owns with at least the given connection timestamp.
     Homes(Vec<(Of, u64)>),

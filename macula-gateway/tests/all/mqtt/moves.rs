@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use macula::testing::{Injected, MemoryUdp, Router};
+use macula::testing::{Injected, LineFaults, MemoryUdp, Router};
 use macula::{Node, NodeBuilder};
 use macula_gateway::testing::TestGateway;
 use macula_testkit::wait_until;
@@ -27,10 +27,16 @@ struct Mesh {
 struct Home {
     gateway: TestGateway,
     network: MemoryUdp,
+    faults: LineFaults,
 }
 
-fn builder(network: &MemoryUdp, directory: &TempDir, name: &str) -> NodeBuilder {
-    let injected = Injected { network: Some(network.clone()), ..Injected::default() };
+fn builder(
+    network: &MemoryUdp,
+    line_faults: Option<LineFaults>,
+    directory: &TempDir,
+    name: &str,
+) -> NodeBuilder {
+    let injected = Injected { network: Some(network.clone()), line_faults, ..Injected::default() };
     Node::builder().name(name).data_dir(directory.path().join(name)).injected(injected).on_this_runtime()
 }
 
@@ -41,9 +47,11 @@ impl Home {
     }
 
     async fn start_on(network: MemoryUdp, directory: &TempDir, host: u8) -> Self {
-        let builder = builder(&network, directory, &format!("home{host}")).set("node.metered", "true");
-        let node = builder.listen("192.168.1.2:0").seed(SERVER).start().await.unwrap();
-        Self { gateway: TestGateway::start(node).await, network }
+        let faults = LineFaults::default();
+        let builder = builder(&network, Some(faults.clone()), directory, &format!("home{host}"));
+        let node =
+            builder.set("node.metered", "true").listen("192.168.1.2:0").seed(SERVER).start().await.unwrap();
+        Self { gateway: TestGateway::start(node).await, network, faults }
     }
 
     fn disconnect(&self) {
@@ -59,7 +67,7 @@ impl Mesh {
     async fn start() -> Self {
         let internet = MemoryUdp::default();
         let directory = tempfile::tempdir().unwrap();
-        let server = builder(&internet, &directory, "server").listen(SERVER).start().await.unwrap();
+        let server = builder(&internet, None, &directory, "server").listen(SERVER).start().await.unwrap();
         let server = TestGateway::start(server).await;
         let home = Home::start(&internet, &directory, 1).await;
         let publisher = Home::start(&internet, &directory, 2).await;
@@ -88,6 +96,17 @@ impl Mesh {
         expect(&mut client, 0..4).await;
         self.publisher.disconnect();
         self.publish(4..20).await;
+    }
+
+    /// Publishes 6 MiB on `bulk` at QoS 1, which takes many round trips to forward.
+    async fn publish_bulk(&self) {
+        let mut sensor = clean("sensor").to(&self.publisher.gateway).await;
+        let mut payload = vec![0; 192 * 1024];
+        for _ in 0..32 {
+            rand::fill(&mut payload[..]);
+            sensor.send(0x32, &[&text("bulk")[..], &[0, 7], &block(5, &[]), &payload].concat()).await;
+            assert_eq!(sensor.next().await[0], 0x40, "PUBACK");
+        }
     }
 
     /// Expects that the publisher has no backlog, and stores nothing more for `former`.
@@ -123,9 +142,14 @@ async fn resume(gateway: &TestGateway) -> Probe {
 /// Completes exactly these QoS 2 messages in order.
 async fn expect(client: &mut Probe, numbers: impl Iterator<Item = u32>) {
     let expected: Vec<String> = numbers.map(topic).collect();
+    assert_eq!(receive(client, expected.len()).await, expected);
+}
+
+/// Completes up to `count` QoS 2 messages, and returns their topics.
+async fn receive(client: &mut Probe, count: usize) -> Vec<String> {
     let mut received = Vec::new();
     let mut released = 0;
-    while released < expected.len()
+    while released < count
         && let Ok(Some(packet)) = timeout(5 * MINUTE, client.bytes()).await
     {
         if packet[0] == 0x62 {
@@ -137,7 +161,7 @@ async fn expect(client: &mut Probe, numbers: impl Iterator<Item = u32>) {
             client.send(0x50, &rest[..2]).await;
         }
     }
-    assert_eq!(received, expected);
+    received
 }
 
 /// Moves the session while the publisher is cut off, which returns `outage` later.
@@ -225,4 +249,130 @@ async fn a_backlog_waits_for_the_new_gateway_across_a_restart_without_holding_up
     mesh.home.reconnect();
     expect(&mut client, 4..24).await;
     expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_draining_backlog_follows_a_session_to_its_publisher() {
+    let mesh = Mesh::start().await;
+    drop(subscriber(&mesh.server, "resident", &["bulk"]).await);
+    drop(subscriber(&mesh.server, "mover", &["even/#", "odd/#"]).await);
+    sleep(5 * SECOND).await;
+    mesh.publisher.disconnect();
+    mesh.publish_bulk().await;
+    mesh.publish(0..20).await;
+    mesh.publisher.faults.slow(SERVER.parse().unwrap(), SECOND / 2);
+    mesh.publisher.reconnect();
+    let queued = || {
+        let backlogs = mesh.publisher.gateway.node().operator().backlogs();
+        backlogs
+            .iter()
+            .filter(|it| it.owner == mesh.server.node().node_id())
+            .map(|it| it.messages)
+            .sum::<u64>()
+    };
+    while queued() == 52 || mesh.publisher.gateway.other_gateways() == 0 {
+        sleep(SECOND / 10).await;
+    }
+    let mut client = resume(&mesh.publisher.gateway).await;
+    assert!(queued() >= 20, "the session has moved before its messages");
+    mesh.publisher.disconnect();
+    expect(&mut client, 0..20).await;
+    sleep(3 * MINUTE).await;
+    mesh.publisher.faults.heal();
+    mesh.publisher.reconnect();
+    sleep(3 * MINUTE).await;
+    mesh.publish(20..24).await;
+    expect(&mut client, 20..24).await;
+    expect_nothing(&mut client).await;
+    let backlogs = mesh.publisher.gateway.node().operator().backlogs();
+    assert!(backlogs.iter().all(|it| it.messages == 0 && it.parked.is_none()), "{backlogs:?}");
+}
+
+/// Leaves `4..20` in the publisher's outbox for a home that is offline, and starts the session anew at the server.
+async fn restart_session(mesh: &Mesh) -> Probe {
+    mesh.build_backlog(&mesh.home.gateway).await;
+    mesh.home.disconnect();
+    sleep(5 * MINUTE).await;
+    let client = subscriber(&mesh.server, "mover", &["even/#", "odd/#"]).await;
+    assert!(!client.has_session());
+    client
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_follows_a_client_that_got_a_new_session() {
+    let mesh = Mesh::start().await;
+    let mut client = restart_session(&mesh).await;
+    mesh.home.reconnect();
+    sleep(5 * MINUTE).await;
+    mesh.publisher.reconnect();
+    expect(&mut client, 4..20).await;
+    expect_nothing(&mut client).await;
+    mesh.expect_settled(&mesh.home.gateway).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_follows_a_client_whose_new_session_has_had_later_messages() {
+    let mesh = Mesh::start().await;
+    let mut client = restart_session(&mesh).await;
+    mesh.publisher.reconnect();
+    sleep(3 * MINUTE).await;
+    mesh.publish(20..24).await;
+    expect(&mut client, 20..24).await;
+    mesh.publisher.disconnect();
+    mesh.home.reconnect();
+    sleep(5 * MINUTE).await;
+    mesh.publisher.reconnect();
+    expect(&mut client, 4..20).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_follows_a_session_to_a_gateway_that_has_had_its_messages() {
+    let mesh = Mesh::start().await;
+    let mut resident = subscriber(&mesh.server, "resident", &["even/#", "odd/#"]).await;
+    // The second move adds no pattern and no gateway to those that the publisher knows.
+    for numbers in [0..20, 20..40] {
+        drop(clean("mover").to(&mesh.home.gateway).await);
+        drop(subscriber(&mesh.home.gateway, "mover", &["even/#", "odd/#"]).await);
+        sleep(MINUTE).await;
+        mesh.home.disconnect();
+        mesh.publish(numbers.clone()).await;
+        expect(&mut resident, numbers.clone()).await;
+        mesh.publisher.disconnect();
+        sleep(3 * MINUTE).await;
+        mesh.home.reconnect();
+        sleep(3 * MINUTE).await;
+        let mut newcomer = subscriber(&mesh.server, "newcomer", &["odd/#"]).await;
+        let mut client = resume(&mesh.server).await;
+        sleep(3 * MINUTE).await;
+        mesh.publisher.reconnect();
+        expect(&mut client, numbers).await;
+        for client in [&mut client, &mut resident, &mut newcomer] {
+            expect_nothing(client).await;
+        }
+        drop(clean("newcomer").to(&mesh.server).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_survives_an_outage_hides_no_message_of_a_moved_session() {
+    for end in [8, 20] {
+        let mesh = Mesh::start().await;
+        let mut resident = subscriber(&mesh.server, "resident", &["odd/#"]).await;
+        let mut client = subscriber(&mesh.home.gateway, "mover", &["even/#", "odd/#"]).await;
+        sleep(5 * SECOND).await;
+        mesh.publish(0..4).await;
+        expect(&mut client, 0..4).await;
+        mesh.publisher.disconnect();
+        mesh.publish(4..end).await;
+        let mut client = resume(&mesh.server).await;
+        mesh.publisher.reconnect();
+        let mut expected: Vec<String> = (4..end).map(topic).collect();
+        let mut received = receive(&mut client, expected.len()).await;
+        expected.sort();
+        received.sort();
+        assert_eq!(received, expected);
+        expect(&mut resident, (1..end).step_by(2)).await;
+        expect_nothing(&mut client).await;
+    }
 }
