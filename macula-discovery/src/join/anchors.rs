@@ -97,7 +97,11 @@ impl fmt::Display for CutOff {
             secs => format!("{} h", secs / 3_600),
         };
         let hubs: Vec<String> = self.hubs.iter().map(ToString::to_string).collect();
-        write!(f, "this node has been cut off from the mesh for {duration}, and cannot reach {}", hubs.join(" or "))?;
+        write!(
+            f,
+            "this node has been cut off from the mesh for {duration}, and cannot reach {}",
+            hubs.join(" or ")
+        )?;
         self.refusal.as_ref().map_or(Ok(()), |refusal| write!(f, ": {refusal}"))
     }
 }
@@ -156,9 +160,13 @@ impl Anchors {
                 None => absent.push(known.clone()),
             }
         }
-        absent.retain(|known| !live.iter().any(|anchor| anchor.is_hub >= known.is_hub && known.is_replaced_by(anchor)));
-        let (hubs, others): (Vec<_>, Vec<_>) = live.into_iter().chain(absent).partition(|anchor| anchor.is_hub);
-        let known: Vec<_> = [hubs, others].into_iter().flat_map(|group| group.into_iter().take(ANCHORS_MAX)).collect();
+        absent.retain(|known| {
+            !live.iter().any(|anchor| anchor.is_hub >= known.is_hub && known.is_replaced_by(anchor))
+        });
+        let (hubs, others): (Vec<_>, Vec<_>) =
+            live.into_iter().chain(absent).partition(|anchor| anchor.is_hub);
+        let known: Vec<_> =
+            [hubs, others].into_iter().flat_map(|group| group.into_iter().take(ANCHORS_MAX)).collect();
         let has_changed = known != self.known;
         self.known = known;
         has_changed
@@ -182,7 +190,11 @@ impl Anchors {
 
     pub(super) fn cut_off(&self, now: Timestamp) -> Option<CutOff> {
         let Uplink::Lost { since } = self.uplink else { return None };
-        Some(CutOff { duration: now.since(since), hubs: self.hubs().cloned().collect(), refusal: self.refusal.clone() })
+        Some(CutOff {
+            duration: now.since(since),
+            hubs: self.hubs().cloned().collect(),
+            refusal: self.refusal.clone(),
+        })
     }
 }
 

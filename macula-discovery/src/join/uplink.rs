@@ -48,7 +48,8 @@ impl<M: Mesh> Joiner<M> {
         }
         let mesh = self.mesh();
         let is_reachable = |hub: &Anchor| mesh.anchor_status(hub.contact.id) == AnchorStatus::Reachable;
-        let is_missing_hubs = |anchors: &Anchors| anchors.hubs().next().is_some() && !anchors.hubs().any(is_reachable);
+        let is_missing_hubs =
+            |anchors: &Anchors| anchors.hubs().next().is_some() && !anchors.hubs().any(is_reachable);
         let needs_scan = is_stale || is_missing_hubs(&self.shared.anchors.lock());
         let has_changed = needs_scan && self.learn_anchors(mesh.anchors());
 
@@ -69,7 +70,13 @@ impl<M: Mesh> Joiner<M> {
             (Some(outage), None) => {
                 mesh.on_uplink(&[]);
                 let seconds = outage.duration.as_secs();
-                report!(events, Info, "mesh_reconnected", "no longer cut off from the mesh", seconds = seconds);
+                report!(
+                    events,
+                    Info,
+                    "mesh_reconnected",
+                    "no longer cut off from the mesh",
+                    seconds = seconds
+                );
             }
             _ => {}
         }

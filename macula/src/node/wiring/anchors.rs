@@ -62,7 +62,8 @@ pub(crate) fn status(core: &Core, id: NodeId) -> AnchorStatus {
 pub(crate) fn needs_hub(core: &Core) -> bool {
     let own = own_network(core);
     let is_outside = |member: &Member| member.network().is_some_and(|info| !shares_site(&own, &info));
-    own.reachability != Reachability::Public || (own.site.is_some() && !core.membership.members().iter().any(is_outside))
+    own.reachability != Reachability::Public
+        || (own.site.is_some() && !core.membership.members().iter().any(is_outside))
 }
 
 /// Returns the host names for a ticket: this node's own, followed by those of its relays.
