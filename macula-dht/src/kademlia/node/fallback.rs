@@ -32,7 +32,7 @@ const CLIENT_REFILL_TIME: Duration = Duration::from_secs(10);
 /// Time after a server's restart during which a new watch waits for the records of clients that reconnect at once.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Minimum time that a lookup waits for a connected peer.
+/// Minimum time that a lookup waits for a connected peer or a responsive server.
 const WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// Number of round trips that a lookup waits for a connected peer.
@@ -168,10 +168,14 @@ impl Node {
 
     /// Returns the fallback for a new lookup of records, if it may need one.
     pub(super) fn new_fallback(&self, now: Now) -> Option<Fallback> {
-        self.may_fall_back(now).then(|| {
-            let delay =
-                if self.expects_complete_holder(now) { self.config.hedge_max } else { Duration::ZERO };
-            Fallback { due: Some(now.at + delay), ..Fallback::default() }
+        self.may_fall_back(now).then(|| match self.expects_complete_holder(now) {
+            // Even if a neighbour answers at once, a server that has just restarted needs time for a new handshake.
+            true => Fallback {
+                due: Some(now.at + self.config.hedge_max),
+                held_until: now.at + WAIT_MIN,
+                ..Fallback::default()
+            },
+            false => Fallback { due: Some(now.at), ..Fallback::default() },
         })
     }
 
