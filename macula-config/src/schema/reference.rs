@@ -59,7 +59,8 @@ and tries it again at the next start. It likewise starts without a damaged `save
 ## Remote changes
 
 A change made with `--site` is on trial, unless it is to `log.level`. It is confirmed once the requesting node still has
-an operator's rights, and it, a holder of the mesh's key or a public node completes a new handshake with the site.
+an operator's rights, and the site completes a new handshake: with a public node if it has one to depend on, and
+otherwise with the requester or a holder of the mesh's key.
 After a change of `node.advertise`, a node that is not behind a NAT must be reached at one of the new addresses.
 
 | Case | Rollback |

@@ -43,27 +43,32 @@ impl Node {
         members.find_map(|id| operator.check_admin(id, AdminLevel::Operator).err())
     }
 
-    /// Returns the members that can confirm the trial. The requester may be a laptop that has left, so members through
-    /// which it would reach this node count too. A neighbour in the same site proves nothing.
+    /// Returns the members that can confirm the trial. The requester may be a laptop that is about to leave, or a
+    /// neighbour in the same site, so a node that depends on public members counts only those.
     fn witnesses(&self, ledger: &ConfigLedger) -> Vec<NodeId> {
         let is_public =
             |member: &Member| member.network().is_some_and(|it| it.reachability == Reachability::Public);
         let membership = &self.inner.core.membership;
         let is_hub = is_public(&membership.local());
         let key_holders = self.inner.trust_store.key_holders();
+        let members = membership.members();
+        let needs_public = !is_hub && members.iter().any(is_public);
         let rank = |member: &Member| match member.id() {
-            id if id == self.node_id() => None,
+            id if id == self.node_id() || needs_public && !is_public(member) => None,
             id if ledger.on_trial().any(|(_, requester)| requester == id) => Some((0, id)),
             id if key_holders.contains(&id) => Some((1, id)),
             id => (is_hub || is_public(member)).then_some((2, id)),
         };
-        let mut ranked: Vec<_> = membership.members().iter().filter_map(rank).collect();
+        let mut ranked: Vec<_> = members.iter().filter_map(rank).collect();
         ranked.sort_unstable();
         ranked.into_iter().take(WITNESSES_MAX).map(|(_, id)| id).collect()
     }
 
     /// Checks that a new connection between this node and a witness is possible.
     async fn check_reachable(&self, ledger: &ConfigLedger) -> Result<(), String> {
+        if let Some(outage) = self.operator().cut_off() {
+            return Err(outage.to_string());
+        }
         // Members remember former addresses and find relays, which would hide a wrong one for a while.
         let is_advertising = ledger.on_trial().any(|(key, _)| key == "node.advertise");
         let only_at = if is_advertising { self.operator().contact().addrs } else { Vec::new() };
