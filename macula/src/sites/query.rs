@@ -53,18 +53,22 @@ pub enum SiteQueryError {
 
 /// Asks all live sites, and records their answers in the roster. Returns the failures.
 pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
-    let (live, absent) = {
+    let (live, absent, nameless) = {
         let roster = node.inner.sites.updated();
-        (live_sites(node, &roster), absent_sites(node, &roster))
+        let absent = absent_sites(node, &roster);
+        let nameless = absent.iter().copied().filter(|id| roster.entries()[id].sighting.name.is_none());
+        (live_sites(node, &roster), absent.clone(), nameless.collect::<Vec<_>>())
     };
     let key_holders = node.inner.trust_store.key_holders();
     let mut errors: BTreeMap<_, _> = live.iter().map(|id| (*id, SiteQueryError::NoAnswer)).collect();
     let mut queries = JoinSet::new();
     for id in live {
-        // Only a holder of the authority's key is believed about other nodes.
-        let absent = if key_holders.contains(&id) { absent.clone() } else { Vec::new() };
+        // Only a holder of the authority's key is believed about other nodes. The others may supply a missing name,
+        // which a restored server lacks for the nodes that enrolled after its backup.
+        let is_trusted = key_holders.contains(&id);
+        let absent = if is_trusted { absent.clone() } else { nameless.clone() };
         let node = node.clone();
-        queries.spawn(boxed(async move { (id, ask(&node, id, &absent).await) }));
+        queries.spawn(boxed(async move { (id, ask(&node, id, &absent, is_trusted).await) }));
     }
     let collect = async {
         while let Some(Ok((id, outcome))) = queries.join_next().await {
@@ -96,7 +100,7 @@ fn absent_sites(node: &Node, roster: &Roster) -> Vec<NodeId> {
     absent.into_iter().take(ABSENT_MAX).map(|(id, _)| *id).collect()
 }
 
-async fn ask(node: &Node, site: NodeId, absent: &[NodeId]) -> Result<(), SiteQueryError> {
+async fn ask(node: &Node, site: NodeId, absent: &[NodeId], is_trusted: bool) -> Result<(), SiteQueryError> {
     let keeper = &node.inner.sites;
     let _permit = keeper.queries.acquire().await;
     let told = timeout(QUERY_TIMEOUT, request(node, site, absent)).await;
@@ -107,7 +111,10 @@ async fn ask(node: &Node, site: NodeId, absent: &[NodeId]) -> Result<(), SiteQue
         return Err(SiteQueryError::Forbidden);
     }
     let sightings = std::mem::take(&mut told.sightings).into_iter().filter_map(sighting_from_wire);
-    sightings.filter(|(id, _)| absent.contains(id)).for_each(|(id, seen)| roster.merge(&id, seen));
+    for (id, seen) in sightings.filter(|(id, _)| absent.contains(id)) {
+        let name_only = Sighting { name: seen.name.clone(), is_approximate: true, ..Sighting::default() };
+        roster.merge(&id, if is_trusted { seen } else { name_only });
+    }
     roster.set_report(&site, Some(report_from_wire(told)));
     Ok(())
 }

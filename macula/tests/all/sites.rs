@@ -117,6 +117,28 @@ async fn a_site_that_the_file_lacks_gets_its_name_from_its_ticket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_has_lost_a_name_learns_it_from_a_site() {
+    let mut fleet = Fleet::start().await;
+    let home = fleet.site("home", "home").await;
+    fleet.server.shutdown().await;
+    let saved = std::fs::read(fleet.dir.path().join("server/sites.json")).unwrap();
+    let tickets = std::fs::read(fleet.dir.path().join("server/mesh/tickets.json")).unwrap();
+    fleet.restart_server().await;
+    let van = fleet.site("van", "van").await;
+    wait_for_state(&home, van.node_id(), Some(SiteState::Alive)).await;
+    van.shutdown().await;
+    wait_for_state(&home, van.node_id(), Some(SiteState::Left)).await;
+    fleet.server.shutdown().await;
+    std::fs::write(fleet.dir.path().join("server/sites.json"), saved).unwrap();
+    std::fs::write(fleet.dir.path().join("server/mesh/tickets.json"), tickets).unwrap();
+    fleet.restart_server().await;
+    assert_eq!(known(&fleet.server, van.node_id()).unwrap().name, None);
+    wait_for_state(&fleet.server, home.node_id(), Some(SiteState::Alive)).await;
+    assert_eq!(asked(&fleet.server, van.node_id()).await.name.as_deref(), Some("van"));
+    tokio::join!(home.shutdown(), fleet.server.shutdown());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_site_reports_its_outbox_to_the_nodes_that_its_policy_allows() {
     let fleet = Fleet::start().await;
     let van = fleet.site("van", "van").await;
