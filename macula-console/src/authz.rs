@@ -38,7 +38,16 @@ pub(crate) async fn deployment(request: Request) -> Document<api::PolicyDeployme
 }
 
 pub(crate) async fn deploy(request: Request, Body(params): Body<api::DeployPolicy>) -> Document<()> {
-    request.node.operator().deploy_policy(&params.text, params.force).await.map_err(deploy_failure)?;
+    let operator = request.node.operator();
+    // The deployment itself reports an invalid policy.
+    let checked = Policy::parse("", &params.text).ok().filter(|_| !params.force);
+    if let [first, others @ ..] = &checked.map(|policy| operator.disruptions(&policy)).unwrap_or_default()[..]
+    {
+        let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+        let why = format!("the policy would stop messages: {first}{more}");
+        return Err(Failure::invalid(why).hint(Some("add the missing rights, or deploy it with `--force`")));
+    }
+    operator.deploy_policy(&params.text, params.force).await.map_err(deploy_failure)?;
     request.shared.http_server.streams.recheck();
     done()
 }

@@ -52,7 +52,7 @@ pub(crate) async fn backup(request: Request) -> Result<Archive, Failure> {
 fn write(backup: Backup, mut client: Client, caller: &str) {
     match backup.write_to(&mut client) {
         Ok(manifest) => {
-            tracing::info!(caller, files = manifest.files, bytes = manifest.bytes, "sent a backup")
+            tracing::info!(caller, files = manifest.files, bytes = manifest.bytes, "sent a backup");
         }
         Err(error) => {
             tracing::warn!(caller, %error, "could not complete a backup");

@@ -436,7 +436,9 @@ fn mesh(error: &MeshError) -> CodeAndHint {
             ),
         ),
         E::NoSite(_) => (ErrorCode::NotFound, Some("`macula_ctl sites` lists names and ids")),
-        E::SiteIsAlive(_) => (ErrorCode::Conflict, Some("add `--yes` to retire it anyway, or `force` in the API")),
+        E::SiteIsAlive(_) => {
+            (ErrorCode::Conflict, Some("add `--yes` to retire it anyway, or `force` in the API"))
+        }
         E::NotRevoked(_) => (ErrorCode::NotFound, Some("`macula_ctl mesh show` lists the revoked nodes")),
         E::File { .. } | E::Content { .. } => (ErrorCode::Internal, Some(DISK_HINT)),
         E::Unsaid(_) => (ErrorCode::Overloaded, None),

@@ -195,7 +195,7 @@ pub enum StartError {
     Layer(#[from] crate::layers::LayerError),
     /// Saved values may have caused this error. The next start leaves them out, so the program should try again.
     #[error("{0}; the next start leaves out the saved values that may have caused this")]
-    SavedConfig(Box<StartError>),
+    SavedConfig(Box<Self>),
 }
 
 impl StartError {

@@ -27,7 +27,8 @@ pub struct PolicyStatus {
 pub struct DeployPolicy {
     /// The policy in TOML.
     pub text: String,
-    /// Whether to deploy it even if it does not give this node the right `admin = "operator"`.
+    /// Whether to deploy it even if it does not give this node the right `admin = "operator"`, forbids an existing
+    /// durable subscription, or gives the clients of gateways no rights.
     #[serde(default)]
     pub force: bool,
 }

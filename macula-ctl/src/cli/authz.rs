@@ -27,7 +27,7 @@ pub(crate) enum AuthzCommand {
         /// Policy file (TOML); `-` reads stdin
         #[arg(value_name = "FILE", value_parser = path)]
         file: PathBuf,
-        /// Deploy it even if it takes this node's right to administer the others
+        /// Deploy it even if it locks this node out, or stops durable subscriptions or all gateway clients
         #[arg(long)]
         force: bool,
         /// Maximum time to wait for the live members to enforce it; 0 does not wait

@@ -304,7 +304,7 @@ impl<'p> Terminals<'p> {
 
     /// Replaces the documented node ports (4000 and up) and [`PORTS`] in a command with the actual ones.
     fn typed(&self, command: &str) -> String {
-        let command = self.with_free_ports(command);
+        let command = self.with_free_ports(command).replace("0.0.0.0:400", "127.0.0.1:400");
         let mut parts = command.split("127.0.0.1:400");
         let first = parts.next().unwrap_or_default().to_owned();
         parts.fold(first, |typed, part| {

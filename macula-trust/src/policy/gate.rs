@@ -141,6 +141,13 @@ impl NodeGate {
         self.policy.load_full()
     }
 
+    /// Sets a fixed policy, for a gate that only answers questions about it.
+    #[must_use]
+    pub fn with_policy(self, policy: Arc<Policy>) -> Self {
+        self.enforce(Some(policy));
+        self
+    }
+
     /// Replaces or removes the policy.
     pub(super) fn enforce(&self, policy: Option<Arc<Policy>>) {
         self.policy.store(policy);

@@ -11,7 +11,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use macula_dht::{Kademlia, KademliaConfig};
@@ -57,7 +57,7 @@ pub(crate) struct Environment {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) trust_store: TrustStore,
-    pub(crate) deployed_policy: Option<Arc<DeployedPolicy>>,
+    pub(crate) deployed_policy: Weak<DeployedPolicy>,
     pub(crate) feed: EventLog,
     pub(crate) seed: u64,
     /// A random value that differs for each start of the process.
@@ -91,7 +91,8 @@ pub(crate) struct Core {
     /// The name of the lowest custom layer, if there is one.
     pub(crate) custom_layer: Option<&'static str>,
     gossip: NodeGossip,
-    deployed_policy: Option<Arc<DeployedPolicy>>,
+    /// Weak, because the policy's listener holds these layers.
+    deployed_policy: Weak<DeployedPolicy>,
     gone: Arc<LivenessCache>,
     misplaced: Counter,
 }

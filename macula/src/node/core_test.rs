@@ -57,7 +57,7 @@ impl Mesh {
             clock: clock.clone(),
             gate: Arc::new(AllowAll),
             trust_store: TrustStore::new(TrustAnchors::default(), clock.clone(), None).unwrap(),
-            deployed_policy: None,
+            deployed_policy: Weak::new(),
             feed: EventLog::default(),
             seed: n.into(),
             epoch: rand::random(),

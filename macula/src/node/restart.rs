@@ -5,7 +5,7 @@ use std::fmt::Display;
 use macula_proto::report;
 use macula_transport::BindError;
 
-use crate::config::{ConfigErrors, Config, ConfigLedger};
+use crate::config::{Config, ConfigErrors, ConfigLedger};
 use crate::data_dir::DataDir;
 use crate::{Node, Operator, StartError};
 

@@ -1,6 +1,6 @@
 //! Dispatches inbound traffic to the layer that handles it.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use macula_diagnostics::trace::TraceService;
 use macula_proto::{Events, Frame, FrameKind, NodeId, Service, report};
@@ -25,7 +25,7 @@ pub(crate) struct Router {
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) admin: AdminService,
     pub(crate) transport: AnyTransport,
-    pub(crate) deployed_policy: Option<Arc<DeployedPolicy>>,
+    pub(crate) deployed_policy: Weak<DeployedPolicy>,
     pub(crate) site_queries: Arc<OnceLock<Streams>>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
     pub(crate) durable: Durable<AnyTransport>,
@@ -62,7 +62,7 @@ impl Inbound<AnyTransport> for Router {
         }
         self.rpc.on_peer(&event);
         self.durable.on_peer(&event);
-        if let Some(policy) = &self.deployed_policy {
+        if let Some(policy) = self.deployed_policy.upgrade() {
             policy.on_peer(&event);
         }
     }
@@ -110,7 +110,7 @@ impl Inbound<AnyTransport> for Router {
                 Box::pin(self.admin.on_probe(&self.transport, from, &first, tx, rx)).await;
             }
             (Service::Admin, _) => {
-                match self.deployed_policy.as_ref().filter(|_| first.kind() == FrameKind::POLICY_OFFER) {
+                match self.deployed_policy.upgrade().filter(|_| first.kind() == FrameKind::POLICY_OFFER) {
                     Some(policy) => Box::pin(policy.on_stream(&first, tx, rx)).await,
                     None => Box::pin(self.admin.on_stream(from, first, tx, rx)).await,
                 }

@@ -273,7 +273,7 @@ fn open(
         clock: clock.clone(),
         gate: start_options.gate.clone(),
         trust_store: trust_store.clone(),
-        deployed_policy: Some(authorization.deployed.clone()),
+        deployed_policy: Arc::downgrade(&authorization.deployed),
         feed,
         seed,
         epoch: rand::random(),

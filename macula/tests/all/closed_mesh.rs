@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use macula::authorization::Policy;
 use macula::diagnostics::Health;
 use macula::mesh::Invite;
+use macula::pubsub::SubscribeOptions;
 use macula::{Call, Config, Decode, Node, NodeBuilder, Subscription};
 use macula_proto::{Clock as _, Signer as _, SystemClock, UnixMillis};
 use macula_testkit::{in_time, reserve_addr, wait_until};
@@ -471,4 +473,23 @@ async fn deployed_policy_reaches_offline_and_new_nodes_without_its_signer() {
     let van = following().start().await.unwrap();
     assert!(van.publish("office.door", "open").await.is_err(), "it is in force from the start");
     van.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn policy_that_would_stop_messages_is_recognised() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = issuer(dir.path(), "30d").await;
+    let options = SubscribeOptions::default().durable("archive").unwrap();
+    let _archive = server.subscribe_durable(server.realm(), "meter.#", options).await.unwrap();
+    let check = |text: &str| server.operator().disruptions(&Policy::parse("policy", text).unwrap());
+    let forgetful = check("[all_nodes]\nsubscribe = [\"#\"]\n");
+    assert!(matches!(&forgetful[..], [only] if only.contains("`archive`")), "{forgetful:?}");
+    let nodes = "[role.authority]\nsubscribe = [\"#\"]\ndurable = [\"meter.east\"]\n";
+    assert_eq!(check(nodes), [""; 0]);
+
+    server.operator().proxy().advertise();
+    wait_until("the gateway is advertised", || check(nodes).iter().any(|it| it.contains("[all_users]")))
+        .await;
+    assert_eq!(check(&format!("{nodes}[all_users]\npublish = [\"tele/{{client}}/#\"]\n")), [""; 0]);
+    server.shutdown().await;
 }

@@ -59,6 +59,7 @@ impl Fleet {
         let site_network = internet.site(home);
         let server = start(&dir, "server", &server_network).await;
         let site = start(&dir, "site", &site_network).await;
+        // tidy: allow(sleep): time is paused by now
         sleep(Duration::from_secs(30)).await;
         Self { dir, server, site, server_network, site_network }
     }
