@@ -46,8 +46,6 @@ impl Node {
     /// Returns the members that can confirm the trial. The requester may be a laptop that is about to leave, or a
     /// neighbour in the same site, so a node that depends on public members counts only those.
     fn witnesses(&self, ledger: &ConfigLedger) -> Vec<NodeId> {
-        let is_public =
-            |member: &Member| member.network().is_some_and(|it| it.reachability == Reachability::Public);
         let membership = &self.inner.core.membership;
         let is_hub = is_public(&membership.local());
         let key_holders = self.inner.trust_store.key_holders();
@@ -64,6 +62,13 @@ impl Node {
         ranked.into_iter().take(WITNESSES_MAX).map(|(_, id)| id).collect()
     }
 
+    /// Returns whether the path to `peer` leads through a requester that is no server, and may leave at any time.
+    fn is_relayed_by_requester(&self, peer: &NodeId, ledger: &ConfigLedger) -> bool {
+        let Some(relay) = self.operator().path_to(peer).and_then(|path| path.relay) else { return false };
+        let is_server = self.members().iter().any(|member| member.id() == relay && is_public(member));
+        !is_server && ledger.on_trial().any(|(_, requester)| requester == relay)
+    }
+
     /// Checks that a new connection between this node and a witness is possible.
     async fn check_reachable(&self, ledger: &ConfigLedger) -> Result<(), String> {
         if let Some(outage) = self.operator().cut_off() {
@@ -77,18 +82,21 @@ impl Node {
         }
         let mut checks = JoinSet::new();
         for witness in self.witnesses(ledger) {
-            checks
-                .spawn(boxed(timeout(CHECK_TIMEOUT, self.clone().handshake_with(witness, only_at.clone()))));
+            let check = timeout(CHECK_TIMEOUT, self.clone().handshake_with(witness, only_at.clone()));
+            checks.spawn(boxed(async move { (witness, check.await) }));
         }
         let mut failure = match checks.is_empty() {
             true => "the node was not in contact with its mesh".to_owned(),
             false => "no member answered".to_owned(),
         };
-        while let Some(check) = checks.join_next().await {
+        while let Some(Ok((witness, check))) = checks.join_next().await {
             match check {
-                Ok(Ok(Ok(()))) => return Ok(()),
-                Ok(Ok(Err(cause))) => failure = self.operator().with_names(&cause),
-                Ok(Err(_)) | Err(_) => {}
+                Ok(Ok(())) if self.is_relayed_by_requester(&witness, ledger) => {
+                    failure = "the node reached its mesh only through the requester".to_owned();
+                }
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(cause)) => failure = self.operator().with_names(&cause),
+                Err(_) => {}
             }
         }
         Err(failure)
@@ -155,6 +163,10 @@ impl Node {
             report!(events, Warn, "config_rolled_back", "rolled back a remote change", change = change);
         }
     }
+}
+
+fn is_public(member: &Member) -> bool {
+    member.network().is_some_and(|it| it.reachability == Reachability::Public)
 }
 
 async fn run(node: WeakNode, generation: u64, limit: Duration) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use macula::config::ConfigEdit;
 use macula::diagnostics::Verdict;
 use macula::mesh::Invite;
-use macula::testing::{Injected, MemoryUdp};
+use macula::testing::{Injected, LineFaults, MemoryUdp};
 use macula::{Node, NodeBuilder, StartError};
 use macula_testkit::{reserve_addr, wait_until_within};
 use macula_transport::Router;
@@ -46,9 +46,11 @@ impl Fleet {
         let dir = TempDir::new().unwrap();
         let server = builder(&dir, "server").listen("127.0.0.1:0").start().await.unwrap();
         server.operator().mesh().create("field", Vec::new()).await.unwrap();
-        let ticket = server.operator().mesh().invite(Invite::default()).await.unwrap().to_string();
-        let site = builder(&dir, "site").listen("127.0.0.1:0").ticket(&ticket).start().await.unwrap();
-        tokio::join!(site.shutdown(), server.shutdown());
+        for name in ["site", "laptop"] {
+            let ticket = server.operator().mesh().invite(Invite::default()).await.unwrap().to_string();
+            builder(&dir, name).listen("127.0.0.1:0").ticket(&ticket).start().await.unwrap().shutdown().await;
+        }
+        server.shutdown().await;
         tokio::time::pause();
 
         let internet = MemoryUdp::default();
@@ -145,6 +147,28 @@ async fn wrong_advertised_address_is_rolled_back_although_the_connection_stays()
     assert_eq!(shown(&fleet.server, "node.advertise"), "[] default");
     assert!((55..=75).contains(&took), "{took}");
     assert_eq!(fleet.site.members().len(), 2);
+}
+
+#[tokio::test]
+async fn change_is_not_confirmed_through_the_requesters_laptop() {
+    let fleet = Fleet::start(home()).await;
+    fleet.site.shutdown().await;
+    let laptop = start(&fleet.dir, "laptop", &fleet.site_network).await;
+    let faults = LineFaults::default();
+    let network = Some(fleet.site_network.clone());
+    let injected = Injected { network, line_faults: Some(faults.clone()), ..Injected::default() };
+    let site = builder(&fleet.dir, "site").injected(injected).listen("192.168.1.3:0").seed(SERVER);
+    let site = site.start().await.unwrap();
+    wait_until_within(Duration::from_secs(60), "the site has met the laptop", || site.members().len() == 3)
+        .await;
+    faults.cut(SERVER.parse().unwrap());
+    let relay = || site.operator().path_to(&fleet.server.node_id()).and_then(|path| path.relay);
+    wait_until_within(Duration::from_secs(120), "the laptop relays", || relay() == Some(laptop.node_id()))
+        .await;
+
+    site.operator().edit_config(&ConfigEdit::save([(TIMEOUT, "2s")]).requested_by(laptop.node_id())).unwrap();
+    trial(&site).await;
+    assert_eq!(shown(&site, TIMEOUT), "\"5s\" default");
 }
 
 #[tokio::test]
