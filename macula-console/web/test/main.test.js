@@ -164,7 +164,7 @@ test('the plugins page shows each node’s status and log as text, and lets oper
   await tab.getByRole('link', { name: 'celsius' }).click();
   const row = (/** @type {string} */ name) => tab.getByRole('row').filter({ has: tab.getByRole('link', { name, exact: true }) });
   await row('shed').getByText(MARKUP).waitFor();
-  await until('the failed message is counted', async () => /^server,running\s*,2,1,0,1,0,/.test((await row('server').getByRole('cell').allInnerTexts()).join()));
+  await until('the failed message is counted', async () => /^server,failing[^,]*,2,1,0,1,0,/.test((await row('server').getByRole('cell').allInnerTexts()).join()));
   const log = (/** @type {string} */ name) => tab.locator('section').filter({ has: tab.getByRole('heading', { name: `Log on ${name}` }) });
   await log('server').getByText(MARKUP).first().waitFor();
   await checkAccessibility(tab, 'plugins-details');

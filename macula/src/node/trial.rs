@@ -44,21 +44,22 @@ impl Node {
     }
 
     /// Returns the members that can confirm the trial. The requester may be a laptop that is about to leave, or a
-    /// neighbour in the same site, so a node that depends on public members counts only those.
+    /// neighbour in the same site, so a node that is not public counts only the most dependable kind of member.
     fn witnesses(&self, ledger: &ConfigLedger) -> Vec<NodeId> {
         let membership = &self.inner.core.membership;
         let is_hub = is_public(&membership.local());
         let key_holders = self.inner.trust_store.key_holders();
-        let members = membership.members();
-        let needs_public = !is_hub && members.iter().any(is_public);
         let rank = |member: &Member| match member.id() {
-            id if id == self.node_id() || needs_public && !is_public(member) => None,
-            id if ledger.on_trial().any(|(_, requester)| requester == id) => Some((0, id)),
+            id if id == self.node_id() => None,
+            id if is_public(member) => Some((0, id)),
             id if key_holders.contains(&id) => Some((1, id)),
-            id => (is_hub || is_public(member)).then_some((2, id)),
+            id if ledger.on_trial().any(|(_, requester)| requester == id) => Some((2, id)),
+            id => is_hub.then_some((3, id)),
         };
-        let mut ranked: Vec<_> = members.iter().filter_map(rank).collect();
+        let mut ranked: Vec<_> = membership.members().iter().filter_map(rank).collect();
         ranked.sort_unstable();
+        let best = ranked.first().map(|(rank, _)| *rank);
+        ranked.retain(|(rank, _)| is_hub || Some(*rank) == best);
         ranked.into_iter().take(WITNESSES_MAX).map(|(_, id)| id).collect()
     }
 

@@ -110,7 +110,7 @@ impl Mesh {
     }
 
     /// Expects that the publisher has no backlog, and stores nothing more for `former`.
-    async fn expect_settled(&self, former: &TestGateway) {
+    fn expect_settled(&self, former: &TestGateway) {
         let backlogs = self.publisher.gateway.node().operator().backlogs();
         assert!(backlogs.iter().all(|it| it.messages == 0 && it.dropped == 0), "{backlogs:?}");
         let of_former = backlogs.iter().filter(|it| it.owner == former.node().node_id());
@@ -174,7 +174,7 @@ async fn move_session(mesh: &Mesh, from: &TestGateway, to: &TestGateway, outage:
     mesh.publish(20..24).await;
     expect(&mut client, 20..24).await;
     expect_nothing(&mut client).await;
-    mesh.expect_settled(from).await;
+    mesh.expect_settled(from);
 }
 
 #[tokio::test(start_paused = true)]
@@ -307,7 +307,7 @@ async fn a_backlog_follows_a_client_that_got_a_new_session() {
     mesh.publisher.reconnect();
     expect(&mut client, 4..20).await;
     expect_nothing(&mut client).await;
-    mesh.expect_settled(&mesh.home.gateway).await;
+    mesh.expect_settled(&mesh.home.gateway);
 }
 
 #[tokio::test(start_paused = true)]
