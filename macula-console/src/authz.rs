@@ -40,8 +40,9 @@ pub(crate) async fn deployment(request: Request) -> Document<api::PolicyDeployme
 pub(crate) async fn deploy(request: Request, Body(params): Body<api::DeployPolicy>) -> Document<()> {
     let operator = request.node.operator();
     // The deployment itself reports an invalid policy.
-    let checked = Policy::parse("", &params.text).ok().filter(|_| !params.force);
-    if let [first, others @ ..] = &checked.map(|policy| operator.disruptions(&policy)).unwrap_or_default()[..]
+    if !params.force
+        && let Ok(policy) = Policy::parse("", &params.text)
+        && let [first, others @ ..] = &operator.disruptions(&policy)[..]
     {
         let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
         let why = format!("the policy would stop messages: {first}{more}");

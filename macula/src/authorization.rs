@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use macula_config::policy::{DecidingRule, Explanation, Permission, PermissionError, Policy};
-use macula_membership::{MemberState, Membership as _};
+pub use macula_config::policy::{DecidingRule, Explanation, LOADER, Permission, PermissionError, Policy};
+use macula_membership::Membership as _;
 pub use macula_proto::{Access, Action, AllowAll, Forbidden, Gate, Object};
 use macula_proto::{Events, NodeId, Realm};
 use macula_stream::GATEWAY_SUBSCRIPTION;
@@ -129,8 +129,7 @@ impl Operator<'_> {
         let status = self.node.inner.authorization.deployed.status()?;
         let digest = tags::policy_tag(status.policy?.digest());
         let members = self.node.inner.core.membership.members();
-        let live =
-            || members.iter().filter(|it| matches!(it.state, MemberState::Alive | MemberState::Suspect));
+        let live = || members.iter().filter(|it| it.state.is_present());
         let with = |is_same: bool| {
             let chosen = live().filter(|member| (tags::policy_of(&member.tags) == Some(&digest)) == is_same);
             chosen.map(|member| member.contact.id).collect()

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
-use macula::authorization::Policy;
-use macula::config::decoded;
+use macula::authorization::{LOADER, Policy};
+use macula::config::ConfigError;
 use macula_console::api::{DeployPolicy, ErrorCode, PolicyDeployment};
 use tokio::time::{Instant, sleep};
 
@@ -46,10 +46,8 @@ fn read_checked(file: &Path) -> Result<String, CliError> {
     let (name, text) = if file == Path::new("-") {
         (Path::new("stdin"), text_of_stdin()?)
     } else {
-        // This rejects a file that is too large to read.
-        Policy::read(file).map_err(|errors| invalid(errors.to_string()))?;
-        let bytes = std::fs::read(file).map_err(CliError::io(file.display()))?;
-        (file, decoded(&bytes).map_err(|error| invalid(error.to_string()))?.into_owned())
+        let unreadable = |cause| ConfigError::Unreadable { path: file.into(), cause }.to_string();
+        (file, (LOADER.read_text)(file).map_err(|cause| invalid(unreadable(cause)))?)
     };
     let policy = Policy::parse(name, &text).map_err(|errors| invalid(errors.to_string()))?;
     policy.warnings().iter().for_each(|warning| output::say(&format!("warning: {warning}")));
