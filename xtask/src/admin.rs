@@ -2,11 +2,12 @@
 //! closes.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
+
+use crate::os::{self, AdminStream};
 
 /// Timeout for requests that the node answers without contacting its peers.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,7 +21,7 @@ pub(crate) struct Admin {
 
 /// A streaming response with one JSON document per line.
 pub(crate) struct Lines {
-    reader: BufReader<UnixStream>,
+    reader: BufReader<AdminStream>,
 }
 
 impl Admin {
@@ -75,9 +76,9 @@ impl Admin {
         path: &str,
         body: &str,
         timeout: Duration,
-    ) -> Result<BufReader<UnixStream>, String> {
+    ) -> Result<BufReader<AdminStream>, String> {
         let failed = |error: std::io::Error| error.to_string();
-        let mut stream = UnixStream::connect(&self.socket).map_err(failed)?;
+        let mut stream = os::connect(&self.socket).map_err(failed)?;
         stream.set_read_timeout(Some(timeout)).map_err(failed)?;
         stream.set_write_timeout(Some(timeout)).map_err(failed)?;
         // Write the request in one call. The node may respond and close the connection without reading the
@@ -119,7 +120,7 @@ impl Lines {
 }
 
 /// Reads the response head and returns whether the status is 2xx.
-fn head(reader: &mut BufReader<UnixStream>) -> Result<bool, String> {
+fn head(reader: &mut BufReader<AdminStream>) -> Result<bool, String> {
     let mut ok = false;
     let mut first = true;
     loop {

@@ -1,12 +1,12 @@
 //! `cargo xtask bare`: tests each installation method of docs/INSTALL.md on a fresh Debian system by starting
 //! a mesh. The tests are implemented in Python, in `xtask/dist/bare`.
 
-use std::env::consts::ARCH;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 
 use crate::command::{target, watch};
 use crate::dist;
+use crate::machine::Machine;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -26,7 +26,8 @@ pub(crate) struct Options {
 
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let whole = |path: PathBuf| absolute(&path).map_err(|cause| format!("{}: {cause}", path.display()));
-    let release = whole(options.release.unwrap_or_else(|| dist::artifacts(root, ARCH)))?;
+    let host = Machine::host()?;
+    let release = whole(options.release.unwrap_or_else(|| dist::artifacts(root, host)))?;
     let mut trials = Command::new("python3");
     trials.args(["-u", "-m", "bare", "--suite", &options.suite, "--release"]).arg(release);
     trials.arg("--cache").arg(whole(target(root).join("bare"))?);

@@ -5,13 +5,14 @@
 //!   crates   ──► `.crate` files for the registry
 //! ```
 
-use std::env::consts::ARCH;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::command::{cargo, output, target, watch};
+use crate::machine::Machine;
 use crate::tidy::metadata::packages;
+use crate::toolchain::target_variable;
 use crate::web;
 
 /// Directory of the Python tools that package and test a release.
@@ -25,24 +26,31 @@ pub(crate) struct Options {
     /// Use the `release` profile, which builds much faster but produces larger and slower executables
     #[arg(long)]
     quick: bool,
-    /// CPU architecture. Cross-compiling requires the matching Rust target, gcc and qemu-user
-    #[arg(long, default_value = ARCH, value_parser = ["x86_64", "aarch64"])]
-    machine: String,
+    /// `x86_64`, `aarch64`, `armv7`, or their Rust target triple. Cross-compiling requires the Rust target, its gcc
+    /// and qemu-user [default: this machine]
+    #[arg(long, visible_alias = "machine", value_parser = Machine::parse)]
+    target: Option<Machine>,
     /// Package this static `macula_ctl` and the `cargo-macula` next to it [default: build them]
     #[arg(long, value_name = "PATH", conflicts_with = "quick")]
     binary: Option<PathBuf>,
+    /// Write only the file system of the container image, as a tar archive. The Dockerfile uses this
+    #[arg(long, value_name = "FILE")]
+    image_layer: Option<PathBuf>,
 }
 
 /// Returns the output directory for an architecture.
-pub(crate) fn artifacts(root: &Path, machine: &str) -> PathBuf {
-    target(root).join("artifacts").join(machine)
+pub(crate) fn artifacts(root: &Path, machine: Machine) -> PathBuf {
+    target(root).join("artifacts").join(machine.name)
 }
 
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     // Child processes run in other working directories.
     let root = &std::path::absolute(root).map_err(failed(root))?;
-    let machine = options.machine.as_str();
+    let machine = options.target.map_or_else(Machine::host, Ok)?;
     web::need(if web::find("python3").is_none() { &["python3"] } else { &[] })?;
+    // Look for qemu before the long build. It runs the program that generates the man pages.
+    let needs_emulator = !machine.is_host() && options.image_layer.is_none();
+    let emulator = needs_emulator.then(|| machine.emulator()).transpose()?;
     let built = match options.binary {
         Some(binary) => [binary.clone(), binary.with_file_name(PROGRAMS[1])],
         None => programs(root, machine, if options.quick { "release" } else { "dist" })?,
@@ -51,14 +59,18 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     for (program, name) in built.iter().zip(PROGRAMS) {
         fs::copy(program, stage.join(name)).map_err(failed(program))?;
     }
-    generate_docs(&stage, machine)?;
+    let mut pack = Command::new("python3");
+    pack.args(["-m", "dist", "--machine", machine.name]).arg(&stage).current_dir(root.join(FOLDER));
+    if let Some(layer) = &options.image_layer {
+        pack.arg("--image-layer").arg(std::path::absolute(layer).map_err(failed(layer))?);
+        return watch(pack, |_| ());
+    }
+    generate_docs(&stage, emulator.as_deref())?;
     let out = emptied(artifacts(root, machine))?;
     for (_, file) in crates(root)? {
         fs::copy(&file, out.join(file.file_name().unwrap_or_default())).map_err(failed(&file))?;
     }
-    let mut pack = Command::new("python3");
-    pack.args(["-m", "dist", "--machine", machine, "--out"]).args([&out, &stage]);
-    pack.current_dir(root.join(FOLDER));
+    pack.arg("--out").arg(&out);
     watch(pack, |_| ())?;
     println!("{}", out.display());
     Ok(())
@@ -83,51 +95,20 @@ pub(crate) fn crates(root: &Path) -> Result<Vec<(String, PathBuf)>, String> {
 const STATIC: &str = "-C target-feature=+crt-static --cfg getrandom_backend=\"linux_getrandom\"";
 
 /// Builds the statically linked executables.
-fn programs(root: &Path, machine: &str, profile: &str) -> Result<[PathBuf; 2], String> {
-    let platform = format!("{machine}-unknown-linux-gnu");
-    let mut build = cargo(root, &["build", "--locked", "--package", "macula-ctl", "--bins"]);
-    build.args(["--profile", profile, "--target", &platform]);
-    let variable = |name: &str| format!("CARGO_{name}").to_uppercase().replace('-', "_");
-    build.env(variable(&format!("target_{platform}_rustflags")), STATIC);
-    build.env(variable(&format!("profile_{profile}_strip")), "symbols");
-    if machine != ARCH {
-        let linker = format!("{machine}-linux-gnu-gcc");
-        need_cross_tools(machine, &platform, &linker)?;
-        build.env(variable(&format!("target_{platform}_linker")), linker);
-    }
+fn programs(root: &Path, machine: Machine, profile: &str) -> Result<[PathBuf; 2], String> {
+    let (mut build, folder) = machine.compiler()?.build(root, profile);
+    build.env(target_variable(machine.triple, "RUSTFLAGS"), STATIC);
+    build.env(format!("CARGO_PROFILE_{}_STRIP", profile.to_uppercase()), "symbols");
     watch(build, |_| ())?;
-    Ok(PROGRAMS.map(|program| target(root).join(&platform).join(profile).join(program)))
-}
-
-/// Checks for the cross-compilation tools before the long build. The error lists the install commands.
-fn need_cross_tools(machine: &str, platform: &str, linker: &str) -> Result<(), String> {
-    let mut rustc = Command::new("rustc");
-    rustc.args(["--print", "target-libdir", "--target", platform]);
-    let has_target = Path::new(output(rustc)?.trim()).is_dir();
-    let gcc = format!("gcc-{}-linux-gnu", machine.replace('_', "-"));
-    let tools = [
-        (has_target, format!("rustup target add {platform}")),
-        (web::find(linker).is_some(), format!("apt install {gcc}")),
-        (web::find(&emulator(machine)).is_some(), "apt install qemu-user".to_owned()),
-    ];
-    let fixes: Vec<_> =
-        tools.into_iter().filter(|(has, _)| !has).map(|(_, fix)| format!("`{fix}`")).collect();
-    if fixes.is_empty() {
-        return Ok(());
-    }
-    Err(format!("this machine cannot build for {machine}: run {}", fixes.join(" and ")))
-}
-
-fn emulator(machine: &str) -> String {
-    format!("qemu-{machine}")
+    Ok(PROGRAMS.map(|program| folder.join(program)))
 }
 
 /// Generates shell completions and man pages in `stage`, using the `macula_ctl` in that directory.
-fn generate_docs(stage: &Path, machine: &str) -> Result<(), String> {
+fn generate_docs(stage: &Path, emulator: Option<&Path>) -> Result<(), String> {
     let run_ctl = |arguments: &[&str]| {
         let mut command = Command::new(stage.join("macula_ctl"));
-        if machine != ARCH {
-            command = Command::new(emulator(machine));
+        if let Some(emulator) = emulator {
+            command = Command::new(emulator);
             command.arg("macula_ctl");
         }
         command.args(arguments).current_dir(stage);

@@ -60,7 +60,7 @@ fn commands(page: &str) -> Vec<&str> {
 }
 
 fn record(commands: &[&str], binary: &Path, home: &Path) -> io::Result<String> {
-    std::os::unix::fs::symlink(binary, home.join("macula_ctl"))?;
+    crate::os::symlink(binary, home.join("macula_ctl"))?;
     let mut terminals: Vec<Terminal> = Vec::new();
     for (step, command) in commands.iter().enumerate() {
         terminals.push(Terminal::open(command, step, home)?);

@@ -9,19 +9,23 @@ mod clients;
 mod command;
 mod compat;
 mod coverage;
+mod cross;
 mod dist;
 mod figure;
 mod film;
 mod fuzz;
 mod house;
 mod installed;
+mod machine;
 mod mesh;
 mod nat;
+mod os;
 mod plugins;
 mod pods;
 mod proof;
 mod tally;
 mod tidy;
+mod toolchain;
 mod tools;
 mod web;
 
@@ -35,7 +39,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Parts that are not written in Rust", &["web", "clients", "plugins"]),
     ("Faults and scale", &["sim", "chaos", "torture", "nat", "house", "proof", "fuzz"]),
     ("Measurements", &["bench", "coverage"]),
-    ("Releases", &["compat", "alone", "installed", "dist", "bare", "pods", "film"]),
+    ("Releases", &["compat", "cross", "alone", "installed", "dist", "bare", "pods", "film"]),
 ];
 
 #[derive(Parser)]
@@ -88,6 +92,8 @@ enum Task {
     /// Check compatibility with the releases: API, commands, data, clients, and a mesh that is upgraded node
     /// by node
     Compat(compat::Options),
+    /// Run an ARM node under qemu: in a native mesh, with MQTT and a plugin, and on the data of all releases
+    Cross(cross::Options),
     /// Inject process, network, disk and clock faults, and verify the history of elections, locks, logs and MQTT sessions
     #[command(disable_help_flag = true)]
     Torture {
@@ -136,6 +142,7 @@ fn main() -> ExitCode {
         Some(Task::Bench { arguments }) => tools::run(&root, "dist", "macula-bench", &arguments),
         Some(Task::Chaos(options)) => chaos::run(&root, options),
         Some(Task::Compat(options)) => compat::run(&root, options),
+        Some(Task::Cross(options)) => cross::run(&root, options),
         Some(Task::Torture { arguments }) => tools::run(&root, "release", "macula-torture", &arguments),
         Some(Task::Web(options)) => web::run(&root, options),
         Some(Task::Clients(options)) => clients::run(&root, options),

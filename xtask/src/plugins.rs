@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use self::toolchain::{Toolchain, WASM_TARGET};
+use self::toolchain::{WASM_TARGET, WasmToolchain};
 use crate::command::{output, target, watch};
 use crate::tally::Tally;
 use crate::web::{self, npm};
@@ -44,7 +44,7 @@ pub(crate) fn step(root: &Path) -> (Result<(), String>, Tally) {
 /// Returns the required programs that are not installed.
 pub(crate) fn missing() -> Vec<&'static str> {
     let mut missing: Vec<_> = ["node", "npm"].into_iter().filter(|name| web::find(name).is_none()).collect();
-    if !Toolchain::is_obtainable() {
+    if !WasmToolchain::is_obtainable() {
         missing.push("Rust's target wasm32-unknown-unknown or micromamba");
     }
     missing
@@ -54,7 +54,7 @@ fn check(root: &Path, binary: &Path, tests: &mut Tally) -> Result<(), String> {
     let root = std::path::absolute(root).map_err(failed(root))?;
     let sources = root.join("plugins");
     let work = std::path::absolute(target(&root).join("plugins")).map_err(failed(&root))?;
-    let toolchain = Toolchain::obtain(&work)?;
+    let toolchain = WasmToolchain::obtain(&work)?;
     check_rust(&toolchain, &sources, tests)?;
     check_assemblyscript(&sources.join("assemblyscript"), tests)?;
 
@@ -74,7 +74,7 @@ fn check(root: &Path, binary: &Path, tests: &mut Tally) -> Result<(), String> {
     Ok(())
 }
 
-fn check_rust(toolchain: &Toolchain, workspace: &Path, tests: &mut Tally) -> Result<(), String> {
+fn check_rust(toolchain: &WasmToolchain, workspace: &Path, tests: &mut Tally) -> Result<(), String> {
     for arguments in [
         &["fmt", "--all", "--check"][..],
         &["clippy", "--locked", "--all-targets", "--", "-Dwarnings"],
@@ -97,7 +97,7 @@ fn check_assemblyscript(folder: &Path, tests: &mut Tally) -> Result<(), String> 
 /// Generates, tests and builds a Rust project, and returns its module.
 fn new_rust_project(
     binary: &Path,
-    toolchain: &Toolchain,
+    toolchain: &WasmToolchain,
     workspace: &Path,
     project: &Path,
     tests: &mut Tally,

@@ -45,6 +45,7 @@ mod mesh;
 mod mistakes;
 mod objects;
 mod operator;
+mod platforms;
 mod plugins;
 mod production;
 mod projects;

@@ -19,19 +19,34 @@ use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_macula_ctl");
 
+/// The variable that names a program to test in place of [`BINARY`]. `cargo xtask cross` sets it.
+const PROGRAM_VARIABLE: &str = "MACULA_TESTED_CTL";
+
 /// Number of log lines per node that are printed when a test fails.
 const LINES_SHOWN: usize = 40;
 
 /// A simulated user with a private home directory, which isolates a test's nodes from other tests.
 pub(crate) struct User {
     home: tempfile::TempDir,
+    /// The user's `macula_ctl`.
+    program: PathBuf,
     /// Environment variables for every command.
     env: &'static [(&'static str, &'static str)],
 }
 
 impl User {
     pub(crate) fn new() -> Self {
-        Self { home: tempfile::Builder::new().prefix("macula").tempdir().unwrap(), env: &[] }
+        let mut user = Self::native();
+        if let Some(program) = std::env::var_os(PROGRAM_VARIABLE) {
+            user.program = program.into();
+        }
+        user
+    }
+
+    /// Creates a user who runs the `macula_ctl` that was built with the tests, even if another one is under test.
+    pub(crate) fn native() -> Self {
+        let home = tempfile::Builder::new().prefix("macula").tempdir().unwrap();
+        Self { home, program: BINARY.into(), env: &[] }
     }
 
     /// Creates a user whose nodes keep their leader and their locks through a stall of the machine. The
@@ -50,14 +65,14 @@ impl User {
     pub(crate) fn command<A: AsRef<OsStr>>(&self, args: &[A]) -> Command {
         // Reset ignored signals, which are inherited when the tests run in the background of a script.
         let mut command = self.bare(Command::new("env"));
-        command.arg("--default-signal=HUP,INT,QUIT").arg(BINARY).args(args);
+        command.arg("--default-signal=HUP,INT,QUIT").arg(&self.program).args(args);
         command
     }
 
     /// Builds a `macula_ctl` command that runs under the wrapper command `before`.
     pub(crate) fn command_by(&self, before: &[&str], args: &[&str]) -> Command {
         let mut command = self.bare(Command::new(before[0]));
-        command.args(&before[1..]).arg(BINARY).args(args);
+        command.args(&before[1..]).arg(&self.program).args(args);
         command
     }
 
@@ -81,7 +96,7 @@ impl User {
     /// loopback ports.
     pub(crate) fn shell(&self, line: &str) -> Command {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let built = Path::new(BINARY).parent().unwrap().to_owned();
+        let built = self.program.parent().unwrap().to_owned();
         let path = std::env::join_paths(std::iter::once(built).chain(std::env::split_paths(&path))).unwrap();
         let mut command = self.bare(Command::new("sh"));
         command.args(["-c", line]).current_dir(self.home.path());
@@ -101,7 +116,7 @@ impl User {
 
     /// Runs a command in a pseudo-terminal with `typed` as keyboard input. All output is returned as stdout.
     pub(crate) fn ctl_in_terminal(&self, args: &str, typed: &str) -> Outcome {
-        let line = format!("'{BINARY}' {args}");
+        let line = format!("'{}' {args}", self.program.display());
         let mut command = self.bare(Command::new("script"));
         command.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
         Outcome(command.stdin(file_of(typed.as_bytes())).output().unwrap())

@@ -16,7 +16,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="dist", description="Build release packages from a folder of binaries.")
     parser.add_argument("programs", type=Path, help="folder with macula_ctl, cargo-macula, man and completions")
     parser.add_argument("--machine", choices=MACHINES, default="x86_64")
-    parser.add_argument("--out", type=Path, required=True)
+    output = parser.add_mutually_exclusive_group(required=True)
+    output.add_argument("--out", type=Path, help="folder for all packages")
+    output.add_argument("--image-layer", type=Path, help="tar archive for the image's files only")
     options = parser.parse_args()
     root = Path(__file__).resolve().parents[3]
     machine = MACHINES[options.machine]
@@ -27,10 +29,13 @@ def main() -> None:
         time=changed_at(root),
         programs=options.programs,
         root=root,
-        licences=licences.collect(root, options.machine, linked.licence),
+        licences=licences.collect(root, machine.triple, linked.licence),
         libc=linked.version,
     )
     programs.check(release)
+    if options.image_layer:
+        options.image_layer.write_bytes(image.files_of(release))
+        return
     options.out.mkdir(parents=True, exist_ok=True)
     for kind in (archive, debian, image, chart, wheel, npm):
         name, content = kind.build(release)

@@ -5,7 +5,7 @@ from .release import Release
 
 
 def build(release: Release) -> tuple[str, bytes]:
-    name = f"macula-{release.version}-linux-{release.machine.rust}"
+    name = f"macula-{release.version}-linux-{release.machine.name}"
     files = [
         program("macula_ctl", release.program("macula_ctl")),
         program("cargo-macula", release.program("cargo-macula")),

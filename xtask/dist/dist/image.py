@@ -12,9 +12,10 @@ from .release import DESCRIPTION, Release
 USER = 65532
 
 
-def build(release: Release) -> tuple[str, bytes]:
+def files_of(release: Release) -> bytes:
+    """Returns the image's file system as a tar archive. The Dockerfile's image has the same files."""
     accounts = f"root:x:0:0:root:/:/none\nmacula:x:{USER}:{USER}:macula:/data:/none\n"
-    layer = tar(
+    return tar(
         [
             # OpenShift runs images as any user, in group 0.
             Folder("data", 0o770, USER),
@@ -25,11 +26,17 @@ def build(release: Release) -> tuple[str, bytes]:
         ],
         release.time,
     )
+
+
+def build(release: Release) -> tuple[str, bytes]:
+    layer = files_of(release)
     packed = compressed(layer)
+    architecture, _, variant = release.machine.image.partition("/")
     created = datetime.fromtimestamp(release.time, UTC).isoformat()
     config = encoded(
         {
-            "architecture": release.machine.debian,
+            "architecture": architecture,
+            **({"variant": variant} if variant else {}),
             "os": "linux",
             "created": created,
             "config": {

@@ -20,7 +20,7 @@ class Libc:
 
 
 def find(machine: Machine) -> Libc:
-    package = "libc6-dev" if machine.rust == platform.machine() else f"libc6-dev-{machine.debian}-cross"
+    package = "libc6-dev" if machine.debian == host_architecture() else f"libc6-dev-{machine.debian}-cross"
     # Cross-compilation packages name their glibc source in `Built-Using`.
     sources = "${source:Package} (= ${source:Version}), ${Built-Using}"
     try:
@@ -37,3 +37,11 @@ def find(machine: Machine) -> Libc:
         "To link Macula with another version of the library, build Macula from its source code."
     )
     return Libc(version, "\n\n".join([source, notices.strip(), LGPL.read_text().strip()]))
+
+
+def host_architecture() -> str:
+    """Returns Debian's name for this system, which is `armhf` for 32-bit programs even on a 64-bit kernel."""
+    try:
+        return subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
+    except OSError:
+        raise SystemExit("error: releases must be built on Debian or Ubuntu") from None

@@ -14,10 +14,9 @@ The Rust standard library (MIT OR Apache-2.0)
 The GCC runtime library (GPL-3.0-or-later WITH GCC-exception-3.1)"""
 
 
-def collect(root: Path, machine: str, libc: str) -> bytes:
+def collect(root: Path, triple: str, libc: str) -> bytes:
     """Returns each distinct licence text with the packages that use it. `libc` is the text for the C library."""
-    platform = f"{machine}-unknown-linux-gnu"
-    command = ["cargo", "metadata", "--format-version", "1", "--locked", "--filter-platform", platform]
+    command = ["cargo", "metadata", "--format-version", "1", "--locked", "--filter-platform", triple]
     metadata = json.loads(subprocess.run(command, cwd=root, check=True, capture_output=True).stdout)
     texts: dict[str, list[str]] = {}
     for package in sorted(

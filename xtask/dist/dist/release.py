@@ -6,17 +6,29 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Machine:
-    """A CPU architecture, as identified by Rust, Debian, Node.js and ELF."""
+    """A CPU architecture, with its name in each kind of package."""
 
-    rust: str
+    name: str
+    # Rust's target triple.
+    triple: str
     debian: str
     node: str
+    # The kernel's name, as `uname -m` prints it. Wheels use it.
+    kernel: str
+    # Architecture and optional variant of a container image.
+    image: str
+    # ELF's `e_machine`.
     elf: int
+    bits: int
 
 
 MACHINES = {
-    "x86_64": Machine("x86_64", "amd64", "x64", 62),
-    "aarch64": Machine("aarch64", "arm64", "arm64", 183),
+    machine.name: machine
+    for machine in [
+        Machine("x86_64", "x86_64-unknown-linux-gnu", "amd64", "x64", "x86_64", "amd64", 62, 64),
+        Machine("aarch64", "aarch64-unknown-linux-gnu", "arm64", "arm64", "aarch64", "arm64", 183, 64),
+        Machine("armv7", "armv7-unknown-linux-gnueabihf", "armhf", "arm", "armv7l", "arm/v7", 40, 32),
+    ]
 }
 
 SUMMARY = "Runs and manages the nodes of a Macula mesh"

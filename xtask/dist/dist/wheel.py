@@ -16,7 +16,7 @@ SYSTEMS = ["manylinux2014", "manylinux_2_17", "musllinux_1_1"]
 
 def build(release: Release) -> tuple[str, bytes]:
     name = f"macula_ctl-{release.version}"
-    platforms = [f"{system}_{release.machine.rust}" for system in SYSTEMS]
+    platforms = [f"{system}_{release.machine.kernel}" for system in SYSTEMS]
     info = f"{name}.dist-info"
     metadata = (
         f"Metadata-Version: 2.4\nName: macula-ctl\nVersion: {release.version}\nSummary: {SUMMARY}\n"

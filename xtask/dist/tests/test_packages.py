@@ -4,7 +4,9 @@ import hashlib
 import io
 import json
 import platform
+import shlex
 import shutil
+import struct
 import subprocess
 import sys
 import tarfile
@@ -12,6 +14,7 @@ import tomllib
 import zipfile
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -21,7 +24,7 @@ from dist.release import MACHINES, Release
 
 ROOT = Path(__file__).resolve().parents[3]
 SCRIPT = b"#!/bin/sh\necho it runs\n"
-HERE = MACHINES[platform.machine()]
+HERE = next(machine for machine in MACHINES.values() if machine.kernel == platform.machine())
 
 
 @pytest.fixture
@@ -103,10 +106,19 @@ def test_the_debian_package_names_its_maintainer_and_its_c_library(
     assert f" -- {maintainer}  " in debian.changelog(release)
 
 
+def contents(packed: bytes) -> dict[str, bytes]:
+    """Returns the content of each file in a tar archive."""
+    with tarfile.open(fileobj=io.BytesIO(packed)) as opened:
+        return {member.name: file.read() for member in opened if (file := opened.extractfile(member))}
+
+
+def image_settings(release: Release) -> Any:
+    blobs = contents(image.build(release)[1])
+    return json.loads(blobs[json.loads(blobs["manifest.json"])[0]["Config"]])
+
+
 def test_image_blobs_match_their_digests(release: Release) -> None:
-    _, content = image.build(release)
-    with tarfile.open(fileobj=io.BytesIO(content)) as opened:
-        blobs = {member.name: file.read() for member in opened if (file := opened.extractfile(member))}
+    blobs = contents(image.build(release)[1])
     for path, blob in blobs.items():
         if path.startswith("blobs/"):
             assert path == f"blobs/sha256/{hashlib.sha256(blob).hexdigest()}"
@@ -114,6 +126,46 @@ def test_image_blobs_match_their_digests(release: Release) -> None:
     settings = json.loads(blobs[manifest["Config"]])
     assert settings["config"]["StopSignal"] == "SIGTERM"
     assert names(blobs[manifest["Layers"][0]])["macula_ctl"] == 0o755
+
+
+def test_dockerfile_has_the_settings_of_the_released_image(release: Release) -> None:
+    stage = (ROOT / "Dockerfile").read_text().split("\nFROM scratch\n")[1].replace("\\\n", "")
+    found = dict(line.split(" ", 1) for line in stage.splitlines() if line and not line.startswith("#"))
+    del found["COPY"]
+    settings = {
+        "User": found.pop("USER"),
+        "Env": found.pop("ENV").split(),
+        "Entrypoint": json.loads(found.pop("ENTRYPOINT")),
+        "Cmd": json.loads(found.pop("CMD")),
+        "WorkingDir": found.pop("WORKDIR"),
+        "ExposedPorts": {port: {} for port in found.pop("EXPOSE").split()},
+        "Volumes": {found.pop("VOLUME"): {}},
+        "StopSignal": found.pop("STOPSIGNAL"),
+        "Labels": dict(label.split("=", 1) for label in shlex.split(found.pop("LABEL"))),
+    }
+    assert not found
+    assert settings == image_settings(replace(release, version=version_of(ROOT)))["config"]
+
+
+def test_dockerfile_builds_with_the_oldest_supported_rust() -> None:
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["rust-version"]
+    assert f" docker.io/library/rust:{version}-" in (ROOT / "Dockerfile").read_text()
+
+
+@pytest.mark.parametrize(
+    ("machine", "deb", "tag", "cpu", "platform_of_image"),
+    [("aarch64", "arm64", "aarch64", "arm64", ("arm64", None)), ("armv7", "armhf", "armv7l", "arm", ("arm", "v7"))],
+)
+def test_arm_packages_use_the_names_of_their_installers(
+    release: Release, machine: str, deb: str, tag: str, cpu: str, platform_of_image: tuple[str, str | None]
+) -> None:
+    release = replace(release, machine=MACHINES[machine])
+    assert archive.build(release)[0] == f"macula-1.2.3-linux-{machine}.tar.gz"
+    assert f"\nArchitecture: {deb}\n" in debian.fields(release, 1)
+    assert f"-manylinux2014_{tag}." in wheel.build(release)[0]
+    assert json.loads(contents(npm.build(release)[1])["package/package.json"])["cpu"] == [cpu]
+    settings = image_settings(release)
+    assert (settings["architecture"], settings.get("variant")) == platform_of_image
 
 
 @pytest.mark.parametrize("system", ["manylinux2014", "musllinux_1_1"])
@@ -181,8 +233,24 @@ def test_binaries_must_be_static_and_match_the_architecture(release: Release) ->
     compile_with("cargo-macula", "-static-pie", "-fPIE")
     programs.check(release)
     other = next(machine for machine in MACHINES.values() if machine != HERE)
-    with pytest.raises(SystemExit, match=f"not a program for Linux on {other.rust}"):
+    with pytest.raises(SystemExit, match=f"not a program for Linux on {other.name}"):
         programs.check(replace(release, machine=other))
+
+
+def test_32_bit_binaries_must_be_static(release: Release) -> None:
+    def write_with(*segments: int) -> None:
+        header = struct.pack("<16sHHIIIIIHHH6x", b"\x7fELF\x01\x01", 2, 40, 1, 0, 52, 0, 0, 52, 32, len(segments))
+        for name in programs.NAMES:
+            (release.programs / name).write_bytes(header + b"".join(struct.pack("<I28x", kind) for kind in segments))
+
+    release = replace(release, machine=MACHINES["armv7"])
+    write_with(1, 1)
+    programs.check(release)
+    with pytest.raises(SystemExit, match="not a program for Linux on aarch64"):
+        programs.check(replace(release, machine=MACHINES["aarch64"]))
+    write_with(1, programs.PT_INTERP)
+    with pytest.raises(SystemExit, match="needs shared libraries"):
+        programs.check(release)
 
 
 def test_licences_of_vendored_code_are_found(tmp_path: Path) -> None:

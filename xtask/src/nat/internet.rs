@@ -9,10 +9,10 @@
 //! between the uplinks, so a packet that leaves a host with a TTL of 2 expires before the far router.
 
 use std::fs;
-use std::os::unix::process::parent_id;
 use std::process::Command;
 
 use crate::command::output;
+use crate::os;
 
 /// The kind of network that a host is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +106,8 @@ impl Internet {
     pub(super) fn new() -> Result<Self, String> {
         // A process in a new user namespace may not inspect its parent's namespaces.
         let namespace = |process: &str, kind| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
-        let is_shared = |kind| namespace("self", kind) == namespace(&parent_id().to_string(), kind);
+        let parent = os::parent_id().map_err(|cause| cause.to_string())?.to_string();
+        let is_shared = |kind| namespace("self", kind) == namespace(&parent, kind);
         if is_shared("net") || is_shared("mnt") || !run("ip route show table all")?.trim().is_empty() {
             return Err("the scenario is not in new namespaces; run it without `--isolated`".into());
         }
