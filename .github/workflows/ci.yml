@@ -19,11 +19,9 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
-      - name: Install the Rust toolchain
-        run: |
-          version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal --component rustfmt,clippy --target wasm32-unknown-unknown
-          rustup default "$version"
+      - uses: ./.github/actions/rust
+        with:
+          options: --component rustfmt,clippy --target wasm32-unknown-unknown
       # `.ci/run` installs these only when run as root.
       - name: Install the programs that tests need
         run: |
@@ -38,3 +36,93 @@ jobs:
           # No restore keys: cargo never deletes stale artifacts, so `target` would grow with every change.
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'plugins/Cargo.lock') }}
       - run: .ci/run
+
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/rust
+      - name: Install cargo-nextest and the programs that tests need
+        run: |
+          cargo +stable install --locked cargo-nextest
+          sudo apt-get update
+          sudo apt-get install --yes --no-install-recommends mosquitto mosquitto-clients prometheus
+      # This also builds the examples, which some tests run.
+      - run: cargo test --workspace --locked --no-run
+      - run: cargo nextest run --workspace --locked --no-fail-fast -- --skip needs_root
+
+  armv7:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/rust
+        with:
+          options: --target armv7-unknown-linux-gnueabihf
+      - name: Install the cross-compiler and the emulator
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes --no-install-recommends gcc-arm-linux-gnueabihf libc6-dev-armhf-cross qemu-user
+      - run: cargo xtask cross armv7
+
+  desktop:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, windows-2025]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/rust
+      - name: Install the assembler that the TLS library needs
+        if: runner.os == 'Windows'
+        run: |
+          choco install --yes --no-progress nasm
+          echo 'C:\Program Files\NASM' >>"$GITHUB_PATH"
+      - run: cargo build --locked
+      - run: cargo run --locked -- --version
+      - run: .ci/smoke target/debug/macula_ctl
+      - name: Run the unit tests of the libraries
+        # The excluded tools are for Linux.
+        run: cargo test --locked --no-fail-fast --lib --workspace --exclude macula-bench --exclude macula-torture --exclude macula-fuzz
+      - name: Run the examples in the documentation
+        run: cargo test --locked --doc --package macula
+
+  image:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { platform: linux/amd64, runner: ubuntu-24.04 }
+          - { platform: linux/arm64, runner: ubuntu-24.04-arm }
+          - { platform: linux/arm/v7, runner: ubuntu-24.04 }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    env:
+      DOCKER_DEFAULT_PLATFORM: ${{ matrix.platform }}
+      COMPOSE_FILE: xtask/dist/compose.yaml
+      MACULA_VERSION: dev
+    steps:
+      - uses: actions/checkout@v6
+      - name: Install the emulator
+        if: matrix.platform == 'linux/arm/v7'
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes --no-install-recommends qemu-user-static
+      - run: docker build --build-arg QUICK=1 --tag macula/macula:dev .
+      - name: Run three containers, and check that their data survives them
+        run: |
+          docker compose up --wait
+          docker compose exec one /macula_ctl log append orders first
+          docker compose stop
+          test "$(docker compose ps --all --format '{{.ExitCode}}' | sort --unique)" = 0
+          docker compose down
+          docker compose up --wait
+          docker compose exec two /macula_ctl log read orders | grep first
+      - run: docker compose logs
+        if: failure()
