@@ -1,8 +1,8 @@
 # Builds the image of a node from a checkout, for linux/amd64, linux/arm64 or linux/arm/v7. See docs/INSTALL.md.
 
-# The compiler runs natively and cross-compiles, which is much faster than emulating it. Builders without BuildKit set
-# none of the platform arguments, and build for their own machine.
-FROM --platform=${BUILDPLATFORM:-linux} docker.io/library/rust:1.94-slim-bookworm AS build
+# The compiler runs natively and cross-compiles, which is much faster than emulating it. Older versions of buildah leave
+# the platform arguments empty, and build for their own machine.
+FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.94-slim-bookworm AS build
 ARG TARGETARCH
 ARG TARGETVARIANT
 RUN set -eu; \
