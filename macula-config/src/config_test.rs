@@ -162,6 +162,15 @@ fn short_duration_without_unit_warns() {
 }
 
 #[test]
+fn sizes_beyond_4_gib_are_exact_on_disk_and_saturate_in_memory() {
+    let keys = ["durable.bytes_max", "state.disk_max", "gateway.queue_disk_bytes_max", "state.memory_max"];
+    let config = keys.iter().fold(RawConfig::new(), |raw, key| raw.set(key, "8GiB")).build().unwrap();
+    assert_eq!(config.durable.bytes_max, 8 << 30);
+    assert_eq!([config.state.disk_max, config.gateway.queue_disk_bytes_max], [8 << 30; 2]);
+    assert_eq!(config.state.memory_max, usize::try_from(8_u64 << 30).unwrap_or(usize::MAX));
+}
+
+#[test]
 fn empty_unknown_section_warns() {
     let config = RawConfig::new().text("m.toml", "[rpc]\n\n[console]\n[rpcs]\n").build().unwrap();
     let expected = [

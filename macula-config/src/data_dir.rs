@@ -42,22 +42,23 @@
 mod transient;
 
 use std::ffi::OsString;
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use macula_transport::file::create_private;
 use macula_transport::file::{adopt, create_adopted};
-use rustix::fs::{StatVfs, statvfs};
+use macula_transport::sys::DiskSpace;
 
 pub use self::transient::{BACKUP_SCRATCH, RESTORE_SCRATCH, is_transient};
 use crate::Sections;
 #[allow(deprecated)]
 pub use crate::deprecated::Places;
+use crate::sys::{self, FileLock};
 
-/// Maximum length of a Unix socket path. `sun_path` holds 108 bytes, including the terminating NUL.
-pub const SOCKET_PATH_BYTES_MAX: usize = 107;
+/// Maximum length of a Unix socket path: 107 bytes on Linux, and 103 on macOS.
+pub const SOCKET_PATH_BYTES_MAX: usize = sys::SUN_PATH_BYTES - 1;
 
 /// Maximum number of bytes read from a lock file, which is ample for a process id.
 const LOCK_BYTES_MAX: u64 = 32;
@@ -68,9 +69,9 @@ const FREE_BYTES_MIN: u64 = 1024 * 1024;
 /// The user's base directories, as defined by the XDG Base Directory Specification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BaseDirs {
-    /// `$XDG_STATE_HOME`, if it is an absolute path.
+    /// `$XDG_STATE_HOME`, if it is an absolute path. On Windows, it defaults to `%LOCALAPPDATA%`.
     pub state_home: Option<PathBuf>,
-    /// `$HOME`, if it is an absolute path.
+    /// `$HOME`, if it is an absolute path. On Windows, it defaults to `%USERPROFILE%`.
     pub home: Option<PathBuf>,
     /// `$XDG_RUNTIME_DIR`, if it is an absolute path.
     pub runtime_dir: Option<PathBuf>,
@@ -81,9 +82,7 @@ pub struct BaseDirs {
 #[non_exhaustive]
 pub enum DataDirError {
     /// Neither the configuration nor the environment specifies a data directory.
-    #[error(
-        "cannot locate the data directory: neither $XDG_STATE_HOME nor $HOME is an absolute path; set `node.data_dir`"
-    )]
+    #[error("cannot locate the data directory: {}; set `node.data_dir`", sys::NO_HOME)]
     NoHome,
     /// Another node has locked the directory.
     #[error(
@@ -133,8 +132,8 @@ impl BaseDirs {
     pub fn from_lookup(lookup: impl Fn(&str) -> Option<OsString>) -> Self {
         let absolute = |name| lookup(name).map(PathBuf::from).filter(|path| path.is_absolute());
         Self {
-            state_home: absolute("XDG_STATE_HOME"),
-            home: absolute("HOME"),
+            state_home: sys::STATE_VARIABLES.iter().copied().find_map(absolute),
+            home: sys::HOME_VARIABLES.iter().copied().find_map(absolute),
             runtime_dir: absolute("XDG_RUNTIME_DIR"),
         }
     }
@@ -185,7 +184,7 @@ impl BaseDirs {
 
     /// Returns the socket directories that are independent of the session. There is at least one.
     fn link_dirs(&self) -> impl Iterator<Item = PathBuf> {
-        let of_home = self.home.as_ref().map(|home| home.join(".local/state"));
+        let of_home = self.home.as_ref().map(|home| home.join(sys::STATE_IN_HOME));
         let own = self.state_home.clone().filter(|state| Some(state) != of_home.as_ref());
         let fallback_socket_dir = self.state_home().is_none().then(fallback_socket_dir);
         own.into_iter().chain(of_home).map(|state| state.join("macula/run")).chain(fallback_socket_dir)
@@ -203,7 +202,7 @@ impl BaseDirs {
     }
 
     fn state_home(&self) -> Option<PathBuf> {
-        let from_home = || self.home.as_ref().map(|home| home.join(".local/state"));
+        let from_home = || self.home.as_ref().map(|home| home.join(sys::STATE_IN_HOME));
         self.state_home.clone().or_else(from_home)
     }
 }
@@ -228,13 +227,12 @@ fn fallback_socket_dir() -> PathBuf {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    /// The operating system releases the lock when the file is closed, even if the process is killed.
-    lock: File,
+    lock: FileLock,
 }
 
 /// A file system that reports no size is never considered full.
-fn is_full(disk: &StatVfs) -> bool {
-    disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN
+fn is_full(disk: DiskSpace) -> bool {
+    disk.known_free_bytes().is_some_and(|free| free < FREE_BYTES_MIN)
 }
 
 impl DataDir {
@@ -261,7 +259,7 @@ impl DataDir {
 
     /// Releases the lock before this is dropped. The caller must have closed all files in the directory.
     pub fn unlock(&self) {
-        if let Err(error) = self.lock.unlock() {
+        if let Err(error) = self.lock.release() {
             tracing::warn!(path = %self.path.display(), %error, "failed to unlock the data directory");
         }
     }
@@ -273,7 +271,7 @@ impl DataDir {
 
     /// Returns whether less than 1 MiB is available on the directory's file system.
     pub fn is_disk_full(&self) -> bool {
-        statvfs(&self.path).is_ok_and(|disk| is_full(&disk))
+        DiskSpace::of(&self.path).is_ok_and(is_full)
     }
 
     /// Returns the path of the node's private key.
@@ -332,25 +330,19 @@ impl DataDir {
     }
 }
 
-fn lock(dir: &Path) -> Result<File, DataDirError> {
+fn lock(dir: &Path) -> Result<FileLock, DataDirError> {
     let path = dir.join("lock");
-    let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
-    let mut file = open.map_err(|cause| failed(&path, cause))?;
+    let locked = FileLock::acquire(&path, write_pid);
     adopt(&path);
-    match file.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            return Err(DataDirError::InUse { path: dir.into(), pid: read_pid(&mut file) });
-        }
-        Err(TryLockError::Error(cause)) => return Err(failed(&path, cause)),
-    }
-    write_pid(&mut file).map_err(|cause| failed(&path, cause))?;
-    Ok(file)
+    locked.map_err(|error| match error {
+        TryLockError::WouldBlock => DataDirError::InUse { path: dir.into(), pid: read_pid(&path) },
+        TryLockError::Error(cause) => failed(&path, cause),
+    })
 }
 
-fn read_pid(file: &mut File) -> Option<u32> {
+fn read_pid(lock: &Path) -> Option<u32> {
     let mut text = String::new();
-    file.take(LOCK_BYTES_MAX).read_to_string(&mut text).ok()?;
+    File::open(lock).ok()?.take(LOCK_BYTES_MAX).read_to_string(&mut text).ok()?;
     text.trim().parse().ok()
 }
 
@@ -386,13 +378,13 @@ mod tests {
 
     #[test]
     fn disk_is_full_below_free_space_threshold() {
-        let mut disk = statvfs("/").unwrap();
         for (blocks, left, full) in [(1_000, 255, true), (1_000, 256, false), (0, 0, false)] {
-            (disk.f_blocks, disk.f_frsize, disk.f_bavail) = (blocks, 4_096, left);
-            assert_eq!(is_full(&disk), full, "{left} of {blocks}");
+            let disk = DiskSpace { total_bytes: blocks * 4_096, free_bytes: left * 4_096 };
+            assert_eq!(is_full(disk), full, "{left} of {blocks}");
         }
     }
 
+    #[cfg(unix)]
     #[test]
     fn data_dir_is_configured_or_derived_from_name() {
         let named = config(&[("node.name", "edge")]);
@@ -404,6 +396,7 @@ mod tests {
         assert!(matches!(BaseDirs::default().data_dir(&named), Err(DataDirError::NoHome)));
     }
 
+    #[cfg(unix)]
     #[test]
     fn socket_path_follows_config_and_environment() {
         let socket = |values: &[(&str, &str)], dirs: &BaseDirs| dirs.admin_socket(&config(values)).unwrap();
@@ -416,6 +409,7 @@ mod tests {
         assert_eq!(nothing, std::env::temp_dir().join("macula/run/node.sock"));
     }
 
+    #[cfg(unix)]
     #[test]
     fn socket_is_found_from_any_session() {
         let edge = config(&[("node.name", "edge")]);
@@ -440,11 +434,33 @@ mod tests {
     }
 
     #[test]
-    fn socket_path_is_limited_to_107_bytes() {
+    fn socket_path_is_limited() {
         let of = |bytes: usize| config(&[("admin.socket", &format!("/{}", "s".repeat(bytes - 1)))]);
-        assert!(dirs().admin_socket(&of(107)).is_ok());
-        let error = dirs().admin_socket(&of(108)).unwrap_err().to_string();
-        assert!(error.contains("108 bytes") && error.contains("admin.socket"), "{error}");
+        assert!(dirs().admin_socket(&of(SOCKET_PATH_BYTES_MAX)).is_ok());
+        let error = dirs().admin_socket(&of(sys::SUN_PATH_BYTES)).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("{} bytes", sys::SUN_PATH_BYTES)) && error.contains("admin.socket"),
+            "{error}"
+        );
+    }
+
+    #[cfg(windows)]
+    #[test]
+    fn data_dir_is_in_the_local_application_data() {
+        let data_dir = |variable: &str, value: &str| {
+            let dirs = BaseDirs::from_lookup(|name| (name == variable).then(|| value.into()));
+            dirs.data_dir(&config(&[("node.name", "edge")])).unwrap()
+        };
+        assert_eq!(data_dir("LOCALAPPDATA", r"D:\Local"), Path::new(r"D:\Local\macula\edge"));
+        assert_eq!(data_dir("USERPROFILE", r"C:\ada"), Path::new(r"C:\ada\AppData\Local\macula\edge"));
+    }
+
+    #[test]
+    fn unlocked_directory_can_be_opened_again() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(temp.path()).unwrap();
+        dir.unlock();
+        DataDir::open(temp.path()).unwrap();
     }
 
     #[test]

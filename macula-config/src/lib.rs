@@ -48,6 +48,7 @@ pub mod policy;
 mod saved;
 mod schema;
 mod source;
+mod sys;
 mod value;
 
 pub use config::{Config, Entry};

@@ -15,6 +15,7 @@ use std::time::Duration;
 use macula_discovery::Seed;
 use macula_membership::TAGS_MAX;
 use macula_proto::{NodeId, Realm};
+use macula_transport::sys::DiskBytes;
 use macula_trust::Ticket;
 
 use self::field::{
@@ -422,7 +423,7 @@ schema! {
         /// Maximum disk space for the retained values of one realm that exceed 64 KiB, in bytes. At the limit,
         /// the node rejects values that would use more. A node without a data directory holds them in memory, up
         /// to `state.memory_max` if that is less.
-        disk_max: usize = size(1 << 20, 1 << 40), Some("1073741824"), STARTUP;
+        disk_max: DiskBytes = size(1 << 20, 1 << 40), Some("1073741824"), STARTUP;
 
         /// Maximum time that a stopping or leaving node spends handing its shared state, retained values and outbox
         /// over to the remaining nodes. A gateway first spends up to half as long on its sessions. Configure your
@@ -671,7 +672,7 @@ schema! {
 
         /// Maximum disk space for the messages that persistent MQTT sessions cannot queue in memory, in bytes. One
         /// session may use half of what the others leave free, and then drops its oldest messages.
-        queue_disk_bytes_max: usize = size(0, 1 << 40), Some("1073741824"), Change::Live;
+        queue_disk_bytes_max: DiskBytes = size(0, 1 << 40), Some("1073741824"), Change::Live;
 
         /// Maximum number of messages per second from one client, with bursts of up to five seconds' worth.
         /// Above the limit, the gateway briefly stops reading from the client's connection without closing

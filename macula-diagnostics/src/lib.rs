@@ -48,6 +48,7 @@ pub mod probe;
 #[cfg_attr(not(feature = "otel"), path = "no_spans.rs")]
 pub mod spans;
 pub mod startup;
+mod sys;
 #[cfg(feature = "otel")]
 pub mod telemetry;
 pub mod text;

@@ -65,6 +65,7 @@ mod port_mapping;
 mod resolver;
 mod saved;
 mod seed;
+mod sys;
 
 pub use advertised::{AdvertisedAddr, Advertiser, HOSTS_MAX};
 #[allow(deprecated)]

@@ -307,21 +307,12 @@ pub async fn query(config: &MulticastConfig, authorities: &[[u8; 32]]) -> io::Re
 /// otherwise.
 ///
 /// This keeps the nodes of different users, or of containers that share the host's network, from joining each
-/// other by accident. Many containers have the same user id, so the string also includes the device and inode
-/// of the home directory.
+/// other by accident.
 fn user_scope(listen: IpAddr) -> String {
     if !listen.to_canonical().is_loopback() {
         return String::new();
     }
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::MetadataExt as _;
-        let home = std::env::home_dir().and_then(|home| home.metadata().ok());
-        let home = home.map(|home| (home.dev(), home.ino()));
-        format!("{} {home:?}", rustix::process::geteuid().as_raw())
-    }
-    #[cfg(not(unix))]
-    format!("{:?}", std::env::home_dir())
+    crate::sys::user_identity()
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ mod router;
 pub mod session;
 pub mod statistics;
 mod store;
+mod sys;
 pub mod users;
 pub mod websocket;
 

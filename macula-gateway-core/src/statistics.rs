@@ -133,11 +133,9 @@ impl Statistics {
             ("publish/bytes/received", traffic.received_bytes.get()),
             ("publish/bytes/sent", traffic.sent_bytes.get()),
         ]);
-        // Only Linux has this file.
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        for (name, field) in [("heap/current", "VmRSS:"), ("heap/maximum", "VmHWM:")] {
-            counts.extend(memory_bytes(&status, field).map(|bytes| (name, bytes)));
-        }
+        let memory = crate::sys::resident_memory();
+        counts.extend(memory.current_bytes.map(|bytes| ("heap/current", bytes)));
+        counts.extend(memory.peak_bytes.map(|bytes| ("heap/maximum", bytes)));
         counts
     }
 }
@@ -152,13 +150,6 @@ impl Load {
             *average = rate + (*average - rate) * (-minutes / f64::from(period)).exp();
         }
     }
-}
-
-/// Reads a line such as `VmRSS: 1024 kB` from the process's status.
-fn memory_bytes(status: &str, field: &str) -> Option<u64> {
-    let value = status.lines().find_map(|line| line.strip_prefix(field))?;
-    let kibibytes: u64 = value.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes * 1024)
 }
 
 #[cfg(test)]

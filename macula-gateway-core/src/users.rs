@@ -11,10 +11,8 @@ mod rights;
 mod verifier;
 
 use std::collections::HashMap;
-use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
@@ -82,15 +80,12 @@ struct LoadError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileStamp {
     path: PathBuf,
-    /// Inode, length and ctime. Unlike mtime, ctime also changes on `chmod` and `cp -p`.
-    file: Option<(u64, u64, i64, i64)>,
+    file: Option<crate::sys::FileVersion>,
 }
 
 impl FileStamp {
     pub fn of(path: &Path) -> Self {
-        let file = fs::metadata(path).ok();
-        let file = file.map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
-        Self { path: path.into(), file }
+        Self { path: path.into(), file: crate::sys::file_version(path) }
     }
 }
 

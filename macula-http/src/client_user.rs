@@ -1,6 +1,5 @@
 //! Identifies the Unix user at the other end of a local TCP connection.
 
-use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 /// The Unix user that owns a client's process.
@@ -15,9 +14,9 @@ pub enum ClientUser {
 }
 
 impl ClientUser {
-    /// Returns the effective user id of this process.
+    /// Returns the effective user id of this process, or 0 on Windows.
     pub fn own() -> u32 {
-        rustix::process::geteuid().as_raw()
+        crate::sys::user_id()
     }
 
     /// Returns whether the client runs as `owner` or as root. Also returns true for a local client whose user
@@ -44,7 +43,7 @@ pub(crate) fn user(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     tables.into_iter().find_map(|(table, format_addr)| {
         let from = format_addr(from);
         let to = format_addr(to);
-        let table = fs::read_to_string(format!("/proc/self/net/{table}")).ok()?;
+        let table = crate::sys::socket_table(table)?;
         table.lines().find_map(|line| {
             let mut columns = line.split_whitespace().skip(1);
             let is_it = columns.next() == Some(&*from) && columns.next() == Some(&*to);
@@ -84,7 +83,7 @@ mod tests {
 
     #[test]
     fn finds_user_of_local_connection() {
-        let me = fs::metadata("/proc/self").unwrap().uid();
+        let me = std::fs::metadata("/proc/self").unwrap().uid();
         for bind_addr in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
             // IPv6 may be unavailable.
             let Ok(listener) = TcpListener::bind(bind_addr) else { continue };

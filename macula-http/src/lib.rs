@@ -35,6 +35,7 @@ mod sign_in_limiter;
 mod socket;
 pub mod state;
 mod strict;
+pub mod sys;
 mod tls;
 mod whole_numbers;
 

@@ -38,7 +38,6 @@ const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum number of unsent bytes in the kernel's socket buffer. A backlog of megabytes would delay pings for
 /// minutes on a slow connection, and would still be delivered after the client's access is revoked.
-#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// Delay before retrying after `accept` fails.
@@ -263,8 +262,7 @@ impl Port {
     ) -> Option<(Box<dyn Stream>, ConnectionInfo)> {
         // These options are best effort. Without them, latency is higher.
         let _ = stream.set_nodelay(true);
-        #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        crate::sys::limit_unsent(&stream, UNSENT_BYTES_MAX);
         let mut first = [0];
         timeout(CLIENT_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
         let info = ConnectionInfo::new(from, stream.local_addr().ok(), permit);

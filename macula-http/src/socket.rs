@@ -7,15 +7,11 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 /// Default value of [`DeadPeerTimeout`].
 const DEFAULT_TIMEOUT_SECS: u32 = 60;
-
-/// Longest idle time before the first keep-alive probe that Linux accepts.
-const PROBE_DELAY_MAX: Duration = Duration::from_secs(32_767);
 
 /// The time after which the operating system drops a connection whose client stops acknowledging or reading
 /// data. It defaults to one minute. Clones share the value.
@@ -56,13 +52,7 @@ impl Socket {
         if std::mem::replace(&mut self.applied_secs, secs) == secs {
             return;
         }
-        let timeout = Duration::from_secs(secs.into());
-        let socket = SockRef::from(&self.stream);
-        // These options are best effort. Without them, the system's defaults apply.
-        let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(timeout.min(PROBE_DELAY_MAX)));
-        // This overrides the limits on both retransmissions and unanswered probes.
-        #[cfg(target_os = "linux")]
-        let _ = socket.set_tcp_user_timeout(Some(timeout));
+        crate::sys::set_dead_peer_timeout(&self.stream, Duration::from_secs(secs.into()));
     }
 }
 
@@ -112,6 +102,8 @@ impl AsyncWrite for Socket {
 mod tests {
     use tokio::io::AsyncWriteExt as _;
     use tokio::net::TcpListener;
+
+    use socket2::SockRef;
 
     use super::*;
 

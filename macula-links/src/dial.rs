@@ -168,8 +168,7 @@ pub(crate) async fn connect_stream(
     stream.set_nodelay(true).map_err(|error| unreachable(error.to_string()))?;
     // The kernel keeps sending buffered data after a link is removed or restricted, so keep that buffer
     // small.
-    #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 * 1024);
+    macula_http::sys::limit_unsent(&stream, 128 * 1024);
     let stream = Tcp(stream, options);
     let stream: Box<dyn Stream> = match tls {
         None => Box::new(stream),

@@ -227,6 +227,7 @@ fn parse_tables(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, Pars
         let (bridges, fields): (Vec<_>, Vec<_>) =
             fields.iter().partition(|(_, value)| may_have_bridges && value.get_ref().is_table());
         if !may_have_bridges || !fields.is_empty() {
+            check_file_name(name, &file)?;
             let values = Values::read("a link", &keys(), fields)?;
             let link = Link::new(name.get_ref(), values, path, here);
             file.links
@@ -234,6 +235,7 @@ fn parse_tables(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, Pars
         }
         for (name, content) in bridges {
             check_name(name)?;
+            check_file_name(name, &file)?;
             file.bridges.push(Bridge::read((name, content), path, here)?);
         }
         if file.links.len() + file.bridges.len() > LINKS_MAX {
@@ -267,6 +269,13 @@ fn check_name(name: &Spanned<DeString<'_>>) -> Result<(), ParseError> {
         ));
     }
     Ok(())
+}
+
+/// Rejects a name under which this system cannot save a checkpoint.
+fn check_file_name(name: &Spanned<DeString<'_>>, earlier: &LinksFile) -> Result<(), ParseError> {
+    let links = earlier.links.iter().map(|link| &*link.name);
+    let others = links.chain(earlier.bridges.iter().map(|bridge| &*bridge.name));
+    crate::sys::name_conflict(name.get_ref(), others).map_or(Ok(()), |why| Err(ParseError::at(name, why)))
 }
 
 fn text_of(path: &Path) -> Result<String, String> {

@@ -38,6 +38,7 @@ mod snapshot;
 mod source;
 mod status;
 mod subscriptions;
+mod sys;
 mod tcp;
 mod tls;
 mod wire;

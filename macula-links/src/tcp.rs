@@ -31,9 +31,8 @@ impl AsyncRead for Tcp {
         ready!(Pin::new(&mut self.0).poll_read(context, buffer))?;
         self.1.traffic.add(buffer.filled().len() - before + OVERHEAD_BYTES);
         // The kernel clears the option by itself, and setting it sends a pending acknowledgement.
-        #[cfg(target_os = "linux")]
         if self.1.acknowledges_at_once {
-            let _ = self.0.set_quickack(true);
+            macula_http::sys::acknowledge_now(&self.0);
         }
         Poll::Ready(Ok(()))
     }

@@ -42,6 +42,7 @@ mod remote_logs;
 mod runner;
 pub mod sandbox;
 mod storage;
+mod sys;
 
 pub use bindings::check_plugin_name;
 pub use host::open;

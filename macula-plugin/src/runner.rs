@@ -146,9 +146,7 @@ impl Runner {
         let plugin = Plugin { node, storage, monitor, incarnation, principal, runtime: Handle::current() };
         thread.spawn(move || {
             let _finished = finished;
-            // Elsewhere, this would apply to the whole process.
-            #[cfg(target_os = "linux")]
-            let _ = rustix::process::nice(5);
+            crate::sys::lower_thread_priority();
             let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime,
                 Err(error) => {

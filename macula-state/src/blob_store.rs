@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_proto::Name;
+use macula_transport::sys::DiskBytes;
 use macula_transport::{disk_writes, file};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
@@ -40,7 +41,7 @@ impl BlobKey {
 #[derive(Debug)]
 pub(super) struct BlobStore {
     directory: Option<PathBuf>,
-    bytes_max: usize,
+    bytes_max: DiskBytes,
     contents: Mutex<Contents>,
     /// Held while a file is written or deleted. Only blocking threads take it.
     files: Mutex<()>,
@@ -49,7 +50,7 @@ pub(super) struct BlobStore {
 #[derive(Debug, Default)]
 struct Contents {
     blobs: BTreeMap<BlobKey, StoredBlob>,
-    bytes: usize,
+    bytes: DiskBytes,
     /// Number of [`BlobPin`]s per blob.
     pins: BTreeMap<BlobKey, usize>,
     /// The blobs that the running collection may delete.
@@ -58,7 +59,7 @@ struct Contents {
 
 #[derive(Debug)]
 struct StoredBlob {
-    bytes: usize,
+    bytes: DiskBytes,
     /// The content, if the store has no directory.
     in_memory: Option<Bytes>,
 }
@@ -71,7 +72,7 @@ pub(super) struct BlobPin<'a> {
 
 impl BlobStore {
     /// Opens the store. The directory is created with the first blob.
-    pub(super) fn open(directory: Option<PathBuf>, bytes_max: usize) -> Self {
+    pub(super) fn open(directory: Option<PathBuf>, bytes_max: DiskBytes) -> Self {
         let mut contents = Contents::default();
         if let Some(directory) = &directory
             && let Err(error) = contents.scan(directory)
@@ -83,11 +84,11 @@ impl BlobStore {
     }
 
     /// Returns the total size of the stored blobs.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> DiskBytes {
         self.contents.lock().bytes
     }
 
-    pub(super) const fn bytes_max(&self) -> usize {
+    pub(super) const fn bytes_max(&self) -> DiskBytes {
         self.bytes_max
     }
 
@@ -99,12 +100,12 @@ impl BlobStore {
     pub(super) fn has_room(&self, bytes: usize, replaced: Option<BlobKey>) -> bool {
         let contents = self.contents.lock();
         let freed = replaced.and_then(|key| contents.blobs.get(&key)).map_or(0, |blob| blob.bytes);
-        contents.bytes - freed + bytes <= self.bytes_max
+        contents.bytes - freed + bytes as DiskBytes <= self.bytes_max
     }
 
     /// Returns whether the offline cache may add `bytes`. It leaves half of the space to writes and replicas.
     pub(super) fn has_cache_room(&self, bytes: usize) -> bool {
-        self.bytes() + bytes <= self.bytes_max / 2
+        self.bytes() + bytes as DiskBytes <= self.bytes_max / 2
     }
 
     pub(super) fn pin(&self, key: BlobKey) -> BlobPin<'_> {
@@ -146,7 +147,7 @@ impl BlobStore {
                 StateError::Blob(format!("cannot write to {}: {error}", directory.display()).into())
             })?;
         }
-        self.contents.lock().insert(key, bytes, self.directory.is_none().then_some(content));
+        self.contents.lock().insert(key, bytes as DiskBytes, self.directory.is_none().then_some(content));
         Ok(())
     }
 
@@ -241,14 +242,14 @@ impl Contents {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
             match entry.file_name().to_str().and_then(BlobKey::from_file_name) {
-                Some(key) => self.insert(key, entry.metadata()?.len() as usize, None),
+                Some(key) => self.insert(key, entry.metadata()?.len() as DiskBytes, None),
                 None => _ = fs::remove_file(entry.path()),
             }
         }
         Ok(())
     }
 
-    fn insert(&mut self, key: BlobKey, bytes: usize, in_memory: Option<Bytes>) {
+    fn insert(&mut self, key: BlobKey, bytes: DiskBytes, in_memory: Option<Bytes>) {
         self.bytes += bytes;
         self.blobs.insert(key, StoredBlob { bytes, in_memory });
     }

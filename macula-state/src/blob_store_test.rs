@@ -48,3 +48,17 @@ async fn a_collection_spares_referenced_and_pinned_blobs() {
     store.finish_collection().await;
     assert_eq!(keys.map(|key| store.contains(key)), [true, true, true, false]);
 }
+
+/// Windows is left out because its files are not sparse.
+#[cfg(unix)]
+#[test]
+fn blobs_may_total_more_than_4_gib() {
+    let folder = tempfile::tempdir().unwrap();
+    for name in ["a", "b"] {
+        let file = fs::File::create(folder.path().join(blob(name, b"").0.file_name())).unwrap();
+        file.set_len(3 << 30).unwrap();
+    }
+    let store = BlobStore::open(Some(folder.path().to_owned()), 7 << 30);
+    assert_eq!(store.bytes(), 6 << 30);
+    assert!(store.has_room(1 << 30, None) && !store.has_room((1 << 30) + 1, None));
+}

@@ -18,6 +18,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use macula_proto::{Name, Realm};
 use macula_transport::Transport;
+use macula_transport::sys::DiskBytes;
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, timeout_at};
 
@@ -107,8 +108,8 @@ impl<T: Transport> SharedState<T> {
         let id = ObjectId { name: name.clone(), kind: Kind::Sealed };
         let others = realm_state.replica.lock().blobs.others(&id);
         let stored = others.iter().filter(|record| store.contains(record.key));
-        let used: usize = stored.map(|record| record.blob.bytes).sum();
-        if used + bytes <= store.bytes_max() { Ok(()) } else { Err(store.full(bytes)) }
+        let used: DiskBytes = stored.map(|record| record.blob.bytes as DiskBytes).sum();
+        if used + bytes as DiskBytes <= store.bytes_max() { Ok(()) } else { Err(store.full(bytes)) }
     }
 
     /// Returns the blob to which a sealed value refers, or `None` if no reachable node has it. Blobs are deleted

@@ -11,14 +11,14 @@
 //! ends at the first missing record, so it always yields a state that was once written. The file is filled with
 //! zeros in advance, so that a sync need not update its size.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use macula_storage::snapshot::{FileId, change_in_place};
 use macula_storage::sync_directory;
+use macula_transport::sys::{private_options, read_exact_at, write_all_at};
 use redb::StorageBackend;
 
 /// Size of the file. It bounds the duration of a fold, and the memory for the changes that await it.
@@ -224,18 +224,12 @@ struct JournalFile {
 impl JournalFile {
     fn open(path: &Path, mode: OpenMode) -> io::Result<Self> {
         let creates = mode == OpenMode::Create;
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(creates)
-            .truncate(false)
-            .mode(0o600)
-            .open(path)?;
+        let file = private_options().read(true).write(true).create(creates).truncate(false).open(path)?;
         if creates {
             macula_transport::file::adopt(path);
             sync_directory(path)?;
         }
-        Ok(Self { id: FileId::of(&file.metadata()?), file, path: path.to_owned() })
+        Ok(Self { id: FileId::of(&file)?, file, path: path.to_owned() })
     }
 }
 
@@ -245,7 +239,7 @@ impl StorageBackend for JournalFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(out, offset)
+        read_exact_at(&self.file, out, offset)
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
@@ -257,9 +251,11 @@ impl StorageBackend for JournalFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if FileId::of(&fs::metadata(&self.path)?) != self.id {
+        if FileId::at(&self.path)? != self.id {
             return Err(ErrorKind::NotFound.into());
         }
-        change_in_place(self.id, offset..offset + data.len() as u64, || self.file.write_all_at(data, offset))
+        change_in_place(self.id, offset..offset + data.len() as u64, || {
+            write_all_at(&self.file, data, offset)
+        })
     }
 }

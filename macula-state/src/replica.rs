@@ -247,7 +247,7 @@ impl Replica {
         wants_copies: bool,
     ) -> Result<LocalWrite, EditError> {
         let freed = self.table.get(id).map_or(0, |entry| entry.object.value_bytes());
-        if edit.adds() && self.table.bytes() + edit.bytes() > self.bytes_max + freed {
+        if edit.adds() && self.table.bytes() + edit.bytes() > self.bytes_max.saturating_add(freed) {
             return Err(EditError::Full { bytes_max: self.bytes_max });
         }
         let actor = self.author.for_change(id, self.table.get(id).map(|entry| &entry.object));

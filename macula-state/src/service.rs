@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula_proto::{Access, Action, Clock, Events, Forbidden, Gate, NodeId, Permit, Realm};
 use macula_transport::Transport;
+use macula_transport::sys::DiskBytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, watch};
@@ -87,7 +88,7 @@ pub struct StateConfig {
     pub memory_max: usize,
     /// Maximum total size of the blobs of one realm, in bytes. Defaults to 1 GiB. A store without a file holds
     /// blobs in memory, up to `memory_max` if that is less.
-    pub disk_max: usize,
+    pub disk_max: DiskBytes,
 }
 
 impl Default for StateConfig {
@@ -220,8 +221,11 @@ impl<T: Transport> SharedState<T> {
     ) -> Self {
         let StateEnvironment { transport, store, peers, clock, gate, seed } = environment;
         let me = transport.local().id;
-        let blob_bytes_max =
-            if store.is_durable() { config.disk_max } else { config.disk_max.min(config.memory_max) };
+        let blob_bytes_max = if store.is_durable() {
+            config.disk_max
+        } else {
+            config.disk_max.min(config.memory_max as DiskBytes)
+        };
         let to_save = Arc::new(Notify::new());
         let mut realm_states = BTreeMap::new();
         for (number, realm) in realms.into_iter().enumerate() {

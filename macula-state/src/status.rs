@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use macula_proto::{NodeId, Realm};
 use macula_transport::Transport;
+use macula_transport::sys::DiskBytes;
 use prometheus_client::registry::Registry;
 
 use super::service::{RealmState, Result, SharedState};
@@ -43,9 +44,9 @@ pub struct StateStatus {
     /// The error that is preventing writes to this node's disk, if any.
     pub trouble: Option<Arc<str>>,
     /// Total size of the blobs on this node, which hold the payloads of large retained values.
-    pub blob_bytes: usize,
+    pub blob_bytes: DiskBytes,
     /// The limit for `blob_bytes`.
-    pub blob_bytes_max: usize,
+    pub blob_bytes_max: DiskBytes,
     /// Number of blobs that this node has repeatedly failed to fetch, or to copy to a node that should have them.
     pub under_replicated_blobs: usize,
     /// The peers whose release is too old for the blobs or the long names that this node has.

@@ -21,12 +21,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::Bound;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use macula_proto::Realm;
+use macula_transport::sys::FileId;
 use parking_lot::{Mutex, MutexGuard};
 use redb::{
     Database, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, TableDefinition,
@@ -133,8 +133,8 @@ struct StateFile {
     unfolded: Mutex<Unfolded>,
     /// `None` if the database must be opened before its next use.
     database: Mutex<Option<Database>>,
-    /// Inode number of the file that was last opened or created.
-    file: Mutex<Option<u64>>,
+    /// The file that was last opened or created.
+    file: Mutex<Option<FileId>>,
     /// The replacement database, while it is being written.
     new: Mutex<Option<Database>>,
     /// Whether the file may lack data that was written to it.
@@ -406,7 +406,7 @@ impl StateFile {
                 Some(open) => open,
                 None => {
                     let open = (self.open)(&self.path)?;
-                    *self.file.lock() = inode(&self.path);
+                    *self.file.lock() = FileId::at(&self.path).ok();
                     open
                 }
             };
@@ -546,14 +546,14 @@ impl StateFile {
             return Ok(());
         }
         install_staged(&self.path, database)?;
-        *self.file.lock() = inode(&self.path);
+        *self.file.lock() = FileId::at(&self.path).ok();
         self.is_lost.store(false, Relaxed);
         Ok(())
     }
 
     /// Returns whether the file was deleted, moved or replaced since it was opened.
     fn is_displaced(&self) -> bool {
-        self.file.lock().is_some_and(|file| inode(&self.path) != Some(file))
+        self.file.lock().is_some_and(|file| FileId::at(&self.path).ok() != Some(file))
     }
 
     /// Records a failed write and returns its error.
@@ -590,10 +590,6 @@ impl std::fmt::Debug for StateFile {
 /// later.
 fn guard<R>(operation: impl FnOnce() -> Result<R, Error>) -> Result<R, Error> {
     catch_corruption(operation).map_err(|cause| Error::Corrupted(cause.to_string()))?
-}
-
-fn inode(path: &Path) -> Option<u64> {
-    fs::metadata(path).ok().map(|file| file.ino())
 }
 
 fn open(path: &Path) -> Result<Database, Error> {

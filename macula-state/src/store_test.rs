@@ -1,7 +1,6 @@
 //! Tests of the shared state file.
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
 
 use macula_proto::UnixMillis;
 use proptest::prelude::*;
@@ -305,7 +304,7 @@ fn corrupted_after_opening(path: &Path) -> (StateStore, ObjectTable) {
     save(&store, &mut table).unwrap();
     let garbage = vec![0xff; fs::metadata(path).unwrap().len() as usize - PAGE_BYTES];
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
-    file.write_all_at(&garbage, PAGE_BYTES as u64).unwrap();
+    macula_transport::sys::write_all_at(&file, &garbage, PAGE_BYTES as u64).unwrap();
     (store, table)
 }
 

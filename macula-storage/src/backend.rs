@@ -8,6 +8,7 @@ use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
 use super::snapshot::{FileId, change_in_place};
+use super::sys::lock_start;
 
 /// A file that can be changed in place while a [snapshot](crate::snapshot) of it is being read.
 #[derive(Debug)]
@@ -22,7 +23,7 @@ impl StoreFile {
     /// # Errors
     /// The system's error if the file cannot be inspected.
     pub fn new(file: File) -> Result<Self, DatabaseError> {
-        Ok(Self { id: FileId::of(&file.metadata()?), file: FileBackend::new(file)? })
+        Ok(Self { id: FileId::of(&file)?, file: FileBackend::new(file)? })
     }
 }
 
@@ -54,26 +55,26 @@ impl StorageBackend for StoreFile {
     }
 
     fn try_lock_range(&self, start: LockBound, end: LockBound) -> Result<bool, BackendError> {
-        self.file.try_lock_range(start, end)
+        self.file.try_lock_range(lock_start(start), end)
     }
 
     fn try_lock_shared_range(&self, start: LockBound, end: LockBound) -> Result<bool, BackendError> {
-        self.file.try_lock_shared_range(start, end)
+        self.file.try_lock_shared_range(lock_start(start), end)
     }
 
     fn lock_range(&self, start: LockBound, end: LockBound) -> Result<(), BackendError> {
-        self.file.lock_range(start, end)
+        self.file.lock_range(lock_start(start), end)
     }
 
     fn lock_shared_range(&self, start: LockBound, end: LockBound) -> Result<(), BackendError> {
-        self.file.lock_shared_range(start, end)
+        self.file.lock_shared_range(lock_start(start), end)
     }
 
     fn unlock_range(&self, start: LockBound, end: LockBound) -> Result<(), BackendError> {
-        self.file.unlock_range(start, end)
+        self.file.unlock_range(lock_start(start), end)
     }
 
     fn query_lock_range(&self, start: LockBound, end: LockBound) -> Result<bool, BackendError> {
-        self.file.query_lock_range(start, end)
+        self.file.query_lock_range(lock_start(start), end)
     }
 }

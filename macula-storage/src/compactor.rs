@@ -7,7 +7,6 @@
 //! Compaction consists of ordinary transactions, so a crash or a full disk interrupts it without damage. It mostly
 //! writes to pages that already occupy disk space. But the file is sparse, so it can need a few new blocks.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
@@ -19,6 +18,7 @@ use redb::{
 
 use super::database::catch_corruption;
 use super::reserve::free_bytes;
+use super::sys::allocated_bytes;
 
 /// Minimum interval between two looks at the file and the disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 500 });
@@ -196,9 +196,7 @@ fn used_bytes(transaction: ReadTransaction) -> Result<u64, Error> {
 
 /// Returns the disk space of a file, which is less than its length if it is sparse.
 fn occupied_bytes(path: &Path) -> u64 {
-    /// The unit of `st_blocks`.
-    const BLOCK_BYTES: u64 = 512;
-    fs::metadata(path).map_or(0, |file| file.len().min(file.blocks() * BLOCK_BYTES))
+    fs::metadata(path).map_or(0, |file| file.len().min(allocated_bytes(&file)))
 }
 
 #[allow(clippy::disallowed_methods, reason = "only schedules background work on a real disk")]

@@ -7,13 +7,10 @@ use std::path::Path;
 
 use redb::{Builder, Database, Error};
 
-use super::StoreFile;
+use super::{StoreFile, UNREADABLE_CODES};
 
 /// Page cache size of a store whose content is also held in memory.
 const RESIDENT_CACHE_BYTES: usize = 4 << 20;
-
-/// The OS error code for an unreadable sector.
-const EIO: i32 = 5;
 
 /// Appended to errors that are caused by a full disk.
 pub const FREE_SPACE_HINT: &str = ": free some space on that disk, and the node will resume \
@@ -64,7 +61,7 @@ pub fn builder_with_cache(cache_bytes: usize) -> Builder {
 pub fn is_damage(error: &Error) -> bool {
     match error {
         // redb reports a truncated or foreign file as an I/O error without an OS error code.
-        Error::Io(error) => error.raw_os_error().is_none_or(|code| code == EIO),
+        Error::Io(error) => error.raw_os_error().is_none_or(|code| UNREADABLE_CODES.contains(&code)),
         Error::DatabaseAlreadyOpen | Error::LockProtocolMismatch | Error::DatabaseClosed => false,
         _ => true,
     }

@@ -73,8 +73,7 @@ impl DiskState {
 }
 
 fn no_space() -> io::Error {
-    const ENOSPC: i32 = 28;
-    io::Error::from_raw_os_error(ENOSPC)
+    io::Error::from_raw_os_error(super::DISK_FULL_CODE)
 }
 
 #[derive(Clone, Debug)]

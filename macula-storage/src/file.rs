@@ -3,9 +3,11 @@
 //! A new file is written under a staging name and renamed once it is complete, so a crash or a full disk
 //! never leaves a partial database at the final path.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use macula_transport::sys;
 
 /// Renames a damaged file by appending `.damaged`, and returns its new path.
 ///
@@ -15,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// The system's error if the file cannot be renamed.
 pub fn quarantine(path: &Path) -> io::Result<PathBuf> {
     let target = quarantine_path(path);
-    fs::rename(path, &target)?;
+    sys::rename(path, &target)?;
     Ok(target)
 }
 
@@ -31,7 +33,7 @@ pub fn staging_path(path: &Path) -> PathBuf {
 
 /// Durably renames the staged file to `path`. Its content must already be synced.
 pub fn commit_staged(path: &Path) -> io::Result<()> {
-    fs::rename(staging_path(path), path)?;
+    sys::rename(&staging_path(path), path)?;
     sync_directory(path)
 }
 
@@ -49,7 +51,7 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 
 /// Syncs the directory that contains `path`, so that a new file name survives a power loss.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(parent_directory(path))?.sync_all()
+    sys::sync_directory(parent_directory(path))
 }
 
 pub(super) fn parent_directory(path: &Path) -> &Path {

@@ -15,6 +15,7 @@ pub mod disk;
 mod file;
 mod reserve;
 pub mod snapshot;
+mod sys;
 
 pub use self::backend::StoreFile;
 pub use self::compactor::Compactor;
@@ -27,4 +28,5 @@ pub use self::file::{
     commit_staged, discard_staged, quarantine_path, staging_path, sync_directory, with_suffix,
 };
 pub use self::reserve::SpareSpace;
-pub use self::reserve::{ReservedSpace, disk_stats, reserve_file_for};
+pub use self::reserve::{ReservedSpace, disk_space, reserve_file_for};
+pub use self::sys::{DISK_FULL_CODE, UNREADABLE_CODES, allocated_bytes};

@@ -4,10 +4,9 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, StatVfs, fallocate, statvfs};
-use rustix::io::Errno;
+use macula_transport::sys::DiskSpace;
 
-use super::file;
+use super::{file, sys};
 
 /// Suffix of the reserve file.
 const RESERVE_SUFFIX: &str = ".reserve";
@@ -85,15 +84,14 @@ pub fn reserve_file_for(tables: &Path, min_bytes: u64) -> impl ReservedSpace + u
     ReserveFile { file: file::with_suffix(tables, RESERVE_SUFFIX), tables: tables.to_owned(), min_bytes }
 }
 
-/// Returns the statistics of the file system that holds `file`.
-pub fn disk_stats(file: &Path) -> io::Result<StatVfs> {
-    Ok(statvfs(file::parent_directory(file))?)
+/// Measures the file system that holds `file`.
+pub fn disk_space(file: &Path) -> io::Result<DiskSpace> {
+    DiskSpace::of(file::parent_directory(file))
 }
 
 /// Returns the space on the disk of `file` that is available to unprivileged users.
 pub(super) fn free_bytes(file: &Path) -> io::Result<u64> {
-    let disk = disk_stats(file)?;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    Ok(disk_space(file)?.free_bytes)
 }
 
 /// A reserve held by a preallocated file that is never written.
@@ -124,15 +122,10 @@ impl ReservedSpace for ReserveFile {
         if bytes <= held {
             return file.set_len(bytes);
         }
-        match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-            // The file system cannot preallocate, so only the length is recorded.
-            Err(Errno::OPNOTSUPP) => file.set_len(bytes),
-            Err(cause) => {
-                file.set_len(held)?;
-                Err(cause.into())
-            }
-            Ok(()) => Ok(()),
-        }
+        sys::allocate(&file, bytes).or_else(|cause| {
+            file.set_len(held)?;
+            Err(cause)
+        })
     }
 
     fn free(&self) -> io::Result<u64> {

@@ -15,13 +15,14 @@
 mod frozen;
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, Metadata};
+use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use macula_transport::sys::FileId;
+use macula_transport::sys::{create_private_once, inspect};
 use parking_lot::RwLock;
 
 pub use self::frozen::SnapshotFile;
@@ -34,17 +35,6 @@ const LISTINGS_MAX: usize = 8;
 /// The files of all snapshots in this process, by their id and the address of the value. Each change in place holds
 /// the read lock.
 static FROZEN: RwLock<BTreeMap<(FileId, usize), Arc<Frozen>>> = RwLock::new(BTreeMap::new());
-
-/// The device and inode number of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FileId(u64, u64);
-
-impl FileId {
-    /// Returns the id of the file that `metadata` describes.
-    pub fn of(metadata: &Metadata) -> Self {
-        Self(metadata.dev(), metadata.ino())
-    }
-}
 
 /// Runs `change`, which overwrites or truncates the `bytes` of a file, without affecting any snapshot.
 ///
@@ -75,6 +65,7 @@ struct Listed {
     original: Original,
     /// A path in the scratch directory for the saved blocks.
     saved_path: PathBuf,
+    id: FileId,
     metadata: Metadata,
     /// The last listing that included the file.
     listing: usize,
@@ -99,7 +90,7 @@ impl SnapshotDraft {
     /// [`ErrorKind::AlreadyExists`] if `scratch` exists, or an error that names an unreadable file.
     pub fn new(root: &Path, scratch: &Path, is_excluded: fn(&Path) -> bool) -> io::Result<Self> {
         // On a full disk, a snapshot works without the directory as long as nothing is overwritten.
-        if let Err(error) = DirBuilder::new().mode(0o700).create(scratch)
+        if let Err(error) = create_private_once(scratch)
             && error.kind() == ErrorKind::AlreadyExists
         {
             return Err(error);
@@ -131,7 +122,7 @@ impl SnapshotDraft {
             }
         }
         let freeze = |(path, listed): (PathBuf, Listed)| {
-            (path, Arc::new(Frozen::new(listed.original, listed.metadata, listed.saved_path)))
+            (path, Arc::new(Frozen::new(listed.original, listed.id, listed.metadata, listed.saved_path)))
         };
         let files: BTreeMap<_, _> = self.files.into_iter().map(freeze).collect();
         all.extend(files.values().map(|frozen| (key(frozen), frozen.clone())));
@@ -141,8 +132,8 @@ impl SnapshotDraft {
     /// Updates the list of files, and returns whether it has changed.
     fn list(&mut self) -> io::Result<bool> {
         self.listings += 1;
-        let root = fs::metadata(&self.root).map_err(|error| about(&self.root, &error))?;
-        let has_changed = self.list_directory(Path::new(""), &mut vec![FileId::of(&root)])?;
+        let root = FileId::at(&self.root).map_err(|error| about(&self.root, &error))?;
+        let has_changed = self.list_directory(Path::new(""), &mut vec![root])?;
         let before = self.files.len();
         self.files.retain(|_, listed| listed.listing == self.listings);
         Ok(has_changed || self.files.len() != before)
@@ -158,15 +149,15 @@ impl SnapshotDraft {
             if (self.is_excluded)(&path) {
                 continue;
             }
-            let listed = match fs::metadata(entry.path()) {
-                Ok(found) if found.is_dir() && !ancestors.contains(&FileId::of(&found)) => {
-                    ancestors.push(FileId::of(&found));
+            let listed = match inspect(&entry.path()) {
+                Ok((id, found)) if found.is_dir() && !ancestors.contains(&id) => {
+                    ancestors.push(id);
                     let listed = self.list_directory(&path, ancestors);
                     ancestors.pop();
                     listed
                 }
-                Ok(found) if found.is_file() => {
-                    self.list_file(path, found).map_err(|error| about(&entry.path(), &error))
+                Ok((id, found)) if found.is_file() => {
+                    self.list_file(path, id, found).map_err(|error| about(&entry.path(), &error))
                 }
                 Ok(_) => Ok(false),
                 Err(error) => Err(about(&entry.path(), &error)),
@@ -180,9 +171,9 @@ impl SnapshotDraft {
         Ok(has_changed)
     }
 
-    fn list_file(&mut self, path: PathBuf, found: Metadata) -> io::Result<bool> {
+    fn list_file(&mut self, path: PathBuf, id: FileId, found: Metadata) -> io::Result<bool> {
         if let Some(known) = self.files.get_mut(&path)
-            && FileId::of(&known.metadata) == FileId::of(&found)
+            && known.id == id
         {
             let has_changed = known.metadata.len() != found.len();
             known.metadata = found;
@@ -196,9 +187,10 @@ impl SnapshotDraft {
         // A link needs no file descriptor, but is impossible on another file system.
         let is_linked = fs::hard_link(&source, &link).is_ok();
         let file = File::open(if is_linked { &link } else { &source })?;
+        let id = FileId::of(&file)?;
         let metadata = file.metadata()?;
         let original = if is_linked { Original::Linked(link) } else { Original::Open(file) };
-        self.files.insert(path, Listed { original, saved_path, metadata, listing: self.listings });
+        self.files.insert(path, Listed { original, saved_path, id, metadata, listing: self.listings });
         Ok(true)
     }
 }
@@ -226,7 +218,7 @@ impl Drop for Scratch {
 }
 
 fn key(frozen: &Arc<Frozen>) -> (FileId, usize) {
-    (FileId::of(&frozen.metadata), Arc::as_ptr(frozen).addr())
+    (frozen.id, Arc::as_ptr(frozen).addr())
 }
 
 fn about(path: &Path, error: &io::Error) -> io::Error {

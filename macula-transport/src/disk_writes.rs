@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
+use crate::sys::write_bytes;
+
 static BY_PURPOSE: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
 
 /// Runs blocking `work`, and attributes the disk writes that it causes to `purpose`. Calls must not be nested.
@@ -22,12 +24,4 @@ pub fn by_purpose() -> Vec<(&'static str, u64)> {
     let Some(total) = write_bytes("self") else { return Vec::new() };
     all.push(("other", total.saturating_sub(all.iter().map(|(_, bytes)| bytes).sum())));
     all
-}
-
-fn write_bytes(of: &str) -> Option<u64> {
-    if !cfg!(target_os = "linux") {
-        return None;
-    }
-    let counters = std::fs::read_to_string(format!("/proc/{of}/io")).ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
 }

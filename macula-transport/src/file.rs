@@ -5,15 +5,18 @@
 //!
 //! - Readers see either the old or the new content, even after a power failure. [`replace`] lists the
 //!   exceptions.
-//! - An existing file keeps its owner, group, mode and extended attributes (ACLs, SELinux labels).
+//! - An existing file keeps its owner, group, mode and extended attributes, and its ACL on Linux and Windows.
 //! - Symbolic links are followed and preserved. No other file is modified.
 //! - A new file has mode 0600. If root creates it in another user's directory, it belongs to that user.
+//!   On Windows, only its creator, the administrators and the system can open it.
 
 use std::fmt::Display;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
+
+use crate::sys::{self, copy_attributes, copy_owner, is_group_irrelevant};
 
 /// Maximum length of a chain of symbolic links, the same as in Linux.
 const LINKS_MAX: usize = 40;
@@ -63,12 +66,22 @@ pub fn replace_own(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Returns [`ErrorKind::AlreadyExists`] if the file exists, or any other I/O error.
 pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = resolve(path)?;
-    let mut temporary = Temporary::beside(&path)?;
-    adopt(&temporary.path);
-    temporary.write(content)?;
+    let temporary = Temporary::beside(&path)?;
+    adopt(&temporary.path.0);
+    let written = temporary.write(content)?;
     // Unlike a rename, a hard link fails if another process has created the file in the meantime.
-    fs::hard_link(&temporary.path, &path)?;
-    drop(temporary);
+    match fs::hard_link(&written.0, &path) {
+        // FAT and exFAT have no hard links.
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+            let _lock = lock_directory(&path).ok_or(error)?;
+            if fs::exists(&path)? {
+                return Err(ErrorKind::AlreadyExists.into());
+            }
+            sys::rename(&written.0, &path)?;
+        }
+        linked => linked?,
+    }
+    drop(written);
     sync_directory(&path)
 }
 
@@ -77,20 +90,7 @@ pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
 /// This lets a service keep using its data directory after a command was run with `sudo`. It has no effect on
 /// files that root does not own, or on file systems without ownership.
 pub fn adopt(path: &Path) {
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::{MetadataExt as _, lchown};
-        const STICKY: u32 = 0o1000;
-        let Ok(created) = fs::symlink_metadata(path) else { return };
-        let Ok(directory) = fs::metadata(directory_of(path)) else { return };
-        // A hard link may refer to another user's file, and a sticky directory is shared by all users.
-        let is_linked = created.is_symlink() || created.is_file() && created.nlink() > 1;
-        if created.uid() == 0 && directory.uid() != 0 && !is_linked && directory.mode() & STICKY == 0 {
-            let _ = lchown(path, Some(directory.uid()), Some(directory.gid()));
-        }
-    }
-    #[cfg(not(unix))]
-    let _ = path;
+    sys::adopt(path, directory_of(path));
 }
 
 /// Creates a directory and its missing parents with owner-only access.
@@ -101,23 +101,12 @@ pub fn adopt(path: &Path) {
 /// # Errors
 /// Fails if the directory cannot be created or inspected.
 pub fn create_private(path: &Path) -> io::Result<()> {
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-        builder.mode(0o700).create(path)?;
-        let mode = fs::metadata(path)?.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            tracing::warn!(
-                path = %path.display(), mode = format!("{mode:o}"),
-                "other users can enter this private directory; set its mode to 0700"
-            );
-        }
-        Ok(())
+    sys::create_private_directory(path)?;
+    if sys::is_shared(path)? {
+        let advice = sys::PRIVACY_ADVICE.directory;
+        tracing::warn!(path = %path.display(), "other users can enter this private directory; {advice}");
     }
-    #[cfg(not(unix))]
-    builder.create(path)
+    Ok(())
 }
 
 /// Like [`create_private`], but when run as root inside another user's directory, changes the owner of the new
@@ -134,12 +123,10 @@ pub fn create_adopted(path: &Path) -> io::Result<()> {
 
 /// Locks the directory that contains a file, following symbolic links, until the returned handle is dropped.
 ///
-/// This serialises processes that read, modify and [`replace`] the same file, without needing a lock file.
+/// This serialises processes that read, modify and [`replace`] the same file, and leaves no lock file.
 /// Returns `None` if the directory cannot be locked.
 pub fn lock_directory(path: &Path) -> Option<File> {
-    let directory = File::open(directory_of(&resolve(path).ok()?)).ok()?;
-    directory.lock().ok()?;
-    Some(directory)
+    sys::lock_directory(directory_of(&resolve(path).ok()?)).ok()
 }
 
 /// Reads and parses an optional state file. `description` names the file's content in log messages.
@@ -227,12 +214,12 @@ fn write(path: &Path, content: &[u8], foreign: ForeignOwner) -> io::Result<()> {
     let is_read_only = |error: &io::Error| {
         matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
     };
-    let mut temporary = match Temporary::beside(&path) {
+    let temporary = match Temporary::beside(&path) {
         Err(error) if old.is_some() && is_read_only(&error) => return overwrite(&path, content),
         created => created?,
     };
     match &old {
-        None => adopt(&temporary.path),
+        None => adopt(&temporary.path.0),
         Some(old) => {
             // After `chown -R USER`, files often belong to a group that USER is not a member of. State must
             // still be saved atomically in that case.
@@ -249,7 +236,7 @@ fn write(path: &Path, content: &[u8], foreign: ForeignOwner) -> io::Result<()> {
                     return Err(refusal);
                 }
             } else {
-                copy_attributes(&path, &temporary.file);
+                copy_attributes(&path, &temporary.file, &temporary.path.0);
                 // Some file systems (FAT) refuse to set a mode, and give all files the same one.
                 if temporary.file.metadata()?.permissions() != old.permissions() {
                     temporary.file.set_permissions(old.permissions())?;
@@ -257,8 +244,8 @@ fn write(path: &Path, content: &[u8], foreign: ForeignOwner) -> io::Result<()> {
             }
         }
     }
-    temporary.write(content)?;
-    match fs::rename(&temporary.path, &path) {
+    let written = temporary.write(content)?;
+    match sys::rename(&written.0, &path) {
         Err(error) if old.is_some() && error.kind() == ErrorKind::ResourceBusy => overwrite(&path, content),
         renamed => renamed.and_then(|()| sync_directory(&path)),
     }
@@ -289,99 +276,39 @@ fn directory_of(path: &Path) -> &Path {
 /// Syncs the parent directory, to make the file's new name durable. Skips the sync if the directory is not
 /// readable.
 fn sync_directory(path: &Path) -> io::Result<()> {
-    match File::open(directory_of(path)) {
+    match sys::sync_directory(directory_of(path)) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
-        directory => directory?.sync_all(),
+        synced => synced,
     }
 }
 
-#[cfg(unix)]
-fn copy_owner(old: &Metadata, new: &File) -> io::Result<()> {
-    use std::os::unix::fs::{MetadataExt as _, fchown};
-    let created = new.metadata()?;
-    if created.uid() == old.uid() && created.gid() == old.gid() {
-        return Ok(());
-    }
-    fchown(new, Some(old.uid()), Some(old.gid())).map_err(|_| {
-        let cause = format!(
-            "it belongs to user {} and group {}, and user {} may not write to it: change it as its owner or as root, or make it writable",
-            old.uid(),
-            old.gid(),
-            created.uid()
-        );
-        io::Error::new(ErrorKind::PermissionDenied, cause)
-    })
-}
-
-#[cfg(not(unix))]
-fn copy_owner(_old: &Metadata, _new: &File) -> io::Result<()> {
-    Ok(())
-}
-
-/// Returns whether both files have the same owner, and the old file's group has the same permissions as other
-/// users.
-#[cfg(unix)]
-fn is_group_irrelevant(old: &Metadata, new: &File) -> bool {
-    use std::os::unix::fs::MetadataExt as _;
-    let group_rights = (old.mode() >> 3) & 0o7;
-    let other_rights = old.mode() & 0o7;
-    group_rights == other_rights && new.metadata().is_ok_and(|created| created.uid() == old.uid())
-}
-
-#[cfg(not(unix))]
-fn is_group_irrelevant(_old: &Metadata, _new: &File) -> bool {
-    false
-}
-
-/// Copies the extended attributes that this process is allowed to read and set. These include the ACL, which
-/// a service may rely on to read the file.
-#[cfg(target_os = "linux")]
-fn copy_attributes(old: &Path, new: &File) {
-    use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};
-    /// The kernel's size limit for the list of attribute names, and for each value.
-    const BYTES_MAX: usize = 64 << 10;
-    // Remove any ACL that the new file inherited from its directory, since the old file may not have it.
-    let _ = fremovexattr(new, "system.posix_acl_access");
-    let mut names = vec![0_u8; BYTES_MAX];
-    let mut value = vec![0_u8; BYTES_MAX];
-    let length = listxattr(old, &mut names[..]).unwrap_or(0);
-    for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-        if let Ok(length) = getxattr(old, name, &mut value[..]) {
-            let _ = fsetxattr(new, name, &value[..length], XattrFlags::empty());
-        }
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn copy_attributes(_old: &Path, _new: &File) {}
-
-/// A temporary file with mode 0600 and a random name, which is unlinked on drop.
+/// A private file with a random name.
 struct Temporary {
-    path: PathBuf,
     file: File,
+    path: TemporaryPath,
 }
+
+/// The name of a [`Temporary`], which is unlinked on drop.
+struct TemporaryPath(PathBuf);
 
 impl Temporary {
     fn beside(target: &Path) -> io::Result<Self> {
         let path = directory_of(target).join(format!(".macula-{:016x}.tmp", rand::random::<u64>()));
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let file = options.open(&path)?;
-        Ok(Self { path, file })
+        Ok(Self { file: sys::create_private_file(&path)?, path: TemporaryPath(path) })
     }
 
-    fn write(&mut self, content: &[u8]) -> io::Result<()> {
+    /// Writes, syncs and closes the file. On Windows, readers could not open it before it is closed.
+    fn write(mut self, content: &[u8]) -> io::Result<TemporaryPath> {
         self.file.write_all(content)?;
-        self.file.sync_all()
+        self.file.sync_all()?;
+        Ok(self.path)
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryPath {
     fn drop(&mut self) {
         // This fails harmlessly if the file has been renamed.
-        let _ = fs::remove_file(&self.path);
+        let _ = fs::remove_file(&self.0);
     }
 }
 

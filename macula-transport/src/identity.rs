@@ -338,18 +338,12 @@ fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     crate::file::create(path, content)
 }
 
-#[cfg(unix)]
 fn warn_if_readable(path: &Path) {
-    use std::os::unix::fs::PermissionsExt as _;
-    if let Ok(meta) = fs::metadata(path)
-        && meta.permissions().mode() & 0o077 != 0
-    {
-        tracing::warn!(path = %path.display(), "other users can read this key file; set its mode to 0600");
+    if crate::sys::is_shared(path).is_ok_and(|is_shared| is_shared) {
+        let advice = crate::sys::PRIVACY_ADVICE.file;
+        tracing::warn!(path = %path.display(), "other users can read this key file; {advice}");
     }
 }
-
-#[cfg(not(unix))]
-fn warn_if_readable(_path: &Path) {}
 
 #[cfg(test)]
 #[path = "identity_test.rs"]

@@ -90,6 +90,7 @@ mod quic;
 mod realm_key;
 mod shared_task;
 mod signer;
+pub mod sys;
 mod ticket_search;
 pub mod tls_files;
 mod transport;

@@ -56,8 +56,6 @@ mod receive;
 mod refusal_log;
 mod reload;
 pub(crate) mod revocation;
-#[cfg(unix)]
-mod socket;
 mod stream;
 pub(crate) mod tls;
 mod transport;

@@ -134,6 +134,7 @@ pub mod sites;
 #[cfg(feature = "coordination")]
 pub mod state;
 pub mod supervisor;
+mod sys;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod trace;

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::{fs, io};
 
+use macula_transport::sys::{rename, sync_directory};
+
 /// The scratch directory of a backup in progress.
 pub const BACKUP_SCRATCH: &str = "backup.tmp";
 
@@ -40,8 +42,8 @@ pub fn is_transient(path: &Path) -> bool {
 /// The directory may be a mount point, so it cannot be replaced by one rename. Instead, the first rename commits the
 /// restore, and [`clean_up`] completes it even after a crash.
 pub(super) fn commit_restore(directory: &Path) -> io::Result<()> {
-    fs::rename(directory.join(RESTORE_SCRATCH), directory.join(RESTORE_VERIFIED))?;
-    fs::File::open(directory)?.sync_all()?;
+    rename(&directory.join(RESTORE_SCRATCH), &directory.join(RESTORE_VERIFIED))?;
+    sync_directory(directory)?;
     clean_up(directory)
 }
 
@@ -59,10 +61,10 @@ pub(super) fn clean_up(directory: &Path) -> io::Result<()> {
         return Ok(());
     }
     for entry in fs::read_dir(&verified)?.collect::<io::Result<Vec<_>>>()? {
-        fs::rename(entry.path(), directory.join(entry.file_name()))?;
+        rename(&entry.path(), &directory.join(entry.file_name()))?;
     }
     fs::remove_dir(&verified)?;
-    fs::File::open(directory)?.sync_all()
+    sync_directory(directory)
 }
 
 #[cfg(test)]

@@ -309,7 +309,14 @@ macro_rules! counts {
     )+};
 }
 
-counts!(u16 u32 u64 usize);
+counts!(u16 u32 u64);
+
+/// Saturates, so that a memory limit of several GiB is also valid on a 32-bit machine.
+impl Field for usize {
+    fn from_value(value: &Value) -> Option<Self> {
+        u64::from_value(value).map(|count| count.try_into().unwrap_or(Self::MAX))
+    }
+}
 
 impl Field for Option<u64> {
     fn from_value(value: &Value) -> Option<Self> {

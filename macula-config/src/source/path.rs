@@ -1,6 +1,6 @@
 //! Resolution of configured paths: home directory expansion, and paths relative to the configuration file.
 
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, is_separator};
 
 use crate::data_dir::BaseDirs;
 use crate::error::Origin;
@@ -62,10 +62,13 @@ fn trimmed(written: &str) -> &str {
 
 fn expand_home(written: &str, home: Option<&Path>) -> Result<PathBuf, String> {
     let tail = ["~", "$HOME", "${HOME}"].iter().find_map(|word| written.strip_prefix(word));
-    match tail.filter(|rest| rest.is_empty() || rest.starts_with('/')) {
+    match tail.filter(|rest| rest.is_empty() || rest.starts_with(is_separator)) {
         Some(rest) => {
             let home = home.ok_or("$HOME is not an absolute path: write the full path")?;
-            Ok(home.components().chain(Path::new(rest.trim_start_matches('/')).components()).collect())
+            Ok(home
+                .components()
+                .chain(Path::new(rest.trim_start_matches(is_separator)).components())
+                .collect())
         }
         // Reject syntax that shells, systemd or Windows would expand, such as `%h` or `%USERPROFILE%`.
         None if written.starts_with(['~', '$', '%']) || written.contains("/$") || written.contains("${") => {

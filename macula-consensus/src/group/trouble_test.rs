@@ -107,7 +107,7 @@ async fn appends_succeed_while_a_quorum_has_space() {
 #[test]
 fn full_disk_is_recognized_by_os_error() {
     let failed = |cause: &str| crate::StoreError::Failed(cause.into());
-    let full = failed(&std::io::Error::from_raw_os_error(28).to_string());
+    let full = failed(&std::io::Error::from_raw_os_error(macula_storage::DISK_FULL_CODE).to_string());
     assert!(full.is_full() && full.to_string().contains("free some space on that disk"), "{full}");
     for other in ["Input/output error (os error 5)", "fault injected by the test", "(os error x)"] {
         assert!(!failed(other).is_full() && failed(other).to_string().ends_with(other));

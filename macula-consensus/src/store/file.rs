@@ -13,12 +13,12 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use macula_transport::file::adopt;
+use macula_transport::sys::rename;
 use redb::{Database, DatabaseError, StorageError};
 
 use super::StoreError;
@@ -156,9 +156,7 @@ pub(super) fn renew(location: StoreLocation, options: StoreOptions) -> Result<St
 }
 
 fn has_room_for_copy(location: &StoreLocation) -> io::Result<()> {
-    /// The unit of `st_blocks`.
-    const BLOCK_BYTES: u64 = 512;
-    let needed = fs::metadata(&location.path)?.blocks() * BLOCK_BYTES;
+    let needed = macula_storage::allocated_bytes(&fs::metadata(&location.path)?);
     let free = location.reserve.free()?;
     if free >= needed {
         return Ok(());
@@ -206,7 +204,7 @@ pub(super) fn make<O>(
     let database = builder(options).create_with_backend(location.reserve.wrap(backend));
     let database = database.map_err(|cause| open_error(path, &cause))?;
     let started = start(database).map_err(|cause| open_error(path, &cause))?;
-    let named = fs::rename(&new, path).and_then(|()| create_marker(path)).and_then(|()| sync_directory(path));
+    let named = rename(&new, path).and_then(|()| create_marker(path)).and_then(|()| sync_directory(path));
     named.map_err(|cause| open_error(path, &cause))?;
     Ok(started)
 }

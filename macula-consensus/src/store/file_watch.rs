@@ -3,12 +3,12 @@
 //! Writes to a deleted file still succeed, so a voter would otherwise acknowledge entries that are gone after
 //! a restart.
 
-use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use macula_transport::sys::FileId;
 
 use super::StoreError;
 use super::file::StoreLocation;
@@ -21,19 +21,12 @@ pub(super) struct FileWatch {
     is_named: Arc<AtomicBool>,
 }
 
-/// Device and inode number, which identify a file as long as it is open.
-type FileId = (u64, u64);
-
-fn id(file: &Path) -> io::Result<FileId> {
-    fs::metadata(file).map(|found| (found.dev(), found.ino()))
-}
-
 impl FileWatch {
     /// Records the files of a newly opened store.
     pub(super) fn new(location: &StoreLocation, is_named: Arc<AtomicBool>) -> io::Result<Self> {
-        let store = id(&location.file)?;
+        let store = FileId::at(&location.file)?;
         let journal = location.journal();
-        let journal_id = id(&journal)?;
+        let journal_id = FileId::at(&journal)?;
         Ok(Self { files: [(location.path.clone(), store), (journal, journal_id)], is_named })
     }
 
@@ -55,7 +48,7 @@ impl FileWatch {
 /// Returns whether the file at `path` is missing or is no longer the file `opened`. Other errors are ignored,
 /// since they may be transient.
 fn is_displaced(path: &Path, opened: FileId) -> bool {
-    match id(path) {
+    match FileId::at(path) {
         Ok(found) => found != opened,
         Err(cause) => matches!(cause.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
     }

@@ -136,7 +136,7 @@ async fn file_shrinks_after_a_trim_on_a_disk_with_space() {
     }
     write_durably(&store, GROUPS[0], vec![Write::LogTrim { log: LOG, below: 390 }]).await.unwrap();
     macula_testkit::wait_until("the file shrinks", || {
-        std::os::unix::fs::MetadataExt::blocks(&path.metadata().unwrap()) * 512 < 1 << 20
+        macula_storage::allocated_bytes(&path.metadata().unwrap()) < 1 << 20
     })
     .await;
     store.readable().await;

@@ -1,7 +1,5 @@
 //! Tests of [`RedbStore`] on a simulated disk and on real files.
 
-use std::os::unix::fs::MetadataExt as _;
-
 use proptest::prelude::*;
 
 use super::file::StoreLocation;
@@ -198,8 +196,8 @@ async fn file_is_rewritten_after_a_failed_sync() {
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
     drop(store);
     // A changed inode shows that the file was replaced, not rewritten in place.
-    let old = std::fs::File::open(&path).unwrap().metadata().unwrap().ino();
-    let inode = || std::fs::metadata(&path).unwrap().ino();
+    let inode = || macula_transport::sys::FileId::at(&path).unwrap();
+    let old = inode();
     assert!(!file::renew(location.clone(), options).unwrap().is_own);
     assert_eq!(old, inode(), "a rejected write needs no copy");
     location.reserve.is_unsynced.store(true, std::sync::atomic::Ordering::Relaxed);

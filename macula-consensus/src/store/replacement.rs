@@ -9,7 +9,6 @@
 //! A crash between the renames leaves `groups.redb.made` without `groups.redb`. The store then still counts
 //! as lost, and the replacement is repeated.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -18,7 +17,9 @@ use super::file::{JOURNAL, create_marker, open_error};
 use super::staleness::record_birth;
 use super::tables::{Tables, builder};
 use super::{GroupId, Slot, StoreError, StoreOptions, Write, stamp};
-use macula_storage::{commit_staged, discard_staged, quarantine_path, staging_path, with_suffix};
+use macula_storage::{
+    UNREADABLE_CODES, commit_staged, discard_staged, quarantine_path, staging_path, with_suffix,
+};
 
 /// Appended to an open error if the file is not a valid store.
 pub(super) const NO_STORE: &str = "; the file is damaged or is not a store";
@@ -27,12 +28,12 @@ pub(super) const NO_STORE: &str = "; the file is damaged or is not a store";
 pub(super) const NO_JOURNAL: &str = "; the journal holds the latest acknowledged writes";
 
 /// Message fragments that indicate permanent damage. They match the two hints defined in this module, redb's
-/// corruption error, a truncated file and a bad sector (`EIO`).
-const DAMAGE_PATTERNS: [&str; 5] =
-    [NO_STORE, NO_JOURNAL, "DB corrupted", "failed to fill whole buffer", "(os error 5)"];
+/// corruption error and a truncated file.
+const DAMAGE_PATTERNS: [&str; 4] = [NO_STORE, NO_JOURNAL, "DB corrupted", "failed to fill whole buffer"];
 
 pub(super) fn indicates_damage(cause: &str) -> bool {
     DAMAGE_PATTERNS.iter().any(|damage| cause.contains(damage))
+        || UNREADABLE_CODES.iter().any(|code| cause.contains(&format!("(os error {code})")))
 }
 
 /// Returns the source and destination of each file to quarantine.
@@ -86,7 +87,7 @@ pub(super) fn make(
 pub(super) fn exchange(path: &Path) -> Result<PathBuf, StoreError> {
     let exchanged = create_marker(path).and_then(|()| {
         for (from, to) in moves(path).iter().filter(|(from, _)| from.exists()) {
-            fs::rename(from, to)?;
+            macula_transport::sys::rename(from, to)?;
         }
         stamp::remove(path)?;
         commit_staged(path)

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use parking_lot::Mutex;
 
 use super::region::Region;
-use macula_storage::{ReservedSpace, disk_stats, reserve_file_for};
+use macula_storage::{ReservedSpace, disk_space, reserve_file_for};
 
 /// Number of reserved bytes released after each failed write. It is small because other programs may take the
 /// freed space.
@@ -106,6 +106,6 @@ impl Reserve {
 
 /// Returns the maximum journal size for the disk that holds `tables`, in bytes.
 pub(super) fn journal_bytes_max(tables: &Path) -> u64 {
-    let disk = disk_stats(tables).map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+    let disk = disk_space(tables).map_or(u64::MAX, |disk| disk.total_bytes);
     disk / JOURNAL_DISK_DIVISOR
 }

@@ -119,7 +119,7 @@ pub(super) fn remove(store: &Path) -> io::Result<()> {
 pub fn mark_restored(store: &Path) -> io::Result<()> {
     let stamper = Stamper::new(store, rand::random());
     stamper.write(0)?;
-    File::open(&stamper.path)?.sync_all()
+    File::options().write(true).open(&stamper.path)?.sync_all()
 }
 
 /// Updates the stamp of an open store.
@@ -168,7 +168,7 @@ impl Stamper {
             macula_transport::file::adopt(&new);
             let birth = birth(&file.metadata()?).unwrap_or(0);
             file.write_all(format!("{:x} {record:x} {birth:x}\n{TEXT}\n", self.opening).as_bytes())?;
-            fs::rename(&new, &self.path)
+            macula_transport::sys::rename(&new, &self.path)
         };
         // Remove the file on failure, since a leftover would have an outdated creation time.
         written().inspect_err(|_| discard_staged(&self.path))

@@ -468,10 +468,7 @@ fn buffers(bytes: usize) -> CheckupFinding {
     if bytes >= UDP_BUFFER_BYTES {
         return Finding::ok(Subject::Buffers, message);
     }
-    let advice = format!(
-        "run `sysctl -w net.core.rmem_max={UDP_BUFFER_BYTES} net.core.wmem_max={UDP_BUFFER_BYTES}`, then \
-         restart the node"
-    );
+    let advice = crate::sys::socket_buffer_advice(UDP_BUFFER_BYTES);
     Finding::warning(Subject::Buffers, format!("{message}: bursts of packets may be lost"), advice)
 }
 

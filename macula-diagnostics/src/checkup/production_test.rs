@@ -217,7 +217,12 @@ fn low_system_limits_warn() {
     assert_eq!(problems(&gateway), []);
 
     let small_buffers = Deployment { buffer_bytes: Some(425_984), ..sound() };
-    assert_problem(&small_buffers, Subject::Buffers, Warning, "rmem_max=4194304");
+    assert_problem(
+        &small_buffers,
+        Subject::Buffers,
+        Warning,
+        if cfg!(target_os = "linux") { "rmem_max=4194304" } else { "restart" },
+    );
     let transport = QuicConfig::new(Identity::generate(), "127.0.0.1:0".parse().unwrap());
     assert_eq!(transport.socket_buffer_bytes, UDP_BUFFER_BYTES);
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use macula_proto::Realm;
+use macula_transport::sys::DiskBytes;
 
 use super::{HealthFinding, name};
 use crate::Finding;
@@ -35,9 +36,9 @@ pub struct StateFacts {
     /// Limit for `bytes`. Must not be zero.
     pub bytes_max: usize,
     /// Total size of the large retained values on this node, in bytes.
-    pub large_bytes: usize,
+    pub large_bytes: DiskBytes,
     /// Limit for `large_bytes`.
-    pub large_bytes_max: usize,
+    pub large_bytes_max: DiskBytes,
     /// Number of large retained values that this node fails to fetch, or to copy to a node that should have them.
     pub large_under_replicated: usize,
     /// Names of the nodes whose release is too old for some of the retained values.
@@ -87,7 +88,7 @@ fn problem(state: &StateFacts, is_alone: bool) -> Option<HealthFinding> {
         let message = format!(
             "the shared state of realm `{realm}` takes {} % of the {} MiB limit on this node; writes beyond \
              the limit are refused",
-            state.bytes.saturating_mul(100) / state.bytes_max,
+            (state.bytes as u64).saturating_mul(100) / state.bytes_max as u64,
             state.bytes_max >> 20
         );
         Finding::warning(name::STATE, message, "delete some objects, or raise `state.memory_max`")

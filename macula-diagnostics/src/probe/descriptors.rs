@@ -1,20 +1,17 @@
 //! Detection of file descriptor exhaustion.
 
 use std::io;
-use std::os::fd::AsFd;
 
-use rustix::io::Errno;
-use rustix::process::{Resource, getrlimit};
+use crate::sys;
 
 /// Returns whether `error` means that the process or the system has run out of file descriptors.
 pub fn is_shortage(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+    error.raw_os_error().is_some_and(|code| sys::SHORTAGE_CODES.contains(&code))
 }
 
 /// Returns a message with advice for the operator if the process cannot open any more files.
 pub fn shortage() -> Option<String> {
-    let duplicate = io::stderr().as_fd().try_clone_to_owned();
-    duplicate.err().filter(is_shortage).map(|_| {
+    sys::open_descriptor().err().filter(is_shortage).map(|_| {
         let limit = match limit() {
             Some(limit) => format!("its limit of {limit}"),
             None => "the system's limit of".into(),
@@ -29,5 +26,5 @@ pub fn shortage() -> Option<String> {
 
 /// Returns the process's soft limit on open files, or `None` if it is unlimited.
 pub fn limit() -> Option<u64> {
-    getrlimit(Resource::Nofile).current
+    sys::descriptors_max()
 }

@@ -5,12 +5,13 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
 use macula_transport::file::is_pipe;
+use macula_transport::sys::DiskSpace;
 use macula_transport::{dates_warning, tls_files};
-use rustix::fs::statvfs;
 use socket2::{Domain, Socket, Type};
 
 use crate::checkup::production::{DataDisk, StorageKind, UDP_BUFFER_BYTES};
 use crate::health::ListenerCertificateStatus;
+use crate::sys;
 
 /// Returns whether this machine has the IP address of `addr`, or `true` if that cannot be determined.
 pub fn has_address(mut addr: SocketAddr) -> bool {
@@ -20,10 +21,9 @@ pub fn has_address(mut addr: SocketAddr) -> bool {
 
 /// Returns the storage kind and free space of the file system that holds `path`.
 pub fn data_disk(path: &Path) -> DataDisk {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let stats = statvfs(&path).ok().filter(|stats| stats.f_blocks > 0);
-    let free_bytes = stats.map(|stats| stats.f_bavail.saturating_mul(stats.f_frsize));
-    DataDisk { storage: storage_kind(&path, file_system(&path)), path, free_bytes }
+    let path = sys::resolve(path).unwrap_or_else(|_| path.to_owned());
+    let free_bytes = DiskSpace::of(&path).ok().and_then(DiskSpace::known_free_bytes);
+    DataDisk { storage: storage_kind(&path, sys::file_system(&path)), path, free_bytes }
 }
 
 /// Classifies a directory by its path and by the magic number that statfs(2) reports for it.
@@ -34,20 +34,9 @@ fn storage_kind(path: &Path, file_system: Option<u32>) -> StorageKind {
     match file_system {
         Some(TMPFS | RAMFS) => StorageKind::Memory,
         Some(OVERLAYFS) => StorageKind::Container,
-        _ if path.starts_with("/tmp") || path.starts_with("/var/tmp") => StorageKind::Temporary,
+        _ if sys::is_temporary(path) => StorageKind::Temporary,
         _ => StorageKind::Persistent,
     }
-}
-
-#[cfg(target_os = "linux")]
-fn file_system(path: &Path) -> Option<u32> {
-    // The type of `f_type` varies by architecture, but all magic numbers fit in 32 bits.
-    rustix::fs::statfs(path).ok().map(|stats| stats.f_type as u32)
-}
-
-#[cfg(not(target_os = "linux"))]
-const fn file_system(_path: &Path) -> Option<u32> {
-    None
 }
 
 /// Returns the buffer size, in bytes, that the kernel grants a UDP socket requesting [`UDP_BUFFER_BYTES`].
@@ -60,9 +49,7 @@ pub fn udp_buffer_bytes(listen: SocketAddr) -> io::Result<usize> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, None)?;
     socket.set_recv_buffer_size(UDP_BUFFER_BYTES)?;
     socket.set_send_buffer_size(UDP_BUFFER_BYTES)?;
-    // Linux reports twice the granted size, to account for its own bookkeeping.
-    let factor = if cfg!(target_os = "linux") { 2 } else { 1 };
-    Ok(socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / factor)
+    Ok(socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / sys::SOCKET_BUFFER_FACTOR)
 }
 
 /// Loads a listener's certificate chain and checks its validity period.

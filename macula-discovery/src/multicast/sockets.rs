@@ -10,6 +10,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
 use super::beacon::BEACON_BYTES_MAX;
+use crate::sys;
 
 /// UDP port for beacons, just above the range of default node ports.
 const PORT: u16 = 4100;
@@ -77,7 +78,7 @@ impl BeaconSockets {
     }
 
     /// Receives a datagram and returns its length and source. The length is reported as 0 if the source may
-    /// be outside the local link.
+    /// be outside the local link, or if the system discards the datagram for its size.
     pub(super) async fn recv(&self, buffer: &mut [u8; BEACON_BYTES_MAX]) -> io::Result<(usize, SocketAddr)> {
         loop {
             let family = tokio::select! {
@@ -87,6 +88,9 @@ impl BeaconSockets {
             match family.iter().map(|family| family.receiver.try_recv_from(buffer)).next() {
                 Some(Ok((length, from))) => {
                     return Ok((if is_on_link(from.ip()) { length } else { 0 }, from));
+                }
+                Some(Err(error)) if sys::is_oversized(&error) => {
+                    return Ok((0, (Ipv4Addr::UNSPECIFIED, 0).into()));
                 }
                 Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 _ => {}
@@ -109,13 +113,7 @@ impl FamilySockets {
     }
 
     fn v4(own: Ipv4Addr) -> io::Result<Self> {
-        // Binding to the group address filters out unicast traffic.
-        let receiver = bind_shared(
-            Domain::IPV4,
-            (if cfg!(unix) { GROUP_V4 } else { Ipv4Addr::UNSPECIFIED }, PORT).into(),
-        )?;
-        #[cfg(target_os = "linux")]
-        receiver.set_multicast_all_v4(false)?;
+        let receiver = bind_shared(Domain::IPV4, (sys::bind_address(GROUP_V4), PORT).into())?;
         receiver.join_multicast_v4(&GROUP_V4, &own)?;
         let sender = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
         sender.bind(&SocketAddr::from((own, 0)).into())?;
@@ -130,13 +128,11 @@ impl FamilySockets {
 
     fn v6() -> io::Result<Self> {
         let receiver = bind_shared(Domain::IPV6, (Ipv6Addr::UNSPECIFIED, PORT).into())?;
-        #[cfg(target_os = "linux")]
-        receiver.set_multicast_all_v6(false)?;
         let sender = Socket::new(Domain::IPV6, Type::DGRAM, Some(Protocol::UDP))?;
         sender.set_only_v6(true)?;
         sender.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into())?;
         sender.set_multicast_hops_v6(1)?;
-        let joined = interfaces()
+        let joined = sys::multicast_interfaces()
             .into_iter()
             .filter(|interface| receiver.join_multicast_v6(&GROUP_V6, *interface).is_ok());
         let groups: Vec<SocketAddr> =
@@ -162,11 +158,7 @@ fn bind_shared(domain: Domain, at: SocketAddr) -> io::Result<Socket> {
     if at.is_ipv6() {
         socket.set_only_v6(true)?;
     }
-    socket.set_reuse_address(true)?;
-    // Unix systems other than Linux need `SO_REUSEPORT`. On Linux it would restrict the port to a single
-    // user.
-    #[cfg(all(unix, not(target_os = "linux")))]
-    socket.set_reuse_port(true)?;
+    sys::share_multicast_port(&socket, domain)?;
     socket.bind(&at.into())?;
     Ok(socket)
 }
@@ -177,29 +169,14 @@ fn into_tokio(socket: Socket) -> io::Result<UdpSocket> {
 }
 
 /// Returns whether a source address is on the local link. The IPv6 socket also receives unicast traffic, so
-/// only link-local sources, which routers do not forward, are accepted.
+/// only link-local sources, which routers do not forward, are accepted. An IPv4 socket that is not bound
+/// to the group rejects sources on the internet.
 fn is_on_link(from: IpAddr) -> bool {
     match from {
-        IpAddr::V4(_) => true,
+        IpAddr::V4(_) if sys::bind_address(GROUP_V4) == GROUP_V4 => true,
+        IpAddr::V4(from) => !macula_transport::is_global(from.into()),
         IpAddr::V6(from) => from.is_unicast_link_local(),
     }
-}
-
-/// Returns the indexes of the IPv6 multicast interfaces other than loopback, or 0 (the default interface) if
-/// the system does not list them.
-fn interfaces() -> Vec<u32> {
-    let Ok(groups) = std::fs::read_to_string("/proc/net/igmp6") else { return vec![0] };
-    let mut interfaces: Vec<u32> = groups.lines().filter_map(interface).collect();
-    interfaces.dedup();
-    interfaces
-}
-
-/// Parses the index from a line such as `4    eth0     ff02000…01     1 0000000C 0`.
-fn interface(line: &str) -> Option<u32> {
-    let mut words = line.split_whitespace();
-    let index = words.next()?.parse().ok()?;
-    let name = words.next()?;
-    (name != "lo").then_some(index)
 }
 
 #[cfg(test)]
@@ -228,14 +205,5 @@ mod tests {
         let from = tokio::time::timeout(Duration::from_secs(10), received).await.unwrap();
         assert_eq!(from.ip(), loopback);
         assert!(BeaconSockets::open(IpAddr::V6(Ipv6Addr::LOCALHOST), &[]).is_err());
-    }
-
-    #[test]
-    fn loopback_is_excluded_from_ipv6_interfaces() {
-        let line = "4    eth0            ff020000000000000000000000000001     1 0000000C 0";
-        assert_eq!(
-            (interface(line), interface(&line.replace("eth0", "lo")), interface("")),
-            (Some(4), None, None)
-        );
     }
 }

@@ -195,7 +195,7 @@ impl UsersFile {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::Permissions;
+    #[cfg(unix)]
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
@@ -245,11 +245,13 @@ mod tests {
         assert_eq!(file.names().unwrap(), [""; 0], "there is no file yet");
         assert!(!file.remove("anna").unwrap() && !file.path.exists());
         fs::write(&file.path, format!("# mine\n{ANNA}\nodd line")).unwrap();
-        fs::set_permissions(&file.path, Permissions::from_mode(0o640)).unwrap();
+        #[cfg(unix)]
+        fs::set_permissions(&file.path, fs::Permissions::from_mode(0o640)).unwrap();
         assert!(file.set("ben", "secret").unwrap());
         assert!(!file.set("anna", "other").unwrap(), "the user already exists");
         let text = fs::read_to_string(&file.path).unwrap();
         assert!(text.starts_with("# mine\nodd line\nben:$7$") && !text.contains(ANNA), "{text}");
+        #[cfg(unix)]
         assert_eq!(fs::metadata(&file.path).unwrap().permissions().mode() & 0o777, 0o640);
         assert!(file.remove("ben").unwrap() && file.remove("anna").unwrap());
         assert_eq!(fs::read_to_string(&file.path).unwrap(), "# mine\nodd line\n");

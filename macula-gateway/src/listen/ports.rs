@@ -1,6 +1,5 @@
 //! Opens, moves and closes listeners as the configuration changes.
 
-use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +17,6 @@ use macula_http::{Certificates, ConnectionLimits, DeviceSettings, PlaintextPolic
 use macula_proto::erase::boxed;
 use macula_proto::report;
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -242,7 +240,11 @@ impl Ports {
             // Plain listeners accept TLS too.
             tls.load_configured().map_err(|cause| GatewayError::Certificate { key, cause })?;
         }
-        let listener = bind(addr).map_err(|cause| GatewayError::Listen { key, addr, cause })?;
+        let listener = macula_http::sys::listen(addr, BACKLOG).map_err(|cause| GatewayError::Listen {
+            key,
+            addr,
+            cause,
+        })?;
         let at = listener.local_addr().map_err(|cause| GatewayError::Listen { key, addr, cause })?;
         let stop = hub.stop.child_token();
         let ended = self.end_token(wanted);
@@ -299,14 +301,6 @@ fn check_files(config: &GatewaySection) -> Result<(), GatewayError> {
         })?;
     }
     Ok(())
-}
-
-fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Set `SO_REUSEADDR`, since connections from a previous process may still be closing.
-    socket.set_reuseaddr(true)?;
-    socket.bind(addr)?;
-    socket.listen(BACKLOG)
 }
 
 fn new_connection_limits(node: &Node) -> ConnectionLimits {

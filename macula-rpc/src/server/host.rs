@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::limits::CallLimits;
 use crate::metrics::Outcome;
-use crate::server::registry::{Offer, Procedure, Registry};
+use crate::server::registry::{Offer, PERMITS_MAX, Procedure, Registry};
 use crate::server::share::CallerUsage;
 use crate::{Call, CallRequest, Headers, RpcConfig, RpcMetrics};
 
@@ -80,7 +80,7 @@ impl Host {
         metrics: Arc<RpcMetrics>,
         config: &RpcConfig,
     ) -> Self {
-        let share_max = config.handlers_max.clamp(1, u32::MAX / 2);
+        let share_max = config.handlers_max.clamp(1, PERMITS_MAX / 2);
         Self {
             node,
             registry: Arc::new(Registry::new(metrics.clone())),

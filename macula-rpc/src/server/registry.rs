@@ -17,6 +17,10 @@ use tokio::sync::Semaphore;
 use crate::server::share::Contention;
 use crate::{Handler, RegisterError, RpcMetrics};
 
+/// Maximum number of permits in a semaphore, which is 2^29 - 1 on a 32-bit machine.
+pub(super) const PERMITS_MAX: u32 =
+    if Semaphore::MAX_PERMITS < u32::MAX as usize { Semaphore::MAX_PERMITS as u32 } else { u32::MAX };
+
 /// A handler counts as quick if its first poll takes less than this.
 const QUICK: Duration = Duration::from_micros(50);
 
@@ -225,7 +229,7 @@ impl Registry {
         if options.description.len() > DESCRIPTION_BYTES_MAX {
             return Err(RegisterError::DescriptionTooLong(options.description.len()));
         }
-        options.concurrency_max = options.concurrency_max.max(1);
+        options.concurrency_max = options.concurrency_max.clamp(1, PERMITS_MAX);
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         let Entry::Vacant(vacant) = self.offers.entry(procedure.clone()) else {
             let Procedure { realm, name } = procedure;

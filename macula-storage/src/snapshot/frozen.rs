@@ -3,9 +3,9 @@
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
+use macula_transport::sys::{FileId, read_exact_at, write_all_at};
 use parking_lot::Mutex;
 
 /// Unit in which old content is saved, which is the page size of the databases.
@@ -17,7 +17,8 @@ pub struct SnapshotFile<'a>(pub(super) &'a Frozen);
 
 #[derive(Debug)]
 pub(super) struct Frozen {
-    pub(super) metadata: Metadata,
+    pub(super) id: FileId,
+    metadata: Metadata,
     content: Mutex<Content>,
 }
 
@@ -50,6 +51,11 @@ impl SnapshotFile<'_> {
     pub const fn metadata(&self) -> &Metadata {
         &self.0.metadata
     }
+
+    #[cfg(all(test, unix))]
+    pub(super) fn skip_to(&self, position: u64) {
+        self.0.content.lock().position = position;
+    }
 }
 
 impl Read for SnapshotFile<'_> {
@@ -59,10 +65,10 @@ impl Read for SnapshotFile<'_> {
 }
 
 impl Frozen {
-    pub(super) const fn new(original: Original, metadata: Metadata, saved_path: PathBuf) -> Self {
+    pub(super) const fn new(original: Original, id: FileId, metadata: Metadata, saved_path: PathBuf) -> Self {
         let content =
             Content { original, position: 0, saved_path, saved: None, is_saved: Vec::new(), failure: None };
-        Self { metadata, content: Mutex::new(content) }
+        Self { id, metadata, content: Mutex::new(content) }
     }
 
     /// Saves the unread blocks that overlap `bytes`, unless they are saved already.
@@ -95,7 +101,7 @@ impl Content {
             Some(saved) => saved,
             None => self.saved.insert(File::create_new(&self.saved_path)?),
         };
-        saved.write_all_at(old, start)?;
+        write_all_at(saved, old, start)?;
         self.is_saved.resize(length.div_ceil(BLOCK_BYTES) as usize, false);
         self.is_saved[block as usize] = true;
         Ok(())
@@ -118,7 +124,7 @@ impl Content {
         let end = other.map_or(end, |block| block * BLOCK_BYTES);
         let buffer = &mut buffer[..(end - self.position) as usize];
         match self.saved.as_ref().filter(|_| is_saved) {
-            Some(saved) => saved.read_exact_at(buffer, self.position)?,
+            Some(saved) => read_exact_at(saved, buffer, self.position)?,
             None => self.original.read_exact_at(buffer, self.position)?,
         }
         self.position = end;
@@ -135,7 +141,7 @@ impl Original {
             *self = Self::Open(File::open(path)?);
         }
         let Self::Open(file) = self else { return Ok(()) };
-        file.read_exact_at(buffer, offset).map_err(|error| match error.kind() {
+        read_exact_at(file, buffer, offset).map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof => io::Error::other("the file was truncated while it was being read"),
             _ => error,
         })

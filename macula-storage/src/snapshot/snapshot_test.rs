@@ -1,7 +1,6 @@
 use std::io::{Read as _, Write as _};
-use std::os::unix::fs::{FileExt as _, symlink};
-use std::os::unix::net::UnixListener;
 
+use macula_transport::sys::write_all_at;
 use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
 use super::*;
@@ -17,7 +16,7 @@ fn contents(snapshot: &Snapshot) -> BTreeMap<String, Vec<u8>> {
     let read = |(path, mut file): (&Path, SnapshotFile<'_>)| {
         let mut content = Vec::new();
         file.read_to_end(&mut content).unwrap();
-        (path.display().to_string(), content)
+        (path.display().to_string().replace(std::path::MAIN_SEPARATOR, "/"), content)
     };
     snapshot.files().map(read).collect()
 }
@@ -44,8 +43,12 @@ fn replacing_deleting_and_appending_do_not_affect_a_snapshot() {
     assert!(!root.join("scratch").exists());
 }
 
+#[cfg(unix)]
 #[test]
 fn links_are_followed_and_special_files_are_skipped() {
+    use std::os::unix::fs::symlink;
+    use std::os::unix::net::UnixListener;
+
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("root");
     fs::create_dir(&root).unwrap();
@@ -67,17 +70,45 @@ fn changes_in_place_between_reads_do_not_affect_a_snapshot() {
     let old: Vec<u8> = (0..50_001_u32).map(|at| (at % 251) as u8).collect();
     fs::write(&path, &old).unwrap();
     let file = File::options().write(true).open(&path).unwrap();
-    let id = FileId::of(&file.metadata().unwrap());
+    let id = FileId::of(&file).unwrap();
     let snapshot = draft(directory.path()).unwrap().freeze().unwrap();
     let (_, mut frozen) = snapshot.files().next().unwrap();
     let mut read = Vec::new();
     for start in [30_000, 100, 5_000, 8_191, 29_000, 49_999] {
-        change_in_place(id, start..start + 700, || file.write_all_at(&[0xff; 700], start)).unwrap();
+        change_in_place(id, start..start + 700, || write_all_at(&file, &[0xff; 700], start)).unwrap();
         (&mut frozen).take(3_333).read_to_end(&mut read).unwrap();
     }
     change_in_place(id, 10..u64::MAX, || file.set_len(10)).unwrap();
     frozen.read_to_end(&mut read).unwrap();
     assert!(read == old);
+}
+
+/// Windows is left out because its files are not sparse.
+#[cfg(unix)]
+#[test]
+fn blocks_beyond_4_gib_are_preserved() {
+    const FAR: u64 = (4 << 30) + 5_000;
+    let directory = tempfile::tempdir().unwrap();
+    let file = File::create_new(directory.path().join("file")).unwrap();
+    write_all_at(&file, b"old", FAR).unwrap();
+    let snapshot = draft(directory.path()).unwrap().freeze().unwrap();
+    change_in_place(FileId::of(&file).unwrap(), FAR..FAR + 3, || write_all_at(&file, b"new", FAR)).unwrap();
+    let (_, mut frozen) = snapshot.files().next().unwrap();
+    assert_eq!(frozen.metadata().len(), FAR + 3);
+    frozen.skip_to(FAR);
+    let mut end = Vec::new();
+    frozen.read_to_end(&mut end).unwrap();
+    assert_eq!(end, b"old");
+}
+
+#[test]
+fn an_open_database_cannot_be_opened_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("rows.redb");
+    let database = create_verified(&path).unwrap();
+    assert!(matches!(open_verified(&path), Err(redb::Error::DatabaseAlreadyOpen)));
+    drop(database);
+    open_verified(&path).unwrap();
 }
 
 #[test]
@@ -87,7 +118,7 @@ fn a_block_that_cannot_be_saved_fails_the_snapshot_and_not_the_writer() {
     fs::write(&path, "old").unwrap();
     let snapshot = draft(directory.path()).unwrap().freeze().unwrap();
     fs::create_dir(directory.path().join("scratch/1.saved")).unwrap();
-    change_in_place(FileId::of(&path.metadata().unwrap()), 0..3, || fs::write(&path, "new")).unwrap();
+    change_in_place(FileId::at(&path).unwrap(), 0..3, || fs::write(&path, "new")).unwrap();
     let error = snapshot.files().next().unwrap().1.read_to_end(&mut Vec::new()).unwrap_err();
     assert!(error.to_string().contains("cannot preserve"), "{error}");
 }

@@ -2,7 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+
+use macula_transport::sys::{DiskSpace, private_options, rename, sync_directory};
 
 const SECTOR_BYTES: usize = 512;
 
@@ -55,7 +57,9 @@ impl Disk for Directory {
         };
         let describe = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
-            Ok((entry.file_name().to_string_lossy().into_owned(), entry.metadata()?.len()))
+            // On Windows, the size in a directory entry can be out of date.
+            let bytes = fs::symlink_metadata(entry.path())?.len();
+            Ok((entry.file_name().to_string_lossy().into_owned(), bytes))
         };
         entries.map(describe).collect()
     }
@@ -82,11 +86,7 @@ impl Disk for Directory {
             fs::create_dir(&self.0)?;
             self.0.parent().map_or(Ok(()), sync_directory)?;
         }
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        options.open(self.0.join(name)).map(drop)
+        private_options().write(true).create(true).truncate(true).open(self.0.join(name)).map(drop)
     }
 
     fn write(&self, name: &str, position: u64, bytes: &[u8]) -> io::Result<()> {
@@ -104,7 +104,7 @@ impl Disk for Directory {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.0.join(from), self.0.join(to))
+        rename(&self.0.join(from), &self.0.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -116,18 +116,11 @@ impl Disk for Directory {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let stats = self.0.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
-        // Some file systems report no size at all.
-        (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
+        self.0.ancestors().find_map(|path| DiskSpace::of(path).ok())?.known_free_bytes()
     }
 }
 
 fn read_at(file: &mut File, position: u64, content: &mut [u8]) -> io::Result<()> {
     file.seek(SeekFrom::Start(position))?;
     file.read_exact(content)
-}
-
-fn sync_directory(path: &Path) -> io::Result<()> {
-    // Directories can only be opened as files on Unix.
-    if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }

@@ -85,7 +85,7 @@ impl<'a> Scanner<'a> {
         self.has_skipped = false;
         while let Some(header) = self.peek(FRAME_HEADER_BYTES)? {
             let length = [header[0], header[1], header[2], header[3]];
-            let frame_bytes = FRAME_HEADER_BYTES + u32::from_le_bytes(length) as usize;
+            let frame_bytes = FRAME_HEADER_BYTES.saturating_add(u32::from_le_bytes(length) as usize);
             if header[4..8] == file.checksum(&length)
                 && let Some(frame) = self.peek(frame_bytes)?
                 && let (header, record) = frame.split_at(FRAME_HEADER_BYTES)
@@ -104,13 +104,39 @@ impl<'a> Scanner<'a> {
     /// Returns `bytes` bytes from the current position, or `None` if the file ends before that.
     fn peek(&mut self, bytes: usize) -> io::Result<Option<&[u8]>> {
         let mut start = (self.position - self.chunk_position) as usize;
-        if start + bytes > self.chunk.len() && !self.is_last_chunk {
+        if start.saturating_add(bytes) > self.chunk.len() && !self.is_last_chunk {
             let wanted = bytes.max(CHUNK_BYTES);
             self.chunk = self.disk.read(&self.file.name(), self.position, wanted)?;
             self.chunk_position = self.position;
             self.is_last_chunk = self.chunk.len() < wanted;
             start = 0;
         }
-        Ok(self.chunk.get(start..start + bytes))
+        Ok(self.chunk.get(start..start.saturating_add(bytes)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::disk::Directory;
+    use super::*;
+
+    /// Erased flash memory reads as ones, which is a length that overflows `usize` on a 32-bit machine.
+    #[test]
+    fn a_record_is_found_after_erased_bytes_at_any_position() {
+        // NTFS would fill a gap of 5 GiB with zeros.
+        let position = if cfg!(windows) { 5 << 10 } else { 5 << 30 };
+        let folder = tempfile::tempdir().unwrap();
+        let disk = Directory(folder.path().to_owned());
+        let file = SegmentFile { number: 1, salt: 7 };
+        let mut bytes = vec![0xff; 100];
+        file.frame(&Change::Padding(vec![1, 2, 3]).to_record(), &mut bytes);
+        disk.create(&file.name()).unwrap();
+        disk.write(&file.name(), position, &bytes).unwrap();
+
+        let mut scanner = Scanner::new(&disk, file, position);
+        assert!(matches!(scanner.next().unwrap(), Some(Change::Padding(found)) if found == [1, 2, 3]));
+        assert!(scanner.has_skipped);
+        assert_eq!(disk.list().unwrap(), [(file.name(), scanner.position)]);
+        assert_eq!(scanner.position, position + bytes.len() as u64);
     }
 }

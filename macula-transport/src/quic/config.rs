@@ -173,6 +173,8 @@ impl BindError {
     pub(crate) fn of(addr: SocketAddr, cause: io::Error) -> Self {
         match cause.kind() {
             io::ErrorKind::AddrInUse => Self::InUse(addr),
+            // Windows has no privileged ports, but denies those that are bound exclusively or reserved by Hyper-V.
+            io::ErrorKind::PermissionDenied if cfg!(windows) => Self::InUse(addr),
             _ => Self::Socket { addr, cause },
         }
     }

@@ -23,6 +23,7 @@ use super::handshake::Handshake;
 use super::interfaces::unspecified_like;
 use super::tls::Credentials;
 use crate::hmac::MacKey;
+use crate::sys::{Port, UDP_BUFFER_ADVICE};
 use crate::{Identity, LaneId, spawn_shared};
 
 /// Maximum number of unidirectional streams that a peer may open. This allows for all lanes, a GO_AWAY stream
@@ -40,8 +41,7 @@ const INCOMING_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// A node's UDP socket, which can be closed while quinn still refers to it.
 #[derive(Debug, Default)]
 pub(crate) struct NodeSocket {
-    #[cfg(unix)]
-    port: std::sync::OnceLock<Arc<super::socket::Port>>,
+    port: std::sync::OnceLock<Arc<Port>>,
     /// The in-memory network and the address on it, if the node uses one.
     #[cfg(feature = "testing")]
     pub(crate) memory: std::sync::OnceLock<(super::MemoryUdp, SocketAddr)>,
@@ -50,22 +50,16 @@ pub(crate) struct NodeSocket {
 impl NodeSocket {
     /// Wraps the bound socket for quinn.
     pub(crate) fn wrap(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        #[cfg(unix)]
-        {
-            let port = super::socket::Port::open(socket)?;
-            Ok(self.port.get_or_init(|| port).clone())
-        }
-        #[cfg(not(unix))]
-        plain_port(socket)
+        let port = Port::open(socket)?;
+        Ok(self.port.get_or_init(|| port).clone())
     }
 
-    /// Sends one packet that expires after `hop_limit` hops. Does nothing if the platform cannot do that.
+    /// Sends one packet that expires after `hop_limit` hops.
     pub(crate) fn send_with_hop_limit(&self, to: SocketAddr, packet: &[u8], hop_limit: u32) {
         #[cfg(feature = "testing")]
         if let Some((network, from)) = self.memory.get() {
             network.send(*from, to, packet, hop_limit);
         }
-        #[cfg(unix)]
         if let Some(port) = self.port.get()
             && let Err(error) = port.send_with_hop_limit(to, packet, hop_limit)
         {
@@ -74,7 +68,6 @@ impl NodeSocket {
     }
 
     pub(crate) fn close(&self) {
-        #[cfg(unix)]
         if let Some(port) = self.port.get() {
             port.close();
         }
@@ -82,7 +75,7 @@ impl NodeSocket {
 }
 
 /// Wraps a socket with quinn's default implementation.
-#[cfg(any(not(unix), feature = "testing"))]
+#[cfg(feature = "testing")]
 pub(crate) fn plain_port(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     TokioRuntime.wrap_udp_socket(socket)
 }
@@ -310,7 +303,7 @@ fn enlarge_buffers(socket: &Socket, bytes: usize) {
             wanted = bytes,
             receive,
             send,
-            "the kernel limits the UDP buffers, so bursts of packets may be lost: raise net.core.rmem_max and net.core.wmem_max"
+            "the kernel limits the UDP buffers, so bursts of packets may be lost{UDP_BUFFER_ADVICE}"
         );
     }
 }

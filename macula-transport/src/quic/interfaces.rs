@@ -3,7 +3,18 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// Name prefixes of interfaces that lead only to this machine's own containers and virtual machines.
-const HOST_ONLY: [&str; 8] = ["docker", "br-", "veth", "virbr", "cni", "flannel", "podman", "lxcbr"];
+const HOST_ONLY: [&str; 10] = [
+    "docker",
+    "br-",
+    "veth",
+    "virbr",
+    "cni",
+    "flannel",
+    "podman",
+    "lxcbr",
+    "vEthernet (WSL",
+    "vEthernet (Default Switch)",
+];
 
 /// The shared address space of RFC 6598, which carriers and overlay VPNs use.
 const SHARED_SPACE: Subnet = Subnet { ip: IpAddr::V4(Ipv4Addr::new(100, 64, 0, 0)), prefix_bits: 10 };

@@ -78,10 +78,7 @@ impl TunnelListener {
         if addr.is_ipv6() {
             SockRef::from(&socket).set_only_v6(!addr.ip().is_unspecified())?;
         }
-        // Allow rebinding while old connections linger. On Windows, this option would allow binding a port
-        // that is in use.
-        #[cfg(unix)]
-        socket.set_reuseaddr(true)?;
+        crate::sys::allow_rebinding(&socket)?;
         socket.bind(addr)?;
         let bound = socket.local_addr()?;
         self.sockets.push(socket.listen(BACKLOG)?);

@@ -34,7 +34,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of unsent bytes in the kernel. A longer queue would inflate QUIC's RTT estimate and delay
 /// membership probes.
-#[cfg(any(target_os = "linux", target_os = "android"))]
 const UNSENT_BYTES_MAX: u32 = 32 * 1024;
 
 /// A byte stream with or without TLS.
@@ -70,8 +69,7 @@ pub(super) fn socket_config() -> WebSocketConfig {
 /// Sets the socket options that keep latency low. A tunnel also works without them.
 pub(super) fn tune(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    crate::sys::limit_unsent(stream, UNSENT_BYTES_MAX);
 }
 
 /// Moves packets until the transport releases the tunnel or the connection ends.

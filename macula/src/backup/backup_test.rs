@@ -1,4 +1,5 @@
 use std::fs;
+#[cfg(unix)]
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
@@ -63,7 +64,8 @@ fn archive(manifest: &Manifest, entries: &[(&str, tar::EntryType)]) -> Vec<u8> {
 
 #[test]
 fn unknown_files_are_restored_and_transient_ones_are_not() {
-    let long = format!("deep/{}/name\\with\nbreak", "x".repeat(200));
+    let name = if cfg!(windows) { "name" } else { "name\\with\nbreak" };
+    let long = format!("deep/{}/{name}", "x".repeat(200));
     let (temp, file) = backup_of(&["later.json", &long, "state.redb.reserve"]);
     let target = temp.path().join("new/node");
     let manifest = restore(&file, &target).unwrap().manifest;
@@ -71,6 +73,7 @@ fn unknown_files_are_restored_and_transient_ones_are_not() {
     let external: Vec<_> = manifest.external_files.into_iter().map(|file| file.path).collect();
     assert_eq!(external, [PathBuf::from("/etc/macula/users")]);
     assert_eq!(fs::read_to_string(target.join(&long)).unwrap(), long);
+    #[cfg(unix)]
     assert_eq!(fs::metadata(target.join("node.key")).unwrap().permissions().mode() & 0o777, 0o600);
     let mut names: Vec<_> = fs::read_dir(&target).unwrap().map(|it| it.unwrap().file_name()).collect();
     names.sort();
@@ -114,6 +117,24 @@ fn a_failed_restore_names_the_cause_and_leaves_nothing() {
         let error = restore(&input, &temp.path().join("new/node")).unwrap_err().to_string();
         assert!(error.contains(cause), "{cause}: {error}");
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1, "{cause}");
+    }
+}
+
+#[test]
+fn names_are_the_same_on_every_system() {
+    let (_temp, file) = backup_of(&["links/garden"]);
+    let text = String::from_utf8_lossy(&file);
+    assert!(text.contains("macula-backup/data/links/garden\0") && text.contains("  data/links/garden\n"));
+}
+
+#[cfg(windows)]
+#[test]
+fn names_with_another_meaning_on_windows_are_refused() {
+    let (temp, file) = backup_of(&[]);
+    for name in [r"data/a\b", "data/a:stream", "data/C:", "data/a."] {
+        let input = archive(&verify(&file).unwrap(), &[(name, tar::EntryType::Regular)]);
+        let error = restore(&input, &temp.path().join("new")).unwrap_err().to_string();
+        assert!(error.contains("not a valid file name"), "{name}: {error}");
     }
 }
 

@@ -7,15 +7,15 @@
 //! ```
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use macula_platform::storage::snapshot::Snapshot;
 use sha2::{Digest as _, Sha256};
 use tar::{Builder, EntryType, Header};
 
 use super::{BackupError, Manifest};
+use crate::sys;
 
 pub(super) const ROOT: &str = "macula-backup";
 pub(super) const MANIFEST: &str = "manifest.json";
@@ -41,7 +41,9 @@ pub(super) fn write(
 
     for (path, file) in snapshot.files() {
         let metadata = file.metadata();
-        let header = header(metadata.len(), metadata.mode(), metadata.mtime().try_into().unwrap_or(0));
+        let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let header =
+            header(metadata.len(), sys::archive::mode(metadata), modified.unwrap_or_default().as_secs());
         let name = Path::new(DATA).join(path);
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
         let mut source = Source { file, hash: Sha256::new(), has_failed: false };
@@ -58,7 +60,7 @@ pub(super) fn write(
 
 /// Returns an entry's line in [`CHECKSUMS`].
 pub(super) fn checksum_line(name: &Path, hash: Sha256) -> Vec<u8> {
-    let name = name.as_os_str().as_bytes();
+    let name = sys::archive::name(name);
     let escape = |byte: &u8| match byte {
         b'\\' => b"\\\\".to_vec(),
         b'\n' => b"\\n".to_vec(),

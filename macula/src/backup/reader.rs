@@ -3,9 +3,7 @@
 //! This accepts only what the writer produces. `tar::Archive` would accept more, buffer names of any length, and
 //! report a truncated file like a damaged one.
 
-use std::ffi::OsString;
 use std::io::{self, BufReader, ErrorKind, Read};
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use macula_config::data_dir::is_transient;
@@ -14,6 +12,7 @@ use tar::{EntryType, Header};
 
 use super::format::{BUFFER_BYTES, CHECKSUMS, DATA, MANIFEST, ROOT, checksum_line};
 use super::{BackupError, Manifest};
+use crate::sys;
 
 /// The unit of a tar archive.
 const BLOCK_BYTES: usize = 512;
@@ -183,7 +182,12 @@ impl Input<'_> {
             name.pop_if(|last| *last == 0);
             header = self.header()?;
         }
-        let path = PathBuf::from(OsString::from_vec(name));
+        let path = sys::archive::path(&name).ok_or_else(|| {
+            BackupError::File(format!(
+                "{} is not a valid file name on this system",
+                String::from_utf8_lossy(&name)
+            ))
+        })?;
         let describe = || {
             Some(Entry {
                 name: path.strip_prefix(ROOT).ok()?.to_owned(),

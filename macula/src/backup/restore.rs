@@ -4,20 +4,21 @@
 //! moved into place.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use macula_config::data_dir::{RESTORE_SCRATCH, is_transient};
 use macula_proto::{Clock as _, SystemClock};
 use macula_transport::file::{adopt, create_adopted};
+use macula_transport::sys::{private_options, sync_directory};
 use macula_trust::{MeshError, MeshFiles};
 
 use super::reader::{Entry, Extractor};
 use super::{BackupError, BackupReader, Manifest};
 use crate::data_dir::DataDir;
+use crate::sys;
 
 /// Options of [`BackupReader::restore`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,6 +56,7 @@ impl BackupReader<'_> {
         if restored.is_err() {
             let _ = fs::remove_dir_all(target.join(RESTORE_SCRATCH));
             let _ = (!had_lock).then(|| fs::remove_file(lock));
+            drop(data);
             let _ = missing.into_iter().try_for_each(fs::remove_dir);
         }
         restored
@@ -74,7 +76,7 @@ impl BackupReader<'_> {
         let withdrawn_tickets = withdrawn.map_err(|error| BackupError::File(error.to_string()))?;
 
         for directory in &files.directories {
-            File::open(directory).and_then(|it| it.sync_all()).map_err(BackupError::file(directory))?;
+            sync_directory(directory).map_err(BackupError::file(directory))?;
         }
         data.commit_restore()?;
         Ok(Restored { manifest, withdrawn_tickets })
@@ -131,7 +133,7 @@ impl Extractor for NewFiles<'_> {
     fn begin(&mut self, path: &Path) -> Result<(), BackupError> {
         let path = self.root.join(path);
         self.create_directory(path.parent().unwrap_or(self.root))?;
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+        let file = private_options().write(true).create_new(true).open(&path);
         let file = file.map_err(BackupError::file(&path))?;
         adopt(&path);
         self.current = Some((path, file));
@@ -152,9 +154,11 @@ impl Extractor for NewFiles<'_> {
             // Some times are data, such as the date of a rotation.
             let modified = UNIX_EPOCH.checked_add(Duration::from_secs(entry.modified_secs));
             file.set_modified(modified.unwrap_or(UNIX_EPOCH))?;
-            // Some file systems have no modes. The file then stays private.
-            let _ = file.set_permissions(Permissions::from_mode(entry.mode));
+            sys::archive::set_mode(file, entry.mode);
             file.sync_all()
-        })
+        })?;
+        // Windows cannot rename a directory that contains an open file.
+        self.current = None;
+        Ok(())
     }
 }

@@ -6,8 +6,7 @@ use macula_proto::{Clock, SystemClock, Timestamp, UnixMillis};
 
 /// A clock that keeps running while the machine is suspended. Used for leases, log timestamps and epochs.
 ///
-/// Linux stops `CLOCK_MONOTONIC`, and with it `Instant`, during suspend, so a lease would still look valid
-/// after an hour of sleep. `CLOCK_BOOTTIME` keeps counting. Other platforms fall back to `Instant`.
+/// Linux and macOS stop `Instant` during suspend, so a lease would still look valid after an hour of sleep.
 ///
 /// The wall clock is read on every call, because it may be set long after startup, as on a board that boots
 /// in 1970. The directory and membership use a clock that never jumps, and correct it from their peers.
@@ -15,18 +14,8 @@ use macula_proto::{Clock, SystemClock, Timestamp, UnixMillis};
 pub(crate) struct BootClock(SystemClock);
 
 impl Clock for BootClock {
-    #[cfg(target_os = "linux")]
     fn now(&self) -> Timestamp {
-        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        let seconds = u64::try_from(now.tv_sec);
-        let nanos = u32::try_from(now.tv_nsec);
-        // The time since boot is never negative.
-        Timestamp::from_start(std::time::Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)))
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn now(&self) -> Timestamp {
-        self.0.now()
+        crate::sys::boot_time(&self.0)
     }
 
     fn unix(&self) -> UnixMillis {
@@ -59,7 +48,7 @@ mod tests {
     fn boot_clock_is_monotonic() {
         let clock = BootClock::default();
         let before = clock.now();
-        assert!(clock.now() >= before && before > Timestamp::ZERO);
+        assert!(clock.now() >= before && (cfg!(windows) || before > Timestamp::ZERO));
     }
 
     /// Advancing the timer clock alone simulates a wall clock that was set.

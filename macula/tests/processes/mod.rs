@@ -26,6 +26,7 @@ pub(crate) struct Program {
 /// Returns the path of an example's binary, relative to the test binary.
 fn binary(example: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
+    let example = format!("{example}{}", std::env::consts::EXE_SUFFIX);
     let path = test.parent().and_then(std::path::Path::parent).unwrap().join("examples").join(example);
     assert!(path.exists(), "{} is missing: run `cargo build --examples` first", path.display());
     path

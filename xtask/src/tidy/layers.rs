@@ -77,7 +77,8 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 33] = [
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 30] = [
+const FACADE: [&str; 31] = [
+    "sys",
     "data_dir",
     "descriptors",
     "directory",
@@ -111,7 +112,8 @@ const FACADE: [&str; 30] = [
 ];
 
 /// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
-const GATEWAY_CORE: [&str; 28] = [
+const GATEWAY_CORE: [&str; 29] = [
+    "sys",
     "clock",
     "lazy_box",
     "hash",

@@ -12,15 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
-use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// The UDP socket of an endpoint.
 #[derive(Debug)]
-pub(super) struct Port {
+pub(crate) struct Port {
     /// Registered for readability only. `None` after [`close`](Self::close).
     socket: RwLock<Option<AsyncFd<UdpSocket>>>,
     local_addr: SocketAddr,
@@ -30,7 +29,7 @@ pub(super) struct Port {
 }
 
 impl Port {
-    pub(super) fn open(socket: UdpSocket) -> io::Result<Arc<Self>> {
+    pub(crate) fn open(socket: UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         let local_addr = socket.local_addr()?;
         let socket = RwLock::new(Some(watched(socket, Interest::READABLE)?));
@@ -41,12 +40,12 @@ impl Port {
     /// endpoint or to a connection is dropped.
     ///
     /// Afterwards, outgoing packets are discarded and no packets are received.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.socket.write().take();
     }
 
     /// Sends one packet with the given TTL. Other threads cannot send while the socket has that setting.
-    pub(super) fn send_with_hop_limit(
+    pub(crate) fn send_with_hop_limit(
         &self,
         to: SocketAddr,
         packet: &[u8],
@@ -54,14 +53,7 @@ impl Port {
     ) -> io::Result<()> {
         let exclusive = self.socket.write();
         let Some(socket) = exclusive.as_ref().map(AsyncFd::get_ref) else { return Ok(()) };
-        let options = SockRef::from(socket);
-        let is_ipv4 = to.ip().to_canonical().is_ipv4();
-        let set = |hops| if is_ipv4 { options.set_ttl_v4(hops) } else { options.set_unicast_hops_v6(hops) };
-        let usual = if is_ipv4 { options.ttl_v4()? } else { options.unicast_hops_v6()? };
-        set(hop_limit)?;
-        let sent = socket.send_to(packet, to);
-        set(usual)?;
-        sent.map(drop)
+        crate::sys::with_hop_limit(&socket.into(), to, hop_limit, || socket.send_to(packet, to))
     }
 
     fn socket(&self) -> Option<MappedRwLockReadGuard<'_, AsyncFd<UdpSocket>>> {
@@ -103,7 +95,7 @@ impl AsyncUdpSocket for Port {
             let received = self.state.recv(socket.get_ref().into(), buffers, metas);
             match &received {
                 // A partial batch means that the socket is drained, so wait for the next readiness event.
-                Ok(count) if *count < buffers.len() => ready.clear_ready(),
+                Ok(count) if *count < buffers.len().min(BATCH_SIZE) => ready.clear_ready(),
                 Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => {
                     ready.clear_ready();
                     continue;

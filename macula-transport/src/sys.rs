@@ -1,0 +1,200 @@
+//! File and socket operations that differ between operating systems, for all of Macula's crates.
+//!
+//! Syncing a file needs nothing here: the standard library uses `F_FULLFSYNC` on macOS and `FlushFileBuffers` on
+//! Windows.
+
+#[cfg_attr(unix, path = "sys/unix.rs")]
+#[cfg_attr(windows, path = "sys/windows.rs")]
+mod os;
+
+use std::fs::{File, Metadata, OpenOptions};
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+#[cfg(feature = "tunnel")]
+use tokio::net::{TcpSocket, TcpStream};
+
+pub(crate) use self::os::{
+    PRIVACY_ADVICE, Port, adopt, copy_attributes, copy_owner, create_private_directory, create_private_file,
+    is_group_irrelevant, is_shared, lock_directory,
+};
+
+/// Advice for an operator whose system limits the buffers of UDP sockets.
+pub(crate) const UDP_BUFFER_ADVICE: &str = if cfg!(target_os = "linux") {
+    ": raise net.core.rmem_max and net.core.wmem_max"
+} else if cfg!(unix) {
+    ": raise kern.ipc.maxsockbuf"
+} else {
+    ""
+};
+
+/// An amount of disk space, which can exceed 4 GiB on any machine. It is `usize` wherever that type has 64 bits.
+#[cfg(target_pointer_width = "64")]
+pub type DiskBytes = usize;
+
+/// An amount of disk space, which can exceed 4 GiB on any machine. It is `usize` wherever that type has 64 bits.
+#[cfg(not(target_pointer_width = "64"))]
+pub type DiskBytes = u64;
+
+/// Instructions for making a file or a directory private.
+pub(crate) struct PrivacyAdvice {
+    pub(crate) file: &'static str,
+    pub(crate) directory: &'static str,
+}
+
+/// The identity of a file, which is the same under all of its names. It is unique as long as the file is open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FileId {
+    volume: u64,
+    index: u64,
+}
+
+impl FileId {
+    /// Returns the id of an open file.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn of(file: &File) -> io::Result<Self> {
+        os::file_id(file)
+    }
+
+    /// Returns the id of the file or directory at `path`, following symbolic links.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn at(path: &Path) -> io::Result<Self> {
+        Ok(inspect(path)?.0)
+    }
+}
+
+/// The size of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The capacity, which some file systems report as 0.
+    pub total_bytes: u64,
+    /// The space that is available to unprivileged users.
+    pub free_bytes: u64,
+}
+
+impl DiskSpace {
+    /// Measures the file system that holds `directory`.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn of(directory: &Path) -> io::Result<Self> {
+        os::disk_space(directory)
+    }
+
+    /// Returns the free space, or `None` if the file system reports no size.
+    pub fn known_free_bytes(self) -> Option<u64> {
+        (self.total_bytes > 0).then_some(self.free_bytes)
+    }
+}
+
+/// Returns the id and the metadata of one file, even if `path` is being replaced. Follows symbolic links.
+///
+/// # Errors
+/// The system's error.
+pub fn inspect(path: &Path) -> io::Result<(FileId, Metadata)> {
+    os::inspect(path)
+}
+
+/// Returns options that create a file with mode 0600. On Windows, the file inherits the access control list of its
+/// directory, which should therefore be [private](crate::file::create_private).
+pub fn private_options() -> OpenOptions {
+    os::private_options()
+}
+
+/// Creates one directory with owner-only access.
+///
+/// # Errors
+/// [`io::ErrorKind::AlreadyExists`] if it exists, or the system's error.
+pub fn create_private_once(directory: &Path) -> io::Result<()> {
+    os::create_private_once(directory)
+}
+
+/// Fills `buffer` from `offset`. The file's cursor is unspecified afterwards.
+///
+/// # Errors
+/// [`io::ErrorKind::UnexpectedEof`] if the file ends early, or the system's error.
+pub fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    os::read_exact_at(file, buffer, offset)
+}
+
+/// Writes all of `bytes` at `offset`. The file's cursor is unspecified afterwards.
+///
+/// # Errors
+/// The system's error.
+pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    os::write_all_at(file, bytes, offset)
+}
+
+/// Renames a file or directory, atomically replacing any file at `to`, and keeps its creation time.
+///
+/// On Windows, this waits briefly for other programs, such as virus scanners, to close the files.
+///
+/// # Errors
+/// The system's error.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    os::rename(from, to)
+}
+
+/// Makes the creation, renaming and removal of a directory's entries durable.
+///
+/// # Errors
+/// The system's error.
+pub fn sync_directory(directory: &Path) -> io::Result<()> {
+    os::sync_directory(directory)
+}
+
+/// Lets a listener bind its port while the connections of a previous process are still closing.
+#[cfg(feature = "tunnel")]
+pub(crate) fn allow_rebinding(socket: &TcpSocket) -> io::Result<()> {
+    // Windows always allows that. There, the option would allow binding a port that is in use.
+    if cfg!(windows) { Ok(()) } else { socket.set_reuseaddr(true) }
+}
+
+/// Limits the unsent data in the kernel's buffer, if the system can.
+#[cfg(feature = "tunnel")]
+pub(crate) fn limit_unsent(stream: &TcpStream, bytes: u32) {
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes);
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    let _ = (stream, bytes);
+}
+
+/// Runs `send` while the socket's packets for `to` expire after `hop_limit` hops.
+fn with_hop_limit(
+    socket: &socket2::SockRef<'_>,
+    to: SocketAddr,
+    hop_limit: u32,
+    send: impl FnOnce() -> io::Result<usize>,
+) -> io::Result<()> {
+    // The BSDs accept no IPv4 options on a dual-stack socket, and apply the IPv6 option to both families.
+    let family = if cfg!(any(target_os = "linux", target_os = "android", windows)) {
+        to.ip().to_canonical()
+    } else {
+        to.ip()
+    };
+    let is_ipv4 = family.is_ipv4();
+    let set = |hops| if is_ipv4 { socket.set_ttl_v4(hops) } else { socket.set_unicast_hops_v6(hops) };
+    let usual = if is_ipv4 { socket.ttl_v4()? } else { socket.unicast_hops_v6()? };
+    set(hop_limit)?;
+    let sent = send();
+    set(usual)?;
+    sent.map(drop)
+}
+
+/// Returns the bytes that `self` or `thread-self` has written to disk. Only Linux reports them.
+pub(crate) fn write_bytes(of: &str) -> Option<u64> {
+    if !cfg!(target_os = "linux") {
+        return None;
+    }
+    let counters = std::fs::read_to_string(format!("/proc/{of}/io")).ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+}
+
+#[cfg(test)]
+#[path = "sys/sys_test.rs"]
+mod tests;
