@@ -27,6 +27,7 @@ mod failures;
 pub mod fuzzing;
 pub mod hash;
 pub mod hub;
+pub mod lane;
 pub mod lazy_box;
 pub mod message;
 pub mod metrics;

@@ -13,6 +13,7 @@ use macula_http::retained::{QUALITY_HEADER, is_clearing};
 use macula_mqtt::QoS;
 
 use crate::hash::hash;
+use crate::lane::Lane;
 use crate::quota::{Account, Charge};
 
 /// Internal header that lists the nodes at which a message has crossed a link, to prevent loops.
@@ -75,6 +76,23 @@ pub struct Position {
     /// Whether this node is the publisher.
     #[serde(skip)]
     pub is_local: bool,
+    /// Whether the message has arrived as its live copy.
+    #[serde(skip)]
+    pub is_live: bool,
+}
+
+impl Position {
+    pub(crate) fn in_lane(self, lane: Lane) -> Self {
+        let Span { source, last: number, .. } = lane.convert(self);
+        Self { source, number, ..self }
+    }
+}
+
+/// The way in which a message with an outbox position has reached the gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    Live,
+    Stored(Lane),
 }
 
 impl From<Position> for Span {
@@ -137,14 +155,19 @@ impl Routed {
     }
 
     /// Identifies the message by its position, which its live and durable copies have in common.
-    pub fn at(mut self, position: OutboxPosition, me: &NodeId) -> Self {
+    pub(crate) fn at(mut self, position: OutboxPosition, arrival: Arrival, me: &NodeId) -> Self {
         let publisher = &self.origin.publisher;
         let source = hash(&[publisher.as_bytes(), &position.run.to_le_bytes()]);
         let is_local = publisher == me;
         let _ = self.key.set(hash(&[&source.to_le_bytes(), &position.sequence.to_le_bytes()]));
         // Omit the position if the message was not queued for this gateway, since it may have overtaken a backlog.
         if position.copy != DurableCopy::None {
-            self.position = Some(Position { source, number: position.sequence, is_local });
+            let is_live = arrival == Arrival::Live;
+            let direct = Position { source, number: position.sequence, is_local, is_live };
+            self.position = Some(match arrival {
+                Arrival::Live => direct,
+                Arrival::Stored(lane) => direct.in_lane(lane),
+            });
         }
         self
     }

@@ -51,7 +51,8 @@ use self::known_values::{KnownValues, Subscribers};
 use self::retained::LookUps;
 use self::similar::SimilarPatterns;
 use crate::delivery::{SessionId, Subscription};
-use crate::message::{Routed, has_retain_flag};
+use crate::lane::Lane;
+use crate::message::{Arrival, Routed, has_retain_flag};
 
 /// Number of messages routed before yielding to the connections.
 const BATCH: usize = 256;
@@ -165,7 +166,7 @@ impl Router {
         let Some(position) = position.filter(|position| position.copy != DurableCopy::None) else {
             let position = position.filter(|_| !self.has_older.load(Relaxed));
             self.record(message, Subscribers::All);
-            return self.queue(message, position, audience.iter());
+            return self.queue(message, position, Arrival::Live, audience.iter());
         };
         let mut cursors = self.cursors.lock();
         let is_next =
@@ -180,6 +181,7 @@ impl Router {
         self.queue(
             message,
             Some(position),
+            Arrival::Live,
             audience.iter().filter(|recipient| is_next || !recipient.is_durable()),
         );
     }
@@ -196,16 +198,22 @@ impl Router {
                 continue;
             }
             let mut cursors = self.cursors.lock();
-            let is_new = cursors.take_durable(message.publisher, position);
-            // Only a session that has come from another gateway can lack a message that was routed before.
-            let is_recipient =
-                |it: &&Recipient| it.is_durable() && (is_new || (is_adopted && it.session.has_moved()));
-            if is_new || audience.iter().any(|it| is_recipient(&it)) {
+            let Some(lane) = cursors.take_durable(message.publisher, position) else { return };
+            let adoption = OutboxPosition::adoption_of(message);
+            let is_recipient = |it: &&Recipient| {
+                it.is_durable() && (lane == Lane::Direct || it.session.takes_adopted(lane, adoption))
+            };
+            if lane != Lane::Repeated || audience.iter().any(|it| is_recipient(&it)) {
                 if message.publisher != self.node.node_id() {
                     self.known_values.lock().backlog_arrived();
                 }
                 self.record(message, Subscribers::Durable);
-                self.queue(message, Some(position), audience.iter().filter(is_recipient));
+                self.queue(
+                    message,
+                    Some(position),
+                    Arrival::Stored(lane),
+                    audience.iter().filter(is_recipient),
+                );
             }
             return;
         }
@@ -227,6 +235,7 @@ impl Router {
         &self,
         message: &Message,
         position: Option<OutboxPosition>,
+        arrival: Arrival,
         recipients: impl Iterator<Item = &'a Recipient>,
     ) {
         let mut recipients = recipients.peekable();
@@ -235,7 +244,7 @@ impl Router {
         }
         let (routed, quality) = Routed::of(message);
         let routed = Arc::new(match position {
-            Some(position) => routed.at(position, &self.node.node_id()),
+            Some(position) => routed.at(position, arrival, &self.node.node_id()),
             None => routed,
         });
         for recipient in recipients {

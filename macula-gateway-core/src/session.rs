@@ -31,6 +31,7 @@
 //!         ├ Starts          start.rs          subscriptions that wait for retained values
 //!         ├ DeferredValues  deferred.rs       large retained values that remain to be loaded
 //!         ├ Ownership       takeover.rs       changes of owner
+//!         │                 adoption.rs       backlogs that publishers have stored for previous owners
 //!         │                 unreleased.rs     QoS 2 exchanges that another owner left unfinished
 //!         ├ Replica         replica.rs        updates from the owner
 //!         │                 shortfall.rs      messages for which it had no room
@@ -45,6 +46,7 @@
 // Subtracting durations panics, and the times come from tasks that run concurrently.
 #![warn(clippy::unchecked_time_subtraction)]
 
+mod adoption;
 mod attached;
 mod combine;
 mod cover;

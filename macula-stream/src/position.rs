@@ -10,6 +10,8 @@ use crate::store::Origin;
 
 /// Maximum number of proxies that one position lists.
 const PROXIES_MAX: usize = 16;
+/// Length of a position that lists one proxy.
+const RECEIVED_BYTES: usize = 17 + 16;
 const SHARED_ORDINAL: u64 = u64::MAX - 1;
 const REPEATED_ORDINAL: u64 = u64::MAX;
 
@@ -60,6 +62,13 @@ impl OutboxPosition {
         Self::decode(&message.outbox_position, proxy)
     }
 
+    /// Returns the number of the order for which the publisher has sent an [adopted](DurableCopy::is_adopted) copy.
+    ///
+    /// The copies of one order include all messages for the patterns that the proxy had when it issued that order.
+    pub fn adoption_of(message: &Message) -> u64 {
+        message.outbox_position.get(RECEIVED_BYTES..).and_then(|mut it| it.try_get_u64().ok()).unwrap_or(0)
+    }
+
     fn decode(mut encoded: &[u8], proxy: &NodeId) -> Option<Self> {
         let run = encoded.try_get_u64().ok()?;
         let sequence = encoded.try_get_u64().ok()?;
@@ -87,14 +96,18 @@ pub(crate) fn encode(run: u64, sequence: u64, ordinals: &[(NodeId, u64)]) -> Byt
     encoded.into()
 }
 
-/// Encodes the position of an entry that `proxy` has received.
+/// Encodes the position of an entry that `proxy` has received. The number of its adoption, if any, follows the list.
 pub(crate) fn encode_received(origin: &Origin, proxy: NodeId) -> Bytes {
     let ordinal = match origin.predecessor {
         _ if !origin.is_shared => origin.ordinal,
         Origin::INHERITED => REPEATED_ORDINAL,
         _ => SHARED_ORDINAL,
     };
-    encode(origin.run, origin.sequence, &[(proxy, ordinal)])
+    let encoded = encode(origin.run, origin.sequence, &[(proxy, ordinal)]);
+    match origin.adoption {
+        0 => encoded,
+        adoption => [&encoded[..], &adoption.to_be_bytes()].concat().into(),
+    }
 }
 
 fn prefix(node: &NodeId) -> &[u8] {

@@ -334,8 +334,11 @@ impl<T: Transport> Durable<T> {
 
     /// Like [`adopt_clients`](Self::adopt_clients), for sessions that may also lack messages which this node's proxy
     /// has already received. Publishers send their backlogs again, even if the proxy has gained no pattern.
-    pub fn renew_adoption(&self, proxy: NodeId) {
+    ///
+    /// Returns the lowest [number](crate::OutboxPosition::adoption_of) that the renewed order can have.
+    pub fn renew_adoption(&self, proxy: NodeId) -> u64 {
         self.shared.renew_adoption(proxy);
+        self.shared.next_adoption()
     }
 
     /// Returns whether the policy makes other nodes follow this node's orders about their subscriptions and backlogs.

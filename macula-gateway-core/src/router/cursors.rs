@@ -8,6 +8,8 @@ use std::collections::HashMap;
 use macula::NodeId;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 
+use crate::lane::Lane;
+
 /// Maximum number of publishers. Exceeding it resets all cursors, after which the sessions detect duplicates.
 const PUBLISHERS_MAX: usize = 65_536;
 
@@ -36,8 +38,8 @@ impl Cursors {
             .is_some_and(|last| last.run == position.run && last.sequence >= position.sequence)
     }
 
-    /// Records a durable copy, and returns whether the message is routed for the first time.
-    pub(super) fn take_durable(&mut self, publisher: NodeId, position: OutboxPosition) -> bool {
+    /// Records a durable copy, and returns its lane unless it is a plain duplicate.
+    pub(super) fn take_durable(&mut self, publisher: NodeId, position: OutboxPosition) -> Option<Lane> {
         let is_next = position.copy != DurableCopy::REPEATED && !self.has_passed(&publisher, position);
         if position.copy.is_adopted() {
             // More of that backlog may follow, which no live copy must overtake.
@@ -47,7 +49,11 @@ impl Cursors {
         } else if is_next {
             self.advance(publisher, position);
         }
-        is_next || position.copy == DurableCopy::INHERITED
+        match position.copy {
+            DurableCopy::INHERITED => Some(Lane::Inherited),
+            _ if is_next => Some(Lane::Direct),
+            copy => copy.is_adopted().then_some(Lane::Repeated),
+        }
     }
 
     pub(super) fn advance(&mut self, publisher: NodeId, position: OutboxPosition) {
@@ -82,13 +88,19 @@ mod tests {
         let first = position(20, DurableCopy::Queued(1));
         let second = position(21, DurableCopy::Queued(2));
         let mut cursors = Cursors::default();
-        assert!(!cursors.take_durable(publisher, position(4, DurableCopy::REPEATED)));
-        assert!(cursors.take_durable(publisher, position(5, DurableCopy::INHERITED)));
+        assert_eq!(cursors.take_durable(publisher, position(4, DurableCopy::REPEATED)), Some(Lane::Repeated));
+        assert_eq!(
+            cursors.take_durable(publisher, position(5, DurableCopy::INHERITED)),
+            Some(Lane::Inherited)
+        );
         assert!(!cursors.is_next(&publisher, first));
-        assert!(cursors.take_durable(publisher, first));
+        assert_eq!(cursors.take_durable(publisher, first), Some(Lane::Direct));
         assert!(cursors.is_next(&publisher, second));
-        assert!(cursors.take_durable(publisher, position(6, DurableCopy::INHERITED)));
-        assert!(!cursors.take_durable(publisher, position(20, DurableCopy::SHARED)));
+        assert_eq!(
+            cursors.take_durable(publisher, position(6, DurableCopy::INHERITED)),
+            Some(Lane::Inherited)
+        );
+        assert_eq!(cursors.take_durable(publisher, position(20, DurableCopy::SHARED)), Some(Lane::Repeated));
         assert!(!cursors.is_next(&publisher, second));
     }
 

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::known_values::{KnownValues, Subscribers};
 use super::{Recipient, Router};
+use crate::message::Arrival;
 use crate::message::{Origin, Routed};
 
 /// Time allowed for the live message of a stored value to arrive. Its publisher first waits up to 2 s for the replicas.
@@ -92,7 +93,7 @@ impl Router {
             known_values.delivered(&topic, value.as_ref(), subscribers);
         }
         match value {
-            Some(value) => self.queue(&value, None, recipients.iter()),
+            Some(value) => self.queue(&value, None, Arrival::Live, recipients.iter()),
             None => self.queue_clearing(topic, &recipients),
         }
     }

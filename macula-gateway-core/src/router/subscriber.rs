@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::Recipient;
 use crate::delivery::{Incoming, SessionId, Subscription};
+use crate::lane::Lane;
 
 /// A session to which the router passes messages.
 pub trait Subscriber: Any + Send + Sync {
@@ -19,8 +20,8 @@ pub trait Subscriber: Any + Send + Sync {
     /// Returns whether the session outlives its connection and its gateway.
     fn is_persistent(&self) -> bool;
 
-    /// Returns whether the session may have come from another gateway, after this one routed messages for it.
-    fn has_moved(&self) -> bool;
+    /// Returns whether the session takes a copy from an adopted backlog, which was sent for the order `adoption`.
+    fn takes_adopted(&self, lane: Lane, adoption: u64) -> bool;
 
     /// Returns whether a client is attached.
     fn is_connected(&self) -> bool;

@@ -7,6 +7,7 @@ use macula::pubsub::durable::SpanSet;
 use macula_mqtt::QoS;
 
 use crate::delivery::Delivery;
+use crate::lane;
 use crate::message::Routed;
 use crate::session::replication::Snapshot;
 use crate::store::SavedDelivery;
@@ -55,8 +56,12 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
             let Some(position) = delivery.message.position else { return true };
             // A replica learns the number of a QoS 2 delivery before it is sent, unless it has missed the owner's notes.
             let is_missed = record.is_copy && delivery.quality == QoS::ExactlyOnce && !delivery.repeated;
+            let covers = |ranges: &SpanSet| match record.is_copy {
+                true => lane::is_completed_at_replica(ranges, position),
+                false => lane::is_completed(ranges, position),
+            };
             // The first snapshot's own ranges also cover the messages that it still has to deliver.
-            !completed.contains(position) || (at == 0 && own.contains(position) && !is_missed)
+            !covers(&completed) || (at == 0 && covers(own) && !is_missed)
         });
     }
     let done: Vec<u64> = snapshots.iter().rev().flat_map(|snapshot| &snapshot.done).copied().collect();
@@ -201,7 +206,12 @@ mod tests {
         replica.completed.insert(Span { source: 1, first: 1, last: 3 });
         for SavedDelivery { delivery, .. } in &mut replica.queue {
             let mut message = delivery.message.without_position();
-            message.position = Some(Position { source: 1, number: message.origin.sequence, is_local: false });
+            message.position = Some(Position {
+                source: 1,
+                number: message.origin.sequence,
+                is_local: false,
+                is_live: false,
+            });
             delivery.message = Arc::new(message);
         }
         let Combined { given, waiting, .. } = combine(vec![replica]);

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use macula::pubsub::durable::{DurableCopy, Span, SpanSet};
+use macula::pubsub::durable::{Span, SpanSet};
 
+use crate::lane::{self, Lane};
 use crate::message::Position;
 use crate::store::{DONE_MAX, Done};
 
@@ -28,29 +29,44 @@ pub(super) struct History {
     pub(super) completed: SpanSet,
     /// The sources whose messages have arrived without a gap.
     open: BTreeMap<u64, OpenSpans>,
-    /// The messages of each source that were routed to the session since this gateway became its owner.
-    routed: BTreeMap<u64, RoutedRange>,
+    /// How far each source's messages have been marked as [doubtful](Lane::Doubtful).
+    doubts: BTreeMap<u64, Doubt>,
     /// Whether this gateway has owned the session from the start, and so cannot be missing earlier messages.
     pub(super) is_original: bool,
-    /// Whether the session began on this gateway, and no other one has reported an earlier session of its client.
-    pub(super) began_here: bool,
+    pub(super) backlogs: Backlogs,
+}
+
+/// The adopted backlogs that a session takes part in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Backlogs {
+    /// The session began on this gateway, and no other one has reported an earlier session of its client.
+    None,
+    /// The gateway has yet to announce the session's patterns.
+    Unannounced,
+    /// Those that are sent for the order with this number or a later one. Earlier ones may lack some of its topics.
+    Since(u64),
+}
+
+impl Default for Backlogs {
+    fn default() -> Self {
+        Self::Since(0)
+    }
 }
 
 /// The ends of the spans that the next message of a source extends.
 #[derive(Debug)]
 struct OpenSpans {
     latest: u64,
-    /// The last message that followed a later one. Such messages come from an adopted backlog, in their own order.
+    /// The last message that followed a later one. Such messages come from another backlog, in their own order.
     late: Option<u64>,
 }
 
-#[derive(Debug)]
-struct RoutedRange {
-    /// The lowest position at which an inherited message may still be missing.
-    first: u64,
-    latest: u64,
-    /// Whether a message has come that is not from an adopted backlog.
-    has_direct: bool,
+#[derive(Debug, Clone, Copy)]
+enum Doubt {
+    /// Only stored copies have arrived, up to this position. They may predate the session's subscriptions.
+    Until(u64),
+    /// A live copy has arrived, so the publisher is connected and knows the subscriptions.
+    Resolved,
 }
 
 impl History {
@@ -89,40 +105,56 @@ impl History {
         self.queued.insert(Span { source, first: number.min(previous), last: number });
     }
 
-    /// Records a message for a session that has moved to this gateway, and returns whether the spans are wrong about it.
-    ///
-    /// They assume that the session has no message between two consecutive arrivals. That does not hold while the
-    /// publisher is unaware of the move, and stores some of the session's topics for the previous gateway only.
-    pub(super) fn was_skipped(&mut self, position: Position, copy: DurableCopy) -> bool {
-        let Position { source, number, .. } = position;
-        if !self.routed.contains_key(&source) {
-            if self.completed.contains(position) {
-                return false;
-            }
-            // Messages may be missing since those that were completed at the previous gateway.
-            self.open.remove(&source);
-            if self.routed.len() >= OPEN_MAX {
-                self.routed.clear();
-            }
+    /// Returns whether the session takes a copy from an adopted backlog.
+    pub(super) fn takes_adopted(&self, lane: Lane, adoption: u64) -> bool {
+        match self.backlogs {
+            // A rebuilt gateway inherits messages for the new sessions of its former clients.
+            Backlogs::None => lane == Lane::Inherited,
+            Backlogs::Unannounced => false,
+            Backlogs::Since(first) => adoption >= first,
         }
-        let is_direct = !copy.is_adopted();
-        let new = RoutedRange { first: number, latest: number, has_direct: is_direct };
-        let routed = self.routed.entry(source).or_insert(new);
-        if is_direct && !std::mem::replace(&mut routed.has_direct, true) {
-            // The rest of the adopted backlog may follow.
-            self.open.remove(&source);
-        }
-        routed.latest = routed.latest.max(number);
-        if copy != DurableCopy::INHERITED || number < routed.first {
-            return false;
-        }
-        routed.first = number.saturating_add(1);
-        number < routed.latest
     }
 
-    /// Records that this gateway has become the session's owner.
-    pub(super) fn acquired(&mut self) {
-        self.routed.clear();
+    /// Records a direct copy, and returns the positions that become doubtful. `is_whole` means that it comes from an
+    /// adopted backlog that has all of the session's topics.
+    pub(super) fn routed(&mut self, position: Position, is_whole: bool) -> Option<Span> {
+        let Position { source, number, is_live, .. } = position;
+        if self.doubts.len() >= OPEN_MAX {
+            self.doubts.clear();
+        }
+        let doubt = self.doubts.entry(source).or_insert(Doubt::Until(number));
+        let Doubt::Until(previous) = *doubt else { return None };
+        *doubt = if is_live { Doubt::Resolved } else { Doubt::Until(number) };
+        let last = number.checked_sub(is_live.into())?;
+        (previous <= last && !is_whole)
+            .then(|| Lane::Doubtful.convert(Span { source, first: previous, last }))
+    }
+
+    /// Prepares for backlogs that were stored for another gateway.
+    pub(super) fn expect_backlogs(&mut self) {
+        self.open.retain(|source, open| Lane::of(Span::at(*source, open.latest)) == Lane::Direct);
+    }
+
+    /// Prepares for this gateway to become the session's owner. Returns the inherited positions that the session has
+    /// already had from its previous gateways.
+    pub(super) fn acquired(&mut self) -> Vec<Span> {
+        self.expect_backlogs();
+        let direct =
+            self.completed.iter().chain(self.queued.iter()).filter(|it| Lane::of(*it) == Lane::Direct);
+        let certain = direct.flat_map(|span| lane::certain_parts(&self.completed, span));
+        certain.map(|span| Lane::Inherited.convert(span)).collect()
+    }
+
+    /// Returns the ranges to record when the client completes the last position of `span`.
+    pub(super) fn ranges_for(&self, span: Span) -> impl Iterator<Item = Span> + use<> {
+        let implied = match Lane::of(span) {
+            Lane::Direct if span.first == 0 && self.completed.of(span.source).is_empty() => {
+                span.last.checked_sub(1).map(|last| Lane::Doubtful.convert(Span { last, ..span }))
+            }
+            Lane::Direct | Lane::Doubtful => None,
+            Lane::Repeated | Lane::Inherited => Some(Lane::Direct.convert(span)),
+        };
+        implied.into_iter().chain([span])
     }
 
     /// Records that a message was dropped, which another gateway may still have.
@@ -132,7 +164,7 @@ impl History {
 
     /// Returns the range of positions implicitly completed when the client completes `position`.
     pub(super) fn span_up_to(&self, position: Position) -> Span {
-        let first = match self.is_original {
+        let first = match self.is_original && Lane::of(position) == Lane::Direct {
             true => 0,
             false => self.queued.find(position).map_or(position.number, |span| span.first),
         };
@@ -164,7 +196,7 @@ mod tests {
     use super::*;
 
     const fn at(number: u64) -> Position {
-        Position { source: 1, number, is_local: false }
+        Position { source: 1, number, is_local: false, is_live: false }
     }
 
     #[test]
@@ -187,35 +219,63 @@ mod tests {
         assert_eq!(range(&history, 14), 0..=14);
     }
 
-    /// Routes a message to the session and completes it. Returns whether the client got it.
-    fn deliver(history: &mut History, number: u64, copy: DurableCopy) -> bool {
-        if history.was_skipped(at(number), copy) {
-            return true;
+    /// Routes a stored copy to the session and completes it. Returns whether the client got it.
+    fn deliver(history: &mut History, number: u64, lane: Lane) -> bool {
+        if lane == Lane::Direct {
+            let doubt = history.routed(at(number), false);
+            history.completed.extend(doubt);
         }
-        let is_new = !history.completed.contains(at(number));
-        history.arrived(at(number));
-        history.completed.insert(history.span_up_to(at(number)));
+        let position = at(number).in_lane(lane);
+        let is_new = !lane::is_completed(&history.completed, position);
+        history.arrived(position);
+        let ranges = history.ranges_for(history.span_up_to(position));
+        history.completed.extend(ranges);
         is_new
+    }
+
+    fn acquire(history: &mut History) {
+        let inherited = history.acquired();
+        history.completed.extend(inherited);
     }
 
     #[test]
     fn messages_that_a_publisher_stored_for_the_previous_gateway_are_delivered_once() {
         let mut history = History::default();
         history.completed.insert(Span { source: 1, first: 0, last: 3 });
-        let direct = [1, 3, 5, 7, 9].map(|number| deliver(&mut history, number, DurableCopy::Queued(number)));
+        acquire(&mut history);
+        let direct = [1, 3, 5, 7, 9].map(|number| deliver(&mut history, number, Lane::Direct));
         assert_eq!(direct, [false, false, true, true, true]);
-        let mut inherit = || [2, 4, 6, 8].map(|number| deliver(&mut history, number, DurableCopy::INHERITED));
+        let mut inherit = || [2, 4, 6, 8].map(|number| deliver(&mut history, number, Lane::Inherited));
         assert_eq!(inherit(), [false, true, true, true]);
         assert_eq!(inherit(), [false; 4]);
+    }
+
+    #[test]
+    fn a_second_move_hides_no_message_between_those_of_a_narrower_backlog() {
+        let mut history = History { is_original: true, ..History::default() };
+        assert!([5, 7, 9].into_iter().all(|number| deliver(&mut history, number, Lane::Direct)));
+        history.is_original = false;
+        acquire(&mut history);
+        assert!([2, 4, 6, 8].into_iter().all(|number| deliver(&mut history, number, Lane::Inherited)));
+    }
+
+    #[test]
+    fn a_live_copy_ends_the_doubt() {
+        let mut history = History::default();
+        let mut doubt = |number, is_live| {
+            let span = Lane::Direct.convert(history.routed(Position { is_live, ..at(number) }, false)?);
+            Some(span.first..=span.last)
+        };
+        assert_eq!([doubt(5, false), doubt(9, true), doubt(12, false)], [Some(5..=5), Some(5..=8), None]);
     }
 
     #[test]
     fn new_messages_do_not_complete_the_rest_of_an_adopted_backlog() {
         let mut history = History::default();
         for number in 1..10 {
-            assert!(deliver(&mut history, number, DurableCopy::REPEATED), "{number}");
-            assert!(deliver(&mut history, 100 + number, DurableCopy::Queued(number)));
+            assert!(deliver(&mut history, number, Lane::Repeated), "{number}");
+            assert!(deliver(&mut history, 100 + number, Lane::Direct));
         }
-        assert!((1..10).all(|number| !deliver(&mut history, number, DurableCopy::REPEATED)));
+        assert!((1..10).all(|number| !deliver(&mut history, number, Lane::Repeated)));
     }
 }

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -64,8 +65,8 @@ const PAUSE_WRITE_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) struct Inbox {
     announced: watch::Sender<Announced>,
     is_outdated: Notify,
-    /// The gateways from which sessions have come since the last update, and whether any had new subscriptions.
-    adopted: Mutex<BTreeMap<NodeId, bool>>,
+    /// The gateways from which sessions have come since the last update, and those with new subscriptions.
+    adopted: Mutex<BTreeMap<NodeId, Vec<Weak<Session>>>>,
     /// Number of messages that are routed, and stay in the subscription only until their deferred write.
     deferred: AtomicU64,
 }
@@ -120,13 +121,21 @@ impl Inbox {
         self.is_outdated.notify_one();
     }
 
-    /// Tells publishers that their backlogs for `gateways` may have messages for this gateway's sessions, which must
-    /// have their subscriptions already. If those `are_new`, they have also missed the messages that were routed here.
-    pub(super) fn adopt(&self, gateways: BTreeSet<NodeId>, are_new: bool) {
+    /// Tells publishers that their backlogs for `gateways` may have messages for this gateway's sessions.
+    pub(super) fn adopt(&self, gateways: BTreeSet<NodeId>) {
         for gateway in gateways {
-            *self.adopted.lock().entry(gateway).or_default() |= are_new;
+            self.adopted.lock().entry(gateway).or_default();
             self.update();
         }
+    }
+
+    /// Like [`adopt`](Self::adopt), for a session that needs those backlogs from their start.
+    pub(super) fn renew_adoptions(&self, gateways: BTreeSet<NodeId>, session: &Arc<Session>) {
+        let mut adopted = self.adopted.lock();
+        for gateway in gateways {
+            adopted.entry(gateway).or_default().push(Arc::downgrade(session));
+        }
+        self.update();
     }
 
     /// Returns whether the gateway cannot use a durable subscription.
@@ -197,11 +206,12 @@ impl Sessions {
         loop {
             inbox.announced.send_modify(|announced| announced.begun += 1);
             let adopted = std::mem::take(&mut *inbox.adopted.lock());
-            for (gateway, are_new) in adopted {
-                let _ = match are_new {
-                    true => operator.proxy().renew_adoption(gateway).await,
-                    false => operator.proxy().adopt_clients(gateway).await,
-                };
+            for (gateway, sessions) in adopted {
+                if sessions.is_empty() {
+                    let _ = operator.proxy().adopt_clients(gateway).await;
+                } else if let Ok(adoption) = operator.proxy().renew_adoption(gateway).await {
+                    sessions.iter().filter_map(Weak::upgrade).for_each(|session| session.announced(adoption));
+                }
             }
             // Disable the subscription while older gateways are present. They identify messages by the live
             // copy and cannot replicate durable ones.

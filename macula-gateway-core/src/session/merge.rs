@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::Message;
-use macula::pubsub::durable::{OutboxPosition, Span};
+use macula::pubsub::durable::Span;
 use macula_mqtt::QoS;
 
 use super::combine::{Combined, combine, sort};
@@ -13,7 +12,8 @@ use super::replication::Snapshot;
 use super::state::SessionState;
 use super::subscriptions::Changes;
 use super::unreleased::unreleased;
-use crate::delivery::{Delivery, Incoming};
+use crate::delivery::Delivery;
+use crate::lane::{self, Lane};
 use crate::store::{DONE_MAX, SavedDelivery};
 
 impl SessionState {
@@ -90,7 +90,15 @@ impl SessionState {
         self.exchanges.restore(owner.seen.iter().copied(), &owner.record.exchanges);
         let mut own = self.snapshot();
         let restored = self.pending.restored.take();
-        let has_forgotten = owner.done.len() as u64 >= DONE_MAX && !self.ownership.is_predecessor();
+        let is_unknown = self.replica().is_unknown_to_owner;
+        for SavedDelivery { delivery, .. } in own.queue.iter_mut().filter(|_| is_unknown) {
+            if delivery.message.position.is_some_and(|position| lane::is_doubtful(&owner.completed, position))
+            {
+                delivery.message = Arc::new(delivery.message.without_position());
+            }
+        }
+        let has_forgotten =
+            owner.done.len() as u64 >= DONE_MAX && !self.ownership.is_predecessor() && !is_unknown;
         if let Some(restored) = restored.filter(|_| has_forgotten) {
             // Drop restored QoS 2 messages without a position, since the client may have completed them.
             // Duplicates are acceptable at lower QoS levels.
@@ -108,7 +116,9 @@ impl SessionState {
         let of_owner = owner.queue.iter().map(|saved| saved.delivery.message.key());
         let known: BTreeSet<u64> = of_owner.chain(owner.done.iter().copied()).collect();
         let has_more = own.queue.iter().map(|saved| &saved.delivery.message).any(|message| {
-            let is_covered = |position| owner.record.is_original || owner.completed.contains(position);
+            let is_covered = |position| {
+                owner.record.is_original || lane::is_completed_at_replica(&owner.completed, position)
+            };
             !known.contains(&message.key()) && !message.position.is_some_and(is_covered)
         });
         self.refill(vec![owner, own]);
@@ -126,21 +136,6 @@ impl SessionState {
         self.refill(vec![own]);
     }
 
-    /// Removes the position of a message that [was skipped](super::history::History::was_skipped), so that it is
-    /// recognized by its key alone.
-    pub(super) fn check_position(&mut self, mut incoming: Incoming, message: &Message) -> Incoming {
-        let has_moved = self.ownership.is_owner() && !self.is_original() && self.is_persistent();
-        if let Some(position) =
-            incoming.message.position.filter(|_| has_moved && incoming.quality > QoS::AtMostOnce)
-            && let Some(history) = &mut self.queue.history
-            && let Some(stored) = OutboxPosition::of(message, &self.replication.node().node_id())
-            && history.was_skipped(position, stored.copy)
-        {
-            incoming.message = Arc::new(incoming.message.without_position());
-        }
-        incoming
-    }
-
     /// Returns whether the session's client last connected to this gateway, as far as it knows.
     pub(super) fn is_at_home(&self) -> bool {
         let is_inherited = self.ownership.claim().inherited_from.is_some();
@@ -149,8 +144,10 @@ impl SessionState {
 
     /// Returns whether `owner` seems to have started its session without this one, of whose progress it knows nothing.
     pub(super) fn is_unknown_to(&self, owner: &Snapshot) -> bool {
-        let mut completed = self.queue.history.iter().flat_map(|history| history.completed.iter());
-        let is_shared = completed.any(|span| owner.completed.contains(Span::at(span.source, span.last)));
+        let completed = self.queue.history.iter().flat_map(|history| history.completed.iter());
+        let is_shared = completed
+            .filter(|span| Lane::of(*span) == Lane::Direct)
+            .any(|span| lane::was_routed(&owner.completed, Span::at(span.source, span.last)));
         owner.record.inherited_from.is_none() && (self.ownership.is_predecessor() || !is_shared)
     }
 
@@ -180,8 +177,9 @@ impl SessionState {
             self.avoid_numbers_after(replica.as_ref().map_or(0, |replica| replica.last_number));
         }
         self.pending.restored = None;
-        self.queue.history.iter_mut().for_each(|history| history.acquired());
         self.refill(snapshots);
+        let inherited = self.queue.history.as_mut().map(|history| history.acquired());
+        inherited.into_iter().flatten().for_each(|span| self.record_range(span));
         if let Some(replica) = replica {
             self.count_shortfall(replica.shortfall);
         }
@@ -191,7 +189,7 @@ impl SessionState {
     fn refill(&mut self, snapshots: Vec<Snapshot>) {
         self.clear_queue();
         let Combined { mut given, waiting, done, queued, completed } = combine(snapshots);
-        completed.iter().for_each(|span| self.complete(span));
+        completed.iter().for_each(|span| self.record_range(span));
         if let Some(history) = &mut self.queue.history {
             history.queued = queued;
         }

@@ -16,6 +16,7 @@ use macula_mqtt::QoS;
 use super::history::History;
 use super::occupancy::Occupancy;
 use crate::delivery::{Delivery, Incoming, PACKETS};
+use crate::lane;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::message::{Position, Routed};
 use crate::store::{Done, SavedDelivery};
@@ -216,7 +217,7 @@ impl Queue {
 
     /// Returns whether `position` is in a completed range. These ranges also cover messages that are still queued.
     pub(crate) fn has_completed(&self, position: Position) -> bool {
-        self.history.as_ref().is_some_and(|history| history.completed.contains(position))
+        self.history.as_ref().is_some_and(|history| lane::is_completed(&history.completed, position))
     }
 
     /// Marks a gap after the queued messages. Later ones are left for the next connection.

@@ -18,6 +18,7 @@ use super::state::{Session, SessionState};
 use super::subscriptions::{Changes, Subscribed};
 use super::takeover::leave_groups;
 use crate::delivery::{SessionName, Subscription};
+use crate::lane;
 use crate::protocol::{Decision, Epoch, Leftover, Ownership};
 use crate::store::{SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
@@ -48,6 +49,8 @@ pub(super) struct Replica {
     has_new_subscription: bool,
     /// Whether this gateway has lost the session without handing it over, and has not compared it with the owner's yet.
     pub(super) has_yielded: bool,
+    /// Whether the owner has started its session without this one, and may lack messages within its completed ranges.
+    pub(super) is_unknown_to_owner: bool,
     /// Whether the next fetch copies the owner's spill even if little of it is missing, because the owner is leaving.
     pub(super) wants_whole_spill: bool,
     /// When that was last requested.
@@ -140,6 +143,9 @@ impl Sessions {
         }
         // A session that ends with its connection is only replicated for its will.
         let is_persistent = state.is_persistent();
+        if has_moved && is_persistent {
+            state.await_backlogs();
+        }
         let wanted = record.subscriptions().filter(|_| is_persistent);
         let changes = if record.has_more_subscriptions && is_persistent {
             let mut changes = Changes::default();
@@ -162,7 +168,7 @@ impl Sessions {
         leave_groups(state);
         self.subscriptions_changed(&session, changes);
         if has_moved && is_persistent {
-            self.inbox().adopt([from].into(), are_new);
+            self.request_backlogs(&session, [from].into(), are_new);
         }
         if may_lack_some {
             self.resynchronize(session, record.is_first);
@@ -240,6 +246,7 @@ impl Sessions {
                 let size = found.backlog_size();
                 let is_unknown =
                     std::mem::take(&mut state.replica().has_yielded) && state.is_unknown_to(&found);
+                state.replica().is_unknown_to_owner |= is_unknown;
                 let has_more = state.merge_owner(found, has_missed_notes);
                 let is_forced = std::mem::take(&mut state.replica().wants_whole_spill);
                 match self.plan_copy(&mut state, owner, size, is_forced) {
@@ -274,8 +281,7 @@ impl Sessions {
     /// backlogs for it are requested too.
     pub async fn complete(self, replica: NodeId, name: SessionName, is_unknown: bool) {
         if let Some(session) = self.known(&name).filter(|session| is_unknown && session.is_persistent()) {
-            session.state.lock().set_began_here(false);
-            self.inbox().adopt([replica].into(), true);
+            self.adopt_predecessor(&session, replica);
         }
         tokio::time::sleep(IN_TRANSIT_GRACE).await;
         let Ok(Some(found)) = self.replication().fetch(replica, &name).await else { return };
@@ -293,7 +299,7 @@ impl Sessions {
             if delivery.message.position.is_some_and(|position| {
                 state.is_original()
                     || state.queue.has_completed(position)
-                    || found.completed.contains(position)
+                    || lane::is_completed_at_replica(&found.completed, position)
             }) {
                 continue;
             }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Promise;
+use super::history::Backlogs;
 use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::Subscribed;
@@ -83,6 +84,7 @@ impl Sessions {
         if let Some(history) = &mut state.queue.history {
             history.completed = completed;
             history.is_original = record.is_original;
+            history.backlogs = if record.is_original { Backlogs::None } else { Backlogs::default() };
             // Skip replicas, whose queues may have unrecorded gaps.
             let positions = queue.iter().filter_map(|saved| saved.delivery.message.position);
             positions.filter(|_| !record.is_copy).for_each(|position| history.arrived(position));

@@ -11,15 +11,12 @@ use tokio::time::Instant;
 
 use super::Session;
 use crate::delivery::{Incoming, SessionId, Subscription};
+use crate::lane::Lane;
 use crate::publish::Publisher;
 use crate::router::{Recipient, Subscriber};
 use crate::store::{SavedSession, SavedSubscription, SpillPage, StoredSession};
 
 impl Session {
-    fn has_moved(&self) -> bool {
-        self.state.lock().queue.history.as_ref().is_some_and(|it| !it.is_original && !it.began_here)
-    }
-
     /// Returns the session behind one of the router's recipients.
     pub(super) fn of(recipient: &Recipient) -> Option<&Self> {
         (&*recipient.session as &dyn Any).downcast_ref()
@@ -35,8 +32,8 @@ impl Subscriber for Session {
         self.is_persistent()
     }
 
-    fn has_moved(&self) -> bool {
-        self.has_moved()
+    fn takes_adopted(&self, lane: Lane, adoption: u64) -> bool {
+        self.takes_adopted(lane, adoption)
     }
 
     fn is_connected(&self) -> bool {

@@ -17,6 +17,7 @@ use tokio_util::task::task_tracker::TrackedFuture;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::attached::Attached;
+use super::history::Backlogs;
 use super::inbox::Inbox;
 use super::occupancy::Occupancy;
 use super::queue::{Limits, Queue};
@@ -392,7 +393,7 @@ impl Sessions {
         if !was_there && options.promise == Promise::Written {
             state.queue.remember();
             state.set_original(has_asked_all && !self.inbox().is_disabled());
-            state.set_began_here(true);
+            state.set_backlogs(Backlogs::None);
         }
         let received = state.queue.attach(limits);
         state.refill_from_spill();

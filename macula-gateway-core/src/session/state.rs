@@ -28,6 +28,7 @@ use super::{Promise, SessionInfo, Withdrawn};
 use crate::clock::unix_millis;
 use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
 use crate::exchanges::{Exchange, Exchanges};
+use crate::lane::{self, Lane};
 use crate::lazy_box::{Empty, LazyBox};
 use crate::message::Routed;
 use crate::protocol::{Claim, Ownership};
@@ -201,7 +202,9 @@ impl Session {
             return;
         }
         if state.permissions.may_read(&message.topic) {
-            let incoming = state.check_position(incoming, message);
+            if let Some(position) = incoming.message.position.filter(|_| incoming.quality > QoS::AtMostOnce) {
+                state.track_doubt(position, message);
+            }
             state.take(incoming, message);
             state.wake();
         }
@@ -345,8 +348,14 @@ impl SessionState {
         }
     }
 
-    /// Records completed positions in memory and on disk.
+    /// Records that the client has completed the last position of `span`, and has been queued the others.
     pub(super) fn complete(&mut self, span: Span) {
+        let ranges = self.queue.history.as_ref().map(|history| history.ranges_for(span));
+        ranges.into_iter().flatten().for_each(|range| self.record_range(range));
+    }
+
+    /// Adds to the completed ranges, in memory and on disk.
+    pub(super) fn record_range(&mut self, span: Span) {
         let Some(history) = &mut self.queue.history else { return };
         let evicted = history.completed.insert(span);
         if let Some(writer) = &self.stored.writer {
@@ -363,12 +372,6 @@ impl SessionState {
     pub(super) fn set_original(&mut self, is_original: bool) {
         if let Some(history) = &mut self.queue.history {
             history.is_original = is_original;
-        }
-    }
-
-    pub(super) fn set_began_here(&mut self, began_here: bool) {
-        if let Some(history) = &mut self.queue.history {
-            history.began_here = began_here;
         }
     }
 
@@ -407,10 +410,23 @@ impl SessionState {
         }
     }
 
-    /// Removes the message's position if this gateway [forwards](crate::protocol::Leftover::Forward) its messages.
+    /// Removes a message's position if the owner could mistake it for completed, and marks a replica's inherited copy
+    /// as a duplicate if the owner has had it.
     pub(super) fn adapted(&self, mut incoming: Incoming) -> Incoming {
-        if self.ownership.is_predecessor() && incoming.message.position.is_some() {
+        let Some((position, history)) = incoming.message.position.zip(self.queue.history.as_ref()) else {
+            return incoming;
+        };
+        let is_unknown = self.replica.as_ref().is_some_and(|replica| replica.is_unknown_to_owner);
+        if self.ownership.is_predecessor() || (is_unknown && lane::is_doubtful(&history.completed, position))
+        {
             incoming.message = Arc::new(incoming.message.without_position());
+        } else if self.replica.is_some()
+            && Lane::of(position) == Lane::Inherited
+            && lane::was_routed(&history.completed, position.into())
+        {
+            let mut repeated = incoming.message.without_position();
+            repeated.position = Some(position.in_lane(Lane::Repeated));
+            incoming.message = Arc::new(repeated);
         }
         incoming
     }

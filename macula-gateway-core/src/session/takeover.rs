@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Promise;
+use super::history::Backlogs;
 use super::replication::{NamedClaim, Note, Of, Snapshot};
 use super::sessions::Sessions;
 use super::shortfall::Shortfall;
@@ -72,6 +73,7 @@ impl Sessions {
             }
             state.promise = Promise::Written;
             state.queue.remember();
+            state.await_backlogs();
             let changes = state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect());
             if let Some(will) = &mut state.will {
                 will.delay = will.delay.max(ATTACH_TIMEOUT);
@@ -84,7 +86,7 @@ impl Sessions {
         };
         let are_new = changes.are_new;
         self.subscriptions_changed(&session, changes);
-        self.inbox().adopt(adopted, are_new);
+        self.request_backlogs(&session, adopted, are_new);
         let subscribing = tokio::spawn(boxed(self.clone().subscribe_all(vec![session.clone()])));
         let _ = timeout(SUBSCRIBE_TIMEOUT, subscribing).await;
         // Messages that arrived between the snapshot and the subscriptions must precede the later ones.
@@ -177,7 +179,7 @@ impl Sessions {
                 taken.push(session);
             }
         }
-        self.inbox().adopt(departed, false);
+        self.inbox().adopt(departed);
         if !taken.is_empty() {
             tracing::info!(sessions = taken.len(), "took over the sessions of a departed gateway");
             tokio::spawn(boxed(self.clone().subscribe_all(taken)));
@@ -289,7 +291,7 @@ impl SessionState {
         self.disconnect();
         self.charges = Charges::default();
         self.set_original(false);
-        self.set_began_here(false);
+        self.replace_backlogs(Backlogs::None, Backlogs::default());
         self.will = None;
         self.timer = None;
         self.deferred.clear();

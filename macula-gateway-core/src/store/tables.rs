@@ -398,7 +398,8 @@ pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
     }
     payload.bytes = bytes;
     let mut routed = Routed::new(topic, payload, Origin { publisher, epoch, sequence });
-    routed.position = position.map(|(source, number)| Position { source, number, is_local: false });
+    routed.position =
+        position.map(|(source, number)| Position { source, number, is_local: false, is_live: false });
     Some(if let Some(key) = key { routed.with_key(key) } else { routed })
 }
 

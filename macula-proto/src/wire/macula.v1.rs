@@ -2947,6 +2947,9 @@ pub struct DurableOpen {
     /// with a predecessor: the last ordinal that it has acknowledged
     #[prost(uint64, tag = "4")]
     pub ordinal: u64,
+    /// `owner_version + 1` of the receiver's latest ADOPT that the publisher has applied
+    #[prost(uint64, tag = "5")]
+    pub adoption: u64,
 }
 /// DURABLE_BATCH. A batch is a sequence of length-delimited DurableEntry messages, of at most 2 MiB.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -176,7 +176,7 @@ macro_rules! with_all_messages {
             DurableGroup { (1, "name", false, "TYPE_STRING", ""), (2, "pattern", false, "TYPE_STRING", "") }
             DurableAnnouncement { (1, "signed", false, "TYPE_BYTES", ""), (2, "absent_secs", false, "TYPE_UINT64", "") }
             DurableDigest { (1, "sum", false, "TYPE_FIXED64", "") }
-            DurableOpen { (1, "subscription", false, "TYPE_FIXED64", ""), (2, "is_volatile", false, "TYPE_BOOL", ""), (3, "predecessor", false, "TYPE_FIXED64", ""), (4, "ordinal", false, "TYPE_UINT64", "") }
+            DurableOpen { (1, "subscription", false, "TYPE_FIXED64", ""), (2, "is_volatile", false, "TYPE_BOOL", ""), (3, "predecessor", false, "TYPE_FIXED64", ""), (4, "ordinal", false, "TYPE_UINT64", ""), (5, "adoption", false, "TYPE_UINT64", "") }
             DurableBatch { (1, "is_deflated", false, "TYPE_BOOL", ""), (2, "continues", false, "TYPE_BOOL", "") }
             DurableStored { (1, "batches", false, "TYPE_UINT64", ""), (2, "adoptions", false, "TYPE_UINT64", "") }
             DurableEntry { (1, "run", false, "TYPE_FIXED64", ""), (2, "sequence", false, "TYPE_UINT64", ""), (3, "ordinal", false, "TYPE_UINT64", ""), (4, "message", false, "TYPE_BYTES", ""), (5, "publisher", false, "TYPE_BYTES", ""), (6, "is_inherited", false, "TYPE_BOOL", ""), (7, "is_shared", false, "TYPE_BOOL", "") }

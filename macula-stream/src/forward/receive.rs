@@ -221,6 +221,7 @@ impl<'a> Receiver<'a> {
                 predecessor: self.open.predecessor,
                 relayed_for: if self.is_predecessor { publisher } else { Bytes::new() },
                 is_shared,
+                adoption: if is_shared || is_inherited { self.open.adoption } else { 0 },
             };
             let counts = !message.is_empty();
             let Some(reader) = ledger.reader(self.reader) else { break };

@@ -13,7 +13,7 @@ use crate::DropReason;
 use crate::access::ReadRights;
 use crate::message::Content;
 use crate::service::Shared;
-use crate::store::{Entry, Ledger, Offset, Reader, ReaderId};
+use crate::store::{Entry, Ledger, Offset, Reader, ReaderId, Store};
 
 /// The last entry of each reader in a series of entries.
 pub(super) type Ends = BTreeMap<ReaderId, Offset>;
@@ -67,8 +67,12 @@ impl Route {
         let Reader { destination, progress, .. } = ledger.reader(id)?;
         let local = destination.is_local().then_some((shared.me, destination.subscription));
         let (node, subscription) = destination.target().or(local)?;
-        let mut open =
-            wire::DurableOpen { subscription, is_volatile: shared.is_volatile, ..Default::default() };
+        let mut open = wire::DurableOpen {
+            subscription,
+            is_volatile: shared.is_volatile,
+            adoption: destination.adopted_through,
+            ..Default::default()
+        };
         if destination.is_closed {
             open.predecessor = destination.subscription;
             open.ordinal = progress.cursor.ordinal;
@@ -91,12 +95,29 @@ impl Route {
         self.own.iter().chain(&self.inherited)
     }
 
-    /// Returns whether the reader still has this receiver, and has inherited no further backlog.
+    /// Returns whether the reader still has this receiver, and the same backlogs and patterns apply.
     pub(super) fn is_current(&self, ledger: &Ledger) -> bool {
         ledger.reader(self.reader).is_some_and(|Reader { destination, .. }| {
             destination.target() == Some((self.node, self.open.subscription))
                 && destination.inherited.iter().all(|id| self.readers().any(|known| known == *id))
+                && (self.inherited.is_empty() || destination.adopted_through == self.open.adoption)
         })
+    }
+
+    /// Removes the entries up to `ends` from their queues, and returns how many messages that takes from the reader's own.
+    ///
+    /// Inherited entries stay if more sessions have moved since they were selected, because those may want others.
+    pub(super) fn release(&self, store: &Store, ends: &Ends, next_stored_at: u64) -> u64 {
+        let adoption = store.ledger().reader(self.reader).map(|reader| reader.destination.adopted_through);
+        let mut own = 0;
+        for (&reader, &end) in ends {
+            if reader == self.reader {
+                own = store.acknowledge(reader, end, next_stored_at);
+            } else if adoption == Some(self.open.adoption) {
+                store.acknowledge(reader, end, next_stored_at);
+            }
+        }
+        own
     }
 
     /// Returns the offset of each reader's last entry among `entries`.

@@ -156,9 +156,7 @@ impl<T: Transport> Forwarder<T> {
         let last = entries.last().ok_or(SessionError::Refused)?;
         if receiver.store_entries(route.prepare(&self.shared, rights, &entries))? {
             store.sync().await?;
-            for (reader, end) in route.ends(&entries) {
-                store.acknowledge(reader, end, last.stored_at);
-            }
+            route.release(store, &route.ends(&entries), last.stored_at);
         }
         Ok(())
     }
@@ -246,7 +244,7 @@ impl<T: Transport> Forwarder<T> {
             let mut window = window.lock();
             match window.batches.back_mut() {
                 Some(previous) => previous.ends.extend(ends),
-                None => self.release(&ends, last.stored_at),
+                None => self.release(route, &ends, last.stored_at),
             }
             return Ok(());
         }
@@ -277,7 +275,7 @@ impl<T: Transport> Forwarder<T> {
         while let Some(frame) = rx.recv().await? {
             let batches = self.read_stored(route, &frame).await?;
             let (ends, next_stored_at) = window.lock().acknowledge(batches).ok_or(SessionError::Protocol)?;
-            self.release(&ends, next_stored_at);
+            self.release(route, &ends, next_stored_at);
             self.signal.notify_one();
         }
         Ok(())
@@ -292,14 +290,8 @@ impl<T: Transport> Forwarder<T> {
         Ok(batches)
     }
 
-    /// Removes the entries up to `ends` from their queues.
-    fn release(&self, ends: &Ends, next_stored_at: u64) {
-        for (&reader, &end) in ends {
-            let messages = self.shared.store.acknowledge(reader, end, next_stored_at);
-            if reader == self.reader {
-                self.shared.metrics.forwarded.inc_by(messages);
-            }
-        }
+    fn release(&self, route: &Route, ends: &Ends, next_stored_at: u64) {
+        self.shared.metrics.forwarded.inc_by(route.release(&self.shared.store, ends, next_stored_at));
         self.shared.store.ledger().prune_inherited(self.reader);
     }
 }

@@ -91,6 +91,11 @@ impl Shared {
         self.adopt(proxy);
     }
 
+    /// Returns the lowest number that this node's next order can have.
+    pub(crate) fn next_adoption(&self) -> u64 {
+        self.table.lock().get(&self.me).map_or(0, |own| own.list.version).saturating_add(1)
+    }
+
     /// Returns the [sum](adoption_sums) of the orders that concern this node.
     pub(crate) fn own_adoption_sum(&self) -> u64 {
         self.adoption_sums.borrow().get(&node_key(self.me.as_bytes())).copied().unwrap_or(0)

@@ -309,6 +309,9 @@ pub(crate) struct Origin {
     /// Whether the publisher has stored the entry both for this proxy and for one that it has adopted.
     #[prost(bool, tag = "8")]
     pub(crate) is_shared: bool,
+    /// For an entry from an adopted backlog, the number of the ADOPT order under whose patterns it was selected.
+    #[prost(uint64, tag = "9")]
+    pub(crate) adoption: u64,
 }
 
 /// Deduplication state for the entries that a subscription has received from one publisher.

@@ -135,13 +135,12 @@ impl Proxy<'_> {
     /// Like [`adopt_clients`](Self::adopt_clients), for clients that may also lack messages which this proxy has already
     /// received. Publishers send their backlogs again, even if the proxy has gained no pattern.
     ///
+    /// Returns the lowest [number](super::durable::OutboxPosition::adoption_of) that the copies from those backlogs have.
+    ///
     /// # Errors
     /// Fails if the node has shut down.
-    pub fn renew_adoption(self, other: NodeId) -> Answer<()> {
+    pub fn renew_adoption(self, other: NodeId) -> Answer<u64> {
         let durable = self.node.inner.core.durable.clone();
-        self.node.on_node(async move {
-            durable.renew_adoption(other);
-            Ok(())
-        })
+        self.node.on_node(async move { Ok(durable.renew_adoption(other)) })
     }
 }

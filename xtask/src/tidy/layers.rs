@@ -112,9 +112,10 @@ const FACADE: [&str; 31] = [
 ];
 
 /// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
-const GATEWAY_CORE: [&str; 29] = [
+const GATEWAY_CORE: [&str; 30] = [
     "sys",
     "clock",
+    "lane",
     "lazy_box",
     "hash",
     "fuzzing",

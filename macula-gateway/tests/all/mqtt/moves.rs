@@ -1,5 +1,6 @@
 //! Sessions that move between sites while a publisher is cut off, over QUIC behind modelled routers.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -7,6 +8,8 @@ use macula::testing::{Injected, LineFaults, MemoryUdp, Router};
 use macula::{Node, NodeBuilder};
 use macula_gateway::testing::TestGateway;
 use macula_testkit::wait_until;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -21,8 +24,17 @@ struct Mesh {
     home: Home,
     publisher: Home,
     internet: MemoryUdp,
-    directory: TempDir,
+    setup: Setup,
 }
+
+/// What all nodes of a mesh have in common.
+struct Setup {
+    directory: TempDir,
+    settings: &'static [(&'static str, &'static str)],
+}
+
+/// Settings with which nearly every backlog continues on disk.
+const SHORT_QUEUES: &[(&str, &str)] = &[("gateway.queue_messages_max", "2")];
 
 struct Home {
     gateway: TestGateway,
@@ -30,28 +42,30 @@ struct Home {
     faults: LineFaults,
 }
 
-fn builder(
-    network: &MemoryUdp,
-    line_faults: Option<LineFaults>,
-    directory: &TempDir,
-    name: &str,
-) -> NodeBuilder {
+fn builder(network: &MemoryUdp, line_faults: Option<LineFaults>, setup: &Setup, name: &str) -> NodeBuilder {
     let injected = Injected { network: Some(network.clone()), line_faults, ..Injected::default() };
-    Node::builder().name(name).data_dir(directory.path().join(name)).injected(injected).on_this_runtime()
+    let builder = Node::builder().name(name).data_dir(setup.directory.path().join(name)).injected(injected);
+    setup.settings.iter().fold(builder, |builder, (key, value)| builder.set(*key, *value)).on_this_runtime()
 }
 
 impl Home {
-    async fn start(internet: &MemoryUdp, directory: &TempDir, host: u8) -> Self {
+    async fn start(internet: &MemoryUdp, setup: &Setup, host: u8) -> Self {
         let network = internet.site(Router::home([198, 51, 100, host].into()));
-        Self::start_on(network, directory, host).await
+        Self::start_on(network, setup, host).await
     }
 
-    async fn start_on(network: MemoryUdp, directory: &TempDir, host: u8) -> Self {
+    async fn start_on(network: MemoryUdp, setup: &Setup, host: u8) -> Self {
         let faults = LineFaults::default();
-        let builder = builder(&network, Some(faults.clone()), directory, &format!("home{host}"));
+        let builder = builder(&network, Some(faults.clone()), setup, &format!("home{host}"));
         let node =
             builder.set("node.metered", "true").listen("192.168.1.2:0").seed(SERVER).start().await.unwrap();
         Self { gateway: TestGateway::start(node).await, network, faults }
+    }
+
+    async fn restart(self, setup: &Setup, host: u8) -> Self {
+        self.gateway.node().shutdown().await;
+        drop(self.gateway);
+        Self::start_on(self.network, setup, host).await
     }
 
     fn disconnect(&self) {
@@ -65,16 +79,20 @@ impl Home {
 
 impl Mesh {
     async fn start() -> Self {
+        Self::with(&[]).await
+    }
+
+    async fn with(settings: &'static [(&'static str, &'static str)]) -> Self {
         let internet = MemoryUdp::default();
-        let directory = tempfile::tempdir().unwrap();
-        let server = builder(&internet, None, &directory, "server").listen(SERVER).start().await.unwrap();
+        let setup = Setup { directory: tempfile::tempdir().unwrap(), settings };
+        let server = builder(&internet, None, &setup, "server").listen(SERVER).start().await.unwrap();
         let server = TestGateway::start(server).await;
-        let home = Home::start(&internet, &directory, 1).await;
-        let publisher = Home::start(&internet, &directory, 2).await;
+        let home = Home::start(&internet, &setup, 1).await;
+        let publisher = Home::start(&internet, &setup, 2).await;
         let all = [&server, &home.gateway, &publisher.gateway];
         wait_until("the gateways to meet", || all.iter().all(|it| it.other_gateways() == 2)).await;
         sleep(MINUTE).await;
-        Self { server, home, publisher, internet, directory }
+        Self { server, home, publisher, internet, setup }
     }
 
     /// Publishes at QoS 2 on the [topics](topic) of `numbers`.
@@ -106,6 +124,20 @@ impl Mesh {
             rand::fill(&mut payload[..]);
             sensor.send(0x32, &[&text("bulk")[..], &[0, 7], &block(5, &[]), &payload].concat()).await;
             assert_eq!(sensor.next().await[0], 0x40, "PUBACK");
+        }
+    }
+
+    fn queued_for_server(&self) -> u64 {
+        let backlogs = self.publisher.gateway.node().operator().backlogs();
+        backlogs.iter().filter(|it| it.owner == self.server.node().node_id()).map(|it| it.messages).sum()
+    }
+
+    /// Reconnects the publisher over a slow line, and waits until its backlog of `messages` has begun to drain.
+    async fn drain_slowly(&self, messages: u64) {
+        self.publisher.faults.slow(SERVER.parse().unwrap(), SECOND / 2);
+        self.publisher.reconnect();
+        while self.queued_for_server() >= messages || self.publisher.gateway.other_gateways() == 0 {
+            sleep(SECOND / 10).await;
         }
     }
 
@@ -217,7 +249,7 @@ async fn a_backlog_is_merged_in_order_with_that_of_the_new_gateway() {
 #[tokio::test(start_paused = true)]
 async fn a_backlog_follows_a_session_through_several_gateways() {
     let mesh = Mesh::start().await;
-    let last = Home::start(&mesh.internet, &mesh.directory, 3).await;
+    let last = Home::start(&mesh.internet, &mesh.setup, 3).await;
     drop(subscriber(&last.gateway, "resident", &["other"]).await);
     sleep(MINUTE).await;
     mesh.build_backlog(&mesh.home.gateway).await;
@@ -243,7 +275,7 @@ async fn a_backlog_waits_for_the_new_gateway_across_a_restart_without_holding_up
     sleep(MINUTE).await;
 
     mesh.publisher.gateway.node().shutdown().await;
-    mesh.publisher = Home::start_on(mesh.publisher.network.clone(), &mesh.directory, 2).await;
+    mesh.publisher = Home::start_on(mesh.publisher.network.clone(), &mesh.setup, 2).await;
     mesh.publish(20..24).await;
     expect(&mut resident, (21..24).step_by(2)).await;
     mesh.home.reconnect();
@@ -260,21 +292,9 @@ async fn a_draining_backlog_follows_a_session_to_its_publisher() {
     mesh.publisher.disconnect();
     mesh.publish_bulk().await;
     mesh.publish(0..20).await;
-    mesh.publisher.faults.slow(SERVER.parse().unwrap(), SECOND / 2);
-    mesh.publisher.reconnect();
-    let queued = || {
-        let backlogs = mesh.publisher.gateway.node().operator().backlogs();
-        backlogs
-            .iter()
-            .filter(|it| it.owner == mesh.server.node().node_id())
-            .map(|it| it.messages)
-            .sum::<u64>()
-    };
-    while queued() == 52 || mesh.publisher.gateway.other_gateways() == 0 {
-        sleep(SECOND / 10).await;
-    }
+    mesh.drain_slowly(52).await;
     let mut client = resume(&mesh.publisher.gateway).await;
-    assert!(queued() >= 20, "the session has moved before its messages");
+    assert!(mesh.queued_for_server() >= 20, "the session has moved before its messages");
     mesh.publisher.disconnect();
     expect(&mut client, 0..20).await;
     sleep(3 * MINUTE).await;
@@ -374,5 +394,224 @@ async fn a_stream_that_survives_an_outage_hides_no_message_of_a_moved_session() 
         assert_eq!(received, expected);
         expect(&mut resident, (1..end).step_by(2)).await;
         expect_nothing(&mut client).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_follows_a_client_to_a_gateway_that_never_knew_its_old_one() {
+    let mesh = Mesh::start().await;
+    mesh.build_backlog(&mesh.home.gateway).await;
+    mesh.home.disconnect();
+    sleep(5 * MINUTE).await;
+    let other = Home::start(&mesh.internet, &mesh.setup, 3).await;
+    sleep(MINUTE).await;
+    let mut client = subscriber(&other.gateway, "mover", &["even/#", "odd/#"]).await;
+    mesh.publisher.reconnect();
+    sleep(3 * MINUTE).await;
+    mesh.publish(20..24).await;
+    expect(&mut client, 20..24).await;
+    mesh.publisher.disconnect();
+    mesh.home.reconnect();
+    sleep(5 * MINUTE).await;
+    mesh.publisher.reconnect();
+    expect(&mut client, 4..20).await;
+    expect_nothing(&mut client).await;
+}
+
+/// Starts the session anew at a home, where it gets the odd messages of the backlog and all of `20..24`. The even ones
+/// are stored for its old gateway only. Leaves that gateway and the publisher offline.
+async fn complete_around_backlog(mesh: &Mesh) -> Home {
+    let other = Home::start(&mesh.internet, &mesh.setup, 3).await;
+    drop(subscriber(&other.gateway, "resident", &["odd/#"]).await);
+    sleep(MINUTE).await;
+    mesh.build_backlog(&mesh.home.gateway).await;
+    mesh.home.disconnect();
+    sleep(5 * MINUTE).await;
+    let mut client = subscriber(&other.gateway, "mover", &["even/#", "odd/#"]).await;
+    mesh.publisher.reconnect();
+    expect(&mut client, (5..20).step_by(2)).await;
+    sleep(MINUTE).await;
+    mesh.publish(20..24).await;
+    expect(&mut client, 20..24).await;
+    sleep(MINUTE).await;
+    mesh.publisher.disconnect();
+    other
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_hides_no_message_between_those_that_the_client_has_completed() {
+    let mesh = Mesh::start().await;
+    let other = complete_around_backlog(&mesh).await;
+    mesh.home.reconnect();
+    sleep(5 * MINUTE).await;
+    let other = other.restart(&mesh.setup, 3).await;
+    let mut client = resume(&other.gateway).await;
+    mesh.publisher.reconnect();
+    expect(&mut client, (4..20).step_by(2)).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_move_hides_no_message_between_those_that_the_client_has_completed() {
+    let mesh = Mesh::start().await;
+    let _other = complete_around_backlog(&mesh).await;
+    let mut client = resume(&mesh.server).await;
+    sleep(MINUTE).await;
+    mesh.home.reconnect();
+    sleep(5 * MINUTE).await;
+    mesh.publisher.reconnect();
+    expect(&mut client, (4..20).step_by(2)).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_old_gateway_forwards_messages_between_those_that_the_client_has_completed() {
+    let mesh = Mesh::start().await;
+    let other = complete_around_backlog(&mesh).await;
+    other.disconnect();
+    mesh.home.reconnect();
+    mesh.publisher.reconnect();
+    sleep(5 * MINUTE).await;
+    other.reconnect();
+    let mut client = resume(&other.gateway).await;
+    expect(&mut client, (4..20).step_by(2)).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_moves_while_a_backlog_drains_gets_all_of_its_topics() {
+    let mesh = Mesh::start().await;
+    drop(subscriber(&mesh.home.gateway, "first", &["odd/#", "bulk"]).await);
+    drop(subscriber(&mesh.home.gateway, "mover", &["even/#", "odd/#"]).await);
+    drop(subscriber(&mesh.server, "witness", &["odd/1"]).await);
+    sleep(5 * SECOND).await;
+    mesh.publisher.disconnect();
+    for round in 0..3 {
+        mesh.publish(round * 8..round * 8 + 8).await;
+        mesh.publish_bulk().await;
+    }
+    drop(persistent("first").to(&mesh.server).await);
+    let mut witness = persistent("witness").to(&mesh.server).await;
+    sleep(3 * MINUTE).await;
+    mesh.publisher.faults.slow(SERVER.parse().unwrap(), SECOND / 2);
+    // The old gateway can hand the session over, but gets nothing from the publisher.
+    mesh.home.faults.slow(SERVER.parse().unwrap(), SECOND);
+    mesh.publisher.reconnect();
+    expect(&mut witness, 1..2).await;
+    let mut client = resume(&mesh.server).await;
+    mesh.home.disconnect();
+    expect(&mut client, 0..24).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_on_disk_hides_no_message_that_its_publisher_s_gateway_has_had() {
+    let mesh = Mesh::with(SHORT_QUEUES).await;
+    drop(subscriber(&mesh.publisher.gateway, "resident", &["even/#", "odd/#"]).await);
+    drop(subscriber(&mesh.server, "resident of the server", &["bulk"]).await);
+    drop(subscriber(&mesh.server, "mover", &["even/#", "odd/#"]).await);
+    sleep(5 * SECOND).await;
+    mesh.publish(0..8).await;
+    sleep(5 * SECOND).await;
+    mesh.publisher.disconnect();
+    mesh.publish_bulk().await;
+    mesh.publish(8..20).await;
+    mesh.drain_slowly(44).await;
+    drop(resume(&mesh.publisher.gateway).await);
+    assert!(mesh.queued_for_server() >= 12, "the session has moved before its messages");
+    mesh.publish(20..24).await;
+    sleep(MINUTE).await;
+    let mut client = resume(&mesh.publisher.gateway).await;
+    let received: BTreeSet<String> = receive(&mut client, 24).await.into_iter().collect();
+    assert_eq!(received, (0..24).map(topic).collect());
+    expect_nothing(&mut client).await;
+}
+
+/// A client with a persistent session, which subscribes again when it gets a new one.
+struct Roamer {
+    id: &'static str,
+    filters: &'static [&'static str],
+    received: BTreeSet<String>,
+}
+
+impl Roamer {
+    /// Connects to `gateway`, and acknowledges messages until there are none for `idle_timeout`.
+    async fn visit(&mut self, gateway: &TestGateway, idle_timeout: Duration) {
+        let mut client = persistent(self.id).to(gateway).await;
+        if !client.is_accepted() {
+            return;
+        }
+        if !client.has_session() {
+            let filters = self.filters.iter().flat_map(|filter| [text(filter), vec![1]].concat());
+            client.send(0x82, &[vec![0, 1], block(5, &[]), filters.collect()].concat()).await;
+        }
+        let mut is_subscribed = client.has_session();
+        while let Ok(Some(packet)) =
+            timeout(if is_subscribed { idle_timeout } else { MINUTE }, client.bytes()).await
+        {
+            is_subscribed |= packet[0] == 0x90;
+            if packet[0] >> 4 == 3 {
+                let (topic, rest) = packet[4..].split_at(packet[3].into());
+                self.received.insert(String::from_utf8_lossy(topic).into_owned());
+                let _ = client.try_send(0x40, &rest[..2]).await;
+            }
+        }
+    }
+}
+
+/// Moves two clients between three gateways and the publisher's, with random outages and restarts.
+async fn roam(seed: u64) {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mesh = Mesh::with(if seed % 2 == 1 { SHORT_QUEUES } else { &[] }).await;
+    let mut other = Home::start(&mesh.internet, &mesh.setup, 3).await;
+    drop(subscriber(&other.gateway, "resident", &["odd/#"]).await);
+    let mut roamers = [("both", &["even/#", "odd/#"][..]), ("odd", &["odd/#"][..])]
+        .map(|(id, filters)| Roamer { id, filters, received: BTreeSet::new() });
+    for roamer in &mut roamers {
+        roamer.visit(&mesh.home.gateway, SECOND).await;
+    }
+    sleep(MINUTE).await;
+    let mut published = 0;
+    let mut places = [0, 0];
+    for _ in 0..24 {
+        let (action, index) = (random.random_range(0..10), random.random_range(0..12));
+        let homes = [&mesh.home, &other, &mesh.publisher];
+        let gateways = [&mesh.home.gateway, &other.gateway, &mesh.server, &mesh.publisher.gateway];
+        println!("action {action}, index {index}, after {published} messages");
+        match action {
+            0..3 => {
+                mesh.publish(published..published + 4).await;
+                published += 4;
+            }
+            3..6 => {
+                places[index / 6] = index % 4;
+                roamers[index / 6].visit(gateways[index % 4], SECOND).await;
+            }
+            6 | 7 => homes[index % 3].disconnect(),
+            8 => homes[index % 3].reconnect(),
+            _ => other = other.restart(&mesh.setup, 3).await,
+        }
+        sleep([Duration::ZERO, SECOND, 20 * SECOND, 3 * MINUTE][random.random_range(0..4)]).await;
+    }
+    [&mesh.home, &other, &mesh.publisher].iter().for_each(|home| home.reconnect());
+    sleep(5 * MINUTE).await;
+    let gateways = [&mesh.home.gateway, &other.gateway, &mesh.server, &mesh.publisher.gateway];
+    for (roamer, place) in roamers.iter_mut().zip(places) {
+        roamer.visit(gateways[place], 2 * MINUTE).await;
+        let wanted =
+            |topic: &String| roamer.filters.iter().any(|it| topic.starts_with(it.trim_end_matches('#')));
+        let lost: Vec<_> =
+            (0..published).map(topic).filter(wanted).filter(|it| !roamer.received.contains(it)).collect();
+        assert!(lost.is_empty(), "seed {seed}: `{}` lacks {lost:?}", roamer.id);
+    }
+}
+
+/// `ROAMING_SEEDS=FIRST..END` selects other seeds.
+#[tokio::test(start_paused = true)]
+async fn roaming_clients_lose_no_message() {
+    let seeds = std::env::var("ROAMING_SEEDS").unwrap_or_else(|_| "0..2".into());
+    let (first, end) = seeds.split_once("..").unwrap();
+    for seed in first.parse().unwrap()..end.parse().unwrap() {
+        roam(seed).await;
     }
 }
