@@ -1,10 +1,45 @@
-//! Links `static.c` into a `macula_ctl` that is statically linked against glibc.
+//! Locates the plugin templates, and sets the linker options of each target.
 
 use std::env::var;
+use std::fs;
+use std::path::Path;
+
+/// The symbolic links in `plugin-template`, and the variables through which `plugin new` includes their targets.
+const LINKS: [(&str, &str); 5] = [
+    ("assemblyscript/example", "TEMPLATE_ASSEMBLYSCRIPT_EXAMPLE"),
+    ("assemblyscript/sdk", "TEMPLATE_ASSEMBLYSCRIPT_SDK"),
+    ("rust/example", "TEMPLATE_RUST_EXAMPLE"),
+    ("rust/sdk", "TEMPLATE_RUST_SDK"),
+    ("rust/sdk.toml", "TEMPLATE_RUST_SDK_MANIFEST"),
+];
+
+/// Stack size of the main thread on Windows. It equals that of Linux and macOS, instead of the default of 1 MiB.
+const STACK_BYTES: u32 = 8 << 20;
 
 fn main() {
     println!("cargo::rerun-if-changed=static.c");
+    for (link, variable) in LINKS {
+        println!("cargo::rustc-env={variable}={}", resolve(link));
+    }
+    link_for_target();
+}
+
+/// Returns the path at which to read `link`, relative to `plugin-template`. Where git cannot create symbolic links,
+/// as on Windows, it writes a file that contains the target.
+fn resolve(link: &str) -> String {
+    let text = fs::read_to_string(Path::new("plugin-template").join(link)).unwrap_or_default();
+    match link.rsplit_once('/') {
+        Some((directory, _)) if text.starts_with("../") => format!("{directory}/{}", text.trim_end()),
+        _ => link.to_owned(),
+    }
+}
+
+fn link_for_target() {
     let has = |name, word| var(name).is_ok_and(|words| words.split(',').any(|one| one == word));
+    if has("CARGO_CFG_TARGET_OS", "windows") {
+        let option = if has("CARGO_CFG_TARGET_ENV", "msvc") { "/STACK:" } else { "-Wl,--stack," };
+        println!("cargo::rustc-link-arg-bin=macula_ctl={option}{STACK_BYTES}");
+    }
     let is_glibc = has("CARGO_CFG_TARGET_OS", "linux") && has("CARGO_CFG_TARGET_ENV", "gnu");
     if is_glibc && has("CARGO_CFG_TARGET_FEATURE", "crt-static") {
         // The linker is the C compiler, so it accepts a source file.

@@ -151,8 +151,8 @@ schema! {
         metered: bool = Kind::Flag, Some("false"), STARTUP;
 
         /// Directory for the node's key, saved peers and coordination data. If unset, it is
-        /// `$XDG_STATE_HOME/macula/NAME`, or else `~/.local/state/macula/NAME`. Two running nodes cannot
-        /// share a directory.
+        /// `$XDG_STATE_HOME/macula/NAME`, or else `~/.local/state/macula/NAME` (`%LOCALAPPDATA%\macula\NAME` on
+        /// Windows). Two running nodes cannot share a directory.
         data_dir: Option<PathBuf> = Kind::Path, None, IDENTITY;
 
         /// Realms that this node belongs to. Each realm has its own topics, procedures and state.
@@ -534,12 +534,13 @@ schema! {
 
     /// The admin API and web console, served on a Unix socket and over HTTP.
     admin: AdminSection {
-        /// Path of the admin socket, at most 107 bytes long. If unset, it is
+        /// Path of the admin socket, at most 107 bytes long (103 on macOS). If unset, it is
         /// `$XDG_RUNTIME_DIR/macula/NAME.sock`. Without that variable, it is `macula/run/NAME.sock` under
-        /// `$XDG_STATE_HOME`, under `~/.local/state`, or, without `$HOME`, under `/tmp`. If the socket is
+        /// `$XDG_STATE_HOME`, under `~/.local/state`, or, without `$HOME`, under `$TMPDIR` or `/tmp`. On
+        /// Windows, it is `%LOCALAPPDATA%\macula\run\NAME.sock`, a file that names a pipe. If the socket is
         /// elsewhere, the node creates a link to it at this fallback location, so that `macula_ctl nodes` and
-        /// `--node NAME` find it from any session of the same user. If several nodes have the same name,
-        /// later links are named `NAME-2.sock` and so on.
+        /// `--node NAME` find it from any session of the same user. If several nodes have the same name, later
+        /// links are named `NAME-2.sock` and so on.
         socket: Option<PathBuf> = Kind::Path, None, SOCKET;
 
         /// Listen address of the web console and the admin API, such as `127.0.0.1:8080`. A bare port listens

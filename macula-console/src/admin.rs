@@ -9,7 +9,6 @@ use axum::Extension;
 use macula::Node;
 use macula_http::{SHUTDOWN_GRACE, serve_local};
 use macula_proto::erase::boxed;
-use tokio::net::UnixListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -17,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use crate::caller::Caller;
 use crate::listener::SocketListener;
 use crate::routes::Shared;
-use crate::socket::{SocketFile, listen};
+use crate::sys::{Listener, SocketFile, listen};
 use crate::{remote, routes, socket_links};
 
 /// An error from opening the admin socket or the HTTP listener.
@@ -79,11 +78,11 @@ impl Control {
     }
 }
 
-/// The admin API of one node, served on its Unix socket and on the address in `admin.http`.
+/// The admin API of one node, served on its admin socket and on the address in `admin.http`.
 ///
 /// The socket file is removed when this value is dropped or the node closes.
 pub struct Admin {
-    listener: UnixListener,
+    listener: Listener,
     file: SocketFileGuard,
     shared: Arc<Shared>,
     closed: CancellationToken,
@@ -95,6 +94,8 @@ impl Admin {
     /// Binds the socket with mode 0600, so that only its owner can connect. A missing directory is created
     /// with mode 0700, and a stale socket file is replaced.
     ///
+    /// On Windows, `path` becomes a file that names a pipe, which only its owner can open.
+    ///
     /// # Errors
     /// [`AdminError::InUse`] if another process is listening on `path`.
     pub fn bind(path: &Path, node: Node, control: Control) -> Result<Self, AdminError> {
@@ -105,7 +106,7 @@ impl Admin {
     /// Like [`Self::bind`], but does not keep the node running.
     pub(crate) fn open(path: &Path, node: &Node, control: Control) -> Result<Self, AdminError> {
         let listener = listen(path)?;
-        let file = SocketFileGuard(SocketFile::new(path, socket_links::make(path, node)));
+        let file = SocketFileGuard(SocketFile::new(&listener, path, socket_links::make(path, node)));
         let shared = Shared::new(node, control);
         shared.http_server.start(&shared, node)?;
         let closing = file.0.clone();

@@ -1,10 +1,11 @@
-//! The admin API of a Macula node, served on a Unix socket and, where configured, over HTTP.
+//! The admin API of a Macula node, served on a Unix socket (a named pipe on Windows) and, where configured, over
+//! HTTP.
 //!
 //! | Modules | Purpose |
 //! |---|---|
 //! | [`api`] | JSON types, shared with clients |
 //! | `admin`, `with_admin` | Entry points |
-//! | `socket`, `socket_links`, `listener` | The Unix socket, its file and its symlinks |
+//! | `sys`, `socket_links`, `listener` | The admin socket of each operating system, and the links to it |
 //! | `http` | The HTTP listener, authentication, sessions and tokens |
 //! | `routes`, `request`, `caller`, `openapi` | Routing, access levels and the OpenAPI document |
 //! | `forward`, `remote` | Requests to and from other nodes |
@@ -65,14 +66,16 @@ mod retained;
 mod routes;
 mod serve;
 mod sites;
-mod socket;
 mod socket_links;
 mod state;
 mod survey;
+mod sys;
 mod trace;
 mod web;
 mod with_admin;
 
 pub use admin::{Admin, AdminError, Control};
 use macula_http::{answer, failure, input};
+#[cfg(windows)]
+pub use sys::pipe;
 pub use with_admin::WithAdmin;

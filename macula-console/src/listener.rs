@@ -1,6 +1,5 @@
 //! Accepts connections on the admin socket, even when the process has run out of file descriptors.
 
-use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use axum::extract::Request;
@@ -9,12 +8,11 @@ use axum::http::header::CONNECTION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use macula::descriptors;
-use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use crate::api::ErrorCode;
 use crate::failure::Failure;
-use crate::socket::SocketFile;
+use crate::sys::{self, Listener, Reserve, SocketFile, Stream};
 
 /// Delay before retrying after `accept` fails.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -38,14 +36,14 @@ const ON_RESERVE: [&str; 9] = [
     "/metrics",
 ];
 
-/// A Unix listener that keeps one file descriptor in reserve. When all others are in use, it serves one
+/// A listener that keeps one file descriptor in reserve. When all others are in use, it serves one
 /// client at a time with it.
 pub(crate) struct SocketListener {
-    listener: UnixListener,
+    listener: Listener,
     file: SocketFile,
     /// Whether the socket file was deleted and could not be recreated.
     is_lost: bool,
-    reserve: Option<OwnedFd>,
+    reserve: Option<Reserve>,
     /// Time of the last descriptor shortage.
     last_shortage: Option<Instant>,
 }
@@ -59,7 +57,7 @@ pub(crate) enum Admission {
 }
 
 impl SocketListener {
-    pub(crate) fn new(listener: UnixListener, file: SocketFile) -> Self {
+    pub(crate) fn new(listener: Listener, file: SocketFile) -> Self {
         Self { listener, file, is_lost: false, reserve: None, last_shortage: None }
     }
 
@@ -83,7 +81,7 @@ impl SocketListener {
 
     fn has_reserve(&mut self) -> bool {
         if self.reserve.is_none() {
-            self.reserve = self.listener.as_fd().try_clone_to_owned().ok();
+            self.reserve = sys::reserve(&self.listener);
         }
         self.reserve.is_some()
     }
@@ -101,14 +99,14 @@ impl SocketListener {
     }
 
     /// Waits for the next client. Cancel-safe.
-    pub(crate) async fn accept(&mut self) -> (UnixStream, Admission) {
+    pub(crate) async fn accept(&mut self) -> (Stream, Admission) {
         loop {
-            let Ok(accepted) = timeout(FILE_CHECK_INTERVAL, self.listener.accept()).await else {
+            let Ok(accepted) = timeout(FILE_CHECK_INTERVAL, sys::accept(&self.listener)).await else {
                 self.restore_file();
                 continue;
             };
             match accepted {
-                Ok((client, _)) => {
+                Ok(client) => {
                     let admission = if self.has_reserve() { Admission::Free } else { Admission::OnReserve };
                     return (client, admission);
                 }
@@ -152,7 +150,7 @@ pub(crate) async fn restrict_reserve(request: Request, next: Next) -> Response {
     response
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use super::*;
 
@@ -160,10 +158,11 @@ mod tests {
     async fn reserve_descriptor_is_unused_without_shortage() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("s");
-        let mut listening =
-            SocketListener::new(UnixListener::bind(&socket).unwrap(), SocketFile::new(&socket, Vec::new()));
-        let (client, (_, admission)) = tokio::join!(UnixStream::connect(&socket), listening.accept());
-        client.unwrap();
+        let listener = sys::listen(&socket).unwrap();
+        let file = SocketFile::new(&listener, &socket, Vec::new());
+        let mut listening = SocketListener::new(listener, file);
+        let _client = tokio::net::UnixStream::connect(&socket).await.unwrap();
+        let (_, admission) = listening.accept().await;
         assert_eq!(admission, Admission::Free);
         assert!(listening.reserve.is_some(), "the reserve is allocated in advance");
     }

@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::symlink;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use macula::Node;
 use macula::data_dir::{BaseDirs, create_private};
+
+use crate::sys::{probe, read_link, symlink};
 
 /// Maximum number of nodes with the same name on one machine.
 const SAME_NAME_NODES_MAX: usize = 100;
@@ -43,7 +43,7 @@ pub(crate) fn numbered_paths(path: PathBuf) -> impl Iterator<Item = PathBuf> {
 
 /// Returns whether no process listens at `link`. Unexpected errors count as in use.
 fn is_free(link: &Path) -> bool {
-    let error = UnixStream::connect(link).err().map(|error| error.kind());
+    let error = probe(link).err().map(|error| error.kind());
     // `InvalidInput` means that the path is too long for a socket, but it can still be a symlink.
     use io::ErrorKind::{ConnectionRefused, InvalidInput, NotFound};
     matches!(error, Some(ConnectionRefused | InvalidInput | NotFound))
@@ -60,7 +60,7 @@ fn replace(link: &Path, socket: &Path) -> io::Result<()> {
 /// Removes the links that still point to `socket`. Another node with the same name may have replaced some.
 pub(crate) fn remove(links: &[PathBuf], socket: &Path) {
     let Ok(socket) = std::path::absolute(socket) else { return };
-    for link in links.iter().filter(|link| fs::read_link(link).is_ok_and(|leads_to| leads_to == socket)) {
+    for link in links.iter().filter(|link| read_link(link).is_ok_and(|leads_to| leads_to == socket)) {
         // The link may already be gone.
         let _ = fs::remove_file(link);
     }

@@ -1,4 +1,4 @@
-//! Admin API client, which speaks HTTP/1.1 over the node's Unix socket. The node may forward to another site.
+//! Admin API client, which speaks HTTP/1.1 over the node's admin socket. The node may forward to another site.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,11 +17,9 @@ use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER, REMOTE_PREFIX, St
 use macula_proto::erase::{BoxFuture, boxed};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::net::UnixStream;
 
 use crate::error::{CliError, Kind};
-use crate::process::HangCause;
-use crate::socket_discovery;
+use crate::sys::{process, socket};
 use crate::{group_wait, output};
 
 /// Maximum size of a response body, or of one line of a streaming response.
@@ -191,7 +189,7 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<Response<Incoming>, CliError> {
-        let stream = UnixStream::connect(&self.socket).await.map_err(|error| self.no_node(&error))?;
+        let stream = socket::connect(&self.socket).await.map_err(|error| self.no_node(&error))?;
         let later = if method == Method::GET { "" } else { "; it may have carried out the request" };
         let broken = |error: hyper::Error| {
             let socket = self.socket.display();
@@ -236,22 +234,7 @@ impl Client {
     pub(crate) async fn unresponsive(&self, may_change: bool) -> CliError {
         let later = if may_change { "; it may still carry out the request when it continues" } else { "" };
         let pid = self.listener().await;
-        let shown = pid.map_or_else(|| "PID".into(), |pid| pid.to_string());
-        let (why, hint) = match pid.map_or(HangCause::Unknown, HangCause::of) {
-            HangCause::Stopped => ("is stopped".into(), format!("`kill -CONT {shown}` resumes it")),
-            HangCause::OpenFiles(limit) => (
-                format!("has reached its limit of {limit} open files"),
-                "stop some of its clients, such as `subscribe` and `serve`, or restart it with a higher \
-                 limit: `ulimit -n`, or `LimitNOFILE=` in a systemd unit"
-                    .into(),
-            ),
-            HangCause::Unknown => (
-                "hangs or is stopped".into(),
-                format!(
-                    "`kill -CONT {shown}` resumes a stopped process, `kill -KILL {shown}` terminates a hung one"
-                ),
-            ),
-        };
+        let (why, hint) = process::explain_hang(pid);
         let socket = self.socket.display();
         let process = pid.map(|pid| format!(" {pid}")).unwrap_or_default();
         let message = format!("the node behind {socket} does not answer: its process{process} {why}{later}");
@@ -260,8 +243,7 @@ impl Client {
 
     /// Returns the id of the process listening on the socket, even if it is unresponsive.
     pub(crate) async fn listener(&self) -> Option<u32> {
-        let stream = UnixStream::connect(&self.socket).await.ok()?;
-        u32::try_from(stream.peer_cred().ok()?.pid()?).ok()
+        socket::listener(&self.socket).await
     }
 
     fn no_node(&self, error: &io::Error) -> CliError {
@@ -272,15 +254,7 @@ impl Client {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
                 (format!("no node is running behind {socket}"), start.into())
             }
-            io::ErrorKind::PermissionDenied => {
-                let owner = socket_discovery::owner(&self.socket);
-                let user = owner.map_or_else(|| "another user".into(), |user| format!("user {user}"));
-                let run = owner.map_or_else(|| "USER".into(), |user| user.to_string());
-                (
-                    format!("{socket} belongs to {user}, and only that user may use it"),
-                    format!("run the command as that user: `sudo -u {run} macula_ctl --node {socket} …`"),
-                )
-            }
+            io::ErrorKind::PermissionDenied => socket::explain_denial(&self.socket),
             io::ErrorKind::InvalidInput => (
                 format!("the socket path {socket} is longer than {SOCKET_PATH_BYTES_MAX} bytes"),
                 "no node can listen on this path; `macula_ctl nodes` lists the running nodes".into(),

@@ -38,7 +38,6 @@ pub(crate) mod remote;
 pub(crate) mod restart;
 pub(crate) mod restore;
 pub(crate) mod retained;
-mod script;
 pub(crate) mod serve;
 pub(crate) mod sites;
 pub(crate) mod start;

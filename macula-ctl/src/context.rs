@@ -4,8 +4,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::fs::FileTypeExt;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, is_separator};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use crate::client::Client;
 use crate::commands::ids;
 use crate::error::{CliError, Kind};
 use crate::socket_discovery::{self, NodeSocket};
+use crate::sys;
 
 /// Name of a node that was started without `--name`.
 pub(crate) const DEFAULT_NAME: &str = "node";
@@ -86,7 +86,7 @@ enum NodeSelector {
 }
 
 impl NodeSelector {
-    /// Parses a socket path (contains a slash), an address (contains a colon) or a name. Surrounding quotes
+    /// Parses a socket path (contains a separator), an address (contains a colon) or a name. Surrounding quotes
     /// and whitespace are ignored, since environment files often leave them in `MACULA_NODE`.
     fn read(text: &str) -> Result<Self, CliError> {
         let text = text.trim().trim_matches(['"', '\'']);
@@ -96,7 +96,7 @@ impl NodeSelector {
                 "select a node by name (edge-7), address (127.0.0.1:4000) or socket path",
             )
         };
-        if text.contains('/') {
+        if text.contains(is_separator) {
             return expanded(text).map(Self::Socket).map_err(wrong);
         }
         if text.contains(':') {
@@ -194,9 +194,8 @@ fn socket_path(path: &Path) -> Result<String, CliError> {
             "pass the path of a node's admin socket, as listed by `macula_ctl nodes`",
         )
     };
-    let whole = path.canonicalize().map_err(|error| wrong(error.to_string()))?;
-    let is_socket = fs::metadata(&whole).is_ok_and(|meta| meta.file_type().is_socket());
-    if !is_socket {
+    let whole = sys::file::canonicalize(path).map_err(|error| wrong(error.to_string()))?;
+    if !sys::socket::is_socket(&whole) {
         return Err(wrong("not a socket".into()));
     }
     whole.into_os_string().into_string().map_err(|_| wrong("not UTF-8".into()))
@@ -246,9 +245,8 @@ fn file() -> Result<PathBuf, CliError> {
     let home =
         |variable: &str| std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from);
     home("XDG_CONFIG_HOME")
-        // Service managers may not set HOME, in which case the user database is used.
-        .or_else(|| std::env::home_dir().map(|home| home.join(".config")))
-        .map(|config| config.join("macula/context"))
+        .or_else(sys::file::config_dir)
+        .map(|config| config.join("macula").join("context"))
         .ok_or_else(|| {
             CliError::usage(
                 "neither XDG_CONFIG_HOME nor HOME is set",

@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 use crate::error::CliError;
 use crate::logging::LogHandle;
 use crate::signals::second_stop_signal;
-use crate::{log_buffer, output, process, reexec, stderr};
+use crate::sys::{process, socket};
+use crate::{log_buffer, output, reexec, stderr};
 
 /// Runs until the future from `signal` completes or `stop` has been sent to every node. `ready` is called once the
 /// admin sockets accept requests.
@@ -112,8 +113,9 @@ fn failed(error: &AdminError) -> CliError {
                     .into()
             }
             AdminError::Io { cause, .. } => format!(
-                "{}; the socket is in $XDG_RUNTIME_DIR/macula unless `admin.socket` is set",
-                output::advice(cause)
+                "{}; the socket is in {} unless `admin.socket` is set",
+                output::advice(cause),
+                socket::DEFAULT_DIR
             ),
             _ => "set another path with the configuration key `admin.socket`".into(),
         }),

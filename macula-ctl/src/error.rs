@@ -2,11 +2,12 @@
 
 use std::fmt::Display;
 use std::io;
-use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 
 use macula_console::api::{ErrorCode, ErrorInfo};
 use serde_json::{Value, json};
+
+use crate::sys::program::fatal_signal;
 
 /// The error type of all commands.
 #[derive(Debug, thiserror::Error)]
@@ -128,7 +129,7 @@ impl CliError {
     /// Returns an error with the program's exit code, or 128 plus the signal number, as in a shell.
     pub(crate) fn program(name: &str, status: ExitStatus) -> Self {
         let code = status.code().and_then(|code| u8::try_from(code).ok());
-        let exit_code = code.unwrap_or_else(|| status.signal().map_or(1, ended_by));
+        let exit_code = code.unwrap_or_else(|| fatal_signal(status).map_or(1, ended_by));
         Self::new(Kind::Program { exit_code }, format!("{name}: {status}"))
     }
 

@@ -99,7 +99,9 @@ fn with_current_targets(directive: &str) -> Vec<String> {
 
 /// Returns whether to use colours (<https://no-color.org>).
 fn colours() -> bool {
-    std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) && std::io::stderr().is_terminal()
+    std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::io::stderr().is_terminal()
+        && crate::sys::terminal::enable_colours()
 }
 
 #[cfg(test)]

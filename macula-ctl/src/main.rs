@@ -2,7 +2,7 @@
 //!
 //! [`cli`] parses the command line, and [`commands`] implements each command. `start` and `dev` run nodes
 //! through [`daemon`]. Most other commands select a node with [`context`], call its admin API through
-//! [`client`], and print the result with [`output`].
+//! [`client`], and print the result with [`output`]. [`sys`] has all code that depends on the operating system.
 //!
 //! Both sides use the admin API of `macula-console`. This crate must not depend on protocol internals.
 
@@ -17,12 +17,12 @@ mod log_buffer;
 mod logging;
 mod output;
 mod passphrase;
-mod process;
 mod reexec;
 mod scratch_dir;
 mod signals;
 mod socket_discovery;
 mod stderr;
+mod sys;
 mod terminal;
 
 use std::process::ExitCode;

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::io::{self, Write};
-use std::os::fd::AsFd as _;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,15 +9,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use comfy_table::{ContentArrangement, Table, presets};
 use macula::descriptors;
 use macula::mesh::Ticket;
-use rustix::termios::tcgetwinsize;
 use serde::Serialize;
 use time::UtcDateTime;
-use tokio::io::Interest;
-use tokio::net::unix::pipe;
 
 use crate::cli::Format;
 use crate::error::CliError;
-use crate::stderr;
+use crate::{stderr, sys};
 
 /// The output format. Unset means tables.
 static FORMAT: OnceLock<Format> = OnceLock::new();
@@ -61,8 +57,7 @@ pub(crate) fn rows<R: Row>(rows: &[R]) -> Result<(), CliError> {
 
 /// Prints like [`rows`], but truncates table lines to the terminal width.
 pub(crate) fn fitted<R: Row>(all: &[R]) -> Result<(), CliError> {
-    let width =
-        tcgetwinsize(io::stdout()).ok().map(|size| usize::from(size.ws_col)).filter(|width| *width > 1);
+    let width = sys::terminal::size().map(|(columns, _)| columns).filter(|width| *width > 1);
     match width.filter(|_| is_human_readable() && !all.is_empty()) {
         Some(width) => print(&cut(&table(all), width)),
         None => rows(all),
@@ -175,19 +170,6 @@ pub(crate) fn print(text: &str) -> Result<(), CliError> {
     }
 }
 
-/// Waits until the reader closes stdout. Never completes if stdout is not a pipe.
-pub(crate) async fn stdout_closed() {
-    let stdout = io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
-    if let Ok(stdout) = stdout {
-        while let Ok(ready) = stdout.ready(Interest::ERROR).await {
-            if ready.is_error() {
-                return;
-            }
-        }
-    }
-    std::future::pending::<()>().await;
-}
-
 /// Writes raw bytes to stdout.
 pub(crate) fn write(bytes: &[u8]) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
@@ -293,7 +275,8 @@ pub(crate) fn count(number: impl TryInto<u64>, what: &str) -> String {
 }
 
 /// Formats a size in bytes, KiB or MiB.
-pub(crate) fn size(bytes: usize) -> String {
+pub(crate) fn size(bytes: impl TryInto<u64>) -> String {
+    let bytes = bytes.try_into().unwrap_or(u64::MAX);
     match bytes {
         0..10_000 => count(bytes, "byte"),
         10_000..10_000_000 => format!("{} KiB", bytes >> 10),
@@ -357,6 +340,7 @@ mod tests {
         assert_eq!([1, 2].map(|n| count(n, "copy")), ["1 copy", "2 copies"]);
         assert_eq!(count(2, "key"), "2 keys");
         assert_eq!([1, 60_000, 268_435_456].map(size), ["1 byte", "58 KiB", "256 MiB"]);
+        assert_eq!(size(5_u64 << 30), "5120 MiB");
         assert_eq!(span(59), "59s");
         assert_eq!(span(61), "1m 1s");
         assert_eq!(span(3_700), "1h 1m");
@@ -383,6 +367,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn advice_matches_the_error() {
         assert!(advice(&io::Error::from_raw_os_error(24)).contains("ulimit -n"), "EMFILE");
         assert!(advice(&io::Error::from_raw_os_error(28)).contains("free some space"), "ENOSPC");

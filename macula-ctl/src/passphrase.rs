@@ -1,59 +1,32 @@
 //! Reads passphrases and passwords from a file, or from the terminal without echo.
 
 use std::fs::File;
-use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::io::{IsTerminal as _, Read as _};
 use std::path::Path;
 
 use macula::config::first_line;
-use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
 use crate::error::{CliError, Kind};
+use crate::sys::terminal::RawTerminal;
 
 /// Maximum length of a typed passphrase.
 const BYTES_MAX: usize = 1_024;
 
-/// The terminal with echo, line editing and signal keys disabled. The settings are restored on drop.
-struct RawTerminal {
-    terminal: File,
-    before: Termios,
-}
-
-impl RawTerminal {
-    fn open() -> std::io::Result<Self> {
-        let terminal = File::options().read(true).write(true).open("/dev/tty")?;
-        let before = tcgetattr(&terminal)?;
-        let mut quiet = before.clone();
-        quiet.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
-        // Deliver each byte immediately.
-        quiet.special_codes[SpecialCodeIndex::VMIN] = 1;
-        quiet.special_codes[SpecialCodeIndex::VTIME] = 0;
-        tcsetattr(&terminal, OptionalActions::Flush, &quiet)?;
-        Ok(Self { terminal, before })
-    }
-
-    /// Prompts for one line. Returns `None` on an interrupt or end of input.
-    fn line(&mut self, question: &str) -> std::io::Result<Option<String>> {
-        write!(self.terminal, "{question}: ")?;
-        let mut typed = Vec::new();
-        let ended = loop {
-            let mut byte = [0];
-            if self.terminal.read(&mut byte)? == 0 {
-                break None;
-            }
-            if !edit(&mut typed, byte[0]) {
-                break (!is_interrupt(byte[0])).then_some(typed);
-            }
-        };
-        writeln!(self.terminal)?;
-        Ok(ended.map(|typed| String::from_utf8_lossy(&typed).into_owned()))
-    }
-}
-
-impl Drop for RawTerminal {
-    fn drop(&mut self) {
-        // There is no way to recover from a failure here.
-        let _ = tcsetattr(&self.terminal, OptionalActions::Flush, &self.before);
-    }
+/// Prompts for one line. Returns `None` on an interrupt or end of input.
+fn prompt(terminal: &mut RawTerminal, question: &str) -> std::io::Result<Option<String>> {
+    terminal.write(&format!("{question}: "))?;
+    let mut typed = Vec::new();
+    let ended = loop {
+        let mut byte = [0];
+        if terminal.read(&mut byte)? == 0 {
+            break None;
+        }
+        if !edit(&mut typed, byte[0]) {
+            break (!is_interrupt(byte[0])).then_some(typed);
+        }
+    };
+    terminal.write("\n")?;
+    Ok(ended.map(|typed| String::from_utf8_lossy(&typed).into_owned()))
 }
 
 /// Returns whether `byte` is Ctrl-C, Ctrl-D or Ctrl-\.
@@ -118,8 +91,10 @@ fn typed(question: &str, is_new: bool) -> Result<String, CliError> {
         message: "interrupted: nothing has changed".into(),
         hint: None,
     };
-    let first = terminal.line(question).map_err(no_terminal)?.ok_or_else(interrupted)?;
-    if is_new && terminal.line("Repeat to confirm").map_err(no_terminal)?.ok_or_else(interrupted)? != first {
+    let first = prompt(&mut terminal, question).map_err(no_terminal)?.ok_or_else(interrupted)?;
+    if is_new
+        && prompt(&mut terminal, "Repeat to confirm").map_err(no_terminal)?.ok_or_else(interrupted)? != first
+    {
         return Err(CliError::usage("the two entries differ", "enter the same text twice"));
     }
     Ok(first)

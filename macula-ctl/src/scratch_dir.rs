@@ -1,11 +1,12 @@
 //! The temporary directory that holds the data directories of `dev`.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use tempfile::TempDir;
+
+use crate::sys::file::{is_own_directory, open_directory_lock, private_temp_dir};
 
 const PREFIX: &str = "macula-dev-";
 
@@ -28,9 +29,8 @@ impl ScratchDir {
                 let _ = delete_if_abandoned(&entry.path());
             }
         }
-        let private = Permissions::from_mode(0o700);
-        let directory = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
-        let lock = File::open(directory.path())?;
+        let directory = private_temp_dir(parent, PREFIX)?;
+        let lock = open_directory_lock(directory.path())?;
         lock.lock()?;
         fs::write(directory.path().join(MARKER), "")?;
         Ok(Self { directory, _lock: lock })
@@ -42,9 +42,7 @@ impl ScratchDir {
 }
 
 fn delete_if_abandoned(path: &Path) -> io::Result<()> {
-    let metadata = path.symlink_metadata()?;
-    let is_own = metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw();
-    if is_own && path.join(MARKER).exists() && File::open(path)?.try_lock().is_ok() {
+    if is_own_directory(path) && path.join(MARKER).exists() && open_directory_lock(path)?.try_lock().is_ok() {
         fs::remove_dir_all(path)?;
     }
     Ok(())

@@ -1,21 +1,16 @@
 //! Signal handling for graceful shutdown.
 
 use std::future::poll_fn;
-use std::sync::LazyLock;
 use std::task::Poll;
 
 use parking_lot::Mutex;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::{CliError, Kind};
-use crate::output;
+use crate::sys::file::stdout_closed;
+use crate::sys::signal::{Signal, SignalKind, is_ignored, signal};
 
 /// Signals that request a shutdown. A second one makes it immediate.
 const STOP: [SignalKind; 3] = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::quit()];
-
-/// Bit mask of the signals that were ignored at startup. It must be read before any handler is installed.
-static IGNORED: LazyLock<u64> =
-    LazyLock::new(|| ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()));
 
 /// SIGTERM listener for PID 1, held until a command takes it over.
 static EARLY: Mutex<Option<Signal>> = Mutex::new(None);
@@ -42,7 +37,7 @@ impl Signals {
     /// SIGHUP, and shells ignore SIGINT and SIGQUIT for background jobs in scripts. SIGTERM is always
     /// handled.
     pub(crate) fn of(kinds: impl IntoIterator<Item = SignalKind>) -> Result<Self, CliError> {
-        let is_handled = |kind: &SignalKind| *kind == SignalKind::terminate() || !has(*IGNORED, *kind);
+        let is_handled = |kind: &SignalKind| *kind == SignalKind::terminate() || !is_ignored(*kind);
         let handled = kinds.into_iter().filter(is_handled);
         let listeners: Result<Vec<_>, std::io::Error> =
             handled.map(|kind| listen(kind).map(|signal| (kind, signal))).collect();
@@ -78,7 +73,7 @@ pub(crate) fn stop_or_stdout_closed() -> impl Future<Output = Result<(), CliErro
     async {
         tokio::select! {
             outcome = pending => outcome,
-            () = output::stdout_closed() => Ok(()),
+            () = stdout_closed() => Ok(()),
         }
     }
 }
@@ -90,28 +85,5 @@ pub(crate) fn second_stop_signal() -> impl Future<Output = Result<(), CliError>>
     async {
         signals?.next().await;
         Ok(())
-    }
-}
-
-/// Parses the hexadecimal mask of ignored signals from `/proc/PID/status`.
-fn ignored(status: &str) -> u64 {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
-}
-
-fn has(mask: u64, signal: SignalKind) -> bool {
-    mask >> (signal.as_raw_value() - 1) & 1 == 1
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ignored_signals_are_read_from_the_status() {
-        let mask = ignored("Name:\tx\nSigIgn:\t0000000000001001\nSigCgt:\t0000000000000002\n");
-        assert!(has(mask, SignalKind::hangup()) && has(mask, SignalKind::pipe()));
-        assert!(!has(mask, SignalKind::interrupt()));
-        assert_eq!(ignored(""), 0);
     }
 }

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use parking_lot::Mutex;
-use rustix::process::{Signal, getpid, kill_process};
-use rustix::termios::{InputModes, LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+
+use crate::sys::terminal::{self, InputMode};
 
 /// Switches to the alternate screen, hides the cursor, disables line wrapping and clears the screen.
 const ENTER: &str = "\u{1b}[?1049h\u{1b}[?25l\u{1b}[?7l\u{1b}[2J";
@@ -13,20 +13,16 @@ const ENTER: &str = "\u{1b}[?1049h\u{1b}[?25l\u{1b}[?7l\u{1b}[2J";
 const LEAVE: &str = "\u{1b}[?7h\u{1b}[?25h\u{1b}[?1049l";
 
 /// The original terminal settings, saved while the screen is active.
-static BEFORE: Mutex<Option<Termios>> = Mutex::new(None);
+static BEFORE: Mutex<Option<InputMode>> = Mutex::new(None);
 
 /// Returns whether stdin and stdout are a terminal that supports full-screen output.
 pub(crate) fn has_screen() -> bool {
-    let kind = std::env::var("TERM").unwrap_or_default();
-    io::stdin().is_terminal() && io::stdout().is_terminal() && !matches!(&*kind, "" | "dumb")
+    io::stdin().is_terminal() && io::stdout().is_terminal() && terminal::enable_screen()
 }
 
 /// Returns the terminal's columns and rows, or 80 × 24 if they are unknown.
 pub(crate) fn size() -> (usize, usize) {
-    match tcgetwinsize(io::stdout()) {
-        Ok(size) if size.ws_col > 0 && size.ws_row > 0 => (size.ws_col.into(), size.ws_row.into()),
-        _ => (80, 24),
-    }
+    terminal::size().filter(|(columns, rows)| *columns > 0 && *rows > 0).unwrap_or((80, 24))
 }
 
 /// Guard for full-screen mode, which restores the terminal when dropped.
@@ -48,14 +44,8 @@ impl Screen {
 
     /// Enters full-screen mode. Must be called again after a suspend, because the shell resets the terminal.
     pub(crate) fn enter(&self) -> io::Result<()> {
-        let mut settings = tcgetattr(io::stdin())?;
-        BEFORE.lock().get_or_insert_with(|| settings.clone());
-        // Deliver keys immediately, including Ctrl-C and Ctrl-Z.
-        settings
-            .local_modes
-            .remove(LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG | LocalModes::IEXTEN);
-        settings.input_modes.remove(InputModes::IXON);
-        tcsetattr(io::stdin(), OptionalActions::Now, &settings)?;
+        let before = InputMode::make_raw()?;
+        BEFORE.lock().get_or_insert(before);
         write(ENTER)
     }
 
@@ -72,8 +62,7 @@ impl Screen {
     /// resuming.
     pub(crate) fn suspend(&self) {
         restore();
-        // The kernel ignores SIGTSTP in an orphaned process group, which could never be resumed.
-        let _ = kill_process(getpid(), Signal::TSTP);
+        terminal::suspend();
     }
 }
 
@@ -88,7 +77,7 @@ pub(crate) fn restore() {
     if let Some(before) = BEFORE.lock().take() {
         // Errors are ignored, since the terminal may be gone.
         let _ = write(LEAVE);
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &before);
+        let _ = before.restore();
     }
 }
 

@@ -1,6 +1,7 @@
 //! Runs up to fifty node processes, kills and restarts a fifth of them, and checks that connections and handshakes
 //! stay within the budget documented in `macula-membership`.
 
+#![cfg(target_os = "linux")]
 // Clippy allows `unwrap` in test functions, but not in the functions they call.
 #![allow(clippy::unwrap_used)]
 

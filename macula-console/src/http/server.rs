@@ -35,6 +35,9 @@ const CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Delay between attempts to bind a port that this node has just closed.
 const REBIND_DELAY: Duration = Duration::from_millis(20);
+
+/// Listen backlog.
+const BACKLOG: u32 = 128;
 const REBIND_ATTEMPTS_MAX: usize = 50;
 
 /// Maximum number of connections. A browser tab uses one or two.
@@ -213,8 +216,8 @@ impl HttpServer {
         } else if wanted.is_some() {
             self.tls.load_configured().map_err(AdminError::Https)?;
         }
-        let listener = std::net::TcpListener::bind(addr).map_err(failed)?;
-        listener.set_nonblocking(true).map_err(failed)?;
+        let listener =
+            macula_http::sys::listen(addr, BACKLOG).and_then(TcpListener::into_std).map_err(failed)?;
         let handle = Arc::new(socket2::Socket::from(listener.try_clone().map_err(failed)?));
         let weak_handle = Arc::downgrade(&handle);
         let listener = TcpListener::from_std(listener).map_err(failed)?;

@@ -76,7 +76,10 @@ SIGHUP does not reload the configuration. Use `config set` to change a running n
 certificate files are reloaded automatically.
 
 Signals that were ignored when the command started, as under `nohup` or in the background of a
-script, remain ignored. SIGTERM is always handled.";
+script, remain ignored. SIGTERM is always handled.
+
+On Windows, Ctrl-C, Ctrl-Break and closing the console have the same effect. Windows ends a process
+five seconds after its console is closed.";
 
 const OUTPUT: &str = "\
 Data goes to stdout, and everything else to stderr.

@@ -19,7 +19,7 @@ pub(crate) enum ImportCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ImportMosquitto {
     /// Mosquitto's main configuration file
-    #[arg(value_parser = path, default_value = "/etc/mosquitto/mosquitto.conf")]
+    #[arg(value_parser = path, default_value = crate::sys::file::MOSQUITTO_CONF)]
     pub(crate) file: PathBuf,
     /// Directory for the generated files; created if missing
     #[arg(long, value_name = "DIR", value_parser = path, default_value = "macula")]

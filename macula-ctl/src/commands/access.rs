@@ -1,7 +1,6 @@
 //! `console` and `token`: access to the web console and the HTTP API.
 
 use std::env;
-use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,6 +14,7 @@ use crate::cli::{Console, TokenCommand};
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count, seconds_since, span};
+use crate::sys::program::link_opener;
 
 /// If the browser command has not failed within this time, it is assumed to have succeeded.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,16 +63,10 @@ fn host_and_port(url: &str) -> Option<(&str, &str)> {
     url.strip_prefix("http://")?.split_once("/#")?.0.rsplit_once(':')
 }
 
-/// Opens `url` in the user's browser and returns whether that worked. `xdg-open` is not tried without a
-/// display, because it would take over the terminal.
+/// Opens `url` in the user's browser and returns whether that worked.
 async fn open(url: &str) -> bool {
-    let is_set = |variable| env::var_os(variable).is_some_and(|value| !value.is_empty());
-    let has_screen = cfg!(target_os = "macos") || is_set("DISPLAY") || is_set("WAYLAND_DISPLAY");
     let chosen = env::var_os("BROWSER").filter(|browser| !browser.is_empty());
-    let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-    let program = chosen.or_else(|| has_screen.then(|| OsString::from(opener)));
-    let Some(program) = program else { return false };
-    let mut command = Command::new(program);
+    let Some(mut command) = chosen.map(Command::new).or_else(link_opener) else { return false };
     command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let Ok(mut opened) = command.spawn() else { return false };
     !matches!(timeout(BROWSER_TIMEOUT, opened.wait()).await, Ok(Ok(status)) if !status.success())

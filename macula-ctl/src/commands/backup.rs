@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IsTerminal as _, Read, Write};
-use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,12 +18,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::mesh::{TargetNode, target_node};
-use super::restore::{explain, external_files, size};
+use super::restore::{explain, external_files};
 use crate::cli::{self, Global};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
-use crate::output::{self, count};
-use crate::{context, signals};
+use crate::output::{self, count, size};
+use crate::{context, signals, sys};
 
 /// Time without data after which a node counts as hung.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -121,7 +120,7 @@ async fn owner(config: &Config, error: BackupError) -> Result<Client, CliError> 
 
 /// Fails if the backup would be stored in the data directory, and so become part of the next one.
 fn check_outside(directory: Option<&Path>, manifest: &Manifest) -> Result<(), CliError> {
-    match directory.zip(manifest.data_dir.canonicalize().ok()) {
+    match directory.zip(sys::file::canonicalize(&manifest.data_dir).ok()) {
         Some((directory, data_dir)) if directory.starts_with(&data_dir) => Err(CliError::usage(
             format!("the file would be inside the node's data directory, {}", data_dir.display()),
             "choose a path outside it, preferably on another disk",
@@ -157,12 +156,15 @@ impl Destination {
                 return Err(CliError::usage(format!("{shown} is not a regular file"), hint));
             }
             Ok(_) if !may_replace => return Err(exists(path)),
-            Ok(_) => path.canonicalize().map_err(CliError::io(&shown))?,
+            Ok(_) => sys::file::canonicalize(path).map_err(CliError::io(&shown))?,
             Err(_) => path.to_owned(),
         };
         let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let directory = directory.canonicalize().map_err(CliError::io(directory.display()))?;
-        let temporary = tempfile::Builder::new().prefix(".macula-").suffix(".tmp").tempfile_in(directory);
+        let directory = sys::file::canonicalize(directory).map_err(CliError::io(directory.display()))?;
+        let temporary = tempfile::Builder::new()
+            .prefix(".macula-")
+            .suffix(".tmp")
+            .make_in(directory, sys::file::create_private);
         // The error's own text names the temporary file.
         let temporary = temporary.map_err(|error| CliError::io(&shown)(error.kind().into()))?;
         Ok(Self::File { temporary, path, may_replace })
@@ -182,7 +184,7 @@ impl Destination {
 
     fn writer(&self) -> io::Result<File> {
         match self {
-            Self::Stdout => io::stdout().as_fd().try_clone_to_owned().map(File::from),
+            Self::Stdout => sys::file::stdout(),
             Self::File { temporary, .. } => temporary.as_file().try_clone(),
         }
     }

@@ -27,7 +27,8 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::Global;
 use crate::cli::bench::{Bench, BenchTarget};
 use crate::error::{CliError, Kind};
-use crate::{context, output, process, signals};
+use crate::sys::process;
+use crate::{context, output, signals};
 
 /// Time allowed for the benchmark nodes to join and to find subscribers, providers or the Raft group.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(20);

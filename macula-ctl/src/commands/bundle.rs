@@ -5,11 +5,8 @@
 //! from the rest.
 
 mod secrets;
-mod system;
 
-use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +18,7 @@ use tokio::time::timeout;
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
+use crate::sys::{self, process};
 
 /// Timeout for fetching one section.
 const SECTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -76,7 +74,7 @@ pub(crate) async fn bundle(client: &Client, file: Option<&Path>) -> Result<(), C
         parts.push(Part { part, holds, bytes: text.len() - before });
     };
     if !client.is_remote() {
-        add("system", "the machine and the node's process", &pretty(&mut system::facts(status.pid)));
+        add("system", "the machine and the node's process", &pretty(&mut process::facts(status.pid)));
     }
     for (part, page, holds) in SECTIONS {
         let content = match timeout(SECTION_TIMEOUT, client.text(page)).await {
@@ -169,7 +167,7 @@ fn pretty(document: &mut Value) -> String {
 
 /// Creates a new file that only its owner can read.
 fn write(file: &Path, text: &str) -> Result<(), CliError> {
-    let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
+    let opened = sys::file::create_private(file);
     let written = opened.and_then(|mut opened| opened.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {

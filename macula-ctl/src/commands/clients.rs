@@ -173,7 +173,7 @@ pub(super) fn status_cells(client: &GatewayClient) -> Vec<Cell> {
     let waiting = match client.queued {
         0 => "-".into(),
         queued => {
-            format!("{queued} ({})", size(usize::try_from(client.queued_bytes).unwrap_or(usize::MAX)))
+            format!("{queued} ({})", size(client.queued_bytes))
         }
     };
     let paused = match client.paused_ms {

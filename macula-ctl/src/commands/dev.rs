@@ -7,7 +7,6 @@ use std::pin::pin;
 use macula::Node;
 use macula::config::{LogFormat, RawConfig};
 use macula_proto::erase::boxed;
-use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
 use crate::cli::Dev;
@@ -16,7 +15,7 @@ use crate::daemon;
 use crate::error::CliError;
 use crate::scratch_dir::ScratchDir;
 use crate::signals::stop_requested;
-use crate::{logging, output, socket_discovery};
+use crate::{logging, output, socket_discovery, sys};
 
 pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
     let wanted = RawConfig::new().set("log.level", &args.log_level).build();
@@ -84,7 +83,8 @@ fn scratch_dir() -> Option<ScratchDir> {
     let warn = |error: &_| {
         output::say(&format!(
             "warning: the nodes have no data directories, so they refuse plugins, users and durable subscriptions: \
-             {error}; set $TMPDIR to a writable directory"
+             {error}; set {} to a writable directory",
+            sys::file::TEMP_VARIABLE
         ));
     };
     ScratchDir::create(&env::temp_dir()).inspect_err(warn).ok()
@@ -107,7 +107,7 @@ async fn free_names(count: u8, is_taken: impl AsyncFn(&str) -> bool) -> Vec<Stri
 /// Returns whether a process listens on the admin socket of the node `name`.
 async fn is_running(name: &str) -> bool {
     let Some(socket) = socket_discovery::by_name(name).await else { return false };
-    UnixStream::connect(socket).await.is_ok()
+    sys::socket::probe(&socket).await.is_ok()
 }
 
 /// Opens the node's web console on a loopback port and prints a sign-in link. The mesh keeps running if that fails.

@@ -248,7 +248,7 @@ fn queue_cells(backlog: &Backlog) -> [Cell; 5] {
     };
     [
         ("messages", backlog.messages.to_string()),
-        ("size", size(usize::try_from(backlog.bytes).unwrap_or(usize::MAX))),
+        ("size", size(backlog.bytes)),
         ("age", backlog.age_s.map_or_else(|| "-".into(), span)),
         ("dropped", backlog.dropped.to_string()),
         ("state", state.into()),

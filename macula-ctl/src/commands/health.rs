@@ -134,7 +134,7 @@ impl Row for HealthCheck {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use std::os::unix::net::UnixListener;
 

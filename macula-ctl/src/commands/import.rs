@@ -39,6 +39,7 @@ use self::transaction::Transaction;
 use super::start::misconfigured;
 use crate::cli::{ImportCommand, ImportMosquitto, PathMapping};
 use crate::error::{CliError, Kind};
+use crate::sys::file::shell_word;
 use crate::{output, stderr};
 
 /// Name of the closed mesh that the new node founds.
@@ -208,14 +209,6 @@ async fn start_private_node(config_file: &Path, text: &str) -> Result<Node, CliE
 fn invalid_result(errors: impl Display) -> CliError {
     let message = format!("nothing was written, because the result is invalid:\n{errors}");
     CliError::usage(message, "correct the corresponding mosquitto setting and import again")
-}
-
-/// Quotes a word for a POSIX shell, if necessary.
-fn shell_word(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '_' | '-')) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 impl Report {

@@ -142,7 +142,7 @@ pub(crate) async fn nodes() -> Result<(), CliError> {
 
 /// Describes the traffic and the disk writes, with the largest purposes first.
 fn usage_facts(usage: &Usage) -> Vec<(&'static str, String)> {
-    let size = |bytes: u64| output::size(usize::try_from(bytes).unwrap_or(usize::MAX));
+    let size = |bytes: u64| output::size(bytes);
     let describe = |by_purpose: &BTreeMap<String, u64>, note: String| {
         let mut parts: Vec<_> = by_purpose.iter().filter(|(_, bytes)| **bytes > 0).collect();
         parts.sort_by_key(|(_, bytes)| Reverse(**bytes));

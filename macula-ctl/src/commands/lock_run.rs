@@ -1,36 +1,22 @@
 //! `lock run`: runs a program only for as long as a lock is held.
 
-use std::io::IsTerminal as _;
 use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use macula_console::api::LockEvent;
-use rustix::process::{Signal, kill_process};
 use tokio::process::{Child, Command};
-use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep_until};
 
 use super::groups::warn_of_other_group;
 use super::messages::query;
-use super::program::{ProcessGroup, pid};
-use super::script;
 use crate::cli;
 use crate::client::{Client, Lines};
 use crate::error::{CliError, Kind};
 use crate::signals::Signals;
+use crate::sys::program::ProcessGroup;
+use crate::sys::{script, signal};
 use crate::{group_wait, output};
-
-/// Catchable signals that would terminate this process. They are forwarded to the program instead.
-const SIGNALS: [SignalKind; 7] = [
-    SignalKind::interrupt(),
-    SignalKind::terminate(),
-    SignalKind::hangup(),
-    SignalKind::quit(),
-    SignalKind::alarm(),
-    SignalKind::user_defined1(),
-    SignalKind::user_defined2(),
-];
 
 /// Time the program has to exit after a terminating signal before it is killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +34,8 @@ pub(super) async fn run(client: &Client, args: cli::LockRun) -> Result<(), CliEr
         return Err(CliError::new(Kind::Usage, format!("{program}: {defect}")));
     }
     warn_of_other_group(client, scope).await?;
-    let mut signals = Signals::of(SIGNALS)?;
+    // These are forwarded to the program.
+    let mut signals = Signals::of(signal::FATAL)?;
     let mut events = client.lines(&path).await?;
     let others = format!("waiting for lock {name}: `macula_ctl lock list` shows who holds it");
     let first = tokio::select! {
@@ -98,9 +85,7 @@ async fn lost(events: &mut Lines, mut valid: Duration) -> Result<(), CliError> {
 struct Program {
     name: String,
     child: Child,
-    /// The program's own process group. `None` in a terminal, where a separate group could not read input and
-    /// Ctrl-C reaches all processes anyway.
-    processes: Option<ProcessGroup>,
+    processes: ProcessGroup,
 }
 
 impl Program {
@@ -111,17 +96,12 @@ impl Program {
                 "pass it after `--`, e.g. `macula_ctl lock run NAME -- ./job.sh`",
             )
         })?;
-        let mut command = Command::new(name);
+        let mut command = Command::new(script::spawned_as(Path::new(name)));
         command.args(arguments).env("MACULA_LOCK_TOKEN", token).kill_on_drop(true);
-        let has_own_group = !std::io::stdin().is_terminal();
-        if has_own_group {
-            command.process_group(0);
-        }
-        let child = command.spawn().map_err(|error| {
+        let (child, processes) = ProcessGroup::spawn_in_foreground(&mut command).map_err(|error| {
             let cause = script::start_failure(Path::new(name), &error);
             CliError::usage(format!("{name}: {cause}"), "pass an executable program after `--`")
         })?;
-        let processes = has_own_group.then(|| ProcessGroup::of(&child));
         Ok(Self { name: name.clone(), child, processes })
     }
 
@@ -139,39 +119,27 @@ impl Program {
             let status = tokio::select! {
                 status = self.child.wait() => status,
                 signal = signals.next() => {
-                    let Some(signal) = Signal::from_named_raw(signal.as_raw_value()) else { continue };
-                    self.forward(signal);
-                    if !matches!(signal, Signal::USR1 | Signal::USR2) {
+                    self.processes.forward(signal, &self.child);
+                    if signal::is_request_to_exit(signal) {
                         until.get_or_insert_with(|| Instant::now() + KILL_TIMEOUT);
                     }
                     continue;
                 }
                 () = grace_expired => {
-                    drop(self.processes.take());
+                    self.processes.kill();
                     let _ = self.child.start_kill();
                     self.child.wait().await
                 }
             };
             // Background processes that outlive the program, such as services, do not need the lock.
-            self.processes.take().into_iter().for_each(ProcessGroup::leave);
+            self.processes.leave();
             return status.map_err(|error| CliError::broken(format!("{}: {error}", self.name)));
-        }
-    }
-
-    fn forward(&self, signal: Signal) {
-        match (&self.processes, self.child.id().and_then(pid)) {
-            (Some(processes), _) => processes.signal(signal),
-            // The terminal already delivers these signals to the program.
-            (None, _) if matches!(signal, Signal::INT | Signal::QUIT) => {}
-            // The program may have just exited, so errors are ignored.
-            (None, Some(child)) => _ = kill_process(child, signal),
-            (None, None) => {}
         }
     }
 
     /// Kills the program and its process group, and returns its name.
     async fn kill(&mut self) -> &str {
-        drop(self.processes.take());
+        self.processes.kill();
         let _ = self.child.kill().await;
         &self.name
     }

@@ -2,8 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, is_separator};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
@@ -154,7 +153,8 @@ pub(super) async fn target_node(global: &Global, stopped: &StoppedNodeArgs) -> R
         match context::client(global.node.as_deref()).await {
             Err(error @ CliError::Local { kind: Kind::NoNode, .. }) => {
                 // If other nodes are running, the user probably forgot to select one.
-                let is_name = chosen.as_deref().is_none_or(|node| !node.contains([':', '/']));
+                let is_name =
+                    chosen.as_deref().is_none_or(|node| !node.contains(|c| c == ':' || is_separator(c)));
                 if !is_name || chosen.is_none() && !context::running().await?.is_empty() {
                     return Err(error);
                 }
@@ -528,9 +528,7 @@ async fn export(
         text.pem = locked.map_err(|error| CliError::new(Kind::Broken, error.to_string()))?;
     }
     let Some(file) = file else { return output::one(&text, || text.pem.trim_end().to_owned()) };
-    let mut options = OpenOptions::new();
-    let opened = options.write(true).create_new(true).mode(0o600).open(file);
-    let written = opened.and_then(|mut file| {
+    let written = crate::sys::file::create_private(file).and_then(|mut file| {
         file.write_all(text.pem.as_bytes())?;
         file.sync_all()
     });
@@ -539,7 +537,7 @@ async fn export(
     output::done(&json!({ "file": file }), &format!("{what} in {}", file.display()))
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::fs;
     use std::process::Command;

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR, Path, PathBuf, is_separator};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Once;
 use std::time::Duration;
 
 use data_encoding::BASE64;
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
@@ -19,11 +18,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::lines::Lines;
 use super::program_output::ProgramOutput;
-use super::script::{self, is_executable};
 use crate::client::TRACE_VARIABLES;
 use crate::error::{CliError, Kind};
 use crate::output;
-use crate::process::is_group_running;
+use crate::sys::program::{DETACH_ADVICE, ProcessGroup, WRITES_CRLF};
+use crate::sys::script::{self, EXAMPLE, NOT_EXECUTABLE, is_executable};
 
 /// Maximum number of stderr bytes included in an error. The rest is discarded.
 const STDERR_BYTES_MAX: usize = 4 * 1024;
@@ -81,12 +80,11 @@ impl Program {
             format!("{}: {}", self.path.display(), script::start_failure(&self.path, &error))
         })?;
         let (status, out, err) = run.exchange(&arguments, parts, more).await?;
-        if run.processes.end().await {
+        if run.kill_leftovers().await {
             self.kill_notice.call_once(|| {
-                output::say(
-                    "killed what the program left running. To keep a service running, start it with \
-                     `setsid` and redirect its output",
-                );
+                output::say(&format!(
+                    "killed what the program left running. To keep a service running, {DETACH_ADVICE}"
+                ));
             });
         }
         let note = script::failure_note(&self.path, &self.args, status);
@@ -99,57 +97,12 @@ impl Program {
     }
 }
 
-/// Converts a process id for use in system calls.
-pub(super) fn pid(id: u32) -> Option<Pid> {
-    Pid::from_raw(i32::try_from(id).ok()?)
-}
-
-/// Guard for a program's process group, which kills the group when dropped.
-pub(super) struct ProcessGroup(Option<Pid>);
-
-impl ProcessGroup {
-    /// Creates the guard. `leader` must have been spawned with `process_group(0)` and not been reaped yet.
-    pub(super) fn of(leader: &Child) -> Self {
-        Self(leader.id().and_then(pid))
-    }
-
-    /// Sends a signal to the group, which may already have exited.
-    pub(super) fn signal(&self, signal: Signal) {
-        if let Some(group) = self.0 {
-            let _ = kill_process_group(group, signal);
-        }
-    }
-
-    /// Kills the remaining processes after a short grace period, and returns whether there were any.
-    async fn end(&mut self) -> bool {
-        let is_left = |group: &Pid| {
-            test_kill_process_group(*group).is_ok() && is_group_running(group.as_raw_nonzero().get())
-        };
-        if self.0.as_ref().is_some_and(is_left) {
-            sleep(EXIT_GRACE).await;
-        }
-        let were_left = self.0.as_ref().is_some_and(is_left);
-        self.signal(Signal::KILL);
-        self.0 = None;
-        were_left
-    }
-
-    /// Disarms the guard, leaving the remaining processes running.
-    pub(super) fn leave(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        self.signal(Signal::KILL);
-    }
-}
-
 /// A running program, which is killed when dropped.
 struct Run {
     child: Child,
     processes: ProcessGroup,
+    /// Whether processes were killed because they held the output open.
+    has_killed: bool,
 }
 
 impl Run {
@@ -163,16 +116,21 @@ impl Run {
                 None => command.env_remove(variable),
             };
         }
-        let child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            // `ProcessGroup` does the killing. This makes tokio reap the child.
-            .kill_on_drop(true)
-            .spawn()?;
-        let processes = ProcessGroup::of(&child);
-        Ok(Self { child, processes })
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        // `ProcessGroup` does the killing. This makes tokio reap the child.
+        command.kill_on_drop(true);
+        let (child, processes) = ProcessGroup::spawn(&mut command)?;
+        Ok(Self { child, processes, has_killed: false })
+    }
+
+    /// Kills the remaining processes after a short grace period, and returns whether there were any.
+    async fn kill_leftovers(&mut self) -> bool {
+        if self.processes.is_running() {
+            sleep(EXIT_GRACE).await;
+        }
+        let were_left = self.has_killed || self.processes.is_running();
+        self.processes.kill();
+        were_left
     }
 
     /// Writes stdin while reading stdout and stderr, so that no pipe fills up and blocks the program.
@@ -208,7 +166,9 @@ impl Run {
         };
         let end = async {
             let status = self.child.wait().await.map_err(|error| error.to_string())?;
-            let _ = timeout(LINGER, closed.cancelled()).await;
+            if timeout(LINGER, closed.cancelled()).await.is_err() {
+                self.has_killed = self.processes.end_output();
+            }
             ended.cancel();
             Ok::<_, String>(status)
         };
@@ -244,9 +204,12 @@ async fn forward_lines(
 ) -> Result<(), String> {
     let mut from = Lines::new("the result", from);
     loop {
-        let lines = from.next().await.map_err(|error| error.to_string())?;
+        let mut lines = from.next().await.map_err(|error| error.to_string())?;
         if lines.is_empty() {
             return Ok(());
+        }
+        for line in &mut lines {
+            line.pop_if(|last| WRITES_CRLF && *last == b'\r');
         }
         parts.send(lines).await.map_err(|_| "the caller stopped reading parts".to_owned())?;
     }
@@ -255,8 +218,11 @@ async fn forward_lines(
 /// Reads the result, up to the payload limit. A trailing newline does not count, since the node strips it.
 async fn read_result(from: impl AsyncReadExt + Unpin) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
-    let mut from = from.take(macula::pubsub::PAYLOAD_BYTES_MAX as u64 + 2);
+    let mut from = from.take(macula::pubsub::PAYLOAD_BYTES_MAX as u64 + 3);
     from.read_to_end(&mut out).await.map_err(|error| error.to_string())?;
+    if WRITES_CRLF && out.ends_with(b"\r\n") {
+        out.remove(out.len() - 2);
+    }
     if out.strip_suffix(b"\n").unwrap_or(&out).len() > macula::pubsub::PAYLOAD_BYTES_MAX {
         return Err(format!("the result has more than {} bytes", macula::pubsub::PAYLOAD_BYTES_MAX));
     }
@@ -281,28 +247,29 @@ async fn read_head(from: &mut (impl AsyncReadExt + Unpin)) -> Result<Vec<u8>, St
 /// resolved, because some programs depend on the name they are called by.
 fn find(given: &Path, search: Option<&OsStr>) -> Result<PathBuf, CliError> {
     let shown = given.display();
-    let name = given.as_os_str();
+    let found = script::locate(given, search);
     let wrong = |message: String, hint: String| CliError::usage(message, hint);
-    if name.as_encoded_bytes().contains(&b'/') {
-        let hint =
-            || "--exec takes an executable file, such as ./add.sh, or the name of a program in PATH".into();
-        let path = std::path::absolute(given).and_then(|path| path.metadata().map(|_| path));
+    if given.to_string_lossy().contains(is_separator) {
+        let hint = || {
+            format!("--exec takes an executable file, such as {EXAMPLE}, or the name of a program in PATH")
+        };
+        let path = std::path::absolute(found.as_deref().unwrap_or(given))
+            .and_then(|path| path.metadata().map(|_| path));
         let path = path.map_err(|error| wrong(format!("--exec {shown}: {error}"), hint()))?;
-        let refused = || wrong(format!("--exec {shown}: not an executable file (chmod +x?)"), hint());
+        let refused = || wrong(format!("--exec {shown}: {NOT_EXECUTABLE}"), hint());
         return is_executable(&path).then_some(path).ok_or_else(refused);
     }
-    let found = script::locate(given, search);
     // PATH entries may be relative to the working directory.
     found.and_then(|path| std::path::absolute(path).ok()).ok_or_else(|| {
         let hint = match given.is_file() {
-            true => format!("use `--exec ./{shown}` for the file in this directory"),
-            false => "pass the path of an executable file, such as ./add.sh".into(),
+            true => format!("use `--exec .{MAIN_SEPARATOR}{shown}` for the file in this directory"),
+            false => format!("pass the path of an executable file, such as {EXAMPLE}"),
         };
         wrong(format!("--exec {shown}: no such program in PATH"), hint)
     })
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use super::*;
 

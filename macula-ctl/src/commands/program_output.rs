@@ -1,13 +1,13 @@
 //! Reads a program's output from a pipe that other processes may keep open.
 
 use std::io;
-use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use rustix::io::ioctl_fionread;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use crate::sys::program::{Pipe, unread_bytes};
 
 /// A program's output, which ends at EOF or after the bytes that were buffered when the program exited. EOF
 /// alone is not enough, because a background service started by the program inherits the pipe.
@@ -25,7 +25,7 @@ impl<P> ProgramOutput<P> {
     }
 }
 
-impl<P: AsyncRead + AsFd + Unpin> AsyncRead for ProgramOutput<P> {
+impl<P: AsyncRead + Pipe + Unpin> AsyncRead for ProgramOutput<P> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -33,8 +33,7 @@ impl<P: AsyncRead + AsFd + Unpin> AsyncRead for ProgramOutput<P> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.left.is_none() && this.ended.as_mut().poll(context).is_ready() {
-            let held = ioctl_fionread(&this.pipe)?;
-            this.left = Some(usize::try_from(held).unwrap_or(usize::MAX));
+            this.left = Some(unread_bytes(&this.pipe)?);
         }
         let Some(left) = this.left else { return Pin::new(&mut this.pipe).poll_read(context, buffer) };
         let room = left.min(buffer.remaining());
@@ -51,7 +50,7 @@ impl<P: AsyncRead + AsFd + Unpin> AsyncRead for ProgramOutput<P> {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use std::io::Write;
 

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use hyper::Method;
 use macula_console::api::{Health, HealthCheckStatus, Restarting, Status};
-use rustix::io::Errno;
-use rustix::process::test_kill_process;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::program::pid;
 use crate::client::Client;
 use crate::error::{CliError, Kind};
 use crate::output;
+use crate::sys::process::has_exited;
+use crate::sys::restart::lasting_process;
 
 /// Maximum time to wait for the node. It covers a rollback, which takes three minutes and another restart.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
@@ -20,12 +19,12 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn restart(client: &Client) -> Result<(), CliError> {
-    let process = client.listener().await.and_then(pid).filter(|_| !client.is_remote());
+    let process = client.listener().await.and_then(lasting_process).filter(|_| !client.is_remote());
     let Restarting { requested_ms, .. } = client.send(Method::POST, "/v1/restart", &Value::Null).await?;
     let progress = super::progress("restarting");
     let returned = async {
         while !client.get::<Status>("/v1/status").await.is_ok_and(|status| status.started_ms > requested_ms) {
-            if process.is_some_and(|process| test_kill_process(process) == Err(Errno::SRCH)) {
+            if process.is_some_and(has_exited) {
                 return Err(CliError::new(Kind::NoNode, "the node did not start again; its log says why"));
             }
             sleep(POLL_INTERVAL).await;

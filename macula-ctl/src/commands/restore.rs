@@ -17,7 +17,7 @@ use super::mesh::stopped_config;
 use super::names::short;
 use crate::cli::{self, Global, StoppedNodeArgs};
 use crate::error::{CliError, Kind};
-use crate::output::{self, count};
+use crate::output::{self, count, size};
 use crate::{context, signals};
 
 /// Time that an interrupted restore gets to remove its files. Otherwise the next restore or start does.
@@ -141,10 +141,6 @@ fn start_command(config: &Config, args: &StoppedNodeArgs, manifest: &Manifest) -
 
 fn taken(manifest: &Manifest) -> String {
     format!("{} {}", output::date(manifest.created_ms), output::time_of_day(manifest.created_ms))
-}
-
-pub(super) fn size(bytes: u64) -> String {
-    output::size(bytes.try_into().unwrap_or(usize::MAX))
 }
 
 /// Describes the selected files that a backup does not contain.

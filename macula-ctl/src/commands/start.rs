@@ -17,6 +17,7 @@ use crate::daemon;
 use crate::error::CliError;
 use crate::logging::LogHandle;
 use crate::signals::stop_requested;
+use crate::sys::file::shell_word;
 use crate::{logging, output, reexec, stderr};
 
 /// JSON document that `start` prints once the node is running.
@@ -30,8 +31,8 @@ struct Ready {
 }
 
 pub(crate) async fn start(args: Start) -> Result<(), CliError> {
+    reexec::prepare().map_err(CliError::io("cannot start the node's process"))?;
     let config = resolve(&args)?;
-    reexec::prepare();
     let log = open_log(&saved::preview(&config)).or_else(|_| open_log(&config))?;
     if output::is_human_readable() {
         // Keep the startup log back until `announce` has printed its line.
@@ -67,7 +68,7 @@ pub(crate) async fn start(args: Start) -> Result<(), CliError> {
     };
     let reached_by = match &ready.socket {
         // With a custom socket, the name could select a different node.
-        socket if has_own_socket && socket.contains(' ') => format!("'{socket}'"),
+        socket if has_own_socket && socket.contains(' ') => shell_word(socket),
         socket if has_own_socket => socket.clone(),
         _ => ready.name.clone(),
     };

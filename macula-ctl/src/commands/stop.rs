@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use macula_console::api::{HandoverFailure, StopEvent};
 use macula_proto::erase::boxed;
-use rustix::process::test_kill_process;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::program::pid;
 use crate::cli::{self, Global};
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
+use crate::sys::process::has_exited;
 use crate::{context, socket_discovery};
 
 /// Maximum time to wait for the process to exit after its node has stopped.
@@ -111,7 +110,8 @@ async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
 /// Stops a node and waits for its shutdown. Returns details of any data that it could not hand over.
 async fn end(client: &Client) -> Result<Option<HandoverFailure>, CliError> {
     let mut failure = None;
-    let process = client.listener().await.and_then(pid);
+    // A process in another container has id 0.
+    let process = client.listener().await.filter(|pid| *pid != 0);
     match client.lines_of("/v1/stop", &Value::Null).await {
         // The node sends `stopping` immediately, and closes the stream when shutdown is complete.
         Ok(mut shutdown) => {
@@ -134,7 +134,7 @@ async fn end(client: &Client) -> Result<Option<HandoverFailure>, CliError> {
     // The data directory stays locked until the process exits. The wait is bounded, because the process may
     // host other nodes.
     let ended = async {
-        while process.is_some_and(|process| test_kill_process(process).is_ok()) {
+        while process.is_some_and(|process| !has_exited(process)) {
             sleep(POLL_INTERVAL).await;
         }
     };

@@ -9,10 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use macula_console::api::Status;
 use macula_proto::erase::boxed;
-use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
-use tokio::signal::unix::SignalKind;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
@@ -22,6 +20,7 @@ use crate::client::Client;
 use crate::error::CliError;
 use crate::output;
 use crate::signals::{Signals, stop_requested};
+use crate::sys::signal::SCREEN_CHANGES;
 use crate::terminal::{self, Screen};
 
 use frame::{Frame, summary};
@@ -52,8 +51,7 @@ async fn once(client: &Client) -> Result<(), CliError> {
 async fn on_screen(client: &Client) -> Result<(), CliError> {
     let failed = |error| CliError::io("the terminal")(error);
     let mut signal = pin!(stop_requested());
-    let mut changes =
-        Signals::of([SignalKind::window_change(), SignalKind::from_raw(Signal::CONT.as_raw())])?;
+    let mut changes = Signals::of(SCREEN_CHANGES)?;
     let view = watch::Sender::default();
     let (samples, mut sampled) = mpsc::channel(1);
     let following = tokio::spawn(boxed(follow(client.clone(), view.subscribe(), samples)));

@@ -1,5 +1,7 @@
 //! The admin API and its client under invalid input and load.
 
+#![cfg(target_os = "linux")]
+
 use std::ffi::{OsStr, OsString};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;

@@ -1,5 +1,7 @@
 //! Controlling applications with embedded nodes through `macula_ctl`.
 
+#![cfg(target_os = "linux")]
+
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

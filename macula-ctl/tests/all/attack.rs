@@ -1,5 +1,7 @@
 //! A node under hostile traffic keeps serving its peers in bounded memory.
 
+#![cfg(target_os = "linux")]
+
 mod hostile;
 
 use std::net::SocketAddr;

@@ -1,5 +1,7 @@
 //! Managing a closed mesh's authority: tickets, backups, passphrases and rotation.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 

@@ -1,5 +1,7 @@
 //! `backup` and `restore` with real processes.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};

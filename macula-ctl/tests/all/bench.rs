@@ -1,5 +1,7 @@
 //! `bench` against a running node reports consistent counts.
 
+#![cfg(target_os = "linux")]
+
 use crate::support;
 use crate::support::User;
 use serde_json::Value;

@@ -1,5 +1,7 @@
 //! Two nodes that share a bridge to a real mosquitto.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::ops::Range;
 

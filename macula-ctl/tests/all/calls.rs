@@ -1,5 +1,7 @@
 //! Calls between processes: routing, caching, errors and cancellation.
 
+#![cfg(target_os = "linux")]
+
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
 use std::process::Stdio;

@@ -1,5 +1,7 @@
 //! `trace` reports each cause of a failed delivery or call, with a fix.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 
 use crate::support::{NodeProcess, Stream, User};

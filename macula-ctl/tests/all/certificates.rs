@@ -1,5 +1,7 @@
 //! Runs the instructions in docs/CERTIFICATES.md.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

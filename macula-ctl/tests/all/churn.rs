@@ -1,6 +1,8 @@
 //! Five nodes join, leave and crash, and the survivors must agree on the membership. `cargo xtask chaos` is
 //! the long-running version.
 
+#![cfg(target_os = "linux")]
+
 use std::collections::BTreeSet;
 
 use crate::support::{NodeProcess, ProcessMesh, alive};

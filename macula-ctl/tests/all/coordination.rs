@@ -1,5 +1,7 @@
 //! Elections, locks and logs between real processes, including crashes.
 
+#![cfg(target_os = "linux")]
+
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;

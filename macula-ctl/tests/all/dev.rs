@@ -1,5 +1,7 @@
 //! The temporary data directories of `macula_ctl dev`.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;

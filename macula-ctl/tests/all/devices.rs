@@ -1,5 +1,7 @@
 //! What operators see of MQTT devices and of links to other meshes.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

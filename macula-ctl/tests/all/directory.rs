@@ -1,5 +1,7 @@
 //! The directory between real processes: lookups, diagnostics and persistence.
 
+#![cfg(target_os = "linux")]
+
 use crate::support::{NodeProcess, User};
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};

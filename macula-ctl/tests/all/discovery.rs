@@ -1,5 +1,7 @@
 //! Node discovery, and the diagnostics of `check` when it fails.
 
+#![cfg(target_os = "linux")]
+
 use std::net::UdpSocket;
 
 use macula_testkit::blocking::wait_until;

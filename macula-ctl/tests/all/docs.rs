@@ -1,5 +1,7 @@
 //! Runs the commands in README.md and `docs/`. docs/DEVELOPMENT.md describes the block syntax.
 
+#![cfg(target_os = "linux")]
+
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

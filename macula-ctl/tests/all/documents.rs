@@ -1,5 +1,7 @@
 //! JSON and NDJSON output of every command.
 
+#![cfg(target_os = "linux")]
+
 use std::collections::BTreeSet;
 
 use crate::support::User;

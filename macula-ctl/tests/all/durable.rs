@@ -1,5 +1,7 @@
 //! Durable subscriptions and the outbox between real processes.
 
+#![cfg(target_os = "linux")]
+
 use serde_json::{Value, json};
 
 use crate::support::{ProcessMesh, User};

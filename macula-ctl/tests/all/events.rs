@@ -1,5 +1,7 @@
 //! `events`, `top` and `debug bundle`.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

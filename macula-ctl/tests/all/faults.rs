@@ -1,5 +1,7 @@
 //! Killing, pausing and restarting node processes.
 
+#![cfg(target_os = "linux")]
+
 use std::path::Path;
 
 use crate::support::{NodeProcess, User, alive};

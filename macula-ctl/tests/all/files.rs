@@ -1,5 +1,7 @@
 //! TLS files, passphrase files and scripts in various encodings, and changes to them at run time.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::Path;

@@ -1,5 +1,7 @@
 //! Gateway listeners, client authentication and the related commands.
 
+#![cfg(target_os = "linux")]
+
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};

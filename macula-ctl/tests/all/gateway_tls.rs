@@ -1,5 +1,7 @@
 //! Revocation lists, RSA certificates and record sizes of the gateway, with OpenSSL as the client.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Command, Stdio};

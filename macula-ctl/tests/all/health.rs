@@ -1,5 +1,7 @@
 //! Health probes and metrics scraping.
 
+#![cfg(target_os = "linux")]
+
 use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,7 @@
 //! The cost of a mesh that has no traffic.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,7 @@
 //! `import mosquitto`, with the imported node running and compared to a real mosquitto.
 
+#![cfg(target_os = "linux")]
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader, ErrorKind};

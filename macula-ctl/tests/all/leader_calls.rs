@@ -1,5 +1,7 @@
 //! `macula_ctl call --leader-of` between real processes.
 
+#![cfg(target_os = "linux")]
+
 use crate::support::User;
 
 #[test]

@@ -1,5 +1,7 @@
 //! JSON logs and trace export.
 
+#![cfg(target_os = "linux")]
+
 use serde_json::Value;
 
 use crate::support::User;

@@ -1,5 +1,7 @@
 //! End-to-end tests of `macula_ctl` with real processes. They share one binary to save compile time, except
 //! for `fifty`, which takes measurements.
+//!
+//! Modules that need `/proc`, signals or GNU tools are only compiled for Linux.
 
 #![allow(clippy::unwrap_used, reason = "test support functions fail by panicking too")]
 
@@ -38,6 +40,7 @@ mod idle;
 mod import;
 mod input;
 mod leader_calls;
+mod lifecycle;
 mod links;
 mod logging;
 mod members;

@@ -1,5 +1,7 @@
 //! Invalid arguments and setups are rejected with a suggested fix.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpListener;

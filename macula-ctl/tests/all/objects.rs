@@ -1,5 +1,7 @@
 //! An embedded node and `macula_ctl` see each other's changes to every kind of state object.
 
+#![cfg(target_os = "linux")]
+
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::time::Duration;

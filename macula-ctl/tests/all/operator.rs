@@ -1,5 +1,7 @@
 //! Behaviour and messages that operators see when something goes wrong.
 
+#![cfg(target_os = "linux")]
+
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,7 @@
 //! Following the advice of `check --production` makes a node pass.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;

@@ -1,5 +1,7 @@
 //! `cargo macula`, with a script in place of Cargo. `cargo xtask installed` compiles the generated projects.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

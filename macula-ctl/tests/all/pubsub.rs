@@ -1,5 +1,7 @@
 //! Filters, queue groups, acknowledgements and retained values between real processes.
 
+#![cfg(target_os = "linux")]
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support;

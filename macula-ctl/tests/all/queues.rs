@@ -1,5 +1,7 @@
 //! Captured logs and consumers between real processes.
 
+#![cfg(target_os = "linux")]
+
 use crate::support::{ProcessMesh, User};
 
 fn publish(user: &User, text: &str) {

@@ -1,5 +1,7 @@
 //! The commands that a new user tries first. The `docs` module runs the README itself.
 
+#![cfg(target_os = "linux")]
+
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

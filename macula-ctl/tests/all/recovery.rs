@@ -1,5 +1,7 @@
 //! Recovery of a Raft group that has lost its quorum or data.
 
+#![cfg(target_os = "linux")]
+
 use std::process::Command;
 use std::time::{Duration, Instant};
 

@@ -3,6 +3,8 @@
 //! The files in `tests/released` are named after the release's commit. Run `record.sh` there to record a new
 //! release.
 
+#![cfg(target_os = "linux")]
+
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;

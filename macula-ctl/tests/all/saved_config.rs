@@ -24,7 +24,7 @@ fn saved_values_override_the_other_sources_until_they_are_unset() {
     assert_eq!([get("quic.keep_alive"), get("node.tags")], [json!(["9s", false]), json!([["zone=b"], true])]);
 
     user.json(&["restart"]);
-    assert_eq!(user.json(&["status"])["pid"], node.pid());
+    assert_eq!(user.json(&["status"])["pid"] == node.pid(), cfg!(unix), "Windows runs the node in a child");
     assert_eq!([get("quic.keep_alive"), get("node.tags")], [json!(["7s", true]), json!([["zone=b"], true])]);
     user.wait_for_log("node", "the saved value of `quic.keep_alive` overrides");
     user.json(&["config", "unset", "node.tags"]);

@@ -1,5 +1,7 @@
 //! `serve` with programs that hang, produce too much output or leave child processes.
 
+#![cfg(target_os = "linux")]
+
 use std::time::{Duration, Instant};
 
 use macula_testkit::blocking::wait_until;

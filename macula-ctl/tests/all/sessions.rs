@@ -1,5 +1,7 @@
 //! Nodes and commands across login sessions, closed terminals and resource limits.
 
+#![cfg(target_os = "linux")]
+
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::Stdio;
 use std::time::{Duration, Instant};

@@ -1,5 +1,7 @@
 //! Shared state between real processes: all kinds, partitions and usage errors.
 
+#![cfg(target_os = "linux")]
+
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 

@@ -1,5 +1,7 @@
 //! Human-readable output of the commands.
 
+#![cfg(target_os = "linux")]
+
 use std::fs;
 
 use macula_testkit::blocking::wait_until;

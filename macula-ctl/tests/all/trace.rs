@@ -1,5 +1,7 @@
 //! Diagnosing failed messages and calls with `trace`.
 
+#![cfg(target_os = "linux")]
+
 use serde_json::{Value, json};
 
 use crate::support::User;

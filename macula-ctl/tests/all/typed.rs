@@ -1,5 +1,7 @@
 //! Support for tests that run shell command lines and check their output.
 
+#![cfg(target_os = "linux")]
+
 use std::io::{Read as _, Write as _};
 use std::process::{ChildStdin, ChildStdout, Stdio};
 

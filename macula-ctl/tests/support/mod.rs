@@ -45,7 +45,9 @@ impl User {
 
     /// Creates a user who runs the `macula_ctl` that was built with the tests, even if another one is under test.
     pub(crate) fn native() -> Self {
-        let home = tempfile::Builder::new().prefix("macula").tempdir().unwrap();
+        // The usual temporary directory of macOS would leave little room in the path of a socket.
+        let parent = if cfg!(target_os = "macos") { "/tmp".into() } else { std::env::temp_dir() };
+        let home = tempfile::Builder::new().prefix("macula").tempdir_in(parent).unwrap();
         Self { home, program: BINARY.into(), env: &[] }
     }
 
@@ -61,8 +63,17 @@ impl User {
         self.home.path()
     }
 
+    pub(crate) fn program(&self) -> &str {
+        self.program.to_str().unwrap()
+    }
+
     /// Builds a `macula_ctl` command with these arguments.
     pub(crate) fn command<A: AsRef<OsStr>>(&self, args: &[A]) -> Command {
+        if !cfg!(target_os = "linux") {
+            let mut command = self.bare(Command::new(&self.program));
+            command.args(args);
+            return command;
+        }
         // Reset ignored signals, which are inherited when the tests run in the background of a script.
         let mut command = self.bare(Command::new("env"));
         command.arg("--default-signal=HUP,INT,QUIT").arg(&self.program).args(args);
@@ -89,6 +100,12 @@ impl User {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+        if cfg!(windows) {
+            // Sockets do not work without this variable.
+            command.envs(std::env::var_os("SystemRoot").map(|root| ("SystemRoot", root)));
+            command.envs(["USERPROFILE", "TMP", "APPDATA"].map(|name| (name, self.home.path())));
+            command.env("LOCALAPPDATA", self.home.path().join(".local/state"));
+        }
         command
     }
 
@@ -244,6 +261,7 @@ impl User {
     }
 
     /// Writes an executable script.
+    #[cfg(unix)]
     pub(crate) fn script(&self, name: &str, text: &str) -> PathBuf {
         use std::os::unix::fs::OpenOptionsExt;
         let path = self.home.path().join(name);

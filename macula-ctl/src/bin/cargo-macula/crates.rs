@@ -14,8 +14,8 @@ impl Source {
     /// Returns the directory given with `--source`, or else the origin of this program's own code.
     pub(crate) fn find(requested: Option<PathBuf>) -> Result<Self, String> {
         let Some(directory) = requested else { return Self::of(Path::new(env!("CARGO_MANIFEST_DIR"))) };
-        let absolute =
-            directory.canonicalize().map_err(|cause| format!("{}: {cause}", directory.display()))?;
+        let absolute = crate::sys::canonicalize(&directory)
+            .map_err(|cause| format!("{}: {cause}", directory.display()))?;
         if !has_crates(&absolute) {
             return Err(format!(
                 "{} has no macula/Cargo.toml: pass a checkout of Macula",

@@ -2,6 +2,7 @@
 
 mod crates;
 mod run;
+mod sys;
 mod template;
 
 use std::path::PathBuf;

@@ -2,19 +2,19 @@
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::sys::{detach, exec};
+
 /// A program that exits within this time is considered to have failed to start.
 const STARTUP_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) fn in_foreground(release: bool, arguments: &[String]) -> Result<(), String> {
-    // `exec` lets the program receive Ctrl-C directly and pass its exit code to the shell.
-    Err(format!("cannot run the program: {}", Command::new(build(release)?).args(arguments).exec()))
+    Err(format!("cannot run the program: {}", exec(Command::new(build(release)?).args(arguments))))
 }
 
 pub(crate) fn in_background(release: bool, arguments: &[String]) -> Result<(), String> {
@@ -25,13 +25,11 @@ pub(crate) fn in_background(release: bool, arguments: &[String]) -> Result<(), S
     let output = output.map_err(|cause| format!("{}: {cause}", log.display()))?;
     let earlier = output.metadata().map_or(0, |known| known.len());
     let errors = output.try_clone().map_err(|cause| format!("{}: {cause}", log.display()))?;
-    let mut running = Command::new(&program)
+    let mut running = detach(&mut Command::new(&program))
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(output)
         .stderr(errors)
-        // A separate process group keeps the program running when the terminal closes.
-        .process_group(0)
         .spawn()
         .map_err(|cause| format!("{}: {cause}", program.display()))?;
     let started = Instant::now();

@@ -24,7 +24,7 @@ pub(crate) fn create(path: &Path, example: Option<&str>, source: &Source) -> Res
     fs::create_dir_all(path.parent().unwrap_or(path))
         .and_then(|()| fs::create_dir(path))
         .map_err(failed(path))?;
-    let project = path.canonicalize().map_err(failed(path))?;
+    let project = crate::sys::canonicalize(path).map_err(failed(path))?;
     write(&project.join(".gitignore"), "/target\n")?;
     write(&project.join("Cargo.toml"), &manifest(name, example.is_some(), source))?;
     if let Some(versions) = source.versions() {

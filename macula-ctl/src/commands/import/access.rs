@@ -11,8 +11,8 @@ use super::conf::{Directive, LineError, Section};
 use super::conversion::Conversion;
 use super::directives;
 use super::plugins::StockPlugin;
-use super::shell_word;
 use crate::error::CliError;
+use crate::sys::file::shell_word;
 
 /// The clients that a listener admits, and their rights.
 #[derive(Clone, Debug, Default)]

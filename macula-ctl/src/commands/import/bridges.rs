@@ -7,9 +7,10 @@ use super::conf::{Directive, LineError, Section};
 use super::conversion::{Conversion, GeneratedFile, Table};
 use super::limits::QUEUE_MESSAGES;
 use super::mappings::{self, Direction, Mapping};
-use super::shell_word;
 use super::transaction::Transaction;
 use crate::error::CliError;
+use crate::sys::file::shell_word;
+use crate::sys::process::host_name;
 
 const LINKS_FILE: &str = "links.toml";
 
@@ -314,8 +315,4 @@ fn is_aws_iot(host: &str) -> bool {
     let host = host.to_ascii_lowercase();
     host.contains(".iot.")
         && [".amazonaws.com", ".amazonaws.com.cn", ".api.aws"].iter().any(|domain| host.ends_with(domain))
-}
-
-fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

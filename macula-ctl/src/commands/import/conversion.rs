@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use super::bridges::BridgeTable;
 use super::conf::{Directive, LineError, Section};
-use super::{directives, shell_word};
+use super::directives;
+use crate::sys::file::shell_word;
 
 /// Name of the generated users file.
 pub(super) const USERS_FILE: &str = "users";

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{config_text, convert, shell_word};
+use super::{config_text, convert};
 use crate::cli::PathMapping;
 use crate::error::CliError;
 
@@ -560,10 +560,4 @@ fn carriage_returns_as_line_ends_are_named_as_the_cause() {
         assert!(error.contains(place) && error.contains("carriage return"), "{error}");
     }
     assert_eq!(import("listener 1884 0.0.0.0\r\r\n", &[]).value("mqtt"), Some("0.0.0.0:1884"));
-}
-
-#[test]
-fn start_command_is_quoted() {
-    assert_eq!(shell_word("/etc/macula/macula.toml"), "/etc/macula/macula.toml");
-    assert_eq!(shell_word("/srv/anna's $x"), r"'/srv/anna'\''s $x'");
 }

@@ -2,14 +2,13 @@
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use macula::data_dir::file::{create_adopted, replace};
 
 use super::conversion::GeneratedFile;
 use crate::error::{CliError, Kind};
-use crate::output;
+use crate::{output, sys};
 
 /// Changes to the file system, which are undone on drop unless they are committed.
 #[derive(Debug, Default)]
@@ -46,7 +45,7 @@ impl Transaction {
                 let permissions = fs::metadata(path)?.permissions();
                 self.changes.push(Change::ReplacedFile { path: path.clone(), content, permissions });
                 if file.is_secret {
-                    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+                    sys::file::make_private(path)?;
                 }
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {

@@ -1,7 +1,7 @@
 //! `plugin new`: generates a plugin project from the `celsius` example and a copy of the SDK.
 //!
 //! `plugin-template/` reaches the SDKs and examples in the repository's `plugins/` through symbolic links,
-//! which `cargo package` replaces with the files.
+//! which `cargo package` replaces with the files. `build.rs` resolves them in a checkout without symbolic links.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -40,8 +40,8 @@ pub(crate) fn create(name: &str, language: Language, directory: &Path) -> Result
 }
 
 macro_rules! template {
-    ($path:literal) => {
-        include_str!(concat!("../../../plugin-template/", $path))
+    ($($part:expr),+) => {
+        include_str!(concat!("../../../plugin-template/", $($part),+))
     };
 }
 
@@ -50,19 +50,19 @@ const RUST: &[(&str, &str)] = &[
     (".gitignore", "/target\n/*.wasm\n"),
     ("Cargo.toml", template!("rust/project.toml")),
     ("README.md", template!("rust/README.md")),
-    ("src/lib.rs", template!("rust/example/lib.rs")),
-    ("sdk/Cargo.toml", template!("rust/sdk.toml")),
-    ("sdk/src/abi.rs", template!("rust/sdk/abi.rs")),
-    ("sdk/src/export.rs", template!("rust/sdk/export.rs")),
-    ("sdk/src/fake.rs", template!("rust/sdk/fake.rs")),
-    ("sdk/src/lib.rs", template!("rust/sdk/lib.rs")),
-    ("sdk/src/log.rs", template!("rust/sdk/log.rs")),
-    ("sdk/src/message.rs", template!("rust/sdk/message.rs")),
-    ("sdk/src/node.rs", template!("rust/sdk/node.rs")),
-    ("sdk/src/output.rs", template!("rust/sdk/output.rs")),
-    ("sdk/src/settings.rs", template!("rust/sdk/settings.rs")),
-    ("sdk/src/state.rs", template!("rust/sdk/state.rs")),
-    ("sdk/src/testing.rs", template!("rust/sdk/testing.rs")),
+    ("src/lib.rs", template!(env!("TEMPLATE_RUST_EXAMPLE"), "/lib.rs")),
+    ("sdk/Cargo.toml", template!(env!("TEMPLATE_RUST_SDK_MANIFEST"))),
+    ("sdk/src/abi.rs", template!(env!("TEMPLATE_RUST_SDK"), "/abi.rs")),
+    ("sdk/src/export.rs", template!(env!("TEMPLATE_RUST_SDK"), "/export.rs")),
+    ("sdk/src/fake.rs", template!(env!("TEMPLATE_RUST_SDK"), "/fake.rs")),
+    ("sdk/src/lib.rs", template!(env!("TEMPLATE_RUST_SDK"), "/lib.rs")),
+    ("sdk/src/log.rs", template!(env!("TEMPLATE_RUST_SDK"), "/log.rs")),
+    ("sdk/src/message.rs", template!(env!("TEMPLATE_RUST_SDK"), "/message.rs")),
+    ("sdk/src/node.rs", template!(env!("TEMPLATE_RUST_SDK"), "/node.rs")),
+    ("sdk/src/output.rs", template!(env!("TEMPLATE_RUST_SDK"), "/output.rs")),
+    ("sdk/src/settings.rs", template!(env!("TEMPLATE_RUST_SDK"), "/settings.rs")),
+    ("sdk/src/state.rs", template!(env!("TEMPLATE_RUST_SDK"), "/state.rs")),
+    ("sdk/src/testing.rs", template!(env!("TEMPLATE_RUST_SDK"), "/testing.rs")),
 ];
 
 /// Path and template of each file in an AssemblyScript project.
@@ -71,14 +71,17 @@ const ASSEMBLYSCRIPT: &[(&str, &str)] = &[
     ("package.json", template!("assemblyscript/project.json")),
     ("tsconfig.json", "{ \"extends\": \"assemblyscript/std/assembly.json\", \"include\": [\"**/*.ts\"] }\n"),
     ("README.md", template!("assemblyscript/README.md")),
-    ("src/plugin.ts", template!("assemblyscript/example/plugin.ts")),
-    ("src/plugin.test.js", template!("assemblyscript/example/plugin.test.js")),
-    ("sdk/asconfig.json", template!("assemblyscript/sdk/asconfig.json")),
-    ("sdk/index.ts", template!("assemblyscript/sdk/index.ts")),
-    ("sdk/macula.ts", template!("assemblyscript/sdk/macula.ts")),
-    ("sdk/runtime.ts", template!("assemblyscript/sdk/runtime.ts")),
-    ("sdk/testing.js", template!("assemblyscript/sdk/testing.js")),
-    ("sdk/wasi_snapshot_preview1.ts", template!("assemblyscript/sdk/wasi_snapshot_preview1.ts")),
+    ("src/plugin.ts", template!(env!("TEMPLATE_ASSEMBLYSCRIPT_EXAMPLE"), "/plugin.ts")),
+    ("src/plugin.test.js", template!(env!("TEMPLATE_ASSEMBLYSCRIPT_EXAMPLE"), "/plugin.test.js")),
+    ("sdk/asconfig.json", template!(env!("TEMPLATE_ASSEMBLYSCRIPT_SDK"), "/asconfig.json")),
+    ("sdk/index.ts", template!(env!("TEMPLATE_ASSEMBLYSCRIPT_SDK"), "/index.ts")),
+    ("sdk/macula.ts", template!(env!("TEMPLATE_ASSEMBLYSCRIPT_SDK"), "/macula.ts")),
+    ("sdk/runtime.ts", template!(env!("TEMPLATE_ASSEMBLYSCRIPT_SDK"), "/runtime.ts")),
+    ("sdk/testing.js", template!(env!("TEMPLATE_ASSEMBLYSCRIPT_SDK"), "/testing.js")),
+    (
+        "sdk/wasi_snapshot_preview1.ts",
+        template!(env!("TEMPLATE_ASSEMBLYSCRIPT_SDK"), "/wasi_snapshot_preview1.ts"),
+    ),
 ];
 
 fn render(template: &str, name: &str) -> String {

@@ -107,7 +107,7 @@ pub(super) fn summary(sample: &Sample, rates: &Counts, now_ms: u64) -> Vec<Strin
     let status = &sample.status;
     let rate = |name: &str| rates.get(name).copied().unwrap_or_default();
     let each = |name: &str| format!("{:.0}/s", rate(name));
-    let bytes = |name: &str| format!("{}/s", size(rate(name) as usize));
+    let bytes = |name: &str| format!("{}/s", size(rate(name) as u64));
     let mesh = format!("{:?}", status.mesh).to_lowercase();
     vec![
         format!(

@@ -1,9 +1,11 @@
 //! Creates the admin socket's file with owner-only access, recreates it if it is deleted, and removes it at
 //! shutdown.
 
+pub(crate) use std::fs::read_link;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
+pub(crate) use std::os::unix::fs::symlink;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -19,6 +21,12 @@ use crate::{AdminError, socket_links};
 /// Listen backlog. The operating system may cap it.
 const BACKLOG: i32 = 1_024;
 
+pub(crate) type Listener = UnixListener;
+pub(crate) type Stream = tokio::net::UnixStream;
+
+/// A file descriptor that is held only to be released later.
+pub(crate) type Reserve = OwnedFd;
+
 /// Binds the socket, unless another process is listening on it.
 pub(crate) fn listen(path: &Path) -> Result<UnixListener, AdminError> {
     let failed = |cause| AdminError::Io { path: path.to_owned(), cause };
@@ -32,7 +40,7 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, AdminError> {
     // they race.
     let _turn = File::open(directory).ok().filter(|directory| directory.lock().is_ok());
     // A symlink belongs to a node of the same name whose socket is elsewhere, so it can be replaced.
-    if !path.is_symlink() && UnixStream::connect(path).is_ok() {
+    if !path.is_symlink() && probe(path).is_ok() {
         return Err(AdminError::InUse(path.to_owned()));
     }
     match fs::remove_file(path) {
@@ -52,6 +60,20 @@ fn closed_to_others(path: &Path) -> io::Result<UnixListener> {
     UnixListener::from_std(OwnedFd::from(socket).into())
 }
 
+pub(crate) async fn accept(listener: &Listener) -> io::Result<Stream> {
+    listener.accept().await.map(|(client, _)| client)
+}
+
+/// Allocates a file descriptor, unless the process has none left.
+pub(crate) fn reserve(listener: &Listener) -> Option<Reserve> {
+    listener.as_fd().try_clone_to_owned().ok()
+}
+
+/// Succeeds if a process listens on the socket.
+pub(crate) fn probe(path: &Path) -> io::Result<()> {
+    UnixStream::connect(path).map(drop)
+}
+
 /// The file of a bound socket, and the symlinks to it.
 #[derive(Clone)]
 pub(crate) struct SocketFile {
@@ -69,7 +91,7 @@ fn identity(path: &Path) -> io::Result<Identity> {
 }
 
 impl SocketFile {
-    pub(crate) fn new(path: &Path, links: Vec<PathBuf>) -> Self {
+    pub(crate) fn new(_listener: &Listener, path: &Path, links: Vec<PathBuf>) -> Self {
         let identity = Arc::new(Mutex::new(identity(path).ok()));
         Self { path: path.to_owned(), identity, links: links.into() }
     }
@@ -109,8 +131,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let run = place.path().join("run");
         let path = run.join("macula/s");
-        let _deleted = listen(&path).unwrap();
-        let file = SocketFile::new(&path, Vec::new());
+        let deleted = listen(&path).unwrap();
+        let file = SocketFile::new(&deleted, &path, Vec::new());
         assert!(file.restore().unwrap().is_none(), "the file still exists");
         fs::remove_dir_all(&run).unwrap();
         let listener = file.restore().unwrap();

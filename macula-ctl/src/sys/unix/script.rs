@@ -1,4 +1,4 @@
-//! Explains why a program cannot be run.
+//! Finds programs, and explains why a program cannot be run.
 //!
 //! The OS reports "No such file or directory" for an existing script whose interpreter is missing, and treats
 //! a carriage return as part of the interpreter's name.
@@ -15,11 +15,17 @@ use rustix::io::Errno;
 /// Number of bytes that Linux reads to find the interpreter.
 const HEAD_BYTES: u64 = 256;
 
+/// A typical program, for hints.
+pub(crate) const EXAMPLE: &str = "./add.sh";
+
+/// The reason why an existing file is not a program.
+pub(crate) const NOT_EXECUTABLE: &str = "not an executable file (chmod +x?)";
+
 const LINE_ENDINGS: &str = "it has Windows line endings (CRLF): convert them to LF, as `dos2unix FILE` does";
 
 /// Resolves a program name to a file: the path itself, or the first match in `search`, which has the format
 /// of `PATH`.
-pub(super) fn locate(program: &Path, search: Option<&OsStr>) -> Option<PathBuf> {
+pub(crate) fn locate(program: &Path, search: Option<&OsStr>) -> Option<PathBuf> {
     if program.as_os_str().as_encoded_bytes().contains(&b'/') {
         return Some(program.to_owned());
     }
@@ -27,12 +33,17 @@ pub(super) fn locate(program: &Path, search: Option<&OsStr>) -> Option<PathBuf> 
     directories.map(|directory| directory.join(program)).find(|path| is_executable(path))
 }
 
-pub(super) fn is_executable(path: &Path) -> bool {
+/// Returns the name under which to spawn `program`. The system searches `PATH` itself.
+pub(crate) fn spawned_as(program: &Path) -> PathBuf {
+    program.to_owned()
+}
+
+pub(crate) fn is_executable(path: &Path) -> bool {
     path.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
 }
 
 /// Returns the cause and the fix if the program is a script that cannot start.
-pub(super) fn defect(program: &Path) -> Option<String> {
+pub(crate) fn defect(program: &Path) -> Option<String> {
     let head = head(program)?;
     if head.starts_with(b"\xef\xbb\xbf#!") {
         return Some(
@@ -67,7 +78,7 @@ pub(super) fn defect(program: &Path) -> Option<String> {
 }
 
 /// Describes an error from spawning `program`, adding the likely cause.
-pub(super) fn start_failure(program: &Path, error: &io::Error) -> String {
+pub(crate) fn start_failure(program: &Path, error: &io::Error) -> String {
     if let Some(defect) = defect(program) {
         return defect;
     }
@@ -88,7 +99,7 @@ pub(super) fn start_failure(program: &Path, error: &io::Error) -> String {
 
 /// Returns a note if the exit code suggests a shell syntax error or unknown command, and the program or its
 /// first argument (as in `sh job.sh`) is a script with Windows line endings.
-pub(super) fn failure_note(program: &Path, arguments: &[String], status: ExitStatus) -> Option<String> {
+pub(crate) fn failure_note(program: &Path, arguments: &[String], status: ExitStatus) -> Option<String> {
     if !matches!(status.code(), Some(2 | 126 | 127)) {
         return None;
     }
