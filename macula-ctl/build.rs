@@ -19,6 +19,7 @@ const STACK_BYTES: u32 = 8 << 20;
 fn main() {
     println!("cargo::rerun-if-changed=static.c");
     for (link, variable) in LINKS {
+        println!("cargo::rerun-if-changed=plugin-template/{link}");
         println!("cargo::rustc-env={variable}={}", resolve(link));
     }
     link_for_target();
