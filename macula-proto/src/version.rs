@@ -80,6 +80,8 @@ impl Capabilities {
     /// [`BASE_NAME_SEGMENTS_MAX`](crate::limits::BASE_NAME_SEGMENTS_MAX), and messages beyond
     /// [`PAYLOAD_BYTES_MAX`](crate::limits::PAYLOAD_BYTES_MAX). It also stores such retained values.
     pub const LARGE_MESSAGES: Self = Self(128);
+    /// The node applies amendments to lists of durable subscriptions.
+    pub const DURABLE_AMENDMENTS: Self = Self(256);
     /// All capabilities that this version supports.
     pub const CURRENT: Self = Self::DIRECTORY
         .with(Self::NUMBERED_CALLS)
@@ -88,7 +90,8 @@ impl Capabilities {
         .with(Self::PATHS)
         .with(Self::RELAY)
         .with(Self::DURABLE)
-        .with(Self::LARGE_MESSAGES);
+        .with(Self::LARGE_MESSAGES)
+        .with(Self::DURABLE_AMENDMENTS);
 
     /// Returns the union of both sets.
     #[must_use]

@@ -11,6 +11,7 @@
 //! it publishes on a new topic while offline.
 
 mod adoption;
+mod announcement;
 mod gossip;
 mod matcher;
 mod namesakes;
@@ -20,10 +21,11 @@ mod registry;
 mod table;
 
 pub(crate) use self::adoption::adoption_sums;
+pub(crate) use self::announcement::Announcement;
 pub(crate) use self::gossip::Gossip;
 pub(crate) use self::matcher::Matcher;
 pub(crate) use self::namesakes::Namesakes;
-pub(crate) use self::table::{Announcement, Table};
+pub(crate) use self::table::Table;
 
 /// Maximum number of durable subscriptions on one node.
 pub const SUBSCRIPTIONS_MAX: usize = 1_000;

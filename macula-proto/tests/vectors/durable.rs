@@ -17,7 +17,11 @@ fn frames_of_durable_subscriptions() {
     };
     let list = wire::DurableList { version: 2, entries: vec![entry], ..Default::default() };
     let signed = seal(&SecretKey::from_seed([1; 32]), Domain::DURABLE, list.encode_to_vec().into());
-    let announcement = wire::DurableAnnouncement { signed: signed.encode_to_vec().into(), absent_secs: 60 };
+    let announcement = wire::DurableAnnouncement {
+        signed: signed.encode_to_vec().into(),
+        absent_secs: 60,
+        ..Default::default()
+    };
     let message = wire::DurableMessage {
         topic: "meter.kitchen".into(),
         payload: "21.5".into(),

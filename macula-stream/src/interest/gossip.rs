@@ -25,7 +25,9 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::table::{Announcement, Versions};
+use super::announcement::Announcement;
+use super::registry::Accepted;
+use super::table::Versions;
 use crate::forward::SessionError;
 use crate::service::Shared;
 
@@ -61,6 +63,7 @@ struct State {
 
 struct Peer {
     is_capable: bool,
+    applies_amendments: bool,
     needs_comparison: bool,
     is_comparing: bool,
 }
@@ -99,7 +102,9 @@ impl<T: Transport> Gossip<T> {
                 let known = peers.get(&peer.id);
                 let is_comparing = known.is_some_and(|known| known.is_comparing);
                 let needs_comparison = needs_comparison || known.is_some_and(|known| known.needs_comparison);
-                peers.insert(peer.id, Peer { is_capable, needs_comparison, is_comparing });
+                let applies_amendments = peer.capabilities.contains(Capabilities::DURABLE_AMENDMENTS);
+                peers
+                    .insert(peer.id, Peer { is_capable, applies_amendments, needs_comparison, is_comparing });
                 self.state.wake.notify_one();
             }
             PeerEvent::Down { id, .. } => {
@@ -108,8 +113,10 @@ impl<T: Transport> Gossip<T> {
                     self.advance(FirstComparison::Running, FirstComparison::NoPeer);
                 }
             }
-            _ => {}
+            _ => return,
         }
+        let has_older = self.state.peers.lock().values().any(|it| it.is_capable && !it.applies_amendments);
+        self.shared.table.lock().has_older_peer = has_older;
     }
 
     /// Transitions the initial comparison from state `from` to `to`. Returns `false` if it was not in state `from`.
@@ -185,8 +192,8 @@ impl<T: Transport> Gossip<T> {
         send(&mut tx, &newer).await?;
         tx.send(digest(sum, &ours)?).await?;
         tx.finish()?;
-        let (news, _) = self.receive(None, &mut rx).await?;
-        self.push_to_peers(news, Some(id));
+        let (accepted, _) = self.receive(None, &mut rx).await?;
+        self.push_to_peers(accepted.news, Some(id));
         Ok(())
     }
 
@@ -200,7 +207,10 @@ impl<T: Transport> Gossip<T> {
     ) -> Result<(), SessionError> {
         let served = async {
             if first.kind() != FrameKind::DURABLE_DIGEST {
-                let (news, _) = self.receive(Some(first), rx).await?;
+                let (Accepted { news, lacks_base }, _) = self.receive(Some(first), rx).await?;
+                if lacks_base {
+                    boxed(self.compare(from)).await?;
+                }
                 let _ = timeout(FORWARD_TIMEOUT, self.spread(news, Some(from))).await;
                 return Ok(tx.finish()?);
             }
@@ -211,8 +221,8 @@ impl<T: Transport> Gossip<T> {
             };
             if theirs.sum != sum {
                 tx.send(digest(sum, &ours)?).await?;
-                let (news, theirs) = self.receive(None, rx).await?;
-                self.push_to_peers(news, Some(from));
+                let (accepted, theirs) = self.receive(None, rx).await?;
+                self.push_to_peers(accepted.news, Some(from));
                 let newer = self.shared.table.lock().newer_than(&theirs.ok_or(SessionError::Protocol)?);
                 send(tx, &newer).await?;
             }
@@ -227,10 +237,13 @@ impl<T: Transport> Gossip<T> {
         &self,
         mut first: Option<Frame>,
         rx: &mut T::Rx,
-    ) -> Result<(Vec<Announcement>, Option<Versions>), SessionError> {
+    ) -> Result<(Accepted, Option<Versions>), SessionError> {
         let mut news = BTreeMap::new();
+        let mut lacks_base = false;
         let mut accept = |received| {
-            news.extend(self.shared.accept(received).into_iter().map(|accepted| (accepted.owner, accepted)));
+            let accepted = self.shared.accept(received);
+            lacks_base |= accepted.lacks_base;
+            news.extend(accepted.news.into_iter().map(|new| (new.owner, new)));
         };
         let mut received = Vec::new();
         let mut bytes = 0;
@@ -262,7 +275,7 @@ impl<T: Transport> Gossip<T> {
         accept(received);
         let news = news.into_values().collect();
         match end {
-            Ok(versions) => Ok((news, versions)),
+            Ok(versions) => Ok((Accepted { news, lacks_base }, versions)),
             Err(error) => {
                 self.push_to_peers(news, None);
                 Err(error)
@@ -298,6 +311,9 @@ impl<T: Transport> Gossip<T> {
         let announcements: Arc<[Announcement]> = announcements.into();
         let peers = self.state.peers.lock();
         let targets = peers.iter().filter(|(id, peer)| peer.is_capable && Some(**id) != source);
+        // The other peers get the whole list, which follows soon.
+        let is_partial = announcements.iter().all(Announcement::is_partial);
+        let targets = targets.filter(|(_, peer)| peer.applies_amendments || !is_partial);
         let targets: Vec<NodeId> = targets.map(|(id, _)| *id).collect();
         drop(peers);
         let mut pushes = Vec::new();

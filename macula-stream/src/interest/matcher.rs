@@ -21,7 +21,7 @@ const MISSES: usize = 4_096;
 
 #[derive(Default)]
 pub(crate) struct Matcher {
-    tries: RwLock<BTreeMap<Realm, Trie<TargetKey, Target>>>,
+    tries: RwLock<Tries>,
     /// Whether any proxy has announced a queue group.
     has_groups: AtomicBool,
     /// Whether this node's proxy gets the node's own messages live. It does not while it is starting.
@@ -33,6 +33,8 @@ pub(crate) struct Matcher {
     /// Negative cache of recently unmatched topics. Each hash includes the generation.
     misses: OnceLock<Box<[AtomicU64]>>,
 }
+
+type Tries = BTreeMap<Realm, Trie<TargetKey, Target>>;
 
 /// A subscription's reader, and the queue group if the pattern belongs to one that the subscription announces.
 type TargetKey = (ReaderId, Option<Group>);
@@ -52,43 +54,25 @@ struct Target {
 impl Matcher {
     /// Rebuilds the pattern index from the ledger's readers.
     pub(crate) fn rebuild(&self, ledger: &Ledger, realms: &BTreeSet<Realm>) {
-        let mut tries: BTreeMap<Realm, Trie<TargetKey, Target>> = BTreeMap::new();
-        let mut has_groups = false;
-        for (id, Reader { destination, .. }) in ledger.readers() {
-            if destination.is_closed || destination.is_inherited() {
-                continue;
-            }
-            let realm = Realm::from_wire(&destination.realm).ok().filter(|realm| realms.contains(realm));
-            let Some(realm) = realm else { continue };
-            let definition = &destination.definition;
-            let is_proxy = definition.is_proxy();
-            let plain = definition.patterns.iter().map(|pattern| (pattern, None));
-            let groups = definition.groups.iter().filter_map(|group| {
-                let name = group.name.parse::<Group>().ok().filter(|name| backlog_name(name).is_some())?;
-                Some((&group.pattern, Some(name)))
-            });
-            // A filter from a later release may not parse. Delivering too much is better than losing messages.
-            let filter: Option<Filter> = definition.filter.parse().ok();
-            for (pattern, group) in plain.chain(groups) {
-                let Ok(pattern) = pattern.parse::<Pattern>() else { continue };
-                let target = Target {
-                    owner: destination.remote_owner(),
-                    pattern: pattern.clone(),
-                    filter: filter.clone(),
-                    is_acknowledged_only: is_proxy || definition.is_acknowledged_only,
-                    is_proxy,
-                    user: destination.user.clone(),
-                    permit: Permit::default(),
-                };
-                has_groups |= group.is_some();
-                tries.entry(realm.clone()).or_default().insert(&pattern, (id, group), target);
-            }
-        }
-        let rebuilds = self.rebuilds.fetch_add(1, Relaxed) + 1;
-        let generation = if tries.is_empty() { 0 } else { rebuilds };
+        let mut tries = Tries::new();
+        let has_groups = index(&mut tries, ledger.readers(), realms);
+        let is_empty = tries.is_empty();
         *self.tries.write() = tries;
         self.has_groups.store(has_groups, Release);
-        self.generation.store(generation, Release);
+        self.changed(is_empty);
+    }
+
+    /// Extends the pattern index with readers that are new.
+    pub(crate) fn add(&self, ledger: &Ledger, added: &[ReaderId], realms: &BTreeSet<Realm>) {
+        let mut tries = self.tries.write();
+        let readers = added.iter().filter_map(|id| Some((*id, ledger.reader(*id)?)));
+        self.has_groups.fetch_or(index(&mut tries, readers, realms), Release);
+        self.changed(tries.is_empty());
+    }
+
+    fn changed(&self, is_empty: bool) {
+        let rebuilds = self.rebuilds.fetch_add(1, Relaxed) + 1;
+        self.generation.store(if is_empty { 0 } else { rebuilds }, Release);
     }
 
     #[inline]
@@ -186,6 +170,46 @@ impl Matcher {
         }
         groups
     }
+}
+
+/// Adds the patterns of `readers`, and returns whether any belongs to a queue group.
+fn index<'a>(
+    tries: &mut Tries,
+    readers: impl Iterator<Item = (ReaderId, &'a Reader)>,
+    realms: &BTreeSet<Realm>,
+) -> bool {
+    let mut has_groups = false;
+    for (id, Reader { destination, .. }) in readers {
+        if destination.is_closed || destination.is_inherited() {
+            continue;
+        }
+        let realm = Realm::from_wire(&destination.realm).ok().filter(|realm| realms.contains(realm));
+        let Some(realm) = realm else { continue };
+        let definition = &destination.definition;
+        let is_proxy = definition.is_proxy();
+        let plain = definition.patterns.iter().map(|pattern| (pattern, None));
+        let groups = definition.groups.iter().filter_map(|group| {
+            let name = group.name.parse::<Group>().ok().filter(|name| backlog_name(name).is_some())?;
+            Some((&group.pattern, Some(name)))
+        });
+        // A filter from a later release may not parse. Delivering too much is better than losing messages.
+        let filter: Option<Filter> = definition.filter.parse().ok();
+        for (pattern, group) in plain.chain(groups) {
+            let Ok(pattern) = pattern.parse::<Pattern>() else { continue };
+            let target = Target {
+                owner: destination.remote_owner(),
+                pattern: pattern.clone(),
+                filter: filter.clone(),
+                is_acknowledged_only: is_proxy || definition.is_acknowledged_only,
+                is_proxy,
+                user: destination.user.clone(),
+                permit: Permit::default(),
+            };
+            has_groups |= group.is_some();
+            tries.entry(realm.clone()).or_default().insert(&pattern, (id, group), target);
+        }
+    }
+    has_groups
 }
 
 impl Target {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use macula_proto::{Name, NodeId, Realm, report};
 
-use super::table::Announcement;
+use super::announcement::Announcement;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger};
 

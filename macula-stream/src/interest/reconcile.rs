@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
 
+use super::announcement::Announcement;
 use super::orders::{Orders, Verdict};
-use super::table::{Announcement, Table};
+use super::table::Table;
 use crate::DropReason;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, Successor};
@@ -28,7 +29,7 @@ impl Shared {
         let own_proxies = ledger.readers().filter(|(_, reader)| is_own_proxy(&reader.destination));
         let mut proxies: Vec<ReaderId> = own_proxies.map(|(id, _)| id).collect();
         for announcement in owners.iter().filter(|owner| **owner != self.me).filter_map(|it| table.get(it)) {
-            proxies.extend(self.follow(ledger, announcement, &orders));
+            proxies.extend(self.follow(ledger, announcement, &announcement.list.entries, &orders));
         }
         self.inherit_backlogs(table, ledger, &proxies);
         let own = self.apply_to_local(ledger, &orders);
@@ -39,15 +40,33 @@ impl Shared {
         self.needs_forwarder.notify_one();
     }
 
-    /// Adds or updates a reader for each subscription in an announcement. Returns the readers of proxies.
-    fn follow(&self, ledger: &mut Ledger, announcement: &Announcement, orders: &Orders<'_>) -> Vec<ReaderId> {
+    /// Like [`reconcile`](Self::reconcile), after `owner` has only added subscriptions.
+    pub(super) fn reconcile_amendment(&self, table: &mut Table, ledger: &mut Ledger, owner: NodeId) {
+        // A new subscription may succeed a closed one, and a new version voids the orders to discard backlogs.
+        if ledger.readers().any(|(_, it)| it.destination.is_closed || it.destination.is_discarded) {
+            return self.reconcile(table, ledger, &[owner]);
+        }
+        if let Some(announcement) = table.get(&owner).filter(|_| owner != self.me) {
+            self.follow(ledger, announcement, announcement.additions(), &Orders::of(self, table));
+        }
+    }
+
+    /// Adds or updates a reader for some `entries` of an announcement. Returns the readers of proxies.
+    fn follow(
+        &self,
+        ledger: &mut Ledger,
+        announcement: &Announcement,
+        entries: &[wire::DurableListEntry],
+        orders: &Orders<'_>,
+    ) -> Vec<ReaderId> {
         let owner = announcement.owner;
+        let entries: BTreeMap<u64, _> = entries.iter().map(|entry| (entry.id, entry)).collect();
         let readers = ledger.readers().filter(|(_, reader)| reader.destination.owner == owner.as_bytes()[..]);
-        let readers = readers.filter(|(_, reader)| !reader.destination.is_inherited());
+        let readers = readers.filter(|(_, Reader { destination, .. })| {
+            !destination.is_inherited() && entries.contains_key(&destination.subscription)
+        });
         let known: BTreeMap<u64, ReaderId> =
             readers.map(|(id, reader)| (reader.destination.subscription, id)).collect();
-        let entries: BTreeMap<u64, _> =
-            announcement.list.entries.iter().map(|entry| (entry.id, entry)).collect();
         let mut proxies = Vec::new();
         for entry in entries.into_values() {
             // A subscription that cannot be unsealed at the moment keeps its earlier definition.

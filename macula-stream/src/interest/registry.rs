@@ -4,13 +4,16 @@
 //! subscriptions, the readers are derived from the announcement.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use macula_proto::wire::{DurableAction, DurableOrder};
 use macula_proto::{Key, Name, NodeId, Realm, wire};
 use prost::Message as _;
+use tokio::time::Instant;
 
+use super::announcement::Announcement;
 use super::orders::{is_void, order, own_orders};
-use super::table::{Announcement, Table};
+use super::table::Table;
 use crate::access::Subscriber;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, ReaderId, node_key};
@@ -20,6 +23,21 @@ use crate::{DropReason, DurableError, GATEWAY_SUBSCRIPTION};
 const FORMER_PATTERNS_MAX: usize = 256;
 /// Maximum random increment of a list's version.
 const VERSION_STEP_MAX: u64 = 1 << 16;
+/// Maximum interval between the additions of a burst, after which the whole list is signed again.
+const BURST_INTERVAL: Duration = Duration::from_secs(1);
+/// Length from which a list is amended during a burst.
+const AMENDED_ENTRIES_MIN: usize = 16;
+/// Maximum number of entries in this node's amendments.
+const ADDITIONS_MAX: usize = 64;
+
+/// The outcome of receiving announcements.
+#[derive(Default)]
+pub(super) struct Accepted {
+    /// The valid announcements that were new.
+    pub(super) news: Vec<Announcement>,
+    /// Whether an amendment was skipped, because this node lacks its list.
+    pub(super) lacks_base: bool,
+}
 
 impl Shared {
     /// Creates or updates a local subscription, of which the caller sets the definition and the options. Returns its
@@ -63,8 +81,16 @@ impl Shared {
             if let Some(failure) = ledger.failure() {
                 return Err(DurableError::Storage(failure.into()));
             }
-            let others = local(ledger).filter(|other| other.subscription != destination.subscription);
-            let announcement = self.sign(table, others.chain([&destination]), &orders)?;
+            let is_addition = known.is_none() && !is_proxy && !destination.is_unannounced;
+            let amendment = is_addition.then(|| self.amend(table, &destination)).flatten();
+            let is_other = |other: &&Destination| other.subscription != destination.subscription;
+            let announcement = match amendment {
+                Some(amendment) => Some(amendment),
+                None => self.sign(table, local(ledger).filter(is_other).chain([&destination]), &orders)?,
+            };
+            if is_addition {
+                table.added_at = Some(Instant::now());
+            }
             if is_proxy {
                 table.confirm_adoptions(gains_patterns);
             }
@@ -77,7 +103,9 @@ impl Shared {
             };
             announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
             table.unconfirmed.insert(id);
-            if known.is_none() || !orders.is_empty() {
+            if announcement.as_ref().is_some_and(Announcement::is_partial) {
+                self.reconcile_amendment(table, ledger, self.me);
+            } else if known.is_none() || !orders.is_empty() {
                 self.reconcile(table, ledger, &[]);
             }
             Ok((id, announcement))
@@ -304,22 +332,20 @@ impl Shared {
         Ok(announcement)
     }
 
-    /// Verifies and stores announcements received from a peer. Returns the valid announcements that were new.
-    pub(super) fn accept(&self, received: Vec<wire::DurableAnnouncement>) -> Vec<Announcement> {
+    /// Verifies and stores announcements received from a peer.
+    pub(super) fn accept(&self, received: Vec<wire::DurableAnnouncement>) -> Accepted {
         let mut verified = Vec::new();
+        let mut lacks_base = false;
         for received in received {
-            // Most announcements arrive from several peers, so skip signature verification for duplicates.
-            let parsed = Announcement::parse(received.clone());
-            if parsed.is_some_and(|parsed| !self.table.lock().is_newer(&parsed)) {
-                continue;
-            }
-            match Announcement::verify(&*self.verifier, received) {
-                Some(announcement) => verified.push(announcement),
-                None => _ = self.metrics.malformed.inc(),
+            match Announcement::parse(received) {
+                // Most announcements arrive from several peers, so skip signature verification for duplicates.
+                Some(parsed) if !self.table.lock().is_newer(&parsed) => {}
+                Some(parsed) if parsed.is_authentic(&*self.verifier) => verified.push(parsed),
+                _ => _ = self.metrics.malformed.inc(),
             }
         }
         if verified.is_empty() {
-            return verified;
+            return Accepted::default();
         }
         self.update(|table, ledger| {
             verified.retain(|announcement| {
@@ -328,6 +354,10 @@ impl Shared {
                 }
                 if !table.has_room_for(announcement) {
                     self.evict_unused(table, ledger);
+                }
+                if table.lacks_base_of(announcement) {
+                    lacks_base = true;
+                    return false;
                 }
                 if !table.has_room_for(announcement) {
                     let owner = announcement.owner.short();
@@ -339,10 +369,12 @@ impl Shared {
                 table.is_outdated |= announcement.owner == self.me;
                 announcement.owner != self.me
             });
-            let owners: Vec<NodeId> = verified.iter().map(|announcement| announcement.owner).collect();
-            self.reconcile(table, ledger, &owners);
+            match &verified[..] {
+                [only] if only.is_partial() => self.reconcile_amendment(table, ledger, only.owner),
+                all => self.reconcile(table, ledger, &all.iter().map(|it| it.owner).collect::<Vec<_>>()),
+            }
         });
-        verified
+        Accepted { news: verified, lacks_base }
     }
 
     /// Removes the announcements of absent nodes for which this node stores nothing. Anyone can sign a list with
@@ -370,7 +402,9 @@ impl Shared {
         let is_current = {
             let table = self.table.lock();
             let mut orders = table.get(&self.me).into_iter().flat_map(|own| &own.list.orders);
-            !table.is_outdated && !orders.any(|order| is_void(self, &table, order))
+            let has_ended_burst =
+                table.get(&self.me).is_some_and(Announcement::is_amended) && !is_in_burst(&table);
+            !table.is_outdated && !has_ended_burst && !orders.any(|order| is_void(self, &table, order))
         };
         if is_current && !has_new_keys {
             return None;
@@ -393,7 +427,10 @@ impl Shared {
         let result = change(&mut table, &mut ledger);
         if ledger.logged() != logged {
             self.expire_discarded(&mut ledger);
-            self.matcher.rebuild(&ledger, &self.realms);
+            match ledger.take_additions() {
+                Some(added) => self.matcher.add(&ledger, &added, &self.realms),
+                None => self.matcher.rebuild(&ledger, &self.realms),
+            }
             ledger.request_sync();
             self.store.wake_writer();
         }
@@ -421,24 +458,14 @@ impl Shared {
         subscriptions: impl Iterator<Item = &'a Destination>,
         new_orders: &[DurableOrder],
     ) -> Result<Option<Announcement>, DurableError> {
-        let describe = |destination: &Destination| {
-            // Nodes in other realms store and forward the list, and must not learn the patterns.
-            let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
-            let definition = destination.definition.encode_to_vec().into();
-            wire::DurableListEntry {
-                id: destination.subscription,
-                realm: destination.realm.clone(),
-                expiry_secs: destination.expiry_secs,
-                definition: self.gate.seal(&realm, &Key::from(self.me), definition),
-            }
-        };
-        let mut entries: Vec<wire::DurableListEntry> =
-            subscriptions.filter(|destination| !destination.is_unannounced).map(describe).collect();
+        let announced = subscriptions.filter(|destination| !destination.is_unannounced);
+        let mut entries: Vec<_> = announced.map(|destination| self.list_entry(destination)).collect();
         entries.sort_unstable_by_key(|entry| entry.id);
         let current = table.get(&self.me).map(|current| &current.list);
         let orders = own_orders(self, table, new_orders);
         let is_unchanged = current.map_or(entries.is_empty() && orders.is_empty(), |current| {
-            current.entries == entries
+            current.amends == 0
+                && current.entries == entries
                 && current.orders == orders
                 && current.is_explicit
                 && current.node_name == self.node_name
@@ -446,11 +473,7 @@ impl Shared {
         if is_unchanged && !table.is_disputed {
             return Ok(None);
         }
-        // A timestamp-based version lets a node that lost its disk supersede its old list without seeing it.
-        // The random step keeps a restored node with a slow clock from reusing a version for a different list.
-        let step = rand::random_range(1..=VERSION_STEP_MAX);
-        let version =
-            current.map_or(0, |current| current.version.saturating_add(step)).max(self.clock.unix().0).max(1);
+        let version = self.next_version(current.map(|current| current.version));
         let signed = Announcement::sign(
             &*self.signer,
             wire::DurableList {
@@ -459,10 +482,51 @@ impl Shared {
                 orders,
                 is_explicit: true,
                 node_name: self.node_name.clone(),
+                amends: 0,
             },
         );
         signed.map(Some).ok_or(DurableError::TooManySubscriptions)
     }
+
+    /// Signs an amendment that adds a subscription, unless the whole list is due.
+    fn amend(&self, table: &Table, added: &Destination) -> Option<Announcement> {
+        let current = table.get(&self.me).filter(|current| {
+            current.list.entries.len() >= AMENDED_ENTRIES_MIN && current.additions().len() < ADDITIONS_MAX
+        })?;
+        if !is_in_burst(table) || table.is_outdated || table.is_disputed || table.has_older_peer {
+            return None;
+        }
+        let list = wire::DurableList {
+            version: self.next_version(Some(current.list.version)),
+            amends: current.base_version(),
+            entries: current.additions().iter().cloned().chain([self.list_entry(added)]).collect(),
+            ..wire::DurableList::default()
+        };
+        Announcement::sign(&*self.signer, list).filter(|amendment| current.accepts(amendment))
+    }
+
+    fn list_entry(&self, destination: &Destination) -> wire::DurableListEntry {
+        // Nodes in other realms store and forward the list, and must not learn the patterns.
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        let definition = destination.definition.encode_to_vec().into();
+        wire::DurableListEntry {
+            id: destination.subscription,
+            realm: destination.realm.clone(),
+            expiry_secs: destination.expiry_secs,
+            definition: self.gate.seal(&realm, &Key::from(self.me), definition),
+        }
+    }
+
+    fn next_version(&self, current: Option<u64>) -> u64 {
+        // A timestamp-based version lets a node that lost its disk supersede its old list without seeing it.
+        // The random step keeps a restored node with a slow clock from reusing a version for a different list.
+        let step = rand::random_range(1..=VERSION_STEP_MAX);
+        current.map_or(0, |version| version.saturating_add(step)).max(self.clock.unix().0).max(1)
+    }
+}
+
+fn is_in_burst(table: &Table) -> bool {
+    table.added_at.is_some_and(|at| at.elapsed() < BURST_INTERVAL)
 }
 
 /// Returns the patterns of `wanted` that the existing subscription lacks.

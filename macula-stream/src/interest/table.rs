@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use macula_proto::{Domain, NodeId, PublicKey, Signer, Verifier, decode, open, seal, wire};
-use prost::Message as _;
+use macula_proto::{NodeId, decode};
+use tokio::time::Instant;
 
-use super::SUBSCRIPTIONS_MAX;
 use super::adoption::OwnAdoptions;
-use crate::store::{IDLE_SAVE_SECS, Ledger, ReaderId, node_key};
+use super::announcement::Announcement;
+use crate::store::{IDLE_SAVE_SECS, Ledger, ReaderId};
 
-/// Maximum size of one signed announcement. It must fit in a frame.
-const ANNOUNCEMENT_BYTES_MAX: usize = 1_000 * 1024;
 /// Maximum number of announcements. Once it is reached, announcements from new nodes are rejected.
 const NODES_MAX: usize = 16_384;
 /// Maximum total size of all announcements.
@@ -21,8 +19,6 @@ const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const GRACE_SECS: u64 = 30 * 24 * 60 * 60;
 /// Maximum length of a node's name.
 const NAME_BYTES_MAX: usize = 64;
-/// Maximum number of orders in a list from a peer.
-const ORDERS_MAX: usize = 1_000;
 
 #[derive(Default)]
 pub(crate) struct Table {
@@ -36,60 +32,16 @@ pub(crate) struct Table {
     /// Local subscriptions whose latest change may not have been synced or announced.
     pub(super) unconfirmed: BTreeSet<ReaderId>,
     pub(super) adoptions: OwnAdoptions,
+    /// When this node last added a subscription.
+    pub(super) added_at: Option<Instant>,
+    /// Whether a connected peer cannot apply amendments.
+    pub(super) has_older_peer: bool,
 }
 
-/// A node's signed list of its durable subscriptions.
-#[derive(Clone, Debug)]
-pub(crate) struct Announcement {
-    pub(super) owner: NodeId,
-    pub(super) list: wire::DurableList,
-    /// The encoded [`wire::Signed`], which is forwarded verbatim.
-    signed: Bytes,
-    /// Seconds of local uptime during which the owner has been offline. Not covered by the signature.
-    pub(super) absent_secs: u64,
-}
-
-/// The version of each announcement, by [`node_key`].
+/// The version of each announcement, by [key](Announcement::key).
 pub(super) type Versions = BTreeMap<u64, u64>;
 
 impl Announcement {
-    /// Signs a list. Returns `None` if it is too long.
-    pub(super) fn sign(signer: &dyn Signer, list: wire::DurableList) -> Option<Self> {
-        let signed = seal(signer, Domain::DURABLE, list.encode_to_vec().into()).encode_to_vec().into();
-        Self { owner: signer.public_key().node_id(), list, signed, absent_secs: 0 }.within_limits()
-    }
-
-    /// Verifies an announcement from a peer.
-    pub(super) fn verify(verifier: &dyn Verifier, received: wire::DurableAnnouncement) -> Option<Self> {
-        let announcement = Self::parse(received)?;
-        open(verifier, Domain::DURABLE, Some(&decode(announcement.signed.clone()).ok()?)).ok()?;
-        Some(announcement)
-    }
-
-    /// Decodes an announcement without verifying its signature.
-    pub(crate) fn parse(received: wire::DurableAnnouncement) -> Option<Self> {
-        let wire::DurableAnnouncement { signed, absent_secs } = received;
-        let envelope: wire::Signed = decode(signed.clone()).ok()?;
-        let owner = PublicKey::from_bytes(&envelope.public_key).ok()?.node_id();
-        Self { owner, list: decode(envelope.body).ok()?, signed, absent_secs }.within_limits()
-    }
-
-    fn within_limits(self) -> Option<Self> {
-        let fits = self.signed.len() <= ANNOUNCEMENT_BYTES_MAX
-            && self.list.entries.len() <= SUBSCRIPTIONS_MAX
-            && self.list.orders.len() <= ORDERS_MAX;
-        fits.then_some(self)
-    }
-
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        wire::DurableAnnouncement { signed: self.signed.clone(), absent_secs: self.absent_secs }
-            .encode_to_vec()
-    }
-
-    fn key(&self) -> u64 {
-        node_key(self.owner.as_bytes())
-    }
-
     fn is_obsolete(&self) -> bool {
         let expiry_secs = self.list.entries.iter().map(|entry| entry.expiry_secs).max().unwrap_or(0);
         self.absent_secs > expiry_secs.saturating_add(GRACE_SECS)
@@ -99,11 +51,18 @@ impl Announcement {
 impl Table {
     pub(crate) fn load(ledger: &Ledger) -> Self {
         let stored = ledger.metadata().filter_map(|value| decode(Bytes::copy_from_slice(value)).ok());
-        let announcements: BTreeMap<NodeId, Announcement> = stored
-            .filter_map(Announcement::parse)
-            .map(|announcement| (announcement.owner, announcement))
-            .collect();
-        let bytes = announcements.values().map(|announcement| announcement.signed.len()).sum();
+        let (amendments, lists): (Vec<_>, Vec<_>) =
+            stored.filter_map(Announcement::parse).partition(Announcement::is_partial);
+        let mut announcements: BTreeMap<NodeId, Announcement> =
+            lists.into_iter().map(|it| (it.owner, it)).collect();
+        for amendment in amendments {
+            if let Some(list) =
+                announcements.get_mut(&amendment.owner).filter(|list| list.accepts(&amendment))
+            {
+                list.amend(amendment);
+            }
+        }
+        let bytes = announcements.values().map(|announcement| announcement.bytes()).sum();
         Self { announcements, bytes, is_outdated: true, ..Self::default() }
     }
 
@@ -115,7 +74,7 @@ impl Table {
         self.announcements.get(owner)
     }
 
-    /// Returns the announcement of the node with this [key](node_key).
+    /// Returns the announcement of the node with this [key](Announcement::key).
     pub(super) fn by_key(&self, key: u64) -> Option<&Announcement> {
         let mut least = [0; 32];
         least[..8].copy_from_slice(&key.to_be_bytes());
@@ -142,25 +101,42 @@ impl Table {
             && known.is_none_or(|known| known.list.version < announcement.list.version)
     }
 
+    /// Returns whether `announcement` is an amendment that does not apply to the stored list, if any.
+    pub(super) fn lacks_base_of(&self, announcement: &Announcement) -> bool {
+        announcement.is_partial() && !self.get(&announcement.owner).is_some_and(|it| it.accepts(announcement))
+    }
+
     /// Returns whether the table's limits allow storing `announcement`.
     pub(super) fn has_room_for(&self, announcement: &Announcement) -> bool {
-        let replaced = self.get(&announcement.owner).map(|known| known.signed.len());
-        let bytes = self.bytes - replaced.unwrap_or(0) + announcement.signed.len();
+        let replaced = self.get(&announcement.owner).map(|known| known.bytes());
+        let bytes =
+            self.bytes - replaced.filter(|_| !announcement.is_partial()).unwrap_or(0) + announcement.bytes();
         bytes <= TABLE_BYTES_MAX && (replaced.is_some() || self.announcements.len() < NODES_MAX)
     }
 
+    /// Stores a whole list, or an amendment whose [base](Self::lacks_base_of) is known.
     pub(super) fn insert(&mut self, announcement: Announcement, ledger: &mut Ledger) {
-        ledger.set_metadata(announcement.key(), announcement.encode());
-        self.bytes += announcement.signed.len();
-        let replaced = self.announcements.insert(announcement.owner, announcement);
-        self.bytes -= replaced.map_or(0, |replaced| replaced.signed.len());
+        if !announcement.is_partial() {
+            ledger.set_metadata(announcement.key(), announcement.encode());
+            self.bytes += announcement.bytes();
+            if let Some(replaced) = self.announcements.insert(announcement.owner, announcement) {
+                self.bytes -= replaced.bytes();
+                erase_amendment(&replaced, ledger);
+            }
+        } else if let Some(list) = self.announcements.get_mut(&announcement.owner) {
+            ledger.set_metadata(amendment_key(list), announcement.encode());
+            self.bytes -= list.bytes();
+            list.amend(announcement);
+            self.bytes += list.bytes();
+        }
     }
 
     /// Removes the announcements whose owner fails `is_needed`.
     pub(super) fn retain(&mut self, ledger: &mut Ledger, is_needed: impl Fn(&NodeId) -> bool) {
         for (_, announcement) in self.announcements.extract_if(.., |owner, _| !is_needed(owner)) {
             ledger.set_metadata(announcement.key(), Vec::new());
-            self.bytes -= announcement.signed.len();
+            erase_amendment(&announcement, ledger);
+            self.bytes -= announcement.bytes();
         }
     }
 
@@ -178,7 +154,8 @@ impl Table {
             announcement.absent_secs = if is_present(owner) { 0 } else { before.saturating_add(secs) };
             if announcement.is_obsolete() {
                 ledger.set_metadata(announcement.key(), Vec::new());
-                self.bytes -= announcement.signed.len();
+                erase_amendment(announcement, ledger);
+                self.bytes -= announcement.bytes();
                 removed.push(*owner);
                 return false;
             }
@@ -208,5 +185,16 @@ impl Table {
             versions.get(&announcement.key()).is_none_or(|version| *version < announcement.list.version)
         };
         self.iter().filter(is_newer).cloned().collect()
+    }
+}
+
+/// Returns the key under which the ledger stores the amendment to a list.
+fn amendment_key(list: &Announcement) -> u64 {
+    !list.key()
+}
+
+fn erase_amendment(list: &Announcement, ledger: &mut Ledger) {
+    if list.is_amended() {
+        ledger.set_metadata(amendment_key(list), Vec::new());
     }
 }

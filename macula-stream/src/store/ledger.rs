@@ -56,6 +56,8 @@ pub(crate) struct Ledger {
     pub(super) wants_compaction: bool,
     /// The error of the last write, if it failed.
     pub(super) failure: Option<String>,
+    /// The readers that were added since the last [query](Self::take_additions), or `None` if others have changed too.
+    additions: Option<Vec<ReaderId>>,
     recent_ids: RecentIds,
     metrics: DurableMetrics,
 }
@@ -95,6 +97,7 @@ impl Ledger {
             ticks_until_sync: None,
             wants_compaction: false,
             failure: None,
+            additions: None,
             recent_ids,
             metrics,
         }
@@ -112,6 +115,11 @@ impl Ledger {
         let id = self.state.last_reader + 1;
         self.set_destination(id, destination);
         id
+    }
+
+    /// Returns the readers that were added since the last call, unless a destination has also changed or gone.
+    pub(crate) fn take_additions(&mut self) -> Option<Vec<ReaderId>> {
+        self.additions.replace(Vec::new())
     }
 
     /// Returns the [base ordinal](Destination::base_ordinal) for a new local subscription. It is above all ordinals of
@@ -463,6 +471,13 @@ impl Ledger {
         let end = self.segment_bytes_min.map_or(0, |bytes| bytes.max(self.segment_bytes()));
         if self.state.segments.values().next_back().is_none_or(|last| last.bytes >= end) {
             self.start_segment();
+        }
+        match change {
+            Change::Destination(change) if self.reader(change.reader).is_none() => {
+                self.additions.iter_mut().for_each(|additions| additions.push(change.reader));
+            }
+            Change::Destination(_) | Change::Removed(_) => self.additions = None,
+            _ => {}
         }
         self.state.apply(change);
         self.push_record(change.to_record());

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test support code also fails by panicking")]
 
+mod bursts;
 mod faults;
 mod fleet;
 mod groups;

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula_proto::{
-    AllowAll, Clock, Ed25519Verifier, Frame, Gate, Liveness, NodeId, Realm, SecretKey, Timestamp, UnixMillis,
+    AllowAll, Capabilities, Clock, Ed25519Verifier, Frame, Gate, Liveness, NodeId, Realm, SecretKey,
+    Timestamp, UnixMillis,
 };
 use macula_pubsub::{DurableOptions, Payload, SubscribeOptions};
 use macula_stream::{
@@ -35,6 +36,8 @@ pub(crate) struct Mesh {
     pub(crate) disks: BTreeMap<u16, MemoryDisk>,
     /// The names of the nodes that succeed their namesakes.
     pub(crate) servers: BTreeMap<u16, &'static str>,
+    /// The nodes that cannot apply amendments.
+    pub(crate) older: BTreeSet<u16>,
     pub(crate) rng: StdRng,
     /// The address book of all nodes.
     book: Arc<AddressBook>,
@@ -75,6 +78,7 @@ impl Mesh {
             clock: Arc::default(),
             disks: BTreeMap::new(),
             servers: BTreeMap::new(),
+            older: BTreeSet::new(),
             rng: StdRng::seed_from_u64(seed),
             book: Arc::new(AddressBook::new(NODES_MAX)),
             presence: Arc::default(),
@@ -93,6 +97,10 @@ impl Mesh {
             listen: Some(SocketAddr::from(([10, 0, high, low], 4000))),
             connections_max: NODES_MAX,
             book: self.book.clone(),
+            capabilities: match self.older.contains(&n) {
+                true => Capabilities::CURRENT.without(Capabilities::DURABLE_AMENDMENTS),
+                false => Capabilities::CURRENT,
+            },
             ..MemoryConfig::new(key(n))
         });
         self.book.learn(&transport.local());
