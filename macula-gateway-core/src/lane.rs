@@ -64,6 +64,12 @@ pub(crate) fn was_routed(completed: &SpanSet, position: Span) -> bool {
         && doubt.is_none_or(|doubt| Lane::Direct.convert(doubt).first > 0)
 }
 
+/// Returns whether the session with the ranges `later` knows of any progress in `earlier`.
+pub(crate) fn have_common_past(earlier: &SpanSet, later: &SpanSet) -> bool {
+    let mut direct = earlier.iter().filter(|span| Lane::of(*span) == Lane::Direct);
+    direct.any(|span| was_routed(later, Span::at(span.source, span.last)))
+}
+
 /// Returns whether direct ranges may include `position` although the session never got its message.
 pub(crate) fn is_doubtful(completed: &SpanSet, position: impl Into<Span>) -> bool {
     completed.contains(Lane::Doubtful.convert(position))

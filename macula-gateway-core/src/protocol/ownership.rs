@@ -340,6 +340,14 @@ impl Ownership {
         Decision::Nothing
     }
 
+    /// Stops following a gateway that may no longer be the owner, and [queries](Self::query) all of them instead.
+    pub fn reconsider(&mut self) {
+        self.role = Role::Unconfirmed { was_replica: false, is_recent: true };
+        // Two owners with the same epoch would never yield.
+        self.claim.epoch.stamp = self.claim.epoch.stamp.saturating_sub(1);
+        self.has_rival = false;
+    }
+
     /// Returns the epoch at which this gateway must now [release](Self::on_released) its former replicas, if any.
     pub fn poll_former_replicas(&mut self, now: Duration) -> Option<Epoch> {
         self.resigned

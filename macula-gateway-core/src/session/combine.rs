@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use macula::pubsub::durable::SpanSet;
 use macula_mqtt::QoS;
@@ -49,6 +50,15 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
         for stale in snapshots.iter_mut().filter(|snapshot| snapshot.may_be_stale) {
             stale.queue.retain(|saved| may_lack_some && saved.delivery.message.position.is_some());
             stale.done.clear();
+        }
+    }
+    // Another owner's messages may lie between those that the client has completed.
+    if let Some((first, others)) = snapshots.split_first_mut() {
+        let is_rival = |it: &&mut Snapshot| {
+            !it.record.is_copy && !it.may_be_stale && !lane::have_common_past(&it.completed, &first.completed)
+        };
+        for rival in others.iter_mut().filter(is_rival) {
+            remove_doubtful_positions(&mut rival.queue, &first.completed);
         }
     }
     for (at, Snapshot { queue, completed: own, record, .. }) in snapshots.iter_mut().enumerate() {
@@ -122,6 +132,15 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
     Combined { given, waiting: in_order(waiting), done, queued, completed }
 }
 
+/// Removes the positions that `completed` may include by mistake, so that those messages are recognized by key alone.
+pub(super) fn remove_doubtful_positions(queue: &mut [SavedDelivery], completed: &SpanSet) {
+    for SavedDelivery { delivery, .. } in queue {
+        if delivery.message.position.is_some_and(|position| lane::is_doubtful(completed, position)) {
+            delivery.message = Arc::new(delivery.message.without_position());
+        }
+    }
+}
+
 /// Restores each publisher's order: by position where there is one, and otherwise within each topic.
 fn in_order(deliveries: Vec<Delivery>) -> Vec<Delivery> {
     let mut sources: BTreeMap<_, Vec<usize>> = BTreeMap::new();
@@ -144,8 +163,6 @@ fn in_order(deliveries: Vec<Delivery>) -> Vec<Delivery> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use macula::NodeId;
     use macula::pubsub::Payload;
     use macula::pubsub::durable::Span;

@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::pubsub::durable::Span;
 use macula_mqtt::QoS;
 
-use super::combine::{Combined, combine, sort};
+use super::combine::{Combined, combine, remove_doubtful_positions, sort};
 use super::replication::Snapshot;
 use super::state::SessionState;
 use super::subscriptions::Changes;
 use super::unreleased::unreleased;
 use crate::delivery::Delivery;
-use crate::lane::{self, Lane};
+use crate::lane;
 use crate::store::{DONE_MAX, SavedDelivery};
 
 impl SessionState {
@@ -91,11 +90,8 @@ impl SessionState {
         let mut own = self.snapshot();
         let restored = self.pending.restored.take();
         let is_unknown = self.replica().is_unknown_to_owner;
-        for SavedDelivery { delivery, .. } in own.queue.iter_mut().filter(|_| is_unknown) {
-            if delivery.message.position.is_some_and(|position| lane::is_doubtful(&owner.completed, position))
-            {
-                delivery.message = Arc::new(delivery.message.without_position());
-            }
+        if is_unknown {
+            remove_doubtful_positions(&mut own.queue, &owner.completed);
         }
         let has_forgotten =
             owner.done.len() as u64 >= DONE_MAX && !self.ownership.is_predecessor() && !is_unknown;
@@ -144,10 +140,8 @@ impl SessionState {
 
     /// Returns whether `owner` seems to have started its session without this one, of whose progress it knows nothing.
     pub(super) fn is_unknown_to(&self, owner: &Snapshot) -> bool {
-        let completed = self.queue.history.iter().flat_map(|history| history.completed.iter());
-        let is_shared = completed
-            .filter(|span| Lane::of(*span) == Lane::Direct)
-            .any(|span| lane::was_routed(&owner.completed, Span::at(span.source, span.last)));
+        let history = self.queue.history.as_ref();
+        let is_shared = history.is_some_and(|it| lane::have_common_past(&it.completed, &owner.completed));
         owner.record.inherited_from.is_none() && (self.ownership.is_predecessor() || !is_shared)
     }
 

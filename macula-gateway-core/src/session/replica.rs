@@ -49,6 +49,8 @@ pub(super) struct Replica {
     has_new_subscription: bool,
     /// Whether this gateway has lost the session without handing it over, and has not compared it with the owner's yet.
     pub(super) has_yielded: bool,
+    /// Whether this gateway was an owner too, and may have messages that no other one has fetched.
+    pub(super) is_unclaimed: bool,
     /// Whether the owner has started its session without this one, and may lack messages within its completed ranges.
     pub(super) is_unknown_to_owner: bool,
     /// Whether the next fetch copies the owner's spill even if little of it is missing, because the owner is leaving.
@@ -85,10 +87,13 @@ impl Sessions {
             Note::Ended { of, stamp, fraction, has_moved } => {
                 self.replication().observe_epoch(Epoch { stamp, fraction: fraction.unwrap_or(0) });
                 let Some(session) = self.known(&of.name()) else { return };
-                let state = session.state.lock();
+                let mut state = session.state.lock();
                 let epoch = Epoch { stamp, fraction: fraction.unwrap_or(u64::MAX) };
                 let decision = match has_moved {
-                    true => state.ownership.on_released(from, epoch),
+                    true => {
+                        let decision = state.ownership.on_released(from, epoch);
+                        self.keep_unclaimed(&session, &mut state, decision)
+                    }
                     false => state.ownership.on_ended(epoch),
                 };
                 self.carry_out(&session, state, decision);
@@ -125,11 +130,14 @@ impl Sessions {
         let has_moved = state.ownership.follows() != Some(from);
         let unreleased = state.unreleased();
         let was_at_home = state.is_at_home();
+        let was_owner = !state.ownership.is_copy() && state.is_persistent();
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
         let Decision::Follow(leftover) = decision else { return self.carry_out(&session, state, decision) };
         self.replication().report_unreleased(from, &session.name, unreleased);
         state.become_replica(leftover);
         state.replica().has_yielded |= was_at_home && leftover != Leftover::Discard;
+        let is_unclaimed = &mut state.replica().is_unclaimed;
+        *is_unclaimed = (*is_unclaimed || was_owner) && leftover != Leftover::Discard;
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         if record.inherited_from.is_none() {
@@ -159,7 +167,7 @@ impl Sessions {
         // After missed notes, publishers may still forward messages that the client has completed since.
         let has_missed_notes = record.is_first && (has_any || !record.subscriptions.is_empty());
         let are_new = changes.are_new;
-        let may_differ = has_moved && (has_any || was_at_home);
+        let may_differ = has_moved && (has_any || was_owner);
         let may_lack_some = are_new || is_unfinished || has_missed_notes || may_differ;
         if may_lack_some {
             state.ownership.set_partial(true);
@@ -247,7 +255,9 @@ impl Sessions {
                 let is_unknown =
                     std::mem::take(&mut state.replica().has_yielded) && state.is_unknown_to(&found);
                 state.replica().is_unknown_to_owner |= is_unknown;
+                let is_from_owner = !found.record.is_copy;
                 let has_more = state.merge_owner(found, has_missed_notes);
+                state.replica().is_unclaimed &= has_more || is_unknown || !is_from_owner;
                 let is_forced = std::mem::take(&mut state.replica().wants_whole_spill);
                 match self.plan_copy(&mut state, owner, size, is_forced) {
                     // The messages that the owner seems to lack are probably in its spill.
@@ -284,6 +294,10 @@ impl Sessions {
             self.adopt_predecessor(&session, replica);
         }
         tokio::time::sleep(IN_TRANSIT_GRACE).await;
+        // The replica takes a fetch as proof that the owner has its messages.
+        if !self.known(&name).is_some_and(|session| session.state.lock().ownership.is_owner()) {
+            return;
+        }
         let Ok(Some(found)) = self.replication().fetch(replica, &name).await else { return };
         let Some(session) = self.known(&name) else { return };
         let mut state = session.state.lock();
@@ -343,9 +357,31 @@ impl Sessions {
         }
     }
 
-    /// Returns a snapshot of a session, without its subscriptions.
-    pub fn snapshot(&self, name: &SessionName) -> Option<Snapshot> {
-        Some(self.known(name)?.state.lock().snapshot())
+    /// Returns a snapshot of a session without its subscriptions, for a gateway that merges it.
+    pub fn snapshot_for(&self, gateway: NodeId, name: &SessionName) -> Option<Snapshot> {
+        let session = self.known(name)?;
+        let mut state = session.state.lock();
+        if state.ownership.follows() == Some(gateway) {
+            state.replica().is_unclaimed = false;
+        }
+        Some(state.snapshot())
+    }
+
+    /// Replaces the decision to drop a replica that is no longer needed, if it [is unclaimed](Replica::is_unclaimed).
+    /// The session has probably moved on before its owner could fetch the messages, so this gateway looks for it again.
+    pub(super) fn keep_unclaimed(
+        &self,
+        session: &Arc<Session>,
+        state: &mut SessionState,
+        decision: Decision,
+    ) -> Decision {
+        if decision != Decision::End || !state.replica.as_ref().is_some_and(|replica| replica.is_unclaimed) {
+            return decision;
+        }
+        state.ownership.reconsider();
+        state.take_over();
+        self.own_without_client(session, state);
+        Decision::Nothing
     }
 
     /// Updates the router after a session has [adopted](SessionState::subscribe_as) another gateway's subscriptions.

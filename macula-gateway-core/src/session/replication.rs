@@ -500,7 +500,12 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
         Request::Copy { of } => {
             let name = of.name();
             let is_allowed = gateway.may_take(&sessions, &name);
-            send(&replication.node, &call, is_allowed.then(|| sessions.snapshot(&name)).flatten()).await?;
+            send(
+                &replication.node,
+                &call,
+                is_allowed.then(|| sessions.snapshot_for(call.caller, &name)).flatten(),
+            )
+            .await?;
         }
         Request::Spill { of, before } => {
             let name = of.name();

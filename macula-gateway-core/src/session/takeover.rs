@@ -145,9 +145,11 @@ impl Sessions {
         let is_persistent = state.is_persistent();
         let unreleased = state.unreleased();
         let was_at_home = state.is_at_home();
+        let was_owner = !state.ownership.is_copy();
         let decision = state.ownership.on_claim(from, claim, is_persistent, self.replication().uptime());
         if matches!(decision, Decision::Follow(_)) {
             state.replica().has_yielded |= was_at_home;
+            state.replica().is_unclaimed |= was_owner;
             self.replication().report_unreleased(from, name, unreleased);
         }
         self.carry_out(&session, state, decision);
@@ -170,6 +172,7 @@ impl Sessions {
             let duty = |owner: &NodeId| if is_lingering { Duty::Replicate } else { duty(owner) };
             let owner = state.ownership.follows().filter(|_| state.is_persistent());
             let decision = state.ownership.review(duty, has_newcomer, now);
+            let decision = self.keep_unclaimed(&session, &mut state, decision);
             let is_stuck = decision == Decision::Nothing && state.is_stuck(is_lingering);
             self.carry_out(&session, state, decision);
             if is_stuck {
@@ -262,7 +265,7 @@ impl Sessions {
     }
 
     /// Starts the will and expiry timer of a session that this gateway has just acquired.
-    fn own_without_client(&self, session: &Arc<Session>, state: &mut SessionState) {
+    pub(super) fn own_without_client(&self, session: &Arc<Session>, state: &mut SessionState) {
         state.since = Instant::now();
         self.wait_for_client(session, state, Duration::ZERO);
         state.changed();

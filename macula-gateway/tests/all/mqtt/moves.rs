@@ -609,7 +609,7 @@ async fn roam(seed: u64) {
 /// `ROAMING_SEEDS=FIRST..END` selects other seeds.
 #[tokio::test(start_paused = true)]
 async fn roaming_clients_lose_no_message() {
-    let seeds = std::env::var("ROAMING_SEEDS").unwrap_or_else(|_| "0..2".into());
+    let seeds = std::env::var("ROAMING_SEEDS").unwrap_or_else(|_| "10..12".into());
     let (first, end) = seeds.split_once("..").unwrap();
     for seed in first.parse().unwrap()..end.parse().unwrap() {
         roam(seed).await;
