@@ -86,11 +86,16 @@ jobs:
           echo 'C:\Program Files\NASM' >>"$GITHUB_PATH"
       - run: cargo build --locked
       - run: cargo run --locked -- --version
-      - run: .ci/smoke target/debug/macula_ctl
+      - name: Test macula_ctl with real nodes
+        run: cargo test --locked --no-fail-fast --package macula-ctl --package macula-console -- --skip needs_
       - name: Run the unit tests of the libraries
-        # The excluded tools are for Linux.
-        run: cargo test --locked --no-fail-fast --lib --workspace --exclude macula-bench --exclude macula-torture --exclude macula-fuzz
+        if: ${{ !cancelled() }}
+        # The excluded packages are tools for Linux.
+        run: >-
+          cargo test --locked --no-fail-fast --lib --workspace
+          --exclude macula-bench --exclude macula-torture --exclude macula-fuzz -- --skip needs_
       - name: Run the examples in the documentation
+        if: ${{ !cancelled() }}
         run: cargo test --locked --doc --package macula
 
   image:
