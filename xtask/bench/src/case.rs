@@ -127,16 +127,16 @@ const fn publish(subscribers: usize, topics: usize, idle_subscriptions: usize, p
     }
 }
 
-const fn one_by_one(batch: usize, payload: usize) -> Case {
+pub(crate) const fn one_by_one(batch: usize, payload: usize) -> Case {
     let load = Load::Publish { subscribers: 1, topics: 1, idle_subscriptions: 0, batch };
     Case { load, payload, curve: None, threads: Threads::Shared }
 }
 
-const fn call(in_flight: usize, payload: usize) -> Case {
+pub(crate) const fn call(in_flight: usize, payload: usize) -> Case {
     Case { load: Load::Call { in_flight, by_name: false }, payload, curve: None, threads: Threads::Shared }
 }
 
-const fn by_name(case: Case) -> Case {
+pub(crate) const fn by_name(case: Case) -> Case {
     match case.load {
         Load::Call { in_flight, .. } => Case { load: Load::Call { in_flight, by_name: true }, ..case },
         _ => case,
@@ -147,7 +147,7 @@ const fn own_thread(case: Case) -> Case {
     Case { threads: Threads::Own, ..case }
 }
 
-const fn by_default(case: Case) -> Case {
+pub(crate) const fn by_default(case: Case) -> Case {
     Case { threads: Threads::Default, ..case }
 }
 
@@ -175,8 +175,6 @@ pub(crate) fn all(full: bool) -> Vec<Case> {
         by_name(own_thread(call(64, 64))),
         by_default(call(1, 64)),
         by_default(call(64, 64)),
-        by_default(by_name(call(64, 64))),
-        by_default(one_by_one(0, 256)),
         by_default(publish(1, 1, 0, 256)),
         Case { load: Load::Idle, payload: 0, curve: None, threads: Threads::Own },
     ];

@@ -6,9 +6,9 @@ use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use macula_testkit::process::Process;
 use serde::de::DeserializeOwned;
 
-/// An instance of this executable, controlled through its standard input and output. Killed on drop.
+/// A process that is controlled through its standard input and output. Killed on drop.
 pub(crate) struct Child {
-    _process: Process,
+    process: Process,
     input: ChildStdin,
     lines: BufReader<ChildStdout>,
 }
@@ -16,13 +16,22 @@ pub(crate) struct Child {
 impl Child {
     /// Starts this executable with the arguments that select its role.
     pub(crate) fn start(arguments: &[String]) -> Result<Self, String> {
-        let failed = |cause: std::io::Error| format!("cannot start a child process: {cause}");
-        let program = std::env::current_exe().map_err(failed)?;
-        let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Process::spawn(&mut command).map_err(failed)?;
+        let program =
+            std::env::current_exe().map_err(|cause| format!("cannot find this executable: {cause}"))?;
+        Self::spawn(Command::new(program).args(arguments))
+    }
+
+    pub(crate) fn spawn(command: &mut Command) -> Result<Self, String> {
+        let program = command.get_program().to_owned();
+        let failed = |cause: std::io::Error| format!("cannot start `{}`: {cause}", program.display());
+        let mut process =
+            Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).map_err(failed)?;
         let (input, output) = process.take_pipes().map_err(failed)?;
-        Ok(Self { _process: process, input, lines: BufReader::new(output) })
+        Ok(Self { process, input, lines: BufReader::new(output) })
+    }
+
+    pub(crate) fn id(&self) -> Option<u32> {
+        self.process.id()
     }
 
     /// Reads the next line of output.

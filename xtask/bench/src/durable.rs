@@ -2,7 +2,7 @@
 //!
 //! This process publishes, and a child process subscribes. Each runs its node on one thread.
 
-mod nats;
+pub(crate) mod nats;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::child::Child;
-use crate::outcome::{SinkReport, SourceReport};
+use crate::protocol::{SinkReport, SourceReport};
 use crate::role::{Parent, Stopwatch, Tally, print_line, report, text};
 
 const TOPIC: &str = "floor.messages";

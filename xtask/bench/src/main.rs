@@ -8,6 +8,7 @@
 //!      ├───► coordination   writes compared with etcd; failover times
 //!      ├───► durable  durable delivery compared with NATS JetStream
 //!      ├───► mqtt     the gateway compared with other brokers
+//!      ├───► peers    the default calls compared with NATS and Zenoh
 //!      ├───► plugins  WebAssembly plugins compared with native code
 //!      └───► state    propagation latency and counter accuracy
 //! ```
@@ -25,13 +26,16 @@ mod floor;
 mod growth;
 mod mqtt;
 mod outcome;
+mod peers;
 mod plot;
 mod plugins;
+mod protocol;
 mod report;
 mod role;
 mod run;
 mod state;
 mod usage;
+mod workload;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,6 +77,11 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Role {
+    /// Compare the default calls with raw QUIC, NATS and Zenoh, over loopback or a lossy link
+    Peers(peers::Options),
+    /// Node process of `peers`
+    #[command(hide = true)]
+    PeersNode { assignment: String },
     /// Publish to and call one node from many peers, with packet loss
     Floor(floor::Floor),
     /// Measure write throughput of a three-node group compared with etcd, and failover times
@@ -114,6 +123,8 @@ enum Role {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let outcome = match arguments.role {
+        Some(Role::Peers(options)) => peers::run(&options),
+        Some(Role::PeersNode { assignment }) => peers::node::run(&assignment),
         Some(Role::Floor(floor)) => floor::run(&floor),
         Some(Role::Coordination(options)) => coordination::run(&options),
         Some(Role::CoordinationMember(options)) => role::run(coordination::member(options)),

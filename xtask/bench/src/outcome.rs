@@ -1,45 +1,7 @@
-//! The reports of the source and sink processes, and the result derived from them.
-
-use serde::{Deserialize, Serialize};
+//! The result of a run, derived from the reports of its source and sinks.
 
 use crate::case::{Case, Load};
-
-/// Measurements of a sink process.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SinkReport {
-    /// Messages delivered, or calls served.
-    pub(crate) received: u64,
-    /// Time from the first to the last delivery.
-    pub(crate) seconds: f64,
-    /// User and system CPU time since the first delivery.
-    pub(crate) cpu_seconds: f64,
-    /// Peak resident memory.
-    pub(crate) memory_bytes: u64,
-}
-
-/// Measurements of the source process.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SourceReport {
-    /// Messages published, or calls answered.
-    pub(crate) sent: u64,
-    /// Duration of the measurement.
-    pub(crate) seconds: f64,
-    /// User and system CPU time during the measurement.
-    pub(crate) cpu_seconds: f64,
-    /// Peak resident memory.
-    pub(crate) memory_bytes: u64,
-    /// Call latency.
-    pub(crate) latency: Latency,
-}
-
-/// Latency quantiles in nanoseconds, or zero if there are no samples.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Latency {
-    pub(crate) p50: u64,
-    pub(crate) p90: u64,
-    pub(crate) p99: u64,
-    pub(crate) p999: u64,
-}
+use crate::protocol::{Latency, SinkReport, SourceReport};
 
 /// The result of one run.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,6 +10,8 @@ pub(crate) struct Outcome {
     pub(crate) rate: f64,
     /// Number of expected deliveries that did not arrive.
     pub(crate) lost: u64,
+    /// `lost` as a share of the expected deliveries.
+    pub(crate) lost_share: f64,
     /// CPU time of all processes per delivery or call, or per second for an idle node.
     pub(crate) cpu_nanos: f64,
     pub(crate) latency: Latency,
@@ -74,9 +38,11 @@ impl Outcome {
             // A failed call aborts the run, so none are lost.
             Load::Call { .. } | Load::Idle => received,
         };
+        let lost = expected.saturating_sub(received);
         Self {
             rate,
-            lost: expected.saturating_sub(received),
+            lost,
+            lost_share: lost as f64 / expected.max(1) as f64,
             cpu_nanos: cpu * 1e9 / done.max(1) as f64,
             latency: source.latency,
             source_bytes: source.memory_bytes,
@@ -99,6 +65,7 @@ mod tests {
             |received, seconds| SinkReport { received, seconds, cpu_seconds: 0.25, memory_bytes: received };
         let outcome = Outcome::of(&case, &source, &[sink(100, 1.0), sink(60, 2.0)]);
         assert_eq!((outcome.rate, outcome.lost, outcome.sink_bytes), (130.0, 40, 100));
+        assert_eq!(outcome.lost_share, 0.2);
         assert!((outcome.cpu_nanos - 1e9 / 160.0).abs() < 1.0);
     }
 }

@@ -152,27 +152,41 @@ pub(crate) fn table(lines: &[Line], plan: &Plan) -> String {
     let title = |title: &str| if plan.policy { title.replace("raw", "plain") } else { title.to_owned() };
     let mut rows = vec![COLUMNS.map(title)];
     rows.extend(lines.iter().map(Line::cells));
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..COLUMNS.len()).map(width).collect();
-    let row = |cells: &[String; COLUMNS.len()]| {
-        let padded: Vec<String> =
-            cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        format!("| {} |\n", padded.join(" | "))
-    };
-    let rule: Vec<String> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
-    let head = row(&rows[0]);
-    let body = rows[1..].iter().map(row).collect::<String>();
     let runs = format!("Medians of {} alternating runs of {} s each.", plan.runs, plan.seconds);
     let ratios = match plan.policy {
         true => "with a policy divided by without",
         false => "Macula divided by raw QUIC with the same settings",
     };
     format!(
-        "{head}|{}|\n{body}\n{runs} Ratios: {ratios}.\n\
+        "{}\n{runs} Ratios: {ratios}.\n\
          Rates are deliveries at the subscribers (k/s: thousands per second). CPU is the user and system time of all\n\
          processes per delivery or call. MiB is the peak resident memory.\n",
-        rule.join("|")
+        markdown(&rows)
     )
+}
+
+/// Formats `rows` as a Markdown table with aligned columns. The first row is the heading.
+pub(crate) fn markdown<Row: AsRef<[String]>>(rows: &[Row]) -> String {
+    let width =
+        |column: usize| rows.iter().map(|row| row.as_ref()[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..rows[0].as_ref().len()).map(width).collect();
+    let line = |row: &Row| {
+        let padded: Vec<String> =
+            row.as_ref().iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        format!("| {} |\n", padded.join(" | "))
+    };
+    let rule: Vec<String> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
+    let body: String = rows[1..].iter().map(line).collect();
+    format!("{}|{}|\n{body}", line(&rows[0]), rule.join("|"))
+}
+
+/// Formats a value with at least three digits.
+pub(crate) fn short(value: f64) -> String {
+    match value {
+        ..10.0 => format!("{value:.2}"),
+        10.0..100.0 => format!("{value:.1}"),
+        _ => format!("{value:.0}"),
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 
 use crate::case::{Case, Load};
 use crate::child::Child;
-use crate::outcome::{Outcome, SinkReport, SourceReport};
+use crate::outcome::Outcome;
+use crate::protocol::{SinkReport, SourceReport};
 use crate::role::Stack;
 
 /// Number and duration of the runs.
@@ -34,7 +35,7 @@ pub(crate) fn measure(case: &Case, plan: &Plan) -> Result<Vec<Pair>, String> {
     (0..plan.runs).map(pair).collect()
 }
 
-fn run(case: &Case, stack: Stack, seconds: f64) -> Result<Outcome, String> {
+pub(crate) fn run(case: &Case, stack: Stack, seconds: f64) -> Result<Outcome, String> {
     let text = serde_json::to_string(case).map_err(|error| error.to_string())?;
     let arguments = |role: &str, more: &[String]| {
         let common = [role, "--case", &text, "--stack", stack.name()].map(str::to_owned);

@@ -1,8 +1,9 @@
 //! CPU time and memory of this process.
+//!
+//! The package in `peers/` compiles this file too.
 
 use std::time::Duration;
 
-use macula_testkit::process::status_kib;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Returns the user and system CPU time of this process.
@@ -13,5 +14,7 @@ pub(crate) fn cpu() -> Duration {
 
 /// Returns the peak resident memory of this process, or 0 if it is unavailable.
 pub(crate) fn memory_bytes() -> u64 {
-    status_kib(std::process::id(), "VmHWM:").unwrap_or(0) * 1024
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix(" kB"));
+    kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or(0) * 1024
 }

@@ -61,7 +61,8 @@ pub(super) fn run(root: &Path, steps: Vec<Step>, keep_going: bool) -> Report {
 }
 
 pub(super) fn format() -> Step {
-    CargoRun::new("fmt --all --check").step("format")
+    // `--all` does not reach the benchmark's clients, which are outside the workspace.
+    CargoRun::new("fmt --all --check -- xtask/bench/peers/src/main.rs").step("format")
 }
 
 pub(super) fn tidy() -> Step {

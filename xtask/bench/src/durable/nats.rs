@@ -14,7 +14,7 @@ use serde_json::json;
 use super::{IN_FLIGHT, PAYLOAD, RUN_TIME, TIMEOUT, TOPIC};
 use crate::role::text;
 
-const PROGRAM: &str = "nats-server";
+pub(crate) const PROGRAM: &str = "nats-server";
 
 struct Client {
     reader: BufReader<TcpStream>,
@@ -22,7 +22,7 @@ struct Client {
 }
 
 /// Returns the server's name and version, or `None` if it is not installed.
-pub(super) fn version() -> Option<String> {
+pub(crate) fn version() -> Option<String> {
     let output = Command::new(PROGRAM).arg("--version").output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).trim().replace(':', ""))
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::report::median;
+use crate::report::{median, short};
 
 /// One measurement from one run.
 #[derive(Clone, Copy)]
@@ -67,15 +67,6 @@ impl fmt::Display for Row {
 /// Formats the rows as lines, each prefixed with its case.
 pub(super) fn of(rows: &[Row]) -> String {
     rows.iter().map(|row| format!("{}, {row}\n", row.case)).collect()
-}
-
-/// Formats a value with at least three digits.
-fn short(value: f64) -> String {
-    match value {
-        ..10.0 => format!("{value:.2}"),
-        10.0..100.0 => format!("{value:.1}"),
-        _ => format!("{value:.0}"),
-    }
 }
 
 #[cfg(test)]

@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use macula::authorization::Policy;
 use macula::pubsub::{LagPolicy, Publisher, SubscribeOptions};
-use macula::rpc::Caller;
 use macula::{Call, Message, Node, Reply, Subscription};
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
 
 use super::{Parent, QUIET, Stack, Stopwatch, Tally, print_line, report, text};
 use crate::case::{Case, Load, Threads};
+use crate::workload::call_for;
 
 /// Capacity of a sink's queue. Publishers wait when it is full, so nothing is dropped.
 const QUEUE: NonZeroUsize = NonZeroUsize::new(8192).expect("not zero");
@@ -192,39 +191,17 @@ async fn call(
     print_line("ready");
     Parent::new().go().await?;
     let watch = Arc::new(Mutex::new(Stopwatch::start()));
-    let end = watch.lock().started + span;
     let caller = (!by_name).then(|| node.caller(PROCEDURE)).transpose().map_err(text)?;
-    let mut callers = JoinSet::new();
-    for _ in 0..in_flight {
-        callers.spawn(call_on(node.clone(), caller.clone(), payload.clone(), end, watch.clone()));
-    }
-    let mut answered = 0;
-    while let Some(caller) = callers.join_next().await {
-        answered += caller.map_err(text)??;
-    }
-    report(&watch.lock().source_report(answered))
-}
-
-/// Makes sequential calls until `end` and returns their number.
-async fn call_on(
-    node: Node,
-    caller: Option<Caller>,
-    payload: Bytes,
-    end: Instant,
-    watch: Arc<Mutex<Stopwatch>>,
-) -> Result<u64, String> {
-    let mut answered = 0;
-    while Instant::now() < end {
-        let since = Instant::now();
+    let node = node.clone();
+    let call = move || {
         let answer = match &caller {
             Some(caller) => caller.call(payload.clone()),
             None => node.call(PROCEDURE, payload.clone()),
         };
-        answer.await.map_err(text)?;
-        watch.lock().took(since);
-        answered += 1;
-    }
-    Ok(answered)
+        async move { answer.await.map(drop).map_err(text) }
+    };
+    let answered = call_for(span, in_flight, &watch, call).await?;
+    report(&watch.lock().source_report(answered))
 }
 
 /// Measures the resource usage of an idle node.
