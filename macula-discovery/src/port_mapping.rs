@@ -172,8 +172,11 @@ async fn remove(lease: Lease) -> Result<(), String> {
     timeout(REMOVE_TIMEOUT, lease.remove()).await.unwrap_or_else(|late| Err(late.to_string()))
 }
 
+// The mock routers need several loopback addresses, and macOS has only one.
 #[cfg(test)]
+#[cfg(not(target_os = "macos"))]
 mod mock;
 #[cfg(test)]
+#[cfg(not(target_os = "macos"))]
 #[path = "port_mapping/port_mapping_test.rs"]
 mod tests;

@@ -91,7 +91,7 @@ fn owners_are_preserved_or_inherited_from_the_directory_needs_root() {
     assert_eq!(access(&users), (0, SERVICE, 0o640));
 }
 
-#[cfg(target_os = "linux")]
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 #[test]
 fn replacing_keeps_extended_attributes() {
     use rustix::fs::{XattrFlags, getxattr, setxattr};

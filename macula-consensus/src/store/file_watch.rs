@@ -50,6 +50,8 @@ impl FileWatch {
 fn is_displaced(path: &Path, opened: FileId) -> bool {
     match FileId::at(path) {
         Ok(found) => found != opened,
+        // Outside NTFS, Windows keeps the name of a deleted file until it is closed, and denies access to it.
+        Err(cause) if cfg!(windows) && cause.kind() == io::ErrorKind::PermissionDenied => true,
         Err(cause) => matches!(cause.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
     }
 }

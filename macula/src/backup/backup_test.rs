@@ -1,7 +1,6 @@
 use std::fs;
 #[cfg(unix)]
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
 
 use macula_transport::Identity;
 use sha2::{Digest as _, Sha256};
@@ -71,7 +70,7 @@ fn unknown_files_are_restored_and_transient_ones_are_not() {
     let manifest = restore(&file, &target).unwrap().manifest;
     assert_eq!(manifest.files, 3);
     let external: Vec<_> = manifest.external_files.into_iter().map(|file| file.path).collect();
-    assert_eq!(external, [PathBuf::from("/etc/macula/users")]);
+    assert_eq!(external, [std::path::absolute("/etc/macula/users").unwrap()]);
     assert_eq!(fs::read_to_string(target.join(&long)).unwrap(), long);
     #[cfg(unix)]
     assert_eq!(fs::metadata(target.join("node.key")).unwrap().permissions().mode() & 0o777, 0o600);
