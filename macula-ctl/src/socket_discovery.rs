@@ -112,11 +112,8 @@ fn directories() -> Vec<PathBuf> {
     all.extend(
         whole.socket_dirs().into_iter().filter(|directory| !all.contains(directory)).collect::<Vec<_>>(),
     );
-    // Skip directories that another user created in a world-writable location.
-    all.retain(|directory| {
-        owner(directory)
-            .is_none_or(|owner| owner.is_root() || owner == User::current() || User::current().is_root())
-    });
+    // Skip directories that another user may have created in a world-writable location.
+    all.retain(|directory| socket::is_trusted(directory));
     all
 }
 

@@ -42,6 +42,12 @@ pub(crate) fn runtime_dir() -> Option<PathBuf> {
     Some(PathBuf::from(format!("/run/user/{}", getuid().as_raw()))).filter(|path| path.is_dir())
 }
 
+/// Returns whether the sockets in `directory` may be taken for this user's.
+pub(crate) fn is_trusted(directory: &Path) -> bool {
+    let me = User::current();
+    owner(directory).is_none_or(|owner| owner.is_root() || owner == me || me.is_root())
+}
+
 /// Returns the message and the hint for a socket that this user may not open.
 pub(crate) fn explain_denial(path: &Path) -> (String, String) {
     let socket = path.display();

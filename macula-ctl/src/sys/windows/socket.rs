@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
+use std::{env, fmt, io};
 
 use macula_console::pipe::process_id;
 pub(crate) use macula_console::pipe::{connect, read_link};
@@ -33,6 +33,13 @@ pub(crate) fn runtime_dir() -> Option<PathBuf> {
     None
 }
 
+/// Returns whether the sockets in `directory` may be taken for this user's. A temporary directory outside the user's
+/// profile, such as that of services, may be writable for everyone.
+pub(crate) fn is_trusted(directory: &Path) -> bool {
+    !directory.starts_with(env::temp_dir().join("macula"))
+        || env::home_dir().is_some_and(|home| directory.starts_with(home))
+}
+
 /// Returns the message and the hint for a socket that this user may not open.
 pub(crate) fn explain_denial(path: &Path) -> (String, String) {
     (
@@ -57,7 +64,7 @@ impl User {
 
 impl fmt::Display for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&std::env::var("USERNAME").unwrap_or_default())
+        f.write_str(&env::var("USERNAME").unwrap_or_default())
     }
 }
 
