@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 use macula::{Message, NodeId};
+use macula_mqtt::QoS;
 
 use super::history::Backlogs;
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
-use crate::lane::Lane;
+use crate::delivery::Incoming;
+use crate::lane::{self, Lane};
 use crate::message::Position;
 
 impl Sessions {
@@ -30,7 +32,7 @@ impl Sessions {
     pub(super) fn adopt_predecessor(&self, session: &Arc<Session>, gateway: NodeId) {
         let mut state = session.state.lock();
         state.replace_backlogs(Backlogs::None, Backlogs::Unannounced);
-        state.queue.history.iter_mut().for_each(|history| history.expect_backlogs());
+        state.queue.history.iter_mut().for_each(|history| history.has_predecessor = true);
         state.set_original(false);
         state.stored.changed();
         drop(state);
@@ -68,11 +70,24 @@ impl SessionState {
         }
     }
 
+    /// Prepares a message from the router for the session's duplicate detection.
+    pub(super) fn track(&mut self, mut incoming: Incoming, message: &Message) -> Incoming {
+        let position = incoming.message.position.filter(|_| incoming.quality > QoS::AtMostOnce);
+        let Some((position, history)) = position.zip(self.queue.history.as_ref()) else { return incoming };
+        let lane = Lane::of(position);
+        if lane == Lane::Direct {
+            self.track_doubt(position, message);
+        } else if history.has_predecessor
+            && !(lane == Lane::Repeated && lane::was_routed(&history.completed, position.into()))
+        {
+            incoming.message = Arc::new(incoming.message.without_position());
+        }
+        incoming
+    }
+
     /// Records the positions that a direct copy makes [doubtful](Lane::Doubtful).
-    pub(super) fn track_doubt(&mut self, position: Position, message: &Message) {
-        let Some(history) = self.queue.history.as_mut().filter(|_| Lane::of(position) == Lane::Direct) else {
-            return;
-        };
+    fn track_doubt(&mut self, position: Position, message: &Message) {
+        let Some(history) = &mut self.queue.history else { return };
         let is_shared = || {
             let stored = OutboxPosition::of(message, &self.replication.node().node_id());
             stored.is_some_and(|it| it.copy == DurableCopy::SHARED)

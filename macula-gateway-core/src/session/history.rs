@@ -34,6 +34,9 @@ pub(super) struct History {
     /// Whether this gateway has owned the session from the start, and so cannot be missing earlier messages.
     pub(super) is_original: bool,
     pub(super) backlogs: Backlogs,
+    /// Whether another gateway has reported an earlier session of the same client. The backlogs of the two may each
+    /// lack topics and fill each other's ranges, so their messages are recognized by key alone.
+    pub(super) has_predecessor: bool,
 }
 
 /// The adopted backlogs that a session takes part in.
@@ -130,15 +133,10 @@ impl History {
             .then(|| Lane::Doubtful.convert(Span { source, first: previous, last }))
     }
 
-    /// Prepares for backlogs that were stored for another gateway.
-    pub(super) fn expect_backlogs(&mut self) {
-        self.open.retain(|source, open| Lane::of(Span::at(*source, open.latest)) == Lane::Direct);
-    }
-
     /// Prepares for this gateway to become the session's owner. Returns the inherited positions that the session has
     /// already had from its previous gateways.
     pub(super) fn acquired(&mut self) -> Vec<Span> {
-        self.expect_backlogs();
+        self.open.retain(|source, open| Lane::of(Span::at(*source, open.latest)) == Lane::Direct);
         let direct =
             self.completed.iter().chain(self.queued.iter()).filter(|it| Lane::of(*it) == Lane::Direct);
         let certain = direct.flat_map(|span| lane::certain_parts(&self.completed, span));
@@ -147,14 +145,15 @@ impl History {
 
     /// Returns the ranges to record when the client completes the last position of `span`.
     pub(super) fn ranges_for(&self, span: Span) -> impl Iterator<Item = Span> + use<> {
-        let implied = match Lane::of(span) {
+        let (doubt, direct) = match Lane::of(span) {
             Lane::Direct if span.first == 0 && self.completed.of(span.source).is_empty() => {
-                span.last.checked_sub(1).map(|last| Lane::Doubtful.convert(Span { last, ..span }))
+                (span.last.checked_sub(1).map(|last| Span { last, ..span }), None)
             }
-            Lane::Direct | Lane::Doubtful => None,
-            Lane::Repeated | Lane::Inherited => Some(Lane::Direct.convert(span)),
+            Lane::Direct | Lane::Doubtful => (None, None),
+            // The adopted gateway may not have had all of the session's topics.
+            Lane::Repeated | Lane::Inherited => (Some(span), Some(Lane::Direct.convert(span))),
         };
-        implied.into_iter().chain([span])
+        doubt.map(|doubt| Lane::Doubtful.convert(doubt)).into_iter().chain(direct).chain([span])
     }
 
     /// Records that a message was dropped, which another gateway may still have.

@@ -29,6 +29,9 @@ const IN_TRANSIT_GRACE: Duration = Duration::from_secs(12);
 /// How long a replica's oldest message may stay queued before the replica is resynchronized with its owner.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
 
+/// Number of times that [`STUCK_AFTER`] doubles while the oldest message stays the same.
+const STUCK_DOUBLINGS_MAX: u32 = 3;
+
 /// Delay before retrying an owner that did not answer.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -43,6 +46,8 @@ pub(super) struct Replica {
     pub(super) received: BTreeSet<u64>,
     /// Key of the oldest queued message, and the time it became the oldest. The time is cleared once reported.
     oldest: Option<(u64, Option<Instant>)>,
+    /// How often that message has been reported.
+    stuck_reports: u32,
     /// The id of the fetch from the owner that is in progress.
     fetch: Option<u64>,
     /// Whether the owner has added a subscription since that fetch began.
@@ -257,7 +262,8 @@ impl Sessions {
                 state.replica().is_unknown_to_owner |= is_unknown;
                 let is_from_owner = !found.record.is_copy;
                 let has_more = state.merge_owner(found, has_missed_notes);
-                state.replica().is_unclaimed &= has_more || is_unknown || !is_from_owner;
+                let has_spill = !state.spill.is_empty();
+                state.replica().is_unclaimed &= has_more || has_spill || is_unknown || !is_from_owner;
                 let is_forced = std::mem::take(&mut state.replica().wants_whole_spill);
                 match self.plan_copy(&mut state, owner, size, is_forced) {
                     // The messages that the owner seems to lack are probably in its spill.
@@ -304,7 +310,7 @@ impl Sessions {
         if !state.ownership.is_owner() || !state.is_persistent() {
             return;
         }
-        if let Some(history) = &mut state.queue.history {
+        if let Some(history) = state.queue.history.as_mut().filter(|history| !history.has_predecessor) {
             history.queued.extend(found.queued.iter());
         }
         for SavedDelivery { delivery, .. } in found.queue {
@@ -361,7 +367,7 @@ impl Sessions {
     pub fn snapshot_for(&self, gateway: NodeId, name: &SessionName) -> Option<Snapshot> {
         let session = self.known(name)?;
         let mut state = session.state.lock();
-        if state.ownership.follows() == Some(gateway) {
+        if state.ownership.follows() == Some(gateway) && state.spill.is_empty() {
             state.replica().is_unclaimed = false;
         }
         Some(state.snapshot())
@@ -379,6 +385,7 @@ impl Sessions {
             return decision;
         }
         state.ownership.reconsider();
+        state.spill.mark_unshared();
         state.take_over();
         self.own_without_client(session, state);
         Decision::Nothing
@@ -444,11 +451,16 @@ impl SessionState {
             self.replica().watch_oldest();
         }
         let oldest = self.queue.to_confirm().next().map(|(delivery, _)| delivery.message.key());
-        match &mut self.replica().oldest {
+        let Replica { oldest: known, stuck_reports, .. } = self.replica();
+        match known {
             Some((known, since)) if Some(*known) == oldest => {
-                since.take_if(|since| since.elapsed() > STUCK_AFTER).is_some()
+                let delay = STUCK_AFTER * (1 << STUCK_DOUBLINGS_MAX.min(*stuck_reports));
+                let is_stuck = since.take_if(|since| since.elapsed() > delay).is_some();
+                *stuck_reports = stuck_reports.saturating_add(is_stuck.into());
+                is_stuck
             }
             known => {
+                *stuck_reports = 0;
                 *known = oldest.map(|oldest| (oldest, Some(Instant::now())));
                 false
             }

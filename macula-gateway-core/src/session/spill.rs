@@ -146,6 +146,11 @@ impl Spill {
         self.cursor.is_unshared &= has_more || !self.is_empty();
     }
 
+    /// Records that the next owner may lack the spilled messages.
+    pub(super) fn mark_unshared(&mut self) {
+        self.cursor.is_unshared |= !self.is_empty();
+    }
+
     /// Records that the owner no longer has the session.
     pub(super) fn session_ended(&mut self) {
         self.cursor.is_unshared = false;

@@ -202,9 +202,7 @@ impl Session {
             return;
         }
         if state.permissions.may_read(&message.topic) {
-            if let Some(position) = incoming.message.position.filter(|_| incoming.quality > QoS::AtMostOnce) {
-                state.track_doubt(position, message);
-            }
+            let incoming = state.track(incoming, message);
             state.take(incoming, message);
             state.wake();
         }
