@@ -15,9 +15,9 @@ const MARKER: &str = ".temporary";
 
 /// A private directory that is deleted on drop, or by the next `dev` if this process is killed.
 pub(crate) struct ScratchDir {
-    directory: TempDir,
-    /// Marks the directory as in use.
+    /// Marks the directory as in use. It is closed first, since an open file can keep Windows from deleting it.
     _lock: File,
+    directory: TempDir,
 }
 
 impl ScratchDir {
@@ -33,7 +33,7 @@ impl ScratchDir {
         let lock = open_directory_lock(directory.path())?;
         lock.lock()?;
         fs::write(directory.path().join(MARKER), "")?;
-        Ok(Self { directory, _lock: lock })
+        Ok(Self { _lock: lock, directory })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -58,7 +58,11 @@ mod tests {
         let in_use = ScratchDir::create(parent.path()).unwrap();
         let ScratchDir { directory, _lock: lock } = ScratchDir::create(parent.path()).unwrap();
         let abandoned = directory.keep();
-        lock.unlock().unwrap();
+        // A child that another test is spawning may hold a copy of the descriptor.
+        if cfg!(unix) {
+            lock.unlock().unwrap();
+        }
+        drop(lock);
         let unrelated = parent.path().join("macula-dev-notes");
         fs::create_dir(&unrelated).unwrap();
 

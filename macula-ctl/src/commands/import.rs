@@ -18,7 +18,7 @@ mod mappings;
 mod passwords;
 mod plugins;
 mod retained;
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests;
 mod transaction;
 
