@@ -43,11 +43,12 @@ fn percent(text: &str) -> Result<f64, &'static str> {
 }
 
 pub(super) struct Network {
+    /// Declared first, so that it stops before its devices disappear with the hosts.
+    delay_line: Option<Child>,
     pub(super) sink: Host,
     pub(super) source: Host,
     /// The conditions, as a phrase for the table's caption.
     pub(super) description: String,
-    delay_line: Option<Child>,
 }
 
 impl Network {
@@ -89,7 +90,7 @@ impl Network {
         let description = format!(
             "a link with {delay_ms} ms of delay and {loss_percent} % loss in each direction, where TCP uses {congestion}"
         );
-        Ok(Self { sink, source, description, delay_line: Some(delay_line) })
+        Ok(Self { delay_line: Some(delay_line), sink, source, description })
     }
 
     pub(super) const fn is_loopback(&self) -> bool {
