@@ -129,7 +129,8 @@ fn node_has_one_kind_of_certificate() {
     fs::write(&file, "[quic]\ncert_file = \"a.pem\"\nkey_file = \"a.key\"\n").unwrap();
     let started = user.ctl(&["start", "--listen", "127.0.0.1:0", "--config", file.to_str().unwrap()]);
     let printed = started.stderr();
-    assert!(printed.contains("quic.cert_file") && printed.contains("node/mesh"), "{printed}");
+    let directory = format!("node{}mesh", std::path::MAIN_SEPARATOR);
+    assert!(printed.contains("quic.cert_file") && printed.contains(&directory), "{printed}");
 }
 
 #[test]

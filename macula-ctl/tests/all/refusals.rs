@@ -1,5 +1,7 @@
 //! Every policy denial exits with code 6 and states the cause.
 
+#![cfg(unix)]
+
 use crate::support::User;
 
 /// Replaces the node's policy with one that allows only the name `other`.
