@@ -1,17 +1,19 @@
-//! The gateway's wall clock. Timers and durations use [`tokio::time`] instead.
+//! The gateway's wall clock, and times from before its start. Timers and durations use [`tokio::time`] instead.
 
 use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
 
 #[cfg(feature = "testing")]
 thread_local! {
     /// The readings of both clocks when this thread began to simulate time.
-    static START: std::cell::OnceCell<(SystemTime, tokio::time::Instant)> = const { std::cell::OnceCell::new() };
+    static START: std::cell::OnceCell<(SystemTime, Instant)> = const { std::cell::OnceCell::new() };
 }
 
 /// Makes this thread's wall clock advance with tokio's clock.
 #[cfg(feature = "testing")]
 pub fn simulate() {
-    START.with(|start| _ = start.set((SystemTime::now(), tokio::time::Instant::now())));
+    START.with(|start| _ = start.set((SystemTime::now(), Instant::now())));
 }
 
 /// Returns the wall-clock time according to tokio's clock, if this thread [simulates](simulate) it.
@@ -37,4 +39,25 @@ pub fn unix() -> Duration {
 /// Returns the time since the Unix epoch in milliseconds.
 pub fn unix_millis() -> u64 {
     u64::try_from(unix().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A point in time that may precede the machine's start, which an [`Instant`] cannot on every system.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Moment {
+    noted_at: Instant,
+    age: Duration,
+}
+
+impl Moment {
+    pub(crate) fn now() -> Self {
+        Self::ago(Duration::ZERO)
+    }
+
+    pub(crate) fn ago(age: Duration) -> Self {
+        Self { noted_at: Instant::now(), age }
+    }
+
+    pub(crate) fn elapsed(self) -> Duration {
+        self.age.saturating_add(self.noted_at.elapsed())
+    }
 }

@@ -9,7 +9,6 @@ use macula::pubsub::SubscribeError;
 use macula_proto::erase::boxed;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Promise;
@@ -17,7 +16,7 @@ use super::history::Backlogs;
 use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::Subscribed;
-use crate::clock::unix_millis;
+use crate::clock::{Moment, unix_millis};
 use crate::delivery::{SessionId, Subscription};
 use crate::protocol::{Claim, Decision, Ownership};
 use crate::store::{LoadedSession, SavedSession, SavedWill};
@@ -99,7 +98,7 @@ impl Sessions {
         state.pending.restored =
             Some(state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect());
         state.expires_after = expires_after;
-        state.since = Instant::now().checked_sub(away).unwrap_or_else(Instant::now);
+        state.since = Moment::ago(away);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         for wanted in record.subscriptions() {
             state.subscribe(Subscribed::new(Arc::new(wanted), None));

@@ -12,7 +12,6 @@ use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 use tokio_util::task::task_tracker::TrackedFuture;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -30,6 +29,7 @@ use super::subscriptions::Subscribed;
 use super::wills::Wills;
 use super::{AttachError, Promise, Resumed, SessionOptions};
 use crate::client::Client;
+use crate::clock::Moment;
 use crate::delivery::{SessionId, SessionName, Subscription};
 use crate::protocol::Epoch;
 use crate::publish::{self, Outgoing, PublishFailure, Reached, Will};
@@ -385,7 +385,7 @@ impl Sessions {
         state.will = options.will.map(|will| Box::new(will.named()));
         self.wills().register(&state);
         state.timer = None;
-        state.since = Instant::now();
+        state.since = Moment::now();
         state.reconnects_on_loss = false;
         let epoch = self.replication().next_epoch(state.ownership.claim().epoch.stamp);
         state.ownership.connected(epoch, clean_start, self.replication().uptime());
@@ -468,7 +468,7 @@ impl Sessions {
             return;
         }
         state.attachment = None;
-        state.since = Instant::now();
+        state.since = Moment::now();
         state.queue.detach();
         self.connection_ended(&mut state, false);
         if state.expires_after.is_zero() {

@@ -13,7 +13,6 @@ use macula_mqtt::QoS;
 use macula_proto::SmallMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::deferred::DeferredValues;
@@ -25,7 +24,7 @@ use super::start::{Held, StartId, Starts};
 use super::stored::Stored;
 use super::subscriptions::Subscribed;
 use super::{Promise, SessionInfo, Withdrawn};
-use crate::clock::unix_millis;
+use crate::clock::{Moment, unix_millis};
 use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
 use crate::exchanges::{Exchange, Exchanges};
 use crate::lane::{self, Lane};
@@ -81,7 +80,7 @@ pub(super) struct SessionState {
     pub(super) timer: Option<AbortOnDropHandle<()>>,
     pub(super) attachment: Option<Arc<Attachment>>,
     /// The time at which the client last connected or disconnected.
-    pub(super) since: Instant,
+    pub(super) since: Moment,
     pub(super) losses: Losses,
     /// Highest delivery number that is considered acknowledged.
     pub(super) last_taken: u64,
@@ -186,7 +185,7 @@ impl Session {
             will: None,
             timer: None,
             attachment: None,
-            since: Instant::now(),
+            since: Moment::now(),
             losses: Losses::default(),
             last_taken: 0,
             reconnects_on_loss: false,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula::NodeId;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Promise;
@@ -18,6 +18,7 @@ use super::shortfall::Shortfall;
 use super::spill_copy::SpillCopy;
 use super::state::Charges;
 use super::state::{Session, SessionState};
+use crate::clock::Moment;
 use crate::delivery::SessionName;
 use crate::protocol::{Claim, Decision, Duty, Leftover};
 
@@ -266,7 +267,7 @@ impl Sessions {
 
     /// Starts the will and expiry timer of a session that this gateway has just acquired.
     pub(super) fn own_without_client(&self, session: &Arc<Session>, state: &mut SessionState) {
-        state.since = Instant::now();
+        state.since = Moment::now();
         self.wait_for_client(session, state, Duration::ZERO);
         state.changed();
     }
