@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use macula_proto::Realm;
 use macula_stream::{DurableError, GATEWAY_SUBSCRIPTION, Parked};
+use macula_testkit::wait_until;
 use tokio::time::sleep;
 
 use crate::mesh::{Mesh, Node, backlog, id, next, publish, subscribe};
@@ -97,6 +98,8 @@ async fn the_messages_for_lost_sessions_are_copied_to_the_rebuilt_gateway() {
         let mut sessions = new.attach_proxy(&realm).unwrap();
         new.take_over(&realm, id(OLD), &name).await.unwrap();
         assert_eq!(next(&mut sessions).await, "meter.b");
+        let is_forwarded = || site.backlogs().iter().map(|it| it.messages).sum::<u64>() == 2;
+        wait_until("the acknowledgement of the copy", is_forwarded).await;
         assert!(site.backlogs().iter().any(|it| it.messages == 2), "other clients may still return");
 
         site.discard(&realm, id(OLD), &name).await.unwrap();
