@@ -18,7 +18,8 @@ mod mappings;
 mod passwords;
 mod plugins;
 mod retained;
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests;
 mod transaction;
 

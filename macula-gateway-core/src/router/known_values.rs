@@ -41,6 +41,8 @@ pub(crate) struct KnownValues {
     last_event: Instant,
     last_reset: Instant,
     backlog_began_at: Instant,
+    /// Whether no backlog has begun since a node last returned.
+    expects_backlog: bool,
     backlog_settles_at: Instant,
 }
 
@@ -109,6 +111,7 @@ impl KnownValues {
             last_event: now,
             last_reset: now,
             backlog_began_at: now,
+            expects_backlog: true,
             backlog_settles_at: now,
         }
     }
@@ -132,13 +135,15 @@ impl KnownValues {
     /// Records that a node has joined or returned, and may deliver a backlog.
     pub(crate) fn peer_returned(&mut self) {
         self.has_peers = true;
+        self.expects_backlog = true;
         self.backlog_began_at = Instant::now();
     }
 
     /// Records that a message has arrived from another node's backlog, so that more may follow.
     pub(super) fn backlog_arrived(&mut self) {
         let now = Instant::now();
-        if !self.is_receiving_backlog() {
+        // Stored copies also overtake live ones now and then, which must not postpone every refresh.
+        if !self.is_receiving_backlog() && std::mem::take(&mut self.expects_backlog) {
             self.backlog_began_at = now;
         }
         self.backlog_settles_at = now + SETTLE_TIME;

@@ -62,7 +62,7 @@ impl Table {
                 list.amend(amendment);
             }
         }
-        let bytes = announcements.values().map(|announcement| announcement.bytes()).sum();
+        let bytes = announcements.values().map(Announcement::bytes).sum();
         Self { announcements, bytes, is_outdated: true, ..Self::default() }
     }
 
@@ -108,7 +108,7 @@ impl Table {
 
     /// Returns whether the table's limits allow storing `announcement`.
     pub(super) fn has_room_for(&self, announcement: &Announcement) -> bool {
-        let replaced = self.get(&announcement.owner).map(|known| known.bytes());
+        let replaced = self.get(&announcement.owner).map(Announcement::bytes);
         let bytes =
             self.bytes - replaced.filter(|_| !announcement.is_partial()).unwrap_or(0) + announcement.bytes();
         bytes <= TABLE_BYTES_MAX && (replaced.is_some() || self.announcements.len() < NODES_MAX)

@@ -45,7 +45,7 @@ struct Home {
 fn builder(network: &MemoryUdp, line_faults: Option<LineFaults>, setup: &Setup, name: &str) -> NodeBuilder {
     let injected = Injected { network: Some(network.clone()), line_faults, ..Injected::default() };
     let builder = Node::builder().name(name).data_dir(setup.directory.path().join(name)).injected(injected);
-    setup.settings.iter().fold(builder, |builder, (key, value)| builder.set(*key, *value)).on_this_runtime()
+    setup.settings.iter().fold(builder, |builder, (key, value)| builder.set(key, *value)).on_this_runtime()
 }
 
 impl Home {
