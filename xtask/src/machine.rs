@@ -132,6 +132,14 @@ impl Compiler {
         if self.machine.needs_gcc() {
             build.env(target_variable(triple, "LINKER"), self.machine.gcc());
         }
+        // GNU ld takes many minutes to link an unoptimised program for 32-bit ARM.
+        if let Some(lld) =
+            self.toolchain.lld_folder().filter(|_| profile == "dev" && triple.starts_with("armv7"))
+        {
+            build
+                .env("COMPILER_PATH", lld)
+                .env(target_variable(triple, "RUSTFLAGS"), "-Clink-arg=-fuse-ld=lld");
+        }
         (build, target_dir.join(triple).join(if profile == "dev" { "debug" } else { profile }))
     }
 }

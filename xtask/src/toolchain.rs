@@ -40,6 +40,12 @@ impl Toolchain {
         self.print(&["target-libdir", "--target", target]).is_some_and(|folder| Path::new(&folder).is_dir())
     }
 
+    /// Returns the directory in which gcc finds the toolchain's own copy of lld, if there is one.
+    pub(crate) fn lld_folder(&self) -> Option<PathBuf> {
+        let folder = Path::new(&self.print(&["target-libdir"])?).with_file_name("bin").join("gcc-ld");
+        folder.is_dir().then_some(folder)
+    }
+
     /// Builds a cargo command that runs in `folder`.
     pub(crate) fn cargo(&self, folder: &Path, arguments: &[&str]) -> Command {
         let mut command = match &self.programs {
