@@ -18,8 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::known_values::{KnownValues, Subscribers};
 use super::{Recipient, Router};
-use crate::message::Arrival;
-use crate::message::{Origin, Routed};
+use crate::message::{Arrival, Origin, Routed};
 
 /// Time allowed for the live message of a stored value to arrive. Its publisher first waits up to 2 s for the replicas.
 const LIVE_MESSAGE_DELAY: Duration = Duration::from_secs(3);

@@ -13,7 +13,7 @@ use crate::DropReason;
 use crate::access::ReadRights;
 use crate::message::Content;
 use crate::service::Shared;
-use crate::store::{Entry, Ledger, Offset, Reader, ReaderId, Store};
+use crate::store::{Destination, Entry, Ledger, Offset, Reader, ReaderId, Store};
 
 /// The last entry of each reader in a series of entries.
 pub(super) type Ends = BTreeMap<ReaderId, Offset>;
@@ -100,20 +100,26 @@ impl Route {
         ledger.reader(self.reader).is_some_and(|Reader { destination, .. }| {
             destination.target() == Some((self.node, self.open.subscription))
                 && destination.inherited.iter().all(|id| self.readers().any(|known| known == *id))
-                && (self.inherited.is_empty() || destination.adopted_through == self.open.adoption)
+                && (self.inherited.is_empty() || self.has_latest_patterns(destination))
         })
+    }
+
+    /// Returns whether no session has moved to the receiver since this route was planned.
+    const fn has_latest_patterns(&self, destination: &Destination) -> bool {
+        destination.adopted_through == self.open.adoption
     }
 
     /// Removes the entries up to `ends` from their queues, and returns how many messages that takes from the reader's own.
     ///
     /// Inherited entries stay if more sessions have moved since they were selected, because those may want others.
     pub(super) fn release(&self, store: &Store, ends: &Ends, next_stored_at: u64) -> u64 {
-        let adoption = store.ledger().reader(self.reader).map(|reader| reader.destination.adopted_through);
+        let releases_inherited = !self.inherited.is_empty()
+            && store.ledger().reader(self.reader).is_some_and(|it| self.has_latest_patterns(&it.destination));
         let mut own = 0;
         for (&reader, &end) in ends {
             if reader == self.reader {
                 own = store.acknowledge(reader, end, next_stored_at);
-            } else if adoption == Some(self.open.adoption) {
+            } else if releases_inherited {
                 store.acknowledge(reader, end, next_stored_at);
             }
         }

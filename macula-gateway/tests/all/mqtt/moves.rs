@@ -27,7 +27,7 @@ struct Mesh {
     setup: Setup,
 }
 
-/// What all nodes of a mesh have in common.
+/// The directory and settings that all nodes of a mesh share.
 struct Setup {
     directory: TempDir,
     settings: &'static [(&'static str, &'static str)],
@@ -418,7 +418,7 @@ async fn a_backlog_follows_a_client_to_a_gateway_that_never_knew_its_old_one() {
     expect_nothing(&mut client).await;
 }
 
-/// Starts the session anew at a home, where it gets the odd messages of the backlog and all of `20..24`. The even ones
+/// Starts a new session at a home, where it gets the odd messages of the backlog and all of `20..24`. The even ones
 /// are stored for its old gateway only. Leaves that gateway and the publisher offline.
 async fn complete_around_backlog(mesh: &Mesh) -> Home {
     let other = Home::start(&mesh.internet, &mesh.setup, 3).await;
