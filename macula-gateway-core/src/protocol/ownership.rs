@@ -28,6 +28,11 @@ const HANDOVER_GRACE: Duration = Duration::from_secs(30);
 /// How long an uncertain owner keeps checking whether the client has moved elsewhere.
 const QUERY_PERIOD: Duration = Duration::from_secs(60);
 
+/// Number of consecutive queries that must find another owner before a session is discarded without that owner's
+/// record. Older releases send it only to their replicas. The others send it after each query, but it may be delayed,
+/// or addressed to this gateway's previous process.
+const RIVAL_REPORTS_MAX: u32 = 30;
+
 /// A gateway's view of who owns a session. By default, it is the owner.
 #[derive(Debug, Clone, Default)]
 pub struct Ownership {
@@ -44,8 +49,8 @@ pub struct Ownership {
     /// Set while this gateway owns the session without having seen its client: the time of the takeover, or of the
     /// arrival of the latest gateway that the client may have moved to.
     uncertain_since: Option<Duration>,
-    /// Whether the previous query found another owner.
-    has_rival: bool,
+    /// Number of consecutive queries that have found another owner.
+    rival_reports: u32,
     resigned: Option<Box<Resignation>>,
 }
 
@@ -221,7 +226,7 @@ impl Ownership {
         self.is_partial = false;
         self.is_predecessor = false;
         self.uncertain_since = None;
-        self.has_rival = false;
+        self.rival_reports = 0;
         self.resigned = None;
     }
 
@@ -261,9 +266,10 @@ impl Ownership {
                 let is_mistaken = own.inherited_from.is_some() && record.inherited_from.is_none();
                 return if is_mistaken { Decision::Correct(from) } else { Decision::Nothing };
             }
-            Role::Replica { .. } | Role::Unconfirmed { was_replica: false, .. }
-                if own.epoch > record.epoch =>
-            {
+            Role::Replica { .. } if own.epoch > record.epoch => return Decision::Nothing,
+            Role::Unconfirmed { was_replica: false, .. } if own.epoch > record.epoch => {
+                // Queries compare only stamps, so the sender would remain a rival if they were equal.
+                self.claim.epoch.stamp = own.epoch.stamp.max(record.epoch.stamp.saturating_add(1));
                 return Decision::Nothing;
             }
             _ => {}
@@ -345,7 +351,7 @@ impl Ownership {
         self.role = Role::Unconfirmed { was_replica: false, is_recent: true };
         // Two owners with the same epoch would never yield.
         self.claim.epoch.stamp = self.claim.epoch.stamp.saturating_sub(1);
-        self.has_rival = false;
+        self.rival_reports = 0;
     }
 
     /// Returns the epoch at which this gateway must now [release](Self::on_released) its former replicas, if any.
@@ -377,10 +383,9 @@ impl Ownership {
     /// Handles the answers to a [query](Self::query). Another owner also sends its record, which settles the conflict.
     pub fn on_answers(&mut self, has_rival: bool, now: Duration) -> Decision {
         let Role::Unconfirmed { was_replica, .. } = self.role else { return Decision::Nothing };
-        let had_rival = std::mem::replace(&mut self.has_rival, has_rival);
+        self.rival_reports = if has_rival { self.rival_reports + 1 } else { 0 };
         match has_rival {
-            // No record has arrived. Older releases send it only to their replicas.
-            true if had_rival => Decision::End,
+            true if self.rival_reports >= RIVAL_REPORTS_MAX => Decision::End,
             false if !was_replica => {
                 self.role = Role::Owner;
                 self.own_without_client(now);
@@ -421,11 +426,42 @@ impl Ownership {
 mod tests {
     use super::*;
 
+    const RIVAL: NodeId = NodeId::from_bytes([1; 32]);
+
+    fn claim(stamp: u64, fraction: u64) -> Claim {
+        Claim { epoch: Epoch { stamp, fraction }, ..Claim::default() }
+    }
+
+    #[test]
+    fn a_restored_session_waits_for_the_record_of_its_rival() {
+        let mut ownership = Ownership::unconfirmed(claim(5, 0), false, true);
+        for _ in 0..10 {
+            assert_eq!(ownership.on_answers(true, Duration::ZERO), Decision::Nothing);
+        }
+        assert_eq!(ownership.on_record(RIVAL, claim(6, 0), Duration::ZERO), Decision::Follow(Leftover::Keep));
+    }
+
+    #[test]
+    fn a_restored_session_ends_if_an_older_release_owns_it() {
+        let mut ownership = Ownership::unconfirmed(claim(5, 0), false, true);
+        let end = (1..100).find(|_| ownership.on_answers(true, Duration::ZERO) == Decision::End);
+        assert_eq!(end, Some(RIVAL_REPORTS_MAX));
+    }
+
+    #[test]
+    fn an_earlier_connection_in_the_same_millisecond_is_no_rival() {
+        let mut rival = Ownership::default();
+        rival.connected(claim(5, 1).epoch, None, Duration::ZERO);
+        let mut restored = Ownership::unconfirmed(claim(5, 2), false, true);
+        assert_eq!(restored.on_record(RIVAL, rival.claim(), Duration::ZERO), Decision::Nothing);
+        assert!(!rival.owns_since(restored.query(Duration::ZERO).unwrap()));
+    }
+
     #[test]
     fn a_poll_may_use_a_time_from_before_the_handover() {
         let mut ownership = Ownership::default();
         ownership.replicated();
-        let decision = ownership.on_take(NodeId::from_bytes([1; 32]), Duration::from_secs(2));
+        let decision = ownership.on_take(RIVAL, Duration::from_secs(2));
         assert_eq!(decision, Decision::Follow(Leftover::Keep));
         assert_eq!(ownership.poll_former_replicas(Duration::from_secs(1)), None);
         assert_eq!(ownership.poll_former_replicas(Duration::from_secs(60)), Some(Epoch::default()));

@@ -83,6 +83,7 @@ impl Sessions {
         if let Some(history) = &mut state.queue.history {
             history.completed = completed;
             history.is_original = record.is_original;
+            history.has_predecessor = record.has_predecessor;
             history.backlogs = if record.is_original { Backlogs::None } else { Backlogs::default() };
             // Skip replicas, whose queues may have unrecorded gaps.
             let positions = queue.iter().filter_map(|saved| saved.delivery.message.position);

@@ -392,6 +392,7 @@ impl SessionState {
             inherited_from,
             home: home.map(|id| id.to_string()),
             is_original: self.is_original(),
+            has_predecessor: self.queue.history.as_ref().is_some_and(|history| history.has_predecessor),
             clean_start,
             is_copy: self.ownership.is_copy(),
             is_first: false,

@@ -39,6 +39,9 @@ pub struct SavedSession {
     /// Whether this gateway has owned the session since it began.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_original: bool,
+    /// Whether another gateway has reported an earlier session of the same client to this one.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_predecessor: bool,
     /// Whether this is a replica of a session that another gateway owns or owned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_copy: bool,

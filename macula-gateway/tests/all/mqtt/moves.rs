@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula::testing::{Injected, LineFaults, MemoryUdp, Router};
 use macula::{Node, NodeBuilder};
 use macula_gateway::testing::TestGateway;
-use macula_testkit::wait_until;
+use macula_testkit::{scaled, wait_until};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
@@ -613,7 +613,7 @@ async fn roaming_clients_lose_no_message() {
         let (first, end) = seeds.split_once("..").unwrap();
         (first.parse().unwrap()..end.parse().unwrap()).collect()
     });
-    for seed in range.unwrap_or(vec![17, 29]) {
+    for seed in range.unwrap_or_else(|| scaled(vec![17, 19, 29], (0..40).collect())) {
         roam(seed).await;
     }
 }
