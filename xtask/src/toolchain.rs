@@ -54,6 +54,12 @@ impl Toolchain {
         };
         if self.builds_std {
             command.arg("-Zbuild-std").env("RUSTC_BOOTSTRAP", "1");
+            // Compile it like the distributed one. Otherwise an emulated debug build takes seconds to handle a message.
+            for package in ["core", "alloc", "std", "compiler_builtins"] {
+                for setting in ["opt-level=2", "debug-assertions=false", "overflow-checks=false"] {
+                    command.arg("--config").arg(format!("profile.dev.package.{package}.{setting}"));
+                }
+            }
         }
         command
     }
