@@ -124,7 +124,7 @@ pub use quic::{
     TrustError, Tunnel, TunnelConnector, ask_issuer, certificate_key, dates_warning, is_global,
 };
 #[cfg(feature = "testing")]
-pub use quic::{BareQuic, LineFaults, MemoryUdp, Router};
+pub use quic::{BareQuic, Bottleneck, LineFaults, MemoryUdp, Router};
 pub use realm_key::RealmKey;
 pub use rustls::pki_types::CertificateDer;
 pub use shared_task::{run_here, spawn_shared};

@@ -52,6 +52,7 @@ mod order;
 mod path;
 mod peer_refusals;
 mod pool;
+mod random_loss;
 mod receive;
 mod refusal_log;
 mod reload;
@@ -73,7 +74,7 @@ pub(crate) use handshake_limit::source;
 pub use inspect::CertificateSummary;
 pub use interfaces::is_global;
 #[cfg(feature = "testing")]
-pub use line_faults::LineFaults;
+pub use line_faults::{Bottleneck, LineFaults};
 #[cfg(feature = "testing")]
 pub use memory_udp::{MemoryUdp, Router};
 pub(crate) use path::PathMetrics;

@@ -1,4 +1,4 @@
-//! Congestion control that recovers quickly after an outage.
+//! Congestion control that tolerates [random loss](super::random_loss) and recovers quickly after an outage.
 //!
 //! QUIC backs off its probes exponentially while nothing is acknowledged (RFC 9002 §6.2.1), so data sent
 //! during a one-minute outage could arrive up to a minute after it ends. A new packet would detect recovery
@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
+use super::random_loss::LossClassifier;
+
 /// Interval at which one packet may be sent despite a full window. Must be shorter than the ping interval.
 const PAUSE: Duration = Duration::from_millis(750);
 
@@ -23,10 +25,11 @@ pub(crate) struct ProbingConfig {
     mtu_max: u16,
 }
 
-/// CUBIC (RFC 9438), modified to admit an occasional packet when the window is full.
+/// CUBIC (RFC 9438), modified to ignore random loss, and to admit an occasional packet when the window is full.
 #[derive(Clone, Debug)]
 struct Probing {
     cubic: Cubic,
+    losses: LossClassifier,
     mtu: u64,
     /// Extra window for a path MTU probe, which may be in flight without being counted in `bytes_in_flight`.
     mtu_max: u64,
@@ -47,7 +50,14 @@ impl ControllerFactory for ProbingConfig {
         let cubic = Cubic::new(self.cubic.clone(), now, mtu);
         let mtu = mtu.into();
         let mtu_max = self.mtu_max.into();
-        Box::new(Probing { cubic, mtu, mtu_max, bytes_in_flight: 0, heard: now })
+        Box::new(Probing {
+            cubic,
+            losses: LossClassifier::new(now),
+            mtu,
+            mtu_max,
+            bytes_in_flight: 0,
+            heard: now,
+        })
     }
 }
 
@@ -67,6 +77,7 @@ impl Controller for Probing {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        self.losses.on_ack(now, sent, bytes, rtt.min());
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -78,7 +89,11 @@ impl Controller for Probing {
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
         self.bytes_in_flight = self.bytes_in_flight.saturating_sub(lost_bytes);
-        self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        let is_random = self.losses.is_random(lost_bytes, self.cubic.window(), self.mtu);
+        // An event without lost bytes is an explicit congestion notification.
+        if !is_random || is_persistent || lost_bytes == 0 {
+            self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        }
     }
 
     fn on_mtu_update(&mut self, mtu: u16) {

@@ -14,6 +14,8 @@ use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -33,10 +35,41 @@ struct Shared {
     late: AtomicU64,
 }
 
+/// A link of limited capacity behind a queue.
 #[derive(Clone, Copy, Debug)]
+pub struct Bottleneck {
+    /// One-way delay while the queue is empty.
+    pub delay: Duration,
+    /// Capacity in UDP payload bytes. Must not be zero.
+    pub bytes_per_sec: u64,
+    /// Longest wait in the queue. A packet that would wait longer is dropped.
+    pub queue: Duration,
+    /// Probability that a packet is lost, from 0 to 1. The same packets are lost in every run.
+    pub loss: f64,
+}
+
+#[derive(Debug)]
 enum Fault {
     Cut,
     Slow(Duration),
+    Narrow { link: Bottleneck, busy_until: Instant, random: Box<StdRng> },
+}
+
+impl Fault {
+    /// Returns when a packet of `bytes` arrives, or `None` if it is lost.
+    fn arrival(&mut self, bytes: usize) -> Option<Instant> {
+        let now = Instant::now();
+        match self {
+            Self::Cut => None,
+            Self::Slow(by) => Some(now + *by),
+            Self::Narrow { link, busy_until, .. } if *busy_until > now + link.queue => None,
+            Self::Narrow { link, busy_until, random } => {
+                let transmission = Duration::from_secs_f64(bytes as f64 / link.bytes_per_sec as f64);
+                *busy_until = now.max(*busy_until) + transmission;
+                (!random.random_bool(link.loss)).then_some(*busy_until + link.delay)
+            }
+        }
+    }
 }
 
 impl LineFaults {
@@ -48,6 +81,12 @@ impl LineFaults {
     /// Delays all packets sent to `to` by `by`.
     pub fn slow(&self, to: SocketAddr, by: Duration) {
         self.0.lines.lock().insert(to, Fault::Slow(by));
+    }
+
+    /// Passes all packets sent to `to` through `link`.
+    pub fn narrow(&self, to: SocketAddr, link: Bottleneck) {
+        let random = Box::new(StdRng::seed_from_u64(0));
+        self.0.lines.lock().insert(to, Fault::Narrow { link, busy_until: Instant::now(), random });
     }
 
     /// Removes all faults. Packets that are already delayed keep their delay.
@@ -63,10 +102,6 @@ impl LineFaults {
     /// Returns the number of delayed send calls.
     pub fn late(&self) -> u64 {
         self.0.late.load(Relaxed)
-    }
-
-    fn of(&self, to: SocketAddr) -> Option<Fault> {
-        self.0.lines.lock().get(&super::endpoint::canonical(to)).copied()
     }
 
     /// Wraps `socket`, and spawns a task on the current runtime that sends delayed packets until the socket
@@ -131,20 +166,21 @@ impl AsyncUdpSocket for FaultySocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self.faults.of(transmit.destination) {
-            None => return self.inner.try_send(transmit),
-            Some(Fault::Cut) => {
-                self.faults.0.lost.fetch_add(1, Relaxed);
-            }
-            Some(Fault::Slow(by)) => {
-                let Transmit { destination: to, segment_size, .. } = *transmit;
-                let due = Instant::now() + by;
-                let contents = transmit.contents.to_vec();
-                let queued = self.late.try_send(Late { due, to, contents, segment_size });
-                let counted = if queued.is_ok() { &self.faults.0.late } else { &self.faults.0.lost };
-                counted.fetch_add(1, Relaxed);
-            }
-        }
+        let Transmit { destination: to, segment_size, contents, .. } = *transmit;
+        let mut lines = self.faults.0.lines.lock();
+        let Some(fault) = lines.get_mut(&super::endpoint::canonical(to)) else {
+            drop(lines);
+            return self.inner.try_send(transmit);
+        };
+        let late = fault.arrival(contents.len()).map(|due| Late {
+            due,
+            to,
+            contents: contents.to_vec(),
+            segment_size,
+        });
+        let is_queued = late.is_some_and(|late| self.late.try_send(late).is_ok());
+        let counted = if is_queued { &self.faults.0.late } else { &self.faults.0.lost };
+        counted.fetch_add(1, Relaxed);
         Ok(())
     }
 
