@@ -14,16 +14,17 @@
 
 mod frozen;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub use macula_transport::sys::FileId;
 use macula_transport::sys::{create_private_once, inspect};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 pub use self::frozen::SnapshotFile;
 use self::frozen::{Frozen, Original};
@@ -35,6 +36,12 @@ const LISTINGS_MAX: usize = 8;
 /// The files of all snapshots in this process, by their id and the address of the value. Each change in place holds
 /// the read lock.
 static FROZEN: RwLock<BTreeMap<(FileId, usize), Arc<Frozen>>> = RwLock::new(BTreeMap::new());
+
+/// The scratch directories of all snapshots in this process.
+static SCRATCHES: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+
+/// Number of names that this process has used in scratch directories, where earlier files may remain.
+static NAMES: AtomicU64 = AtomicU64::new(0);
 
 /// Runs `change`, which overwrites or truncates the `bytes` of a file, without affecting any snapshot.
 ///
@@ -56,8 +63,6 @@ pub struct SnapshotDraft {
     scratch: Scratch,
     /// Number of listings so far.
     listings: usize,
-    /// Number of names used in the scratch directory.
-    names: usize,
 }
 
 #[derive(Debug)]
@@ -87,24 +92,11 @@ impl SnapshotDraft {
     /// to do. `is_excluded` gets relative paths, and must exclude the directory `scratch`, which this creates.
     ///
     /// # Errors
-    /// [`ErrorKind::AlreadyExists`] if `scratch` exists, or an error that names an unreadable file.
+    /// [`ErrorKind::AlreadyExists`] if another snapshot in this process uses `scratch`, or an error that names an unreadable file.
     pub fn new(root: &Path, scratch: &Path, is_excluded: fn(&Path) -> bool) -> io::Result<Self> {
-        // On a full disk, a snapshot works without the directory as long as nothing is overwritten.
-        if let Err(error) = create_private_once(scratch)
-            && error.kind() == ErrorKind::AlreadyExists
-        {
-            return Err(error);
-        }
-        macula_transport::file::adopt(scratch);
-        let scratch = Scratch(scratch.to_owned());
-        let mut draft = Self {
-            root: root.to_owned(),
-            is_excluded,
-            files: BTreeMap::new(),
-            scratch,
-            listings: 0,
-            names: 0,
-        };
+        let scratch = Scratch::create(scratch)?;
+        let mut draft =
+            Self { root: root.to_owned(), is_excluded, files: BTreeMap::new(), scratch, listings: 0 };
         draft.list()?;
         Ok(draft)
     }
@@ -180,8 +172,7 @@ impl SnapshotDraft {
             known.listing = self.listings;
             return Ok(has_changed);
         }
-        self.names += 1;
-        let link = self.scratch.0.join(self.names.to_string());
+        let link = self.scratch.0.join(NAMES.fetch_add(1, Relaxed).to_string());
         let saved_path = link.with_extension("saved");
         let source = fs::canonicalize(self.root.join(&path))?;
         // A link needs no file descriptor, but is impossible on another file system.
@@ -211,9 +202,24 @@ impl Drop for Snapshot {
     }
 }
 
+impl Scratch {
+    fn create(path: &Path) -> io::Result<Self> {
+        if !SCRATCHES.lock().insert(path.to_owned()) {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        // Windows may have refused to delete the previous directory while its files were open.
+        let _ = fs::remove_dir_all(path);
+        // On a full disk, a snapshot works without the directory as long as nothing is overwritten.
+        let _ = create_private_once(path);
+        macula_transport::file::adopt(path);
+        Ok(Self(path.to_owned()))
+    }
+}
+
 impl Drop for Scratch {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
+        SCRATCHES.lock().remove(&self.0);
     }
 }
 

@@ -64,6 +64,16 @@ fn links_are_followed_and_special_files_are_skipped() {
 }
 
 #[test]
+fn a_leftover_scratch_directory_does_not_block_a_snapshot() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("scratch")).unwrap();
+    fs::write(root.path().join("scratch/1"), "old").unwrap();
+    fs::write(root.path().join("file"), "new").unwrap();
+    let snapshot = draft(root.path()).unwrap().freeze().unwrap();
+    assert_eq!(contents(&snapshot), [("file".into(), b"new".into())].into());
+}
+
+#[test]
 fn changes_in_place_between_reads_do_not_affect_a_snapshot() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
@@ -117,7 +127,8 @@ fn a_block_that_cannot_be_saved_fails_the_snapshot_and_not_the_writer() {
     let path = directory.path().join("file");
     fs::write(&path, "old").unwrap();
     let snapshot = draft(directory.path()).unwrap().freeze().unwrap();
-    fs::create_dir(directory.path().join("scratch/1.saved")).unwrap();
+    let link = fs::read_dir(directory.path().join("scratch")).unwrap().next().unwrap().unwrap().path();
+    fs::create_dir(link.with_extension("saved")).unwrap();
     change_in_place(FileId::at(&path).unwrap(), 0..3, || fs::write(&path, "new")).unwrap();
     let error = snapshot.files().next().unwrap().1.read_to_end(&mut Vec::new()).unwrap_err();
     assert!(error.to_string().contains("cannot preserve"), "{error}");
