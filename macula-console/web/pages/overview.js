@@ -128,7 +128,7 @@ function nodeCard(status) {
     ['Admits', access && (access.closed ? `nodes with a certificate from ${access.name ? `“${access.name}”` : 'its authority'}` : 'any node')],
     ['Uptime', [ago(status.started_ms), `, version ${status.version}, process ${status.pid}`]],
     ['Traffic', usage && perDay(usage.traffic, `${bytes(usage.internet)} on the internet, measured over ${duration(usage.period_s * 1000)}`)],
-    ['Disk writes', usage && Object.keys(usage.disk).length > 0 && perDay(usage.disk)],
+    ['Disk writes', usage && (Object.keys(usage.disk).length > 0 ? perDay(usage.disk) : 'not reported by this operating system')],
     ['Tasks', broken.length > 0 && broken.map(({ name, state, last_failure }) => h('div', {}, name, ' ', badge(state), ' ', last_failure ?? ''))],
   ]));
 }

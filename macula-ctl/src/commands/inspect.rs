@@ -152,8 +152,11 @@ fn usage_facts(usage: &Usage) -> Vec<(&'static str, String)> {
         format!("{} a day{note}{parts}", size(by_purpose.values().sum::<u64>()))
     };
     let note = format!(" over the last {} ({} on the internet)", span(usage.period_s), size(usage.internet));
-    let disk = (!usage.disk.is_empty()).then(|| ("disk writes", describe(&usage.disk, String::new())));
-    [("traffic", describe(&usage.traffic, note))].into_iter().chain(disk).collect()
+    let disk = match usage.disk.is_empty() {
+        true => "not reported by this operating system".into(),
+        false => describe(&usage.disk, String::new()),
+    };
+    vec![("traffic", describe(&usage.traffic, note)), ("disk writes", disk)]
 }
 
 fn status_text(status: &Status, network: Vec<(&'static str, String)>) -> String {
