@@ -259,7 +259,11 @@ impl Sessions {
                 let size = found.backlog_size();
                 let is_unknown =
                     std::mem::take(&mut state.replica().has_yielded) && state.is_unknown_to(&found);
-                state.replica().is_unknown_to_owner |= is_unknown;
+                if is_unknown {
+                    state.replica().is_unknown_to_owner = true;
+                    state.spill.mark_unknown();
+                    state.stored.changed();
+                }
                 let is_from_owner = !found.record.is_copy;
                 let has_more = state.merge_owner(found, has_missed_notes);
                 let has_spill = !state.spill.is_empty();
@@ -444,7 +448,9 @@ impl SessionState {
     /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`]. This is reported
     /// again only if the client completes other messages, or if this replica gets no notes and has a spill.
     pub(super) fn is_stuck(&mut self, is_lingering: bool) -> bool {
-        if !self.ownership.is_complete_replica() {
+        // A former owner may be partial, and nothing else would make it offer its spill.
+        let is_idle = is_lingering && self.replica().fetch.is_none();
+        if !self.ownership.is_complete_replica() && !is_idle {
             return false;
         }
         if is_lingering {

@@ -92,6 +92,9 @@ impl Sessions {
         state.queue.restore(queue);
         state.queue.restore_done(done);
         state.spill.restore(spill);
+        if record.has_unknown_spill {
+            state.spill.mark_unknown();
+        }
         state.exchanges.restore(seen, &record.exchanges);
         state.promise = Promise::Written;
         self.replication().observe_epoch(record.epoch());

@@ -16,6 +16,7 @@
 //! subscription is created on purpose and needs a right, so it does refuse them.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Message;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use super::queue::{Admission, Pushed};
 use super::state::{Session, SessionState};
 use crate::delivery::Incoming;
+use crate::lane;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
 use crate::store::{Receipt, SessionWriter, SpillEntry, SpillOffset, SpillPage};
@@ -60,6 +62,9 @@ struct Cursor {
     requested_end: SpillOffset,
     /// Whether this gateway may have spilled messages that the owner has yet to fetch.
     is_unshared: bool,
+    /// Whether another gateway has owned the session without knowing of these entries, so that its ranges of completed
+    /// positions may include them. This outlasts further changes of owner.
+    is_unknown: bool,
     /// Set while older entries are being copied from another gateway, which suspends reading.
     copying: Option<Copying>,
     /// Size of the messages that were dropped to make room, less that of those that have taken their place.
@@ -80,6 +85,7 @@ impl Empty for Cursor {
         refill_at: Some(usize::MAX),
         requested_end: SpillOffset::START,
         is_unshared: false,
+        is_unknown: false,
         copying: None,
         freed_bytes: 0,
     };
@@ -151,6 +157,18 @@ impl Spill {
         self.cursor.is_unshared |= !self.is_empty();
     }
 
+    /// Returns whether another gateway's ranges of completed positions may include entries by mistake.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.cursor.is_unknown
+    }
+
+    /// Records that the owner has started its session without the current entries.
+    pub(super) fn mark_unknown(&mut self) {
+        if !self.is_empty() {
+            self.cursor.is_unknown = true;
+        }
+    }
+
     /// Records that the owner no longer has the session.
     pub(super) fn session_ended(&mut self) {
         self.cursor.is_unshared = false;
@@ -163,6 +181,7 @@ impl Spill {
 
     fn consume(&mut self, up_to: SpillOffset, writer: &SessionWriter) {
         self.cursor.entries.start = up_to;
+        self.cursor.is_unknown &= !self.is_empty();
         self.charge.set(self.bytes());
         writer.consume_spill(up_to);
     }
@@ -330,7 +349,7 @@ impl SessionState {
             self.lose_acknowledged(1, DropReason::Forbidden);
             return true;
         }
-        let incoming = self.adapted(incoming);
+        let incoming = self.adapted(self.unspilled(incoming));
         // Ignore the quota if the queue is empty, since nothing would trigger another read.
         let admission = if self.queue.len() == 0 { Admission::Queue } else { self.admission() };
         match self.queue.offer(incoming, admission) {
@@ -342,6 +361,17 @@ impl SessionState {
             }
         }
         true
+    }
+
+    /// Removes the position of a spilled message if it could be mistaken for completed.
+    pub(super) fn unspilled(&self, mut incoming: Incoming) -> Incoming {
+        let position = incoming.message.position.filter(|_| self.spill.is_unknown());
+        if let Some((position, history)) = position.zip(self.queue.history.as_ref())
+            && lane::is_doubtful(&history.completed, position)
+        {
+            incoming.message = Arc::new(incoming.message.without_position());
+        }
+        incoming
     }
 
     fn is_catching_up(&self) -> bool {

@@ -81,15 +81,20 @@ impl Sessions {
 
     /// Returns the entries of a session's spill that precede the offset `before`, newest first.
     pub(super) async fn spill_page(&self, name: &SessionName, before: SpillOffset) -> Option<Snapshot> {
-        let writer = self.known(name)?.state.lock().stored.writer.clone()?;
+        let session = self.known(name)?;
+        let writer = session.state.lock().stored.writer.clone()?;
         let page = writer.read_spill_before(before).await?;
+        let state = session.state.lock();
         let saved = |Incoming { message, quality, retain, identifiers }| SavedDelivery {
             delivery: Delivery { number: 0, message, quality, retain, repeated: false, identifiers },
             is_received: false,
         };
         Some(Snapshot {
             page_start: page.last().map(|(span, _)| span.start),
-            queue: page.into_iter().filter_map(|(_, incoming)| incoming.map(saved)).collect(),
+            queue: page
+                .into_iter()
+                .filter_map(|(_, incoming)| Some(saved(state.unspilled(incoming?))))
+                .collect(),
             ..Snapshot::default()
         })
     }

@@ -393,6 +393,7 @@ impl SessionState {
             home: home.map(|id| id.to_string()),
             is_original: self.is_original(),
             has_predecessor: self.queue.history.as_ref().is_some_and(|history| history.has_predecessor),
+            has_unknown_spill: self.spill.is_unknown(),
             clean_start,
             is_copy: self.ownership.is_copy(),
             is_first: false,

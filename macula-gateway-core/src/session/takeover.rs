@@ -120,6 +120,7 @@ impl Sessions {
         if let Decision::Follow(leftover) = state.ownership.on_take(to, self.replication().uptime()) {
             state.become_replica(leftover);
             state.adopt_numbers(&snapshot);
+            state.replica().is_unclaimed |= state.spill.is_unknown();
             leave_groups(state);
         }
         Some(snapshot)
@@ -308,7 +309,10 @@ impl SessionState {
                 self.replica().shortfall = Shortfall::default();
             }
             Leftover::DiscardRestored => self.discard_restored(),
-            Leftover::Forward => self.remove_positions(),
+            Leftover::Forward => {
+                self.remove_positions();
+                self.spill.mark_unknown();
+            }
         }
         self.changed();
     }

@@ -42,6 +42,9 @@ pub struct SavedSession {
     /// Whether another gateway has reported an earlier session of the same client to this one.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_predecessor: bool,
+    /// Whether another gateway has owned the session without knowing of the messages that this one has spilled.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_unknown_spill: bool,
     /// Whether this is a replica of a session that another gateway owns or owned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_copy: bool,

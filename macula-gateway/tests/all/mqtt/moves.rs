@@ -613,7 +613,7 @@ async fn roaming_clients_lose_no_message() {
         let (first, end) = seeds.split_once("..").unwrap();
         (first.parse().unwrap()..end.parse().unwrap()).collect()
     });
-    for seed in range.unwrap_or_else(|| scaled(vec![17, 19, 29], (0..40).collect())) {
+    for seed in range.unwrap_or_else(|| scaled(vec![17, 19, 29, 51], (0..40).collect())) {
         roam(seed).await;
     }
 }
