@@ -5,12 +5,13 @@ use bytes::{Bytes, BytesMut};
 use macula_proto::{Frame, FrameDecoder, FrameKind, OpenSeries, Part, ProtoError};
 use prost::Message;
 
-/// Maximum size of a buffer of small frames. Sizes beyond 4 KiB make little difference to throughput.
-const BUFFER_BYTES_MAX: usize = 16 * 1024;
+/// Maximum size of a buffer of small frames. For each packet, quinn searches all unacknowledged buffers, so a busy
+/// lane needs few and large ones.
+const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// Initial capacity of the first buffer when the previous batch was small, which is the common case.
 const BUFFER_BYTES_MIN: usize = 1024;
 /// Payloads of at least this size are passed by reference instead of being copied.
-pub(crate) const COPY_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const COPY_BYTES_MAX: usize = 12 * 1024;
 
 /// A sequence of encoded frames that are written together by
 /// [`StreamTx::send_batch`](crate::StreamTx::send_batch).
@@ -38,7 +39,7 @@ pub struct FrameBatch {
     counts: Vec<Count>,
     /// The last frame in `small`, if further messages of the same series can be appended to it.
     open: Option<OpenSeries>,
-    /// Whether the previous batch outgrew its first buffer.
+    /// Whether the previous batch would have filled a good part of a large buffer.
     is_busy: bool,
 }
 
@@ -100,6 +101,7 @@ impl FrameBatch {
         let before = self.small.len();
         if let Some(open) = &mut self.open
             && open.takes(part, &self.small)
+            && before + part.bytes_max() <= BUFFER_BYTES_MAX
         {
             open.push(part, &mut self.small);
             self.count(part.kind(), 0, self.small.len() - before);
@@ -113,7 +115,7 @@ impl FrameBatch {
 
     /// Takes all frames and leaves an empty batch, which will size its buffers for a similar load.
     pub(crate) fn take(&mut self) -> Self {
-        let next = Self { is_busy: !self.chunks.is_empty(), ..Self::default() };
+        let next = Self { is_busy: self.bytes() > BUFFER_BYTES_MAX / 4, ..Self::default() };
         std::mem::replace(self, next)
     }
 
