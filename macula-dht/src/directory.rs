@@ -181,6 +181,7 @@ impl Watch {
     }
 
     /// Returns a counter that increases whenever the result changes, so that callers can detect stale caches.
+    #[inline]
     pub fn generation(&self) -> u64 {
         self.shared.generation.load(Ordering::Acquire)
     }

@@ -116,6 +116,7 @@ impl Series {
     ///
     /// # Errors
     /// Returns [`ProtoError::PayloadTooLong`] if `payload` exceeds the limit.
+    #[inline]
     pub fn part<'a>(&'a self, number: u64, payload: &'a Bytes) -> Result<Part<'a>, ProtoError> {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return Err(ProtoError::PayloadTooLong(payload.len()));
@@ -214,6 +215,7 @@ impl OpenSeries {
 
 /// Removes and returns the next message's payload from the body of a [batch frame](SeriesKinds::many).
 /// Returns `None` if the data is truncated.
+#[inline]
 pub fn next_payload(payloads: &mut Bytes) -> Option<Bytes> {
     let at = first_payload(payloads)?;
     let mut payload = payloads.split_to(at.end);
@@ -223,6 +225,7 @@ pub fn next_payload(payloads: &mut Bytes) -> Option<Bytes> {
 
 /// Returns the byte range of the first message's payload in the body of a batch frame, or `None` if the data
 /// is truncated. The next entry starts at the end of the range.
+#[inline]
 pub fn first_payload(payloads: &[u8]) -> Option<Range<usize>> {
     let (length, start) = varint::get(payloads)?;
     let end = usize::try_from(length).ok()?.checked_add(start)?;

@@ -7,6 +7,7 @@
 //!     └ audience.rs     finds the matching subscriptions in local.rs
 //!         └ mailbox.rs  bounded queue of one subscription ──▶ subscription.rs, the public handle
 //!   receipt.rs, acks.rs track and acknowledge the outcome of delivery
+//!   wakeups.rs          wakes a subscriber once for a batch of local messages
 //!   partial.rs          filters the topics of a partly allowed pattern
 //!   dedup.rs            deduplicates by message id, across publishers
 //! ```
@@ -25,4 +26,5 @@ pub(crate) mod receive;
 pub(crate) mod run;
 pub(crate) mod stored;
 pub(crate) mod subscription;
+pub(crate) mod wakeups;
 pub(crate) mod window;

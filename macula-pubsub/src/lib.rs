@@ -134,6 +134,7 @@ pub use deliver::stored::StoredMessage;
 pub use deliver::subscription::{
     RetainedReport, Subscription, SubscriptionId, SubscriptionInfo, SubscriptionState,
 };
+pub use deliver::wakeups::batch_wakeups;
 #[allow(deprecated, reason = "re-exports the former names")]
 pub use deprecated::{
     Followed, FollowedCopy, KEPT_BYTES_MAX, KEPT_VALUE_BYTES_MAX, Keeping, KeptFound, KeptMark, KeptReader,

@@ -148,6 +148,7 @@ pub struct RefuseLabels {
 }
 
 impl PubSubMetrics {
+    #[inline]
     pub(crate) fn drop_copies(&self, reason: DropReason, copies: u64) {
         if copies > 0 {
             self.dropped.get_or_create(&DropLabels { reason }).inc_by(copies);

@@ -10,9 +10,12 @@ use crate::fanout::tree::TreeConfig;
 use crate::{Filter, FilterError, Group, GroupError, Pattern};
 
 /// Policy for messages that arrive while a subscriber's queue is full.
+///
+/// So that a burst from another node does not overrun a fast subscriber, the node first waits up to 5 ms for the queue
+/// to become empty. If it does not, the node does not wait again until the subscriber has caught up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LagPolicy {
-    /// Drop and count the oldest queued messages. Never blocks.
+    /// Drop and count the oldest queued messages.
     #[default]
     DropOldest,
     /// Wait for room for up to [`PublishOptions::wait`], then drop and count the new message. During the

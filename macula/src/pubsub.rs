@@ -23,7 +23,9 @@ pub use macula_pubsub::{
     RetainedReport, RouteInfo, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription,
     SubscriptionInfo, TreeInfo, Trie, Turn,
 };
-pub use macula_pubsub::{DeferredValue, PayloadError, RetainedEntries, RetainedEntry, RetainedLookup};
+pub use macula_pubsub::{
+    DeferredValue, PayloadError, RetainedEntries, RetainedEntry, RetainedLookup, batch_wakeups,
+};
 use macula_pubsub::{PubSub, SendContext, Sending};
 use macula_transport::AnyTransport;
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use macula::Name;
 use macula::authorization::Right;
 use macula::plugin::PluginSpec;
+use macula::pubsub::batch_wakeups;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
@@ -315,7 +316,7 @@ impl Worker {
 
     /// Publishes a step's outputs, and saves its changes now if `must_save` is set or the plugin's mode needs it.
     async fn finish(&mut self, batch: Batch, must_save: bool) -> Result<(), Failure> {
-        self.outlet.publish(batch).await?;
+        batch_wakeups(self.outlet.publish(batch)).await?;
         if self.spec().durable || self.spec().single {
             return self.save().await;
         }

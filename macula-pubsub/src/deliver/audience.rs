@@ -139,6 +139,12 @@ impl Audience {
         delivery
     }
 
+    /// Returns the mailboxes that [need a pause](Mailbox::needs_pause) before `run` is offered.
+    pub(crate) fn needing_pause(&self, run: &Run) -> Vec<Arc<Mailbox>> {
+        let mailboxes = self.targets.iter().map(|target| &target.subscriber.mailbox);
+        mailboxes.filter(|mailbox| mailbox.needs_pause(run)).cloned().collect()
+    }
+
     /// Queues all messages of `run` at once, provided that every queue has room and `may_go` returns `true`.
     ///
     /// Returns `None` if the messages must be offered individually instead.

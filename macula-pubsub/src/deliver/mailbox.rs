@@ -9,6 +9,9 @@
 //! outside the queue until there is room or its deadline passes (`Wait`). Parked messages are never
 //! overtaken. If one publisher occupies more than half of a full queue, its messages are evicted first.
 //!
+//! A burst from the network can fill the queue before the thread of a fast subscriber is scheduled. The receive path
+//! therefore [pauses](Mailbox::pause_until_empty) for a subscriber that has kept up so far.
+//!
 //! Retained values are delivered first. Until they have been looked up and received, the queue's limits are
 //! raised so that live messages are not lost.
 
@@ -26,6 +29,7 @@ use crate::deliver::audience::ToWake;
 use crate::deliver::queue::{Queue, QueueLimit};
 use crate::deliver::receipt::Receipt;
 use crate::deliver::run::Run;
+use crate::deliver::wakeups;
 use crate::message::Envelope;
 use crate::{LagPolicy, Message, SubscribeOptions};
 
@@ -70,6 +74,8 @@ pub(crate) struct Mailbox {
     filled: Notify,
     /// Notified when the subscriber is ready for the next deferred value, or the mailbox closes.
     drained: Notify,
+    /// Notified when the subscriber has emptied the queue while the receive path is paused.
+    emptied: Notify,
     /// Whether a deferred wake-up is already scheduled.
     will_be_woken: AtomicBool,
 }
@@ -87,6 +93,10 @@ struct State {
     closed: bool,
     /// Whether messages are acknowledged when they are offered, whatever becomes of them.
     is_observer: bool,
+    /// Whether the subscriber has waited for a message since it last let a pause time out.
+    keeps_up: bool,
+    /// Whether the receive path waits for `emptied`.
+    is_paused: bool,
     counts: Counts,
     /// Retained values given to the subscriber. An entry is removed when a newer message arrives from the
     /// same publisher on that topic, or after [`RETAINED_MARK_TTL`].
@@ -137,6 +147,7 @@ impl Mailbox {
             lag: options.lag,
             filled: Notify::new(),
             drained: Notify::new(),
+            emptied: Notify::new(),
             will_be_woken: AtomicBool::new(false),
         }
     }
@@ -145,7 +156,7 @@ impl Mailbox {
     /// is set and the lag policy allows it.
     pub(crate) fn offer(self: &Arc<Self>, message: Message, may_wait: bool) -> Offer {
         let offer = self.offer_quietly(message, may_wait);
-        self.wake();
+        wakeups::wake(self);
         offer
     }
 
@@ -199,6 +210,37 @@ impl Mailbox {
             LagPolicy::Wait => self.has_room_for(&state, run.messages, run.bytes),
         };
         (is_plain && has_room).then_some(Room { mailbox: self, state })
+    }
+
+    /// Returns whether `run` would overflow the queue of a subscriber that is worth a pause.
+    pub(crate) fn needs_pause(&self, run: &Run) -> bool {
+        let state = self.state.lock();
+        let is_full = !state.queue.is_empty() && !self.has_room_for(&state, run.messages, run.bytes);
+        is_full && state.keeps_up && !state.is_observer && !state.closed
+    }
+
+    /// Waits until the subscriber has emptied the queue. If `deadline` passes first, the subscriber gets no further
+    /// pause until it has done so.
+    pub(crate) async fn pause_until_empty(&self, deadline: Instant) {
+        let emptied = self.emptied.notified();
+        {
+            let mut state = self.state.lock();
+            if state.queue.is_empty() {
+                return;
+            }
+            state.is_paused = true;
+        }
+        if tokio::time::timeout_at(deadline, emptied).await.is_err() {
+            self.state.lock().keeps_up = false;
+        }
+    }
+
+    /// Records that the subscriber is about to wait for a message.
+    fn on_idle(&self, state: &mut State) {
+        state.keeps_up = state.queue.is_empty();
+        if std::mem::take(&mut state.is_paused) {
+            self.emptied.notify_waiters();
+        }
     }
 
     fn wake_if_half_full(&self, before: usize, state: MutexGuard<'_, State>) {
@@ -321,6 +363,7 @@ impl Mailbox {
                 if state.closed {
                     return None;
                 }
+                self.on_idle(&mut state);
             }
             // No wake-up is lost: there is a single receiver, and `Notify` stores a permit for it.
             self.filled.notified().await;
@@ -338,6 +381,7 @@ impl Mailbox {
                 if taken > 0 || state.closed || messages_max == 0 {
                     return taken;
                 }
+                self.on_idle(&mut state);
             }
             self.filled.notified().await;
         }

@@ -303,3 +303,51 @@ fn an_observer_acknowledges_messages_that_it_never_receives() {
     assert_eq!(mailbox.counts().lagged, 3);
     assert_eq!(received(&mailbox), [4, 5]);
 }
+
+fn run_of_one() -> Run {
+    Run::read(1, bytes::Bytes::from_static(b"x"), false).0
+}
+
+fn poll_once<F: Future>(future: F) -> std::task::Poll<F::Output> {
+    std::pin::pin!(future).poll(&mut std::task::Context::from_waker(std::task::Waker::noop()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_ends_when_the_queue_is_empty_and_a_slow_subscriber_gets_only_one() {
+    const PAUSE: Duration = Duration::from_millis(5);
+    let mailbox = mailbox(2, 100, LagPolicy::DropOldest);
+    let fill = || (1..=2).for_each(|sequence| _ = mailbox.offer(message(sequence, 1), false));
+    let drain = || while poll_once(mailbox.recv()).is_ready() {};
+    fill();
+    assert!(!mailbox.needs_pause(&run_of_one()), "the subscriber has never waited");
+    drain();
+    fill();
+    assert!(mailbox.needs_pause(&run_of_one()));
+    let start = Instant::now();
+    tokio::join!(biased; mailbox.pause_until_empty(start + PAUSE), async { drain() });
+    assert_eq!(start.elapsed(), Duration::ZERO);
+    fill();
+    mailbox.pause_until_empty(start + PAUSE).await;
+    assert_eq!(start.elapsed(), PAUSE);
+    assert!(!mailbox.needs_pause(&run_of_one()));
+    drain();
+    fill();
+    assert!(mailbox.needs_pause(&run_of_one()));
+    mailbox.make_observer();
+    assert!(!mailbox.needs_pause(&run_of_one()));
+}
+
+#[tokio::test]
+async fn a_batch_wakes_its_subscriber_when_it_waits() {
+    let mailbox = mailbox(8, 100, LagPolicy::DropOldest);
+    let is_woken = || poll_once(mailbox.filled.notified()).is_ready();
+    let publishing = crate::batch_wakeups(async {
+        mailbox.offer(message(1, 1), false);
+        assert!(!is_woken());
+        tokio::task::yield_now().await;
+        assert!(is_woken());
+        mailbox.offer(message(2, 1), false);
+    });
+    publishing.await;
+    assert!(is_woken());
+}

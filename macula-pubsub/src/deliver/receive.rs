@@ -7,6 +7,7 @@
 //! ```
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula_dht::Directory;
@@ -18,12 +19,16 @@ use tokio::time::Instant;
 
 use crate::deliver::alias::{CachedHeader, TopicAliases};
 use crate::deliver::audience::{Delivery, Offering, ToWake};
+use crate::deliver::mailbox::Mailbox;
 use crate::deliver::receipt::{Outcome, Tracker};
 use crate::deliver::run::Run;
 use crate::deliver::window::{Verdict, Window};
 use crate::message::{Content, Incoming};
 use crate::metrics::RefuseReason;
 use crate::pubsub::{Inner, PubSub, WINDOW_SHARDS};
+
+/// Maximum pause for subscribers that have kept up so far. It covers a time slice of the operating system's scheduler.
+const PAUSE_MAX: Duration = Duration::from_millis(5);
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Like [`on_lane_frame_with`](Self::on_lane_frame_with), for peers that were not offered topic aliases.
@@ -34,9 +39,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Handles a pub/sub frame that `from` sent on a lane, and queues its messages for local subscribers.
     /// `memory` holds the lane's topic aliases.
     ///
-    /// Await this before reading the lane's next frame. It waits only if a full subscription uses
-    /// [`LagPolicy::Wait`](crate::LagPolicy::Wait) and the publisher allows waiting, and then for at most
-    /// [`wait_max`](crate::PubSubConfig::wait_max). Invalid frames are counted and dropped.
+    /// Await this before reading the lane's next frame. It waits up to 5 ms for full subscriptions that have kept up
+    /// so far, and up to [`wait_max`](crate::PubSubConfig::wait_max) for one that uses
+    /// [`LagPolicy::Wait`](crate::LagPolicy::Wait), if the publisher allows that. Invalid frames are counted and dropped.
     pub async fn on_lane_frame_with(&self, from: NodeId, frame: Frame, memory: &mut LaneMemory) {
         let inner = &self.inner;
         let taken = match frame.kind() {
@@ -89,6 +94,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.metrics.received.inc_by(run.messages as u64);
         self.metrics.message_bytes.add(&sizes);
         cached.audience.renew(&self.local, &cached.incoming.content);
+        let full = cached.audience.needing_pause(&run);
+        if !full.is_empty() {
+            Box::pin(self.pause_for(full)).await;
+            cached.audience.renew(&self.local, &cached.incoming.content);
+        }
         while run.messages > 0 && !self.deliver_run(cached, &run) {
             let delivery = self.deliver_next(cached, &mut run);
             if !delivery.is_settled() {
@@ -99,6 +109,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
         }
         if is_whole { Ok(()) } else { Err(RefuseReason::Malformed) }
+    }
+
+    async fn pause_for(&self, mailboxes: Vec<Arc<Mailbox>>) {
+        self.wake_subscribers();
+        let deadline = Instant::now() + PAUSE_MAX;
+        for mailbox in mailboxes {
+            mailbox.pause_until_empty(deadline).await;
+        }
     }
 
     pub(crate) fn check_incoming(&self, content: &Content) -> Result<(), RefuseReason> {

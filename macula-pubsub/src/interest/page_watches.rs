@@ -31,6 +31,7 @@ struct State {
 impl PageWatches {
     /// Returns whether exactly the `wanted` pages have been looked up. The result is cached until `generation`
     /// changes.
+    #[inline]
     pub(super) fn is_current(&self, generation: u64, wanted: impl FnOnce() -> BTreeSet<Key>) -> bool {
         if self.checked.load(Acquire) == generation {
             return true;

@@ -11,7 +11,7 @@
 //! message.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -114,7 +114,9 @@ pub(crate) struct TopicRoute {
     retired: AtomicBool,
     /// Held by a message while it waits for lookups and is dispatched, so that messages are sent in FIFO
     /// order.
-    pub(crate) waiting: tokio::sync::Mutex<()>,
+    waiting: tokio::sync::Mutex<()>,
+    /// Number of messages that hold or await `waiting`. Reading it is cheaper than trying the lock.
+    waiters: AtomicUsize,
     /// Cached permission for this node to publish on the topic.
     pub(crate) permit: Permit,
     /// Former subscribers that were found to have died or left.
@@ -239,6 +241,7 @@ impl<D: Directory> Routes<D> {
             complete: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             waiting: tokio::sync::Mutex::default(),
+            waiters: AtomicUsize::new(0),
             permit: Permit::default(),
             lost: Mutex::default(),
         }
@@ -409,7 +412,16 @@ impl TopicRoute {
 
     /// Returns whether all lookups have succeeded and no message is still waiting for them.
     pub(crate) fn is_complete(&self) -> bool {
-        self.complete.load(Ordering::Acquire) && self.has_current_pages() && self.waiting.try_lock().is_ok()
+        self.complete.load(Ordering::Acquire)
+            && self.has_current_pages()
+            && self.waiters.load(Ordering::Acquire) == 0
+    }
+
+    /// Waits for the earlier messages that await lookups. Later ones wait until the guard is dropped.
+    pub(crate) async fn wait_in_line(&self) -> impl Sized + Send + '_ {
+        self.waiters.fetch_add(1, Ordering::AcqRel);
+        let waiter = Waiter(&self.waiters);
+        (self.waiting.lock().await, waiter)
     }
 
     /// Returns whether the route was evicted and must not be used for further messages.
@@ -435,6 +447,15 @@ impl TopicRoute {
     pub(crate) fn order(&self) -> Option<MutexGuard<'_, Order>> {
         let order = self.order.lock();
         (!self.is_retired()).then_some(order)
+    }
+}
+
+/// A guard that counts a message in [`TopicRoute::waiters`].
+struct Waiter<'a>(&'a AtomicUsize);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -57,6 +57,7 @@ pub(crate) struct Batch<'a> {
 
 impl Plan {
     /// Loads the next message, resetting the aliases if its header differs.
+    #[inline]
     pub(crate) fn load(&mut self, sequence: u64, payload: Payload, terms: SendOptions) {
         let Self { content, wait, remote, aliases, .. } = self;
         let has_same_header = content.sequence > 0
@@ -74,6 +75,7 @@ impl Plan {
     }
 
     /// Releases the payload and headers, since the plan stays cached.
+    #[inline]
     pub(crate) fn unload(&mut self) {
         let Payload { bytes, headers, .. } = &mut self.content.payload;
         *bytes = Bytes::new();

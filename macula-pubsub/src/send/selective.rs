@@ -61,16 +61,18 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // A node chosen for a queue group gets a separate frame, which normally also serves its ungrouped
         // subscriptions. With trees, that frame is only for the groups, so the node needs the common frame as
         // well.
-        let links = links.filter(|link| has_trees || !copies.picked.contains_key(&link.peer()));
+        let mut links =
+            links.filter(|link| has_trees || !copies.picked.contains_key(&link.peer())).peekable();
         // Acknowledged messages go directly to every node that the directory lists. Only the remaining nodes
         // get them through a tree.
         let positions: &[TreePosition] =
             if is_acknowledged { &[] } else { copies.spread.positions.as_slice() };
-        let frame = content.to_frame_at(options.wait, &copies.scope, number, positions)?;
+        let frame = links.peek().map(|_| content.to_frame_at(options.wait, &copies.scope, number, positions));
+        let frame = frame.transpose()?;
         let picked = frames_for_groups(content, &copies, options)?;
 
         let mut progress = Progress::of(1);
-        links.for_each(|link| match number {
+        links.zip(frame.iter().cycle()).for_each(|(link, frame)| match number {
             None => progress.add(self.offer(link, frame.clone(), options), Vec::new()),
             Some(number) => progress.send_reliably(self.send_reliably(link, frame.clone(), number, terms)),
         });

@@ -74,6 +74,7 @@ impl Turn {
         self.wait_for(None).await;
     }
 
+    #[inline]
     pub(crate) fn is_due(&self) -> bool {
         let is_due = |position: &Arc<Position>| {
             !follows(&position.sequence.unsent.lock().turns, position.number, None)
