@@ -121,7 +121,7 @@ async fn compare_acknowledged(dir: &Path) -> Result<(), String> {
         Some(version) => {
             let baseline = median(baselines);
             println!("{version}, syncing every message: {baseline:.0} per second");
-            println!("ratio: {:.1}; target: at least 2", rate / baseline);
+            println!("ratio: {:.1}", rate / baseline);
         }
         None => println!("install `nats-server` 2.10 or later to compare with NATS JetStream"),
     }
@@ -175,7 +175,7 @@ async fn compare_unmatched(dir: &Path) -> Result<(), String> {
     let high = slowdowns[PAIRS / 2 + PAIRS.isqrt()];
     println!(
         "slowdown by a durable subscription that does not match: {slowdown:.1} % \
-         (95 % confidence: {low:.1} to {high:.1} %); target: under 2 %"
+         (95 % confidence: {low:.1} to {high:.1} %)"
     );
     Ok(())
 }

@@ -64,30 +64,30 @@ pub(crate) async fn run(options: &Options) -> std::result::Result<(), String> {
 }
 
 async fn compare(options: &Options) -> Result<()> {
-    println!("an idle host adds {} KiB of memory (target: under 1,024)\n", idle_host_kib().await?);
+    println!("an idle host adds {} KiB of memory\n", idle_host_kib().await?);
     let pass_through = Bytes::from(wat::parse_str(PASS_THROUGH)?);
     let mut cases = vec![
-        ("native task", Path::Native, "–"),
-        ("native task, idle host", Path::NativeWithHost, "ratio 1"),
-        ("pass-through plugin", Path::Plugin(pass_through.clone()), "500,000"),
-        ("pass-through, sandbox only", Path::Sandbox(pass_through), "–"),
+        ("native task", Path::Native),
+        ("native task, idle host", Path::NativeWithHost),
+        ("pass-through plugin", Path::Plugin(pass_through.clone())),
+        ("pass-through, sandbox only", Path::Sandbox(pass_through)),
     ];
     if let Some(path) = &options.json {
         let module =
             Bytes::from(std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?);
-        cases.push(("JSON transform plugin", Path::Plugin(module.clone()), "50,000"));
-        cases.push(("JSON transform, sandbox only", Path::Sandbox(module), "–"));
+        cases.push(("JSON transform plugin", Path::Plugin(module.clone())));
+        cases.push(("JSON transform, sandbox only", Path::Sandbox(module)));
     }
     let mut rates = vec![Vec::new(); cases.len()];
     for _ in 0..options.runs.get() {
-        for ((_, path, _), rates) in cases.iter().zip(&mut rates) {
+        for ((_, path), rates) in cases.iter().zip(&mut rates) {
             rates.push(measure(path, Duration::from_millis(options.millis)).await?);
         }
     }
     let medians: Vec<f64> = rates.into_iter().map(median).collect();
-    println!("| case | messages per CPU second | ratio to native | target |\n|---|---|---|---|");
-    for ((name, _, target), rate) in cases.iter().zip(&medians) {
-        println!("| {name} | {rate:.0} | {:.2} | {target} |", rate / medians[0]);
+    println!("| case | messages per CPU second | ratio to native |\n|---|---|---|");
+    for ((name, _), rate) in cases.iter().zip(&medians) {
+        println!("| {name} | {rate:.0} | {:.2} |", rate / medians[0]);
     }
     Ok(())
 }
