@@ -161,6 +161,11 @@ impl History {
         self.open.remove(&position.source);
     }
 
+    /// Records that messages may be missing before the next one from any source.
+    pub(super) fn close_spans(&mut self) {
+        self.open.clear();
+    }
+
     /// Returns the range of positions implicitly completed when the client completes `position`.
     pub(super) fn span_up_to(&self, position: Position) -> Span {
         let first = match self.is_original && Lane::of(position) == Lane::Direct {

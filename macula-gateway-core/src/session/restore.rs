@@ -85,9 +85,10 @@ impl Sessions {
             history.is_original = record.is_original;
             history.has_predecessor = record.has_predecessor;
             history.backlogs = if record.is_original { Backlogs::None } else { Backlogs::default() };
-            // Skip replicas, whose queues may have unrecorded gaps.
+            // The queue of a replica, or one whose copy was interrupted, may have unrecorded gaps.
+            let is_whole = !record.is_copy && record.spill_source.is_none();
             let positions = queue.iter().filter_map(|saved| saved.delivery.message.position);
-            positions.filter(|_| !record.is_copy).for_each(|position| history.arrived(position));
+            positions.filter(|_| is_whole).for_each(|position| history.arrived(position));
         }
         state.queue.restore(queue);
         state.queue.restore_done(done);
@@ -113,6 +114,8 @@ impl Sessions {
             will.delay = will.delay.max(away + RESTORED_WILL_DELAY);
         }
         self.wait_for_client(&session, &mut state, away);
+        state.set_spill_source(record.spill_source.as_deref().and_then(|id| id.parse().ok()));
+        self.resume_copy(&mut state);
         state.refill_from_spill();
         state.changed();
         let wanted: Vec<Arc<Subscription>> =

@@ -19,9 +19,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::Message;
 use macula::config::WhenFull;
 use macula::pubsub::durable::DropReason;
+use macula::{Message, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::queue::{Admission, Pushed};
@@ -67,6 +67,8 @@ struct Cursor {
     is_unknown: bool,
     /// Set while older entries are being copied from another gateway, which suspends reading.
     copying: Option<Copying>,
+    /// The gateway from which older entries have yet to be copied, even if no copy is running.
+    source: Option<NodeId>,
     /// Size of the messages that were dropped to make room, less that of those that have taken their place.
     freed_bytes: usize,
 }
@@ -87,6 +89,7 @@ impl Empty for Cursor {
         is_unshared: false,
         is_unknown: false,
         copying: None,
+        source: None,
         freed_bytes: 0,
     };
 }
@@ -118,6 +121,11 @@ impl Spill {
 
     pub(super) fn copying(&self) -> Option<Copying> {
         self.cursor.copying
+    }
+
+    /// Returns the gateway from which older entries have yet to be copied.
+    pub(super) fn source(&self) -> Option<NodeId> {
+        self.cursor.source
     }
 
     /// Returns the size that the spill may reach with the quota that other sessions leave.
@@ -312,6 +320,14 @@ impl SessionState {
         true
     }
 
+    /// Stores the [source](Spill::source) of an unfinished copy.
+    pub(super) fn set_spill_source(&mut self, source: Option<NodeId>) {
+        if self.spill.source() != source {
+            self.spill.cursor.source = source;
+            self.stored.changed();
+        }
+    }
+
     /// Records the progress of a copy, or its end.
     pub(super) fn set_copying(&mut self, copying: Option<Copying>) {
         self.spill.cursor.copying = copying;
@@ -337,6 +353,7 @@ impl SessionState {
     pub(super) fn clear_spill(&mut self) {
         self.spill.session_ended();
         self.spill.cursor.copying = None;
+        self.set_spill_source(None);
         if let Some(writer) = self.stored.writer.as_ref().filter(|_| !self.spill.is_empty()) {
             self.spill.consume(self.spill.cursor.entries.end, writer);
         }

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! This gateway subscribes first, and inserts the older entries before its own. Its spill therefore has no hole at any
-//! time, even if the copy is interrupted. Reading from the spill is suspended until the copy ends.
+//! time, even if the copy is interrupted. Reading from the spill is suspended until the copy ends. An interrupted copy
+//! starts over after a restart, and when a gateway returns.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,11 +72,23 @@ impl Sessions {
         let is_lacking = size.spilled > 0
             && state.backlog() < size.messages()
             && (is_forced || state.spill.messages() < size.spilled.div_ceil(2));
-        if !is_lacking || state.spill.copying().is_some() || state.stored.writer.is_none() {
+        is_lacking.then(|| self.prepare_copy(state, source, size.spilled))?
+    }
+
+    /// Starts an interrupted copy again, if there is one.
+    pub(super) fn resume_copy(&self, state: &mut SessionState) {
+        if let Some(copy) = state.spill.source().and_then(|source| self.prepare_copy(state, source, 1)) {
+            copy.spawn();
+        }
+    }
+
+    fn prepare_copy(&self, state: &mut SessionState, source: NodeId, remaining: u64) -> Option<SpillCopy> {
+        if state.spill.copying().is_some() || state.stored.writer.is_none() {
             return None;
         }
         let id = rand::random();
-        state.set_copying(Some(Copying { id, remaining: size.spilled }));
+        state.set_copying(Some(Copying { id, remaining }));
+        state.set_spill_source(Some(source));
         Some(SpillCopy { sessions: self.clone(), session: state.stored.session.upgrade()?, source, id })
     }
 
@@ -136,6 +149,9 @@ impl SpillCopy {
             // The next read deletes entries, which must not include those that are still being written.
             self.sessions.is_stored().await;
             if let Some(mut state) = self.state() {
+                if state.spill.source().is_some() {
+                    state.queue.history.iter_mut().for_each(|history| history.close_spans());
+                }
                 state.set_copying(None);
                 state.wake();
             }
@@ -179,7 +195,12 @@ impl SpillCopy {
                 None => replication.fetch(self.source, &self.session.name).await,
             };
             match fetched {
-                Ok(found) => return found,
+                Ok(Some(found)) => return Some(found),
+                Ok(None) => {
+                    // The source no longer has the session.
+                    self.state()?.set_spill_source(None);
+                    return None;
+                }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }
@@ -230,6 +251,7 @@ impl SessionState {
             full_at.zip(source.page_start).map_or(0, |(end, start)| end.saturating_sub(start.messages));
         let shortfall = std::mem::take(&mut source.shortfall);
         self.merge_source(source);
+        self.set_spill_source(None);
         match &mut self.replica {
             Some(replica) => replica.shortfall.uncopied = uncopied,
             None => {

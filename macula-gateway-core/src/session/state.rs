@@ -394,6 +394,7 @@ impl SessionState {
             is_original: self.is_original(),
             has_predecessor: self.queue.history.as_ref().is_some_and(|history| history.has_predecessor),
             has_unknown_spill: self.spill.is_unknown(),
+            spill_source: self.spill.source().map(|id| id.to_string()),
             clean_start,
             is_copy: self.ownership.is_copy(),
             is_first: false,

@@ -168,6 +168,9 @@ impl Sessions {
             if let Some(epoch) = state.ownership.poll_former_replicas(now) {
                 self.replication().notify(|| Note::released(&session.name, epoch));
             }
+            if has_newcomer {
+                self.resume_copy(&mut state);
+            }
             // A replica that is no longer needed stays until the owner has fetched its spilled messages.
             let is_lingering = state.spill.is_unshared()
                 && state.ownership.follows().is_some_and(|owner| duty(&owner) == Duty::None);

@@ -45,6 +45,9 @@ pub struct SavedSession {
     /// Whether another gateway has owned the session without knowing of the messages that this one has spilled.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_unknown_spill: bool,
+    /// The id of the gateway from which older spilled messages have yet to be copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spill_source: Option<String>,
     /// Whether this is a replica of a session that another gateway owns or owned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_copy: bool,

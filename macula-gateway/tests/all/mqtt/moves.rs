@@ -527,6 +527,26 @@ async fn a_queue_on_disk_hides_no_message_that_its_publisher_s_gateway_has_had()
     expect_nothing(&mut client).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_copy_of_a_queue_on_disk_resumes_after_a_restart_and_an_outage() {
+    let mut mesh = Mesh::with(SHORT_QUEUES).await;
+    drop(subscriber(&mesh.server, "mover", &["even/#", "odd/#"]).await);
+    sleep(MINUTE).await;
+    mesh.publish(0..20).await;
+    sleep(MINUTE).await;
+    mesh.publisher.faults.slow(SERVER.parse().unwrap(), SECOND / 5);
+    drop(resume(&mesh.publisher.gateway).await);
+    mesh.publisher.disconnect();
+    mesh.publish(20..24).await;
+    sleep(5 * SECOND).await;
+    mesh.publisher = mesh.publisher.restart(&mesh.setup, 2).await;
+    let mut client = resume(&mesh.publisher.gateway).await;
+    expect(&mut client, (0..2).chain(20..24)).await;
+    mesh.publisher.reconnect();
+    expect(&mut client, 2..20).await;
+    expect_nothing(&mut client).await;
+}
+
 /// A client with a persistent session, which subscribes again when it gets a new one.
 struct Roamer {
     id: &'static str,
