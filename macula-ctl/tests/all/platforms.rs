@@ -73,7 +73,7 @@ fn assert_messages(topic: &str, from: &User, to: &User) {
 fn assert_calls(procedure: &str, from: &User, to: &User) {
     let _serving = to.stream(&["serve", procedure, "--exec", "cat"], "serving");
     wait_for_output(from, &format!("call {procedure} hello"), "hello");
-    let called = from.ctl_with(&["call", procedure, "-", "--timeout", "30s"], long_text().as_bytes());
+    let called = from.ctl_with(&["call", procedure, "-"], long_text().as_bytes());
     assert!(called.stdout().trim_end() == long_text(), "{}", called.stderr());
 }
 
