@@ -67,15 +67,21 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // get them through a tree.
         let positions: &[TreePosition] =
             if is_acknowledged { &[] } else { copies.spread.positions.as_slice() };
-        let frame = links.peek().map(|_| content.to_frame_at(options.wait, &copies.scope, number, positions));
-        let frame = frame.transpose()?;
+        let frame = match links.peek() {
+            Some(_) => Some(content.to_frame_at(options.wait, &copies.scope, number, positions)?),
+            None => None,
+        };
         let picked = frames_for_groups(content, &copies, options)?;
 
         let mut progress = Progress::of(1);
-        links.zip(frame.iter().cycle()).for_each(|(link, frame)| match number {
-            None => progress.add(self.offer(link, frame.clone(), options), Vec::new()),
-            Some(number) => progress.send_reliably(self.send_reliably(link, frame.clone(), number, terms)),
-        });
+        if let Some(frame) = frame {
+            links.for_each(|link| match number {
+                None => progress.add(self.offer(link, frame.clone(), options), Vec::new()),
+                Some(number) => {
+                    progress.send_reliably(self.send_reliably(link, frame.clone(), number, terms));
+                }
+            });
+        }
         for GroupFrame { link, picks, frame } in picked {
             progress.add(self.offer(link, frame, options), picks.to_vec());
         }
