@@ -92,7 +92,8 @@ impl SnapshotDraft {
     /// to do. `is_excluded` gets relative paths, and must exclude the directory `scratch`, which this creates.
     ///
     /// # Errors
-    /// [`ErrorKind::AlreadyExists`] if another snapshot in this process uses `scratch`, or an error that names an unreadable file.
+    /// [`ErrorKind::AlreadyExists`] if another snapshot in this process uses `scratch`, or an error that names an
+    /// unreadable file.
     pub fn new(root: &Path, scratch: &Path, is_excluded: fn(&Path) -> bool) -> io::Result<Self> {
         let scratch = Scratch::create(scratch)?;
         let mut draft =

@@ -445,8 +445,8 @@ impl SessionState {
         self.refill_from_spill();
     }
 
-    /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`]. This is reported
-    /// again only if the client completes other messages, or if this replica gets no notes and has a spill.
+    /// Returns whether a complete or lingering replica's oldest message has waited longer than [`STUCK_AFTER`]. This is
+    /// reported again only if the client completes other messages, or if this replica gets no notes and has a spill.
     pub(super) fn is_stuck(&mut self, is_lingering: bool) -> bool {
         // A former owner may be partial, and nothing else would make it offer its spill.
         let is_idle = is_lingering && self.replica().fetch.is_none();
