@@ -180,16 +180,18 @@ async fn expect(client: &mut Probe, numbers: impl Iterator<Item = u32>) {
 /// Completes up to `count` QoS 2 messages, and returns their topics.
 async fn receive(client: &mut Probe, count: usize) -> Vec<String> {
     let mut received = Vec::new();
-    let mut released = 0;
-    while released < count
+    // A gateway also releases the identifiers that the session's former owner may have used.
+    let mut unreleased = BTreeSet::new();
+    while (received.len() < count || !unreleased.is_empty())
         && let Ok(Some(packet)) = timeout(5 * MINUTE, client.bytes()).await
     {
         if packet[0] == 0x62 {
             client.send(0x70, &packet[2..4]).await;
-            released += 1;
+            unreleased.remove(&packet[2..4]);
         } else {
             let (topic, rest) = packet[4..].split_at(packet[3].into());
             received.push(String::from_utf8_lossy(topic).into_owned());
+            unreleased.insert(rest[..2].to_vec());
             client.send(0x50, &rest[..2]).await;
         }
     }
