@@ -17,7 +17,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// The UDP socket of an endpoint.
+/// The UDP socket of an endpoint. It reports every failure to send, which must not be passed on to quinn.
 #[derive(Debug)]
 pub(crate) struct Port {
     /// Registered for readability only. `None` after [`close`](Self::close).
@@ -76,7 +76,7 @@ impl AsyncUdpSocket for Port {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let Some(socket) = self.socket() else { return Ok(()) };
-        let sent = self.state.send(socket.get_ref().into(), transmit);
+        let sent = self.state.try_send(socket.get_ref().into(), transmit);
         if matches!(&sent, Err(cause) if cause.kind() == io::ErrorKind::WouldBlock) {
             self.is_full.store(true, Relaxed);
         }

@@ -1,6 +1,6 @@
 //! A UDP socket for quinn on Windows. Unlike quinn's own, it can be closed, and can limit the hops of a packet.
 
-use std::io::{self, ErrorKind, IoSliceMut};
+use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// The UDP socket of an endpoint.
+/// The UDP socket of an endpoint. It reports every failure to send, which must not be passed on to quinn.
 #[derive(Debug)]
 pub(crate) struct Port {
     /// `None` after [`close`](Self::close).
@@ -87,13 +87,9 @@ impl AsyncUdpSocket for Port {
         let socket = self.socket.read();
         let Some(socket) = socket.as_ref() else { return Ok(()) };
         if let Some(state) = &self.state {
-            return socket.try_io(Interest::WRITABLE, || state.send(socket.into(), transmit));
+            return socket.try_io(Interest::WRITABLE, || state.try_send(socket.into(), transmit));
         }
-        match socket.try_send_to(transmit.contents, transmit.destination) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(error),
-            // QUIC treats any other failure as packet loss.
-            _ => Ok(()),
-        }
+        socket.try_send_to(transmit.contents, transmit.destination).map(drop)
     }
 
     fn poll_recv(

@@ -37,9 +37,14 @@ impl AsyncUdpSocket for Counted {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.socket.try_send(transmit)?;
-        let bytes = transmit.contents.len();
-        self.count(transmit.destination, bytes, transmit.segment_size.unwrap_or(bytes));
+        let (to, bytes) = (transmit.destination, transmit.contents.len());
+        match self.socket.try_send(transmit) {
+            Ok(()) => self.count(to, bytes, transmit.segment_size.unwrap_or(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
+            // The system refuses packets without a route, and MTU probes that are too large for the interface. QUIC
+            // treats them as lost, whereas an error would end the connection.
+            Err(error) => tracing::debug!(%to, bytes, %error, "could not send a packet"),
+        }
         Ok(())
     }
 
@@ -68,5 +73,30 @@ impl AsyncUdpSocket for Counted {
 
     fn may_fragment(&self) -> bool {
         self.socket.may_fragment()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::net::UdpSocket;
+
+    use super::*;
+    use crate::sys::Port;
+
+    #[tokio::test]
+    async fn packets_that_the_system_refuses_are_not_counted() {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let destination = socket.local_addr().unwrap();
+        let metrics = TransportMetrics::default();
+        let counted = Arc::new(Counted { socket: Port::open(socket).unwrap(), metrics: metrics.clone() });
+        let mut poller = counted.clone().create_io_poller();
+        for contents in [&[0; 100][..], &vec![0; 70_000]] {
+            poll_fn(|cx| poller.as_mut().poll_writable(cx)).await.unwrap();
+            let transmit = Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
+            counted.try_send(&transmit).unwrap();
+        }
+        assert_eq!(metrics.bytes_by_purpose()[0], ("connections", 128));
     }
 }
