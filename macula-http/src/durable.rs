@@ -92,7 +92,7 @@ pub async fn pull_with(
 ) -> Result<Batch, Failure> {
     let options = adjust(params.options(name)?);
     let after = params.after.unwrap_or(0);
-    let backlog = backlog(node, &realm, name);
+    let backlog = node.operator().local_backlog(&realm, name);
     check_position(name, backlog.as_ref(), after)?;
     let queued = backlog.map(|backlog| backlog.messages);
     if queued.is_none() {
@@ -150,11 +150,6 @@ impl Pull {
         options.expiry = self.expiry_ms.map(Duration::from_millis);
         Ok(options)
     }
-}
-
-fn backlog(node: &Node, realm: &Realm, name: &str) -> Option<Backlog> {
-    let mut backlogs = node.operator().backlogs().into_iter();
-    backlogs.find(|backlog| backlog.is_local && backlog.realm == *realm && backlog.name == name)
 }
 
 /// The consumer for one request. Dropping it declines the messages in its batch.

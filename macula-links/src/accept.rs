@@ -387,7 +387,7 @@ async fn expire(
     let arrival = arriving.try_recv().ok();
     if arrival.is_none() && !arriving.is_closed() {
         arriving.close();
-        if let Some(backlog) = subscriptions::find(&link.hub.node, &link.realm, &link.name) {
+        if let Some(backlog) = link.hub.node.operator().local_backlog(&link.realm, &link.name) {
             link.hub.node.operator().record_loss(&link.name, DropReason::Expired, backlog.messages);
         }
         subscriptions::delete(&link.hub, &link.realm, &link.name).await;

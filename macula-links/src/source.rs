@@ -82,7 +82,7 @@ impl Source {
         let LinkContext { hub, realm, name, is_transient, scope, permit, status, .. } = &**link;
         let policy_generation = hub.node.operator().policy_generation();
         let may_store = may_store(link);
-        let backlog = subscriptions::find(&hub.node, realm, name);
+        let backlog = hub.node.operator().local_backlog(realm, name);
         let existed = backlog.is_some();
         // Messages that were queued under earlier settings are still sent.
         let has_leftovers = scope.queued().is_empty() && backlog.is_some_and(|backlog| backlog.messages > 0);
@@ -155,7 +155,7 @@ impl Source {
     /// Returns whether the durable subscription has been deleted. Otherwise, only a fetch would detect this.
     pub(crate) fn is_deleted(&self) -> bool {
         self.is_durable()
-            && subscriptions::find(&self.link.hub.node, &self.link.realm, &self.link.name).is_none()
+            && self.link.hub.node.operator().local_backlog(&self.link.realm, &self.link.name).is_none()
     }
 
     /// Returns whether the subscription was created or has reported a gap since the last call.
@@ -170,7 +170,7 @@ impl Source {
 
     /// Returns the position at which the current backlog ends, or 0 if there is none.
     pub(crate) fn backlog_end(&self) -> u64 {
-        let backlog = subscriptions::find(&self.link.hub.node, &self.link.realm, &self.link.name);
+        let backlog = self.link.hub.node.operator().local_backlog(&self.link.realm, &self.link.name);
         backlog
             .filter(|backlog| self.is_durable() && backlog.messages > 0)
             .map_or(0, |backlog| backlog.matched)
@@ -291,7 +291,7 @@ impl Drop for Unconfirmed {
 /// Returns whether the link may queue on disk. An existing queue goes on storing the topics that remain allowed. Without
 /// the `durable` right, it is kept until it is empty, because its messages have been acknowledged.
 fn may_store(link: &LinkContext) -> bool {
-    let backlog = || subscriptions::find(&link.hub.node, &link.realm, &link.name);
+    let backlog = || link.hub.node.operator().local_backlog(&link.realm, &link.name);
     link.permit.may_store()
         || backlog().is_some_and(|it| {
             it.parked.is_none() && (it.messages > 0 || link.permit.all_have(Right::Durable))

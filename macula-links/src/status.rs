@@ -7,8 +7,6 @@ use macula::{Node, Realm};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::subscriptions;
-
 /// The connection state and counters of one link.
 pub(crate) struct Status {
     name: String,
@@ -173,7 +171,8 @@ impl Status {
 
     pub(crate) fn info(&self) -> MeshLink {
         let subscription = self.subscription.lock();
-        let backlog = subscription.as_ref().and_then(|of| subscriptions::find(&of.node, &of.realm, &of.name));
+        let backlog =
+            subscription.as_ref().and_then(|of| of.node.operator().local_backlog(&of.realm, &of.name));
         drop(subscription);
         // Take the larger count: the backlog counts drops immediately, but the link only sees them on reaching the gap.
         let missed = self.missed.load(Relaxed).max(backlog.as_ref().map_or(0, |backlog| backlog.dropped));

@@ -59,21 +59,21 @@ pub(crate) fn local(node: &Node) -> Vec<Backlog> {
     backlogs
 }
 
-/// Returns the backlog of one subscription of this node, if the subscription exists.
-pub(crate) fn find(node: &Node, realm: &Realm, name: &str) -> Option<Backlog> {
-    local(node).into_iter().find(|backlog| backlog.realm == *realm && backlog.name == name)
-}
-
 /// Deletes a subscription that its link no longer uses, unless it has messages or the policy has parked it.
 pub(crate) async fn release(hub: &Hub, realm: &Realm, name: &str) {
-    if find(&hub.node, realm, name).is_some_and(|backlog| backlog.messages == 0 && backlog.parked.is_none()) {
+    if hub
+        .node
+        .operator()
+        .local_backlog(realm, name)
+        .is_some_and(|backlog| backlog.messages == 0 && backlog.parked.is_none())
+    {
         delete(hub, realm, name).await;
     }
 }
 
 /// Deletes a subscription if it exists. Returns the number of messages that it held on this node.
 pub(crate) async fn delete(hub: &Hub, realm: &Realm, name: &str) -> u64 {
-    let Some(backlog) = find(&hub.node, realm, name) else { return 0 };
+    let Some(backlog) = hub.node.operator().local_backlog(realm, name) else { return 0 };
     let deletion = hub.node.operator().delete_durable(realm.clone(), name);
     if let Err(error) = deletion.await {
         tracing::debug!(%error, %name, "could not delete the subscription of a link");

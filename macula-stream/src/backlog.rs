@@ -182,6 +182,17 @@ impl Shared {
         backlogs
     }
 
+    /// Returns the backlog of one local subscription.
+    pub(crate) fn local_backlog(&self, realm: &Realm, name: &str) -> Option<Backlog> {
+        let table = self.table.lock();
+        let ledger = self.store.ledger();
+        let realm = realm.to_wire();
+        let (id, reader) = ledger.readers().find(|(_, Reader { destination: it, .. })| {
+            it.definition.name == name && it.realm == realm && it.is_local() && it.group.is_empty()
+        })?;
+        Some(self.backlog(&table, &ledger, id, reader))
+    }
+
     fn backlog(&self, table: &Table, ledger: &Ledger, id: ReaderId, reader: &Reader) -> Backlog {
         let Reader { destination, progress, .. } = reader;
         let definition = &destination.definition;

@@ -457,6 +457,11 @@ impl<T: Transport> Durable<T> {
         self.shared.backlogs()
     }
 
+    /// Returns the backlog of this node's subscription `name`, if it exists.
+    pub fn local_backlog(&self, realm: &Realm, name: &str) -> Option<Backlog> {
+        self.shared.local_backlog(realm, name)
+    }
+
     /// Returns the space that all backlogs use together.
     pub fn usage(&self) -> LogUsage {
         self.shared.store.ledger().usage()

@@ -36,9 +36,9 @@ impl Hub {
         check_rights(client, pattern)?;
         let reservations = &self.durable_reservations;
         let mut reserved = reservations.0.lock();
-        let backlogs = self.local_backlogs();
-        let backlog = backlogs.iter().find(|backlog| backlog.name == name.as_str()).cloned();
+        let backlog = self.node.operator().local_backlog(&self.node.realm(), name.as_str());
         if backlog.is_none() {
+            let backlogs = self.local_backlogs();
             let existing = backlogs.iter().map(|backlog| backlog.name.as_str());
             let mut names: BTreeSet<&str> = existing.chain(reserved.iter().map(Name::as_str)).collect();
             names.remove(name.as_str());

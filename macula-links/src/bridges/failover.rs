@@ -34,7 +34,6 @@ use super::config::Bridge;
 use super::election::{Activity, Claim, Election, Role, Round};
 use crate::endpoint::LinkContext;
 use crate::progress::SharedProgress;
-use crate::subscriptions;
 
 /// Pause between rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -305,7 +304,7 @@ impl Failover {
 
     fn activity(&self) -> Activity {
         let LinkContext { hub, realm, name, status, .. } = &*self.link;
-        let age = subscriptions::find(&hub.node, realm, name).and_then(|backlog| backlog.age);
+        let age = hub.node.operator().local_backlog(realm, name).and_then(|backlog| backlog.age);
         if status.is_up() && age.is_none_or(|age| age < BACKLOG_AGE) {
             Activity::Current
         } else {

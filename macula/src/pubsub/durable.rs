@@ -72,6 +72,11 @@ impl Operator<'_> {
         self.node.inner.core.durable.backlogs()
     }
 
+    /// Returns the backlog of this node's durable subscription `name`, if it exists.
+    pub fn local_backlog(self, realm: &Realm, name: &str) -> Option<Backlog> {
+        self.node.inner.core.durable.local_backlog(realm, name)
+    }
+
     /// Returns whether this node knows a durable subscription whose pattern matches plain messages on `topic`.
     pub fn has_durable_subscribers(self, realm: &Realm, topic: &Name) -> bool {
         self.node.inner.core.durable.may_match(realm, topic.as_str(), false)

@@ -74,6 +74,25 @@ async fn the_last_node_to_stop_reports_its_own_backlogs() {
 }
 
 #[tokio::test]
+async fn a_local_backlog_is_found_by_realm_and_name() {
+    let data = tempfile::tempdir().unwrap();
+    let cloud = node("cloud", Some(data.path()), None).await;
+    let site = node("site", Some(data.path()), Some(&cloud)).await;
+    wait_for_members(&[&cloud, &site]).await;
+    drop(cloud.subscribe_durable(cloud.realm(), "home.#", archive()).await.unwrap());
+    cloud.publish("home.meter", "").await.unwrap();
+    let messages =
+        |node: &Node, realm, name| node.operator().local_backlog(&realm, name).map(|it| it.messages);
+    assert_eq!(messages(&cloud, cloud.realm(), "archive"), Some(1));
+    assert_eq!(messages(&cloud, cloud.realm(), "other"), None);
+    assert_eq!(messages(&cloud, "other".parse().unwrap(), "archive"), None);
+    assert_eq!(site.operator().backlogs().len(), 1);
+    assert_eq!(messages(&site, site.realm(), "archive"), None);
+    site.shutdown().await;
+    cloud.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_consumer_can_keep_the_limits_of_its_subscription() {
     let data = tempfile::tempdir().unwrap();
     let node = node("a", Some(data.path()), None).await;
