@@ -71,8 +71,6 @@ impl Domain {
     pub const CERTIFY: Self = Self("macula/1 certify");
     /// A node's list of its durable subscriptions.
     pub const DURABLE: Self = Self("macula/1 durable");
-    /// The subscriptions that a node has added to such a list.
-    pub const DURABLE_AMENDMENT: Self = Self("macula/1 durable amendment");
     /// A deployment of a plugin, signed by an operator's node.
     pub const PLUGIN: Self = Self("macula/1 plugin");
     /// A policy for the whole mesh.

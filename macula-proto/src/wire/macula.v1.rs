@@ -2846,9 +2846,6 @@ pub struct DurableList {
     /// the name of the list's node; empty: unknown
     #[prost(string, tag = "5")]
     pub node_name: ::prost::alloc::string::String,
-    /// in an amendment: the version of the list to which `entries` are added
-    #[prost(uint64, tag = "6")]
-    pub amends: u64,
 }
 /// An instruction about a subscription of the list's node or of another one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2926,9 +2923,12 @@ pub struct DurableAnnouncement {
     /// how long the sender has seen the list's node absent
     #[prost(uint64, tag = "2")]
     pub absent_secs: u64,
-    /// an encoded `Signed` in the domain "macula/1 durable amendment"; `signed` may then be empty
-    #[prost(bytes = "bytes", tag = "3")]
+    /// in place of `signed`: the same without the first `kept_bytes` of its body
+    #[prost(bytes = "bytes", tag = "4")]
     pub amendment: ::prost::bytes::Bytes,
+    /// the receiver takes them from its version of the list
+    #[prost(uint32, tag = "5")]
+    pub kept_bytes: u32,
 }
 /// DURABLE_DIGEST. The payload has 16 bytes per list: the first 8 bytes of its node's id, and its version in
 /// big-endian order. It is empty in the frame that opens a stream.

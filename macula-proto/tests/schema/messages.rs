@@ -169,12 +169,12 @@ macro_rules! with_all_messages {
             PathPunch { (1, "nonce", false, "TYPE_FIXED64", ""), (2, "local_addrs", false, "TYPE_BYTES", ""), (3, "seen_addrs", false, "TYPE_BYTES", ""), (4, "nat", false, "TYPE_UINT32", ""), (5, "hop_limit", false, "TYPE_UINT32", "") }
             PathIntroduce { (1, "issuer", false, "TYPE_BYTES", ""), (2, "chain", true, "TYPE_BYTES", "") }
             PathAnswer { (1, "observed", false, "TYPE_BYTES", ""), (2, "refusal", false, "TYPE_UINT32", ""), (3, "reason", false, "TYPE_STRING", "") }
-            DurableList { (1, "version", false, "TYPE_UINT64", ""), (2, "entries", true, "TYPE_MESSAGE", "DurableListEntry"), (3, "orders", true, "TYPE_MESSAGE", "DurableOrder"), (4, "is_explicit", false, "TYPE_BOOL", ""), (5, "node_name", false, "TYPE_STRING", ""), (6, "amends", false, "TYPE_UINT64", "") }
+            DurableList { (1, "version", false, "TYPE_UINT64", ""), (2, "entries", true, "TYPE_MESSAGE", "DurableListEntry"), (3, "orders", true, "TYPE_MESSAGE", "DurableOrder"), (4, "is_explicit", false, "TYPE_BOOL", ""), (5, "node_name", false, "TYPE_STRING", "") }
             DurableOrder { (1, "action", false, "TYPE_ENUM", "DurableAction"), (2, "owner", false, "TYPE_FIXED64", ""), (3, "subscription", false, "TYPE_FIXED64", ""), (4, "owner_version", false, "TYPE_UINT64", ""), (5, "successor", false, "TYPE_FIXED64", "") }
             DurableListEntry { (1, "id", false, "TYPE_FIXED64", ""), (2, "realm", false, "TYPE_STRING", ""), (3, "expiry_secs", false, "TYPE_FIXED64", ""), (4, "definition", false, "TYPE_BYTES", "") }
             DurableDefinition { (1, "name", false, "TYPE_STRING", ""), (2, "patterns", true, "TYPE_STRING", ""), (3, "filter", false, "TYPE_STRING", ""), (4, "is_gateway", false, "TYPE_BOOL", ""), (5, "groups", true, "TYPE_MESSAGE", "DurableGroup"), (6, "drops_oldest", false, "TYPE_BOOL", ""), (7, "backlog_bytes_max", false, "TYPE_UINT64", ""), (8, "is_acknowledged_only", false, "TYPE_BOOL", "") }
             DurableGroup { (1, "name", false, "TYPE_STRING", ""), (2, "pattern", false, "TYPE_STRING", "") }
-            DurableAnnouncement { (1, "signed", false, "TYPE_BYTES", ""), (2, "absent_secs", false, "TYPE_UINT64", ""), (3, "amendment", false, "TYPE_BYTES", "") }
+            DurableAnnouncement { (1, "signed", false, "TYPE_BYTES", ""), (2, "absent_secs", false, "TYPE_UINT64", ""), (4, "amendment", false, "TYPE_BYTES", ""), (5, "kept_bytes", false, "TYPE_UINT32", "") }
             DurableDigest { (1, "sum", false, "TYPE_FIXED64", "") }
             DurableOpen { (1, "subscription", false, "TYPE_FIXED64", ""), (2, "is_volatile", false, "TYPE_BOOL", ""), (3, "predecessor", false, "TYPE_FIXED64", ""), (4, "ordinal", false, "TYPE_UINT64", ""), (5, "adoption", false, "TYPE_UINT64", "") }
             DurableBatch { (1, "is_deflated", false, "TYPE_BOOL", ""), (2, "continues", false, "TYPE_BOOL", "") }

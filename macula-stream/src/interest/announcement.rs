@@ -1,7 +1,8 @@
 //! A node's signed list of its durable subscriptions.
 //!
-//! Signing, sending and applying the whole list for each new subscription would cost the square of their number. During a
-//! burst of additions, a node therefore signs an *amendment*, which has only the entries since its last whole list.
+//! Sending and storing the whole list for each new subscription would cost the square of their number. A node therefore
+//! appends to the encoded list, which protobuf merges, and only the end is sent and stored as an [`Amendment`]. The
+//! signature always covers the whole list, so any node can pass it on to one that does not know amendments.
 
 use bytes::Bytes;
 use macula_proto::{Domain, NodeId, PublicKey, Signer, Verifier, decode, open, seal, wire};
@@ -14,122 +15,144 @@ use crate::store::node_key;
 const ANNOUNCEMENT_BYTES_MAX: usize = 1_000 * 1024;
 /// Maximum number of orders in a list from a peer.
 const ORDERS_MAX: usize = 1_000;
+/// Size from which a list is amended.
+const AMENDED_BYTES_MIN: usize = 1_024;
+/// Size of an amendment from which the next addition replaces the whole list.
+const AMENDMENT_BYTES_MAX: usize = 4 * 1024;
 
-/// A whole list with its latest amendment, if any, or an amendment alone.
 #[derive(Clone, Debug)]
 pub(crate) struct Announcement {
     pub(super) owner: NodeId,
-    /// The list, with the amendment applied.
     pub(super) list: wire::DurableList,
-    /// The encoded [`wire::Signed`] of the whole list, which is forwarded verbatim. Empty for an amendment alone.
+    /// The encoded [`wire::Signed`], which is forwarded verbatim.
     signed: Bytes,
-    /// The same for the amendment.
-    amendment: Bytes,
-    /// Number of entries that come from the whole list.
-    base_entries: usize,
+    envelope: wire::Signed,
+    /// Length of the start of the body that an amendment leaves out, or zero if the list is sent whole.
+    kept_bytes: usize,
     /// Seconds of local uptime during which the owner has been offline. Not covered by the signature.
     pub(super) absent_secs: u64,
 }
 
+/// An announcement without the start of its body. Nothing in it is verified.
+pub(super) struct Amendment {
+    pub(super) owner: NodeId,
+    pub(super) version: u64,
+    envelope: wire::Signed,
+    kept_bytes: usize,
+    absent_secs: u64,
+}
+
 impl Announcement {
-    /// Signs a list, which is an amendment if it `amends` another. Returns `None` if it is too long.
-    pub(super) fn sign(signer: &dyn Signer, list: wire::DurableList) -> Option<Self> {
-        let domain = if list.amends == 0 { Domain::DURABLE } else { Domain::DURABLE_AMENDMENT };
-        let signed = seal(signer, domain, list.encode_to_vec().into()).encode_to_vec().into();
-        Self::of(signer.public_key().node_id(), list, signed)
+    /// Signs a list. Returns `None` if it is too long.
+    pub(super) fn sign(signer: &dyn Signer, list: &wire::DurableList) -> Option<Self> {
+        Self::of(seal(signer, Domain::DURABLE, list.encode_to_vec().into()).encode_to_vec().into())
     }
 
-    fn of(owner: NodeId, list: wire::DurableList, signed: Bytes) -> Option<Self> {
-        let fits = signed.len() <= ANNOUNCEMENT_BYTES_MAX
-            && list.entries.len() <= SUBSCRIPTIONS_MAX
-            && list.orders.len() <= ORDERS_MAX;
-        let (signed, amendment, base_entries) = match list.amends {
-            0 => (signed, Bytes::new(), list.entries.len()),
-            _ => (Bytes::new(), signed, 0),
-        };
-        fits.then_some(Self { owner, list, signed, amendment, base_entries, absent_secs: 0 })
+    /// Signs this list with one more entry. Returns `None` if it should be [signed](Self::sign) anew instead.
+    pub(super) fn extend(
+        &self,
+        signer: &dyn Signer,
+        version: u64,
+        entry: wire::DurableListEntry,
+    ) -> Option<Self> {
+        let kept_bytes = self.base().len();
+        if kept_bytes < AMENDED_BYTES_MIN || self.envelope.body.len() - kept_bytes >= AMENDMENT_BYTES_MAX {
+            return None;
+        }
+        let addition = wire::DurableList { version, entries: vec![entry], ..wire::DurableList::default() };
+        let body = [&self.envelope.body[..], &addition.encode_to_vec()].concat();
+        let signed = seal(signer, Domain::DURABLE, body.into()).encode_to_vec();
+        Some(Self { kept_bytes, ..Self::of(signed.into())? })
     }
 
-    /// Decodes an announcement without verifying its signatures.
+    /// Decodes an announcement without verifying its signature.
     pub(crate) fn parse(received: wire::DurableAnnouncement) -> Option<Self> {
-        let part = |signed: Bytes, is_amendment: bool| {
-            let envelope: wire::Signed = decode(signed.clone()).ok()?;
-            let owner = PublicKey::from_bytes(&envelope.public_key).ok()?.node_id();
-            Self::of(owner, decode(envelope.body).ok()?, signed).filter(|it| it.is_partial() == is_amendment)
-        };
-        let wire::DurableAnnouncement { signed, absent_secs, amendment } = received;
-        if signed.is_empty() {
-            return Some(Self { absent_secs, ..part(amendment, true)? });
+        Some(Self { absent_secs: received.absent_secs, ..Self::of(received.signed)? })
+    }
+
+    fn of(signed: Bytes) -> Option<Self> {
+        if signed.len() > ANNOUNCEMENT_BYTES_MAX {
+            return None;
         }
-        let mut whole = part(signed, false)?;
-        if !amendment.is_empty() {
-            let amendment = part(amendment, true).filter(|amendment| whole.accepts(amendment))?;
-            whole.amend(amendment);
-        }
-        Some(Self { absent_secs, ..whole })
+        let envelope: wire::Signed = decode(signed.clone()).ok()?;
+        let owner = PublicKey::from_bytes(&envelope.public_key).ok()?.node_id();
+        let list: wire::DurableList = decode(envelope.body.clone()).ok()?;
+        let fits = list.entries.len() <= SUBSCRIPTIONS_MAX && list.orders.len() <= ORDERS_MAX;
+        fits.then_some(Self { owner, list, signed, envelope, kept_bytes: 0, absent_secs: 0 })
     }
 
     pub(super) fn is_authentic(&self, verifier: &dyn Verifier) -> bool {
-        let parts = [(&self.signed, Domain::DURABLE), (&self.amendment, Domain::DURABLE_AMENDMENT)];
-        parts.into_iter().filter(|(signed, _)| !signed.is_empty()).all(|(signed, domain)| {
-            decode(signed.clone()).is_ok_and(|envelope| open(verifier, domain, Some(&envelope)).is_ok())
-        })
+        open(verifier, Domain::DURABLE, Some(&self.envelope)).is_ok()
     }
 
-    /// Returns whether this is an amendment alone.
-    pub(super) fn is_partial(&self) -> bool {
-        self.signed.is_empty()
+    /// Returns the part of the body that later amendments leave out.
+    fn base(&self) -> &[u8] {
+        if self.kept_bytes == 0 { &self.envelope.body } else { &self.envelope.body[..self.kept_bytes] }
     }
 
-    pub(super) const fn is_amended(&self) -> bool {
-        self.list.amends != 0
+    /// Returns whether this is an amendment to the same whole list as `earlier`, or to `earlier` itself.
+    pub(super) fn amends(&self, earlier: &Self) -> bool {
+        self.kept_bytes > 0 && earlier.base().starts_with(self.base())
     }
 
-    /// Returns the version of the whole list.
-    pub(super) const fn base_version(&self) -> u64 {
-        if self.is_amended() { self.list.amends } else { self.list.version }
+    /// Returns this list as the base for later amendments.
+    pub(super) fn into_whole(self) -> Self {
+        Self { kept_bytes: 0, ..self }
     }
 
-    /// Returns the entries that come from the amendment.
-    pub(super) fn additions(&self) -> &[wire::DurableListEntry] {
-        &self.list.entries[self.base_entries..]
+    /// Returns the number of entries of `earlier`, if this list differs from it only by further ones.
+    pub(super) fn common_entries(&self, earlier: &Self) -> Option<usize> {
+        let is_extension = self.list.orders == earlier.list.orders
+            && self.list.is_explicit == earlier.list.is_explicit
+            && self.list.entries.starts_with(&earlier.list.entries);
+        is_extension.then_some(earlier.list.entries.len())
     }
 
-    /// Returns whether `amendment` is a newer one for this list, and keeps it within the limits.
-    pub(super) fn accepts(&self, amendment: &Self) -> bool {
-        amendment.owner == self.owner
-            && amendment.list.amends == self.base_version()
-            && amendment.list.version > self.list.version
-            && self.base_entries + amendment.list.entries.len() <= SUBSCRIPTIONS_MAX
-            && self.signed.len() + amendment.amendment.len() <= ANNOUNCEMENT_BYTES_MAX
-    }
-
-    /// Replaces the amendment with one that this list [accepts](Self::accepts).
-    pub(super) fn amend(&mut self, amendment: Self) {
-        self.list.entries.truncate(self.base_entries);
-        self.list.entries.extend(amendment.list.entries);
-        self.list.version = amendment.list.version;
-        self.list.amends = amendment.list.amends;
-        self.amendment = amendment.amendment;
-        self.absent_secs = amendment.absent_secs;
-    }
-
+    /// Encodes the whole list.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let Self { signed, amendment, absent_secs, .. } = self;
+        let signed = self.signed.clone();
+        wire::DurableAnnouncement { signed, absent_secs: self.absent_secs, ..Default::default() }
+            .encode_to_vec()
+    }
+
+    /// Encodes the list as an amendment, if it is one.
+    pub(super) fn encode_short(&self) -> Vec<u8> {
+        let Ok(kept_bytes @ 1..) = u32::try_from(self.kept_bytes) else { return self.encode() };
+        let end = wire::Signed { body: self.envelope.body.slice(self.kept_bytes..), ..self.envelope.clone() };
+        let amendment = end.encode_to_vec().into();
         wire::DurableAnnouncement {
-            signed: signed.clone(),
-            absent_secs: *absent_secs,
-            amendment: amendment.clone(),
+            signed: Bytes::new(),
+            absent_secs: self.absent_secs,
+            amendment,
+            kept_bytes,
         }
         .encode_to_vec()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.signed.len() + self.amendment.len()
+        self.signed.len()
     }
 
     pub(super) fn key(&self) -> u64 {
         node_key(self.owner.as_bytes())
+    }
+}
+
+impl Amendment {
+    pub(super) fn parse(received: &wire::DurableAnnouncement) -> Option<Self> {
+        let envelope: wire::Signed = decode(received.amendment.clone()).ok()?;
+        let owner = PublicKey::from_bytes(&envelope.public_key).ok()?.node_id();
+        let wire::DurableList { version, .. } = decode(envelope.body.clone()).ok()?;
+        let kept_bytes = received.kept_bytes.try_into().ok()?;
+        Some(Self { owner, version, envelope, kept_bytes, absent_secs: received.absent_secs })
+    }
+
+    /// Completes the list from an earlier one. If that is the wrong one, the result is not authentic.
+    pub(super) fn complete(self, earlier: &Announcement) -> Option<Announcement> {
+        let Self { envelope, kept_bytes, absent_secs, .. } = self;
+        let body = [earlier.envelope.body.get(..kept_bytes)?, &envelope.body].concat().into();
+        let whole = Announcement::of(wire::Signed { body, ..envelope }.encode_to_vec().into())?;
+        Some(Announcement { kept_bytes, absent_secs, ..whole })
     }
 }
 
@@ -139,32 +162,55 @@ mod tests {
 
     use super::*;
 
-    fn signed(seed: u8, version: u64, amends: u64, ids: &[u64]) -> Announcement {
-        let entries = ids.iter().map(|&id| wire::DurableListEntry { id, ..Default::default() }).collect();
-        let list = wire::DurableList { version, amends, entries, ..Default::default() };
-        Announcement::sign(&SecretKey::from_seed([seed; 32]), list).unwrap()
+    fn key() -> SecretKey {
+        SecretKey::from_seed([1; 32])
     }
 
-    fn receive(signed: &Bytes, amendment: &Bytes) -> Option<Vec<u64>> {
-        let received = wire::DurableAnnouncement {
-            signed: signed.clone(),
-            absent_secs: 0,
-            amendment: amendment.clone(),
+    fn entry(id: u64) -> wire::DurableListEntry {
+        wire::DurableListEntry { id, definition: vec![0; 600].into(), ..Default::default() }
+    }
+
+    fn whole(version: u64, ids: [u64; 2]) -> Announcement {
+        let list = wire::DurableList {
+            version,
+            entries: ids.map(entry).into(),
+            is_explicit: true,
+            ..Default::default()
         };
-        let parsed = Announcement::parse(received).filter(|it| it.is_authentic(&Ed25519Verifier))?;
-        Some(parsed.list.entries.iter().map(|entry| entry.id).collect())
+        Announcement::sign(&key(), &list).unwrap()
+    }
+
+    fn verified(announcement: Option<Announcement>) -> Option<(u64, Vec<u64>)> {
+        let wire::DurableList { version, entries, is_explicit, .. } =
+            announcement.filter(|it| it.is_authentic(&Ed25519Verifier))?.list;
+        assert!(is_explicit);
+        Some((version, entries.iter().map(|entry| entry.id).collect()))
+    }
+
+    fn complete(sent: &Announcement, earlier: &Announcement) -> Option<Announcement> {
+        Amendment::parse(&decode(sent.encode_short().into()).unwrap())?.complete(earlier)
     }
 
     #[test]
-    fn an_amendment_extends_only_its_own_list() {
-        let whole = signed(1, 10, 0, &[1]).signed;
-        let amendment = signed(1, 11, 10, &[2]).amendment;
-        assert_eq!(receive(&whole, &amendment), Some(vec![1, 2]));
-        assert_eq!(receive(&whole, &signed(2, 11, 10, &[2]).amendment), None, "of another node");
-        assert_eq!(receive(&whole, &signed(1, 11, 9, &[2]).amendment), None, "of another version");
-        assert_eq!(receive(&amendment, &Bytes::new()), None, "it cannot pass for a whole list");
-        let mut forged = amendment.to_vec();
-        *forged.last_mut().unwrap() ^= 1;
-        assert_eq!(receive(&whole, &forged.into()), None);
+    fn an_amendment_completes_only_its_own_list() {
+        let first = whole(10, [1, 2]);
+        let second = first.extend(&key(), 11, entry(3)).unwrap();
+        let third = second.extend(&key(), 12, entry(4)).unwrap();
+        for earlier in [&first, &second, &second.clone().into_whole()] {
+            assert!(third.amends(earlier));
+            assert_eq!(verified(complete(&third, earlier)), Some((12, vec![1, 2, 3, 4])));
+        }
+        for other in [whole(9, [1, 2]), whole(10, [1, 5])] {
+            assert!(!third.amends(&other));
+            assert_eq!(verified(complete(&third, &other)), None);
+        }
+    }
+
+    #[test]
+    fn a_completed_amendment_can_be_passed_on_as_a_whole_list() {
+        let first = whole(10, [1, 2]);
+        let second = first.extend(&key(), 11, entry(3)).unwrap();
+        let passed_on = decode(complete(&second, &first).unwrap().encode().into()).unwrap();
+        assert_eq!(verified(Announcement::parse(passed_on)), Some((11, vec![1, 2, 3])));
     }
 }

@@ -113,10 +113,8 @@ impl<T: Transport> Gossip<T> {
                     self.advance(FirstComparison::Running, FirstComparison::NoPeer);
                 }
             }
-            _ => return,
+            _ => {}
         }
-        let has_older = self.state.peers.lock().values().any(|it| it.is_capable && !it.applies_amendments);
-        self.shared.table.lock().has_older_peer = has_older;
     }
 
     /// Transitions the initial comparison from state `from` to `to`. Returns `false` if it was not in state `from`.
@@ -311,9 +309,6 @@ impl<T: Transport> Gossip<T> {
         let announcements: Arc<[Announcement]> = announcements.into();
         let peers = self.state.peers.lock();
         let targets = peers.iter().filter(|(id, peer)| peer.is_capable && Some(**id) != source);
-        // The other peers get the whole list, which follows soon.
-        let is_partial = announcements.iter().all(Announcement::is_partial);
-        let targets = targets.filter(|(_, peer)| peer.applies_amendments || !is_partial);
         let targets: Vec<NodeId> = targets.map(|(id, _)| *id).collect();
         drop(peers);
         let mut pushes = Vec::new();
@@ -339,6 +334,8 @@ impl<T: Transport> Gossip<T> {
 
     async fn push(&self, id: NodeId, announcements: &[Announcement]) -> Result<(), SessionError> {
         let Some((first, rest)) = announcements.split_first() else { return Ok(()) };
+        let applies_amendments = self.state.peers.lock().get(&id).is_some_and(|peer| peer.applies_amendments);
+        let first = if applies_amendments { first.encode_short() } else { first.encode() };
         let (mut tx, mut rx) = self.transport.stream(id, announce(first)?).await?;
         send(&mut tx, rest).await?;
         tx.finish()?;
@@ -356,13 +353,13 @@ impl<T: Transport> Gossip<T> {
 
 async fn send(tx: &mut impl StreamTx, announcements: &[Announcement]) -> Result<(), SessionError> {
     for announcement in announcements {
-        tx.send(announce(announcement)?).await?;
+        tx.send(announce(announcement.encode())?).await?;
     }
     Ok(())
 }
 
-fn announce(announcement: &Announcement) -> Result<Frame, SessionError> {
-    Ok(Frame::new(FrameKind::DURABLE_ANNOUNCE, &(), announcement.encode().into())?)
+fn announce(encoded: Vec<u8>) -> Result<Frame, SessionError> {
+    Ok(Frame::new(FrameKind::DURABLE_ANNOUNCE, &(), encoded.into())?)
 }
 
 fn digest(sum: u64, versions: &Versions) -> Result<Frame, SessionError> {

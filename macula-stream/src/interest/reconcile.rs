@@ -40,14 +40,21 @@ impl Shared {
         self.needs_forwarder.notify_one();
     }
 
-    /// Like [`reconcile`](Self::reconcile), after `owner` has only added subscriptions.
-    pub(super) fn reconcile_amendment(&self, table: &mut Table, ledger: &mut Ledger, owner: NodeId) {
+    /// Like [`reconcile`](Self::reconcile), after `owner` has only added subscriptions to the `known` ones.
+    pub(super) fn reconcile_additions(
+        &self,
+        table: &mut Table,
+        ledger: &mut Ledger,
+        owner: NodeId,
+        known: usize,
+    ) {
         // A new subscription may succeed a closed one, and a new version voids the orders to discard backlogs.
         if ledger.readers().any(|(_, it)| it.destination.is_closed || it.destination.is_discarded) {
             return self.reconcile(table, ledger, &[owner]);
         }
         if let Some(announcement) = table.get(&owner).filter(|_| owner != self.me) {
-            self.follow(ledger, announcement, announcement.additions(), &Orders::of(self, table));
+            let added = announcement.list.entries.get(known..).unwrap_or_default();
+            self.follow(ledger, announcement, added, &Orders::of(self, table));
         }
     }
 

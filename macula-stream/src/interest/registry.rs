@@ -4,14 +4,12 @@
 //! subscriptions, the readers are derived from the announcement.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use macula_proto::wire::{DurableAction, DurableOrder};
 use macula_proto::{Key, Name, NodeId, Realm, wire};
 use prost::Message as _;
-use tokio::time::Instant;
 
-use super::announcement::Announcement;
+use super::announcement::{Amendment, Announcement};
 use super::orders::{is_void, order, own_orders};
 use super::table::Table;
 use crate::access::Subscriber;
@@ -23,15 +21,8 @@ use crate::{DropReason, DurableError, GATEWAY_SUBSCRIPTION};
 const FORMER_PATTERNS_MAX: usize = 256;
 /// Maximum random increment of a list's version.
 const VERSION_STEP_MAX: u64 = 1 << 16;
-/// Maximum interval between the additions of a burst, after which the whole list is signed again.
-const BURST_INTERVAL: Duration = Duration::from_secs(1);
-/// Length from which a list is amended during a burst.
-const AMENDED_ENTRIES_MIN: usize = 16;
-/// Maximum number of entries in this node's amendments.
-const ADDITIONS_MAX: usize = 64;
 
 /// The outcome of receiving announcements.
-#[derive(Default)]
 pub(super) struct Accepted {
     /// The valid announcements that were new.
     pub(super) news: Vec<Announcement>,
@@ -83,14 +74,12 @@ impl Shared {
             }
             let is_addition = known.is_none() && !is_proxy && !destination.is_unannounced;
             let amendment = is_addition.then(|| self.amend(table, &destination)).flatten();
+            let is_amended = amendment.is_some();
             let is_other = |other: &&Destination| other.subscription != destination.subscription;
             let announcement = match amendment {
                 Some(amendment) => Some(amendment),
                 None => self.sign(table, local(ledger).filter(is_other).chain([&destination]), &orders)?,
             };
-            if is_addition {
-                table.added_at = Some(Instant::now());
-            }
             if is_proxy {
                 table.confirm_adoptions(gains_patterns);
             }
@@ -103,8 +92,8 @@ impl Shared {
             };
             announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
             table.unconfirmed.insert(id);
-            if announcement.as_ref().is_some_and(Announcement::is_partial) {
-                self.reconcile_amendment(table, ledger, self.me);
+            if is_amended {
+                self.reconcile_additions(table, ledger, self.me, usize::MAX);
             } else if known.is_none() || !orders.is_empty() {
                 self.reconcile(table, ledger, &[]);
             }
@@ -337,6 +326,20 @@ impl Shared {
         let mut verified = Vec::new();
         let mut lacks_base = false;
         for received in received {
+            if let Some(amendment) = Amendment::parse(&received) {
+                let table = self.table.lock();
+                let known = table.get(&amendment.owner);
+                if known.is_some_and(|known| known.list.version >= amendment.version) {
+                    continue;
+                }
+                let completed = known.and_then(|known| amendment.complete(known));
+                drop(table);
+                match completed.filter(|it| it.is_authentic(&*self.verifier)) {
+                    Some(completed) => verified.push(completed),
+                    None => lacks_base = true,
+                }
+                continue;
+            }
             match Announcement::parse(received) {
                 // Most announcements arrive from several peers, so skip signature verification for duplicates.
                 Some(parsed) if !self.table.lock().is_newer(&parsed) => {}
@@ -345,9 +348,11 @@ impl Shared {
             }
         }
         if verified.is_empty() {
-            return Accepted::default();
+            return Accepted { news: verified, lacks_base };
         }
         self.update(|table, ledger| {
+            let is_single = verified.len() == 1;
+            let mut common_entries = None;
             verified.retain(|announcement| {
                 if !table.is_newer(announcement) {
                     return false;
@@ -355,23 +360,21 @@ impl Shared {
                 if !table.has_room_for(announcement) {
                     self.evict_unused(table, ledger);
                 }
-                if table.lacks_base_of(announcement) {
-                    lacks_base = true;
-                    return false;
-                }
                 if !table.has_room_for(announcement) {
                     let owner = announcement.owner.short();
                     tracing::warn!(%owner, "ignored a node's durable subscriptions: the mesh has too many");
                     return false;
                 }
+                let earlier = table.get(&announcement.owner).filter(|earlier| announcement.amends(earlier));
+                common_entries = earlier.and_then(|earlier| announcement.common_entries(earlier));
                 table.insert(announcement.clone(), ledger);
                 // The local state predates this node's last announcement, so a newer one must be issued.
                 table.is_outdated |= announcement.owner == self.me;
                 announcement.owner != self.me
             });
-            match &verified[..] {
-                [only] if only.is_partial() => self.reconcile_amendment(table, ledger, only.owner),
-                all => self.reconcile(table, ledger, &all.iter().map(|it| it.owner).collect::<Vec<_>>()),
+            match (&verified[..], common_entries.filter(|_| is_single)) {
+                ([only], Some(known)) => self.reconcile_additions(table, ledger, only.owner, known),
+                (all, _) => self.reconcile(table, ledger, &all.iter().map(|it| it.owner).collect::<Vec<_>>()),
             }
         });
         Accepted { news: verified, lacks_base }
@@ -402,9 +405,7 @@ impl Shared {
         let is_current = {
             let table = self.table.lock();
             let mut orders = table.get(&self.me).into_iter().flat_map(|own| &own.list.orders);
-            let has_ended_burst =
-                table.get(&self.me).is_some_and(Announcement::is_amended) && !is_in_burst(&table);
-            !table.is_outdated && !has_ended_burst && !orders.any(|order| is_void(self, &table, order))
+            !table.is_outdated && !orders.any(|order| is_void(self, &table, order))
         };
         if is_current && !has_new_keys {
             return None;
@@ -464,8 +465,9 @@ impl Shared {
         let current = table.get(&self.me).map(|current| &current.list);
         let orders = own_orders(self, table, new_orders);
         let is_unchanged = current.map_or(entries.is_empty() && orders.is_empty(), |current| {
-            current.amends == 0
-                && current.entries == entries
+            let mut listed: Vec<_> = current.entries.iter().collect();
+            listed.sort_unstable_by_key(|entry| entry.id);
+            listed.into_iter().eq(&entries)
                 && current.orders == orders
                 && current.is_explicit
                 && current.node_name == self.node_name
@@ -476,33 +478,21 @@ impl Shared {
         let version = self.next_version(current.map(|current| current.version));
         let signed = Announcement::sign(
             &*self.signer,
-            wire::DurableList {
+            &wire::DurableList {
                 version,
                 entries,
                 orders,
                 is_explicit: true,
                 node_name: self.node_name.clone(),
-                amends: 0,
             },
         );
         signed.map(Some).ok_or(DurableError::TooManySubscriptions)
     }
 
-    /// Signs an amendment that adds a subscription, unless the whole list is due.
+    /// Signs the current list with one more subscription, unless it must be built anew.
     fn amend(&self, table: &Table, added: &Destination) -> Option<Announcement> {
-        let current = table.get(&self.me).filter(|current| {
-            current.list.entries.len() >= AMENDED_ENTRIES_MIN && current.additions().len() < ADDITIONS_MAX
-        })?;
-        if !is_in_burst(table) || table.is_outdated || table.is_disputed || table.has_older_peer {
-            return None;
-        }
-        let list = wire::DurableList {
-            version: self.next_version(Some(current.list.version)),
-            amends: current.base_version(),
-            entries: current.additions().iter().cloned().chain([self.list_entry(added)]).collect(),
-            ..wire::DurableList::default()
-        };
-        Announcement::sign(&*self.signer, list).filter(|amendment| current.accepts(amendment))
+        let current = table.get(&self.me).filter(|_| !table.is_outdated && !table.is_disputed)?;
+        current.extend(&*self.signer, self.next_version(Some(current.list.version)), self.list_entry(added))
     }
 
     fn list_entry(&self, destination: &Destination) -> wire::DurableListEntry {
@@ -523,10 +513,6 @@ impl Shared {
         let step = rand::random_range(1..=VERSION_STEP_MAX);
         current.map_or(0, |version| version.saturating_add(step)).max(self.clock.unix().0).max(1)
     }
-}
-
-fn is_in_burst(table: &Table) -> bool {
-    table.added_at.is_some_and(|at| at.elapsed() < BURST_INTERVAL)
 }
 
 /// Returns the patterns of `wanted` that the existing subscription lacks.

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use macula_proto::{NodeId, decode};
-use tokio::time::Instant;
+use macula_proto::{NodeId, decode, wire};
 
 use super::adoption::OwnAdoptions;
-use super::announcement::Announcement;
+use super::announcement::{Amendment, Announcement};
 use crate::store::{IDLE_SAVE_SECS, Ledger, ReaderId};
 
 /// Maximum number of announcements. Once it is reached, announcements from new nodes are rejected.
@@ -32,10 +31,6 @@ pub(crate) struct Table {
     /// Local subscriptions whose latest change may not have been synced or announced.
     pub(super) unconfirmed: BTreeSet<ReaderId>,
     pub(super) adoptions: OwnAdoptions,
-    /// When this node last added a subscription.
-    pub(super) added_at: Option<Instant>,
-    /// Whether a connected peer cannot apply amendments.
-    pub(super) has_older_peer: bool,
 }
 
 /// The version of each announcement, by [key](Announcement::key).
@@ -52,14 +47,15 @@ impl Table {
     pub(crate) fn load(ledger: &Ledger) -> Self {
         let stored = ledger.metadata().filter_map(|value| decode(Bytes::copy_from_slice(value)).ok());
         let (amendments, lists): (Vec<_>, Vec<_>) =
-            stored.filter_map(Announcement::parse).partition(Announcement::is_partial);
+            stored.partition(|it: &wire::DurableAnnouncement| it.signed.is_empty());
         let mut announcements: BTreeMap<NodeId, Announcement> =
-            lists.into_iter().map(|it| (it.owner, it)).collect();
-        for amendment in amendments {
-            if let Some(list) =
-                announcements.get_mut(&amendment.owner).filter(|list| list.accepts(&amendment))
+            lists.into_iter().filter_map(Announcement::parse).map(|it| (it.owner, it)).collect();
+        for amendment in amendments.iter().filter_map(Amendment::parse) {
+            if let Some(stored) = announcements.get_mut(&amendment.owner)
+                && stored.list.version < amendment.version
+                && let Some(amended) = amendment.complete(stored)
             {
-                list.amend(amendment);
+                *stored = amended;
             }
         }
         let bytes = announcements.values().map(Announcement::bytes).sum();
@@ -101,41 +97,30 @@ impl Table {
             && known.is_none_or(|known| known.list.version < announcement.list.version)
     }
 
-    /// Returns whether `announcement` is an amendment that does not apply to the stored list, if any.
-    pub(super) fn lacks_base_of(&self, announcement: &Announcement) -> bool {
-        announcement.is_partial() && !self.get(&announcement.owner).is_some_and(|it| it.accepts(announcement))
-    }
-
     /// Returns whether the table's limits allow storing `announcement`.
     pub(super) fn has_room_for(&self, announcement: &Announcement) -> bool {
         let replaced = self.get(&announcement.owner).map(Announcement::bytes);
-        let bytes =
-            self.bytes - replaced.filter(|_| !announcement.is_partial()).unwrap_or(0) + announcement.bytes();
+        let bytes = self.bytes - replaced.unwrap_or(0) + announcement.bytes();
         bytes <= TABLE_BYTES_MAX && (replaced.is_some() || self.announcements.len() < NODES_MAX)
     }
 
-    /// Stores a whole list, or an amendment whose [base](Self::lacks_base_of) is known.
-    pub(super) fn insert(&mut self, announcement: Announcement, ledger: &mut Ledger) {
-        if !announcement.is_partial() {
-            ledger.set_metadata(announcement.key(), announcement.encode());
-            self.bytes += announcement.bytes();
-            if let Some(replaced) = self.announcements.insert(announcement.owner, announcement) {
-                self.bytes -= replaced.bytes();
-                erase_amendment(&replaced, ledger);
-            }
-        } else if let Some(list) = self.announcements.get_mut(&announcement.owner) {
-            ledger.set_metadata(amendment_key(list), announcement.encode());
-            self.bytes -= list.bytes();
-            list.amend(announcement);
-            self.bytes += list.bytes();
+    pub(super) fn insert(&mut self, mut announcement: Announcement, ledger: &mut Ledger) {
+        if self.get(&announcement.owner).is_some_and(|earlier| announcement.amends(earlier)) {
+            ledger.set_metadata(amendment_key(&announcement), announcement.encode_short());
+        } else {
+            announcement = announcement.into_whole();
+            store_whole(&announcement, announcement.encode(), ledger);
+        }
+        self.bytes += announcement.bytes();
+        if let Some(replaced) = self.announcements.insert(announcement.owner, announcement) {
+            self.bytes -= replaced.bytes();
         }
     }
 
     /// Removes the announcements whose owner fails `is_needed`.
     pub(super) fn retain(&mut self, ledger: &mut Ledger, is_needed: impl Fn(&NodeId) -> bool) {
         for (_, announcement) in self.announcements.extract_if(.., |owner, _| !is_needed(owner)) {
-            ledger.set_metadata(announcement.key(), Vec::new());
-            erase_amendment(&announcement, ledger);
+            store_whole(&announcement, Vec::new(), ledger);
             self.bytes -= announcement.bytes();
         }
     }
@@ -153,14 +138,13 @@ impl Table {
             let before = announcement.absent_secs;
             announcement.absent_secs = if is_present(owner) { 0 } else { before.saturating_add(secs) };
             if announcement.is_obsolete() {
-                ledger.set_metadata(announcement.key(), Vec::new());
-                erase_amendment(announcement, ledger);
+                store_whole(announcement, Vec::new(), ledger);
                 self.bytes -= announcement.bytes();
                 removed.push(*owner);
                 return false;
             }
             if announcement.absent_secs / IDLE_SAVE_SECS != before / IDLE_SAVE_SECS {
-                ledger.set_metadata(announcement.key(), announcement.encode());
+                store_whole(announcement, announcement.encode(), ledger);
             }
             true
         });
@@ -193,8 +177,8 @@ fn amendment_key(list: &Announcement) -> u64 {
     !list.key()
 }
 
-fn erase_amendment(list: &Announcement, ledger: &mut Ledger) {
-    if list.is_amended() {
-        ledger.set_metadata(amendment_key(list), Vec::new());
-    }
+/// Replaces the stored list and its amendment with `encoded`, or erases them if that is empty.
+fn store_whole(list: &Announcement, encoded: Vec<u8>, ledger: &mut Ledger) {
+    ledger.set_metadata(list.key(), encoded);
+    ledger.set_metadata(amendment_key(list), Vec::new());
 }

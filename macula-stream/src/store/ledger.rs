@@ -187,7 +187,9 @@ impl Ledger {
 
     /// Stores a value, or deletes it if `value` is empty.
     pub(crate) fn set_metadata(&mut self, key: u64, value: Vec<u8>) {
-        self.log(&Change::Metadata(MetadataChange { key, value }));
+        if !value.is_empty() || self.state.metadata.contains_key(&key) {
+            self.log(&Change::Metadata(MetadataChange { key, value }));
+        }
     }
 
     /// Returns whether a message with this id was recently queued for a local reader. The original may not be on

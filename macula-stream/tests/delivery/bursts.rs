@@ -73,20 +73,33 @@ async fn a_publisher_that_is_cut_off_during_a_burst_remembers_it_after_a_restart
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_nodes_get_whole_lists() {
+async fn older_nodes_know_each_subscription_once_it_is_made() {
     for older in [2, 3] {
         let mut mesh = Mesh::new(4);
         mesh.older.insert(older);
         let [subscriber, _, publisher] = line(&mut mesh).await;
-        for number in 0..40 {
+        for number in 0..80 {
             add(&subscriber, number).await;
+            assert!(knows(&publisher, number..number + 1), "{number}");
         }
-        assert_eq!(
-            knows(&publisher, 0..40),
-            older == 2,
-            "only a peer of the subscriber is known to be older"
-        );
-        sleep(Duration::from_secs(3)).await;
-        assert!(knows(&publisher, 0..40));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_joins_between_amendments_stores_the_later_ones() {
+    let mut mesh = Mesh::new(5);
+    let [subscriber, _, publisher] = line(&mut mesh).await;
+    for number in 0..40 {
+        add(&subscriber, number).await;
+    }
+    let late = mesh.start(4);
+    mesh.connect(3, 4).await;
+    for number in 40..120 {
+        add(&subscriber, number).await;
+    }
+    assert!(knows(&publisher, 0..120) && knows(&late, 0..120));
+    mesh.network.partition(id(3), id(4));
+    sleep(Duration::from_secs(10)).await;
+    mesh.cut_power(4).await;
+    assert!(knows(&mesh.start(4), 0..120));
 }
