@@ -61,12 +61,8 @@ pub(crate) fn local(node: &Node) -> Vec<Backlog> {
 
 /// Deletes a subscription that its link no longer uses, unless it has messages or the policy has parked it.
 pub(crate) async fn release(hub: &Hub, realm: &Realm, name: &str) {
-    if hub
-        .node
-        .operator()
-        .local_backlog(realm, name)
-        .is_some_and(|backlog| backlog.messages == 0 && backlog.parked.is_none())
-    {
+    let backlog = hub.node.operator().local_backlog(realm, name);
+    if backlog.is_some_and(|backlog| backlog.messages == 0 && backlog.parked.is_none()) {
         delete(hub, realm, name).await;
     }
 }

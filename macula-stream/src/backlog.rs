@@ -5,7 +5,7 @@ use std::time::Duration;
 use macula_proto::{NodeId, Realm, UnixMillis};
 use macula_pubsub::{Group, WhenFull};
 
-use crate::interest::Table;
+use crate::interest::{Table, find_subscription};
 use crate::names::remedy;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, StoredLoss};
@@ -186,10 +186,8 @@ impl Shared {
     pub(crate) fn local_backlog(&self, realm: &Realm, name: &str) -> Option<Backlog> {
         let table = self.table.lock();
         let ledger = self.store.ledger();
-        let realm = realm.to_wire();
-        let (id, reader) = ledger.readers().find(|(_, Reader { destination: it, .. })| {
-            it.definition.name == name && it.realm == realm && it.is_local() && it.group.is_empty()
-        })?;
+        let id = find_subscription(&ledger, realm, name)?;
+        let reader = ledger.reader(id).filter(|reader| reader.destination.group.is_empty())?;
         Some(self.backlog(&table, &ledger, id, reader))
     }
 

@@ -21,10 +21,13 @@ mod registry;
 mod table;
 
 pub(crate) use self::adoption::adoption_sums;
+#[cfg(feature = "testing")]
+pub(crate) use self::announcement::Amendment;
 pub(crate) use self::announcement::Announcement;
 pub(crate) use self::gossip::Gossip;
 pub(crate) use self::matcher::Matcher;
 pub(crate) use self::namesakes::Namesakes;
+pub(crate) use self::registry::find_subscription;
 pub(crate) use self::table::Table;
 
 /// Maximum number of durable subscriptions on one node.

@@ -27,14 +27,14 @@ pub(crate) struct Announcement {
     /// The encoded [`wire::Signed`], which is forwarded verbatim.
     signed: Bytes,
     envelope: wire::Signed,
-    /// Length of the start of the body that an amendment leaves out, or zero if the list is sent whole.
+    /// Length of the body's prefix that an amendment omits, or zero if the list is sent whole.
     kept_bytes: usize,
     /// Seconds of local uptime during which the owner has been offline. Not covered by the signature.
     pub(super) absent_secs: u64,
 }
 
 /// An announcement without the start of its body. Nothing in it is verified.
-pub(super) struct Amendment {
+pub(crate) struct Amendment {
     pub(super) owner: NodeId,
     pub(super) version: u64,
     envelope: wire::Signed,
@@ -44,11 +44,11 @@ pub(super) struct Amendment {
 
 impl Announcement {
     /// Signs a list. Returns `None` if it is too long.
-    pub(super) fn sign(signer: &dyn Signer, list: &wire::DurableList) -> Option<Self> {
+    pub(crate) fn sign(signer: &dyn Signer, list: &wire::DurableList) -> Option<Self> {
         Self::of(seal(signer, Domain::DURABLE, list.encode_to_vec().into()).encode_to_vec().into())
     }
 
-    /// Signs this list with one more entry. Returns `None` if it should be [signed](Self::sign) anew instead.
+    /// Appends an entry and signs the result. Returns `None` if the list is too small to amend, or a limit is reached.
     pub(super) fn extend(
         &self,
         signer: &dyn Signer,
@@ -85,7 +85,7 @@ impl Announcement {
         open(verifier, Domain::DURABLE, Some(&self.envelope)).is_ok()
     }
 
-    /// Returns the part of the body that later amendments leave out.
+    /// Returns the prefix of the body that later amendments omit.
     fn base(&self) -> &[u8] {
         if self.kept_bytes == 0 { &self.envelope.body } else { &self.envelope.body[..self.kept_bytes] }
     }
@@ -100,7 +100,7 @@ impl Announcement {
         Self { kept_bytes: 0, ..self }
     }
 
-    /// Returns the number of entries of `earlier`, if this list differs from it only by further ones.
+    /// Returns the number of entries in `earlier` if this list only appends to them.
     pub(super) fn common_entries(&self, earlier: &Self) -> Option<usize> {
         let is_extension = self.list.orders == earlier.list.orders
             && self.list.is_explicit == earlier.list.is_explicit
@@ -139,7 +139,7 @@ impl Announcement {
 }
 
 impl Amendment {
-    pub(super) fn parse(received: &wire::DurableAnnouncement) -> Option<Self> {
+    pub(crate) fn parse(received: &wire::DurableAnnouncement) -> Option<Self> {
         let envelope: wire::Signed = decode(received.amendment.clone()).ok()?;
         let owner = PublicKey::from_bytes(&envelope.public_key).ok()?.node_id();
         let wire::DurableList { version, .. } = decode(envelope.body.clone()).ok()?;
@@ -147,8 +147,8 @@ impl Amendment {
         Some(Self { owner, version, envelope, kept_bytes, absent_secs: received.absent_secs })
     }
 
-    /// Completes the list from an earlier one. If that is the wrong one, the result is not authentic.
-    pub(super) fn complete(self, earlier: &Announcement) -> Option<Announcement> {
+    /// Restores the omitted prefix from `earlier`. If the prefix differs, the result fails verification.
+    pub(crate) fn complete(self, earlier: &Announcement) -> Option<Announcement> {
         let Self { envelope, kept_bytes, absent_secs, .. } = self;
         let body = [earlier.envelope.body.get(..kept_bytes)?, &envelope.body].concat().into();
         let whole = Announcement::of(wire::Signed { body, ..envelope }.encode_to_vec().into())?;

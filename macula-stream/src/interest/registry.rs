@@ -46,7 +46,7 @@ impl Shared {
         }
         self.update(|table, ledger| {
             let name = &wanted.definition.name;
-            let known = find(ledger, realm, name);
+            let known = find_subscription(ledger, realm, name);
             let existing = known.and_then(|id| ledger.reader(id)).map(|reader| &reader.destination);
             let destination = Destination {
                 subscription: existing.map_or_else(|| rand::random::<u64>().max(1), |it| it.subscription),
@@ -74,7 +74,7 @@ impl Shared {
             }
             let is_addition = known.is_none() && !is_proxy && !destination.is_unannounced;
             let amendment = is_addition.then(|| self.amend(table, &destination)).flatten();
-            let is_amended = amendment.is_some();
+            let known_entries = amendment.as_ref().map(|amended| amended.list.entries.len() - 1);
             let is_other = |other: &&Destination| other.subscription != destination.subscription;
             let announcement = match amendment {
                 Some(amendment) => Some(amendment),
@@ -92,8 +92,8 @@ impl Shared {
             };
             announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
             table.unconfirmed.insert(id);
-            if is_amended {
-                self.reconcile_additions(table, ledger, self.me, usize::MAX);
+            if let Some(known_entries) = known_entries {
+                self.reconcile_additions(table, ledger, self.me, known_entries);
             } else if known.is_none() || !orders.is_empty() {
                 self.reconcile(table, ledger, &[]);
             }
@@ -116,7 +116,7 @@ impl Shared {
     /// Returns the current definition of the proxy's subscription, which is empty if it does not exist yet.
     pub(crate) fn proxy_definition(&self, realm: &Realm) -> wire::DurableDefinition {
         let ledger = self.store.ledger();
-        let reader = find(&ledger, realm, GATEWAY_SUBSCRIPTION).and_then(|id| ledger.reader(id));
+        let reader = find_subscription(&ledger, realm, GATEWAY_SUBSCRIPTION).and_then(|id| ledger.reader(id));
         let current = reader.map(|reader| reader.destination.definition.clone()).unwrap_or_default();
         wire::DurableDefinition {
             name: GATEWAY_SUBSCRIPTION.into(),
@@ -128,7 +128,7 @@ impl Shared {
 
     /// Returns the reader of a local subscription.
     pub(crate) fn find_local(&self, realm: &Realm, name: &Name) -> Option<ReaderId> {
-        find(&self.store.ledger(), realm, name.as_str())
+        find_subscription(&self.store.ledger(), realm, name.as_str())
     }
 
     /// Records that a local subscription has been synced and announced.
@@ -489,7 +489,7 @@ impl Shared {
         signed.map(Some).ok_or(DurableError::TooManySubscriptions)
     }
 
-    /// Signs the current list with one more subscription, unless it must be built anew.
+    /// Appends a subscription to this node's list. Returns `None` if the list must be rebuilt instead.
     fn amend(&self, table: &Table, added: &Destination) -> Option<Announcement> {
         let current = table.get(&self.me).filter(|_| !table.is_outdated && !table.is_disputed)?;
         current.extend(&*self.signer, self.next_version(Some(current.list.version)), self.list_entry(added))
@@ -538,7 +538,7 @@ fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
 }
 
 /// Finds a local subscription by name.
-fn find(ledger: &Ledger, realm: &Realm, name: &str) -> Option<ReaderId> {
+pub(crate) fn find_subscription(ledger: &Ledger, realm: &Realm, name: &str) -> Option<ReaderId> {
     let realm = realm.to_wire();
     let found = ledger.readers().find(|(_, reader)| {
         let destination = &reader.destination;
