@@ -357,7 +357,7 @@ mod tests {
         for (line, expected) in [
             (2, "is not a directory"),
             (4, "ca.pem"),
-            (5, "No such file"),
+            (5, "(os error 2)"),
             (6, "neither PEM nor DER"),
             (7, "as in 500ms"),
             (9, "not valid TOML"),
@@ -403,7 +403,7 @@ mod tests {
         }
         // A missing file must not also be reported as a refused certificate.
         let (errors, _) = findings(&file, &text("ca_file = \"none.pem\"\n"));
-        assert!(errors.len() == 1 && errors[0].contains("No such file"), "{errors:?}");
+        assert!(errors.len() == 1 && errors[0].contains("(os error 2)"), "{errors:?}");
     }
 
     #[test]
@@ -432,7 +432,7 @@ mod tests {
                 "gateway.client_crl_file",
                 "expected a revocation list",
             ),
-            ("[security]\npassphrase_file = 'missing'", "security.passphrase_file", "No such file"),
+            ("[security]\npassphrase_file = 'missing'", "security.passphrase_file", "(os error 2)"),
             (&format!("{certified}\nca_file = 'with-list.pem'"), "quic.ca_file", "revocation list"),
             (
                 &format!("{certified}\n[security]\npassphrase_file = 'ec.key'"),

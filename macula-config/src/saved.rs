@@ -115,7 +115,7 @@ mod tests {
         let defaults = KEYS.iter().map(|key| (key.name, key.default.unwrap_or_default()));
         let others = [
             ("gateway.mqtt", "1883"),
-            ("gateway.links_file", "/a \"b\"/c\\d"),
+            ("gateway.links_file", if cfg!(windows) { r#"C:\a "b"\c"# } else { r#"/a "b"/c\d"# }),
             ("node.tags", "a=b, c=d"),
             ("quic.idle_timeout", "1m30.5s"),
             ("log.level", "info,macula=debug"),

@@ -85,7 +85,7 @@ fn two_files_may_be_in_any_order_and_the_one_at_fault_is_named() {
         ("ed25519.key", "ed25519.key", "ed25519.key", "expected a certificate"),
         ("version-1.pem", "ed25519.key", "version-1.pem", "version 1"),
         ("authority.pem", "ed25519.key", "authority.pem", "none of its certificates"),
-        ("node.pem", "none.key", "none.key", "No such file"),
+        ("node.pem", "none.key", "none.key", "(os error 2)"),
     ] {
         let error = Identity::load(sample(chain), sample(key)).unwrap_err().to_string();
         assert!(error.contains(&format!("{guilty}: ")) && error.contains(why), "{error}");

@@ -310,7 +310,7 @@ mod tests {
             ("ec-compressed.pem", "ec-compressed.key", "ec-compressed.pem", "a compressed point"),
             ("ec-compressed.pem", "server.key", "server.key", "does not match any certificate in"),
             ("server.pem", "server.pem", "server.pem", "expected a private key"),
-            ("server.pem", "missing.key", "missing.key", "No such file"),
+            ("server.pem", "missing.key", "missing.key", "(os error 2)"),
             ("server.key", "server.pem", "server.key", "swapped"),
             ("request.csr", "server.key", "request.csr", "a certificate request"),
             ("bundle.p12", "bundle.p12", "bundle.p12", "PKCS#12"),

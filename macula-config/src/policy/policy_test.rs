@@ -63,7 +63,7 @@ fn file_is_read_in_any_supported_encoding() {
         assert!(Policy::read(&path).unwrap().allows(&user, &[], &Realm::default(), Right::Publish, "a"));
     }
     let missing = Policy::read(dir.path().join("none")).unwrap_err().to_string();
-    assert!(missing.contains("none: cannot be read: No such file"), "{missing}");
+    assert!(missing.contains("none: cannot be read: ") && missing.contains("(os error 2)"), "{missing}");
 }
 
 proptest! {

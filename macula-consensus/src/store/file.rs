@@ -243,8 +243,8 @@ fn open_staging_file(new: &Path, path: &Path) -> io::Result<File> {
         return Err(io::Error::other("another process has just created it"));
     }
     file.set_len(0)?;
-    // redb takes its own lock.
-    file.unlock()?;
+    // redb takes its own lock, and fails if this one remains. Wine reports an error although it has released the lock.
+    let _ = file.unlock();
     Ok(file)
 }
 

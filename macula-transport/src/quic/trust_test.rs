@@ -300,7 +300,7 @@ fn files_that_cannot_be_used_are_named() {
         ("authority.crt", "empty.crl", "empty.crl", "empty"),
         ("authority.crt", "authority.crt", "authority.crt", "expected a revocation list"),
         ("authority.crt", "strange.crl", "strange.crl", "no configured authority"),
-        ("authority.crt", "none.crl", "none.crl", "No such file"),
+        ("authority.crt", "none.crl", "none.crl", "(os error 2)"),
         ("list.crl", "list.crl", "list.crl", "expected a certificate"),
         (".", "list.crl", ".", "directory"),
     ] {

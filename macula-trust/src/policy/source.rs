@@ -313,7 +313,7 @@ mod tests {
         assert!(may_publish(&policy_source, "b"), "the old policy stays in force");
         fs::remove_file(&path).unwrap();
         until("the missing file is reported", &|| {
-            policy_source.status().reload_error.is_some_and(|why| why.contains("No such file"))
+            policy_source.status().reload_error.is_some_and(|why| why.contains("(os error 2)"))
         })
         .await;
         write("a");

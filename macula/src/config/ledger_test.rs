@@ -75,7 +75,7 @@ fn edits_are_validated_against_the_next_start() {
     for (edit, cause) in [
         (ConfigEdit::save([("routing.k", "8")]), "must not exceed"),
         (ConfigEdit::save([("node.data_dir", "/srv")]), "cannot be saved"),
-        (ConfigEdit::save([("security.passphrase_file", "/no/such")]), "No such file"),
+        (ConfigEdit::save([("security.passphrase_file", "/no-such-file")]), "(os error 2)"),
         (ConfigEdit::save([(LIVE, "2s"), (LIVE, "3s")]), "twice"),
         (ConfigEdit::unset(["rpc.default_timeot"]), "did you mean"),
         (ConfigEdit::set([(FIXED, "2s")]), "while the node runs"),

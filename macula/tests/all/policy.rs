@@ -39,7 +39,7 @@ async fn missing_policy_fails_start_and_invalid_reload_is_ignored() {
     let path = file.to_str().unwrap();
     let start = || loopback().set("security.policy_file", path).start();
     let missing = start().await.unwrap_err().to_string();
-    assert!(missing.contains("`security.policy_file` is") && missing.contains("No such file"), "{missing}");
+    assert!(missing.contains("`security.policy_file` is") && missing.contains("(os error 2)"), "{missing}");
 
     fs::write(&file, policy("\"a\"")).unwrap();
     let node = start().await.unwrap();
