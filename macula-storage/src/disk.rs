@@ -128,7 +128,12 @@ impl Disk {
 
     /// Makes all writes and syncs fail with `EIO`.
     pub fn break_down(&self) {
-        self.0.lock().fault = Some("Input/output error (os error 5)");
+        let fault = if cfg!(windows) {
+            "I/O device error (os error 1117)"
+        } else {
+            "Input/output error (os error 5)"
+        };
+        self.0.lock().fault = Some(fault);
     }
 
     /// Sets the capacity in bytes.

@@ -11,6 +11,7 @@ use std::fs::{File, Metadata, OpenOptions};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 #[cfg(feature = "tunnel")]
 use tokio::net::{TcpSocket, TcpStream};
@@ -100,6 +101,20 @@ pub fn inspect(path: &Path) -> io::Result<(FileId, Metadata)> {
     os::inspect(path)
 }
 
+/// Returns a number that a file keeps when it is renamed or overwritten, and that a copy of it does not have. Returns
+/// `None` if the file is missing, or if its file system has no such number.
+///
+/// On Linux, which reuses inode numbers, this is the creation time in nanoseconds since the Unix epoch. On macOS and
+/// Windows it is the file's index, because programs there restore creation times, and Windows gives a new file the
+/// creation time of a recent one with the same name.
+pub fn file_generation(path: &Path) -> Option<u64> {
+    let (id, metadata) = inspect(path).ok()?;
+    if cfg!(any(windows, target_vendor = "apple")) {
+        return Some(id.index);
+    }
+    metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
+}
+
 /// Returns options that create a file with mode 0600. On Windows, the file inherits the access control list of its
 /// directory, which should therefore be [private](crate::file::create_private).
 pub fn private_options() -> OpenOptions {
@@ -130,7 +145,7 @@ pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     os::write_all_at(file, bytes, offset)
 }
 
-/// Renames a file or directory, atomically replacing any file at `to`, and keeps its creation time.
+/// Renames a file or directory, atomically replacing any file at `to`.
 ///
 /// On Windows, this waits briefly for other programs, such as virus scanners, to close the files.
 ///

@@ -26,7 +26,7 @@ use super::journal::{JournalFile, has_batches};
 use super::redb::StoreOptions;
 use super::replacement::{NO_JOURNAL, NO_STORE};
 use super::reserve::Reserve;
-use super::staleness::record_birth;
+use super::staleness::record_generation;
 use super::tables::builder;
 use macula_storage::{StoreFile, commit_staged, discard_staged, staging_path, sync_directory, with_suffix};
 
@@ -143,7 +143,7 @@ pub(super) fn renew(location: StoreLocation, options: StoreOptions) -> Result<St
         copy(path, &new).map_err(|cause| open_error(path, &cause))?;
         adopt(&new);
         let database = builder(options).open(&new).map_err(|cause| open_error(path, &cause))?;
-        record_birth(&new, &database)?;
+        record_generation(&new, &database)?;
         drop(database);
         commit_staged(path).map_err(|cause| open_error(path, &cause))
     };

@@ -176,6 +176,8 @@ async fn file_is_not_copied_without_enough_space() {
     reserve.is_unsynced.store(true, std::sync::atomic::Ordering::Relaxed);
     let location = file::StoreLocation::found(&path, reserve);
     let rejected = file::renew(location, OPTIONS).unwrap_err().to_string();
-    assert!(rejected.contains("needs 1 MiB of free space"), "{rejected}");
+    // The file is not sparse on Windows.
+    let mebibytes = if cfg!(windows) { 2 } else { 1 };
+    assert!(rejected.contains(&format!("needs {mebibytes} MiB of free space")), "{rejected}");
     assert!(!directory.path().join("groups.redb.new").exists());
 }

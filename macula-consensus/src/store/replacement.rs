@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::file::{JOURNAL, create_marker, open_error};
-use super::staleness::record_birth;
+use super::staleness::record_generation;
 use super::tables::{Tables, builder};
 use super::{GroupId, Slot, StoreError, StoreOptions, Write, stamp};
 use macula_storage::{
@@ -77,7 +77,7 @@ pub(super) fn make(
         tables.take(parts.into_iter().map(|(group, part)| (group, vec![Write::Set(Slot::Part, part)])));
         tables.flush(&tables.freeze(), None)?;
         let database = tables.database()?;
-        record_birth(&new, &database)
+        record_generation(&new, &database)
     };
     made().inspect_err(|_| discard_staged(path))
 }

@@ -1,18 +1,18 @@
 //! Detection of a store that may be a stale copy of itself, such as a backup or a machine image.
 //!
-//! Each time the store is opened, it records the file's creation time and the current stamp (see `stamp.rs`).
-//! If either does not match on the next open, every group in the store is marked as suspect until it is
+//! Each time the store is opened, it records the file's [generation](file_generation) and the current stamp (see
+//! `stamp.rs`). If either does not match on the next open, every group in the store is marked as suspect until it is
 //! forgotten or [trusted](super::LogStore::trust).
 //!
-//! A copy into a new file has a different creation time, and a copy over an existing file is revealed by the
-//! stamp. Renaming or moving a file within its file system changes neither. On file systems without creation
-//! times, only the stamp is checked.
+//! A copy into a new file has a different generation, and a copy over an existing file is revealed by the
+//! stamp. Renaming or moving a file within its file system changes neither. On file systems that report no
+//! generation, only the stamp is checked.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use macula_transport::sys::file_generation;
 use parking_lot::Mutex;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,
@@ -24,8 +24,8 @@ use super::stamp::{self, AcceptedStamps, Stamp, Stamper};
 use super::tables::{Tables, failure, found, single};
 use super::{GroupId, StoreError};
 
-/// Creation time of the file, in nanoseconds since the Unix epoch.
-const BIRTH: TableDefinition<'static, (), u64> = TableDefinition::new("birth");
+/// The [generation](file_generation) of the file.
+const GENERATION: TableDefinition<'static, (), u64> = TableDefinition::new("birth");
 
 /// The [`Stamp`]s that this file accepts, as encoded by [`AcceptedStamps::numbers`].
 const STAMPS: TableDefinition<'static, (), [u64; 5]> = TableDefinition::new("stamps");
@@ -48,10 +48,11 @@ impl SuspectGroups {
     ) -> Result<(Self, Stamper), StoreError> {
         let database = tables.database()?;
         let metadata = read(&database)?;
-        let birth = birth(&location.file);
+        let actual = file_generation(&location.file);
         let stamp = stamp::find(&location.path);
-        // Stores from the first release have no recorded creation time.
-        let is_other_file = birth.is_some() && metadata.birth.is_some() && birth != metadata.birth;
+        // Stores from the first release have no recorded generation.
+        let is_other_file =
+            actual.is_some() && metadata.generation.is_some() && actual != metadata.generation;
         let is_behind = stamp.is_some_and(|stamp| !metadata.stamps.covers(&stamp, end));
         let mut suspect_groups = metadata.suspect_groups;
         if (is_other_file || is_behind) && !location.is_own {
@@ -69,7 +70,7 @@ impl SuspectGroups {
                 table.insert(group.0, &**why).map_err(failure)?;
             }
             transaction.open_table(STAMPS).map_err(failure)?.insert((), stamps.numbers()).map_err(failure)?;
-            note(transaction, birth)
+            note(transaction, actual)
         })?;
         Ok((Self(Mutex::new(suspect_groups)), Stamper::new(&location.path, stamps.opening)))
     }
@@ -96,31 +97,27 @@ pub(super) fn remove(transaction: &WriteTransaction, group: GroupId) -> Result<(
     transaction.open_table(SUSPECT_GROUPS).map_err(failure)?.remove(group.0).map(drop).map_err(failure)
 }
 
-/// Records the creation time in a file that this process wrote. This must precede the final rename, or the
+/// Records the generation in a file that this process wrote. This must precede the final rename, or the
 /// file would look like a copy after a crash.
-pub(super) fn record_birth(file: &Path, database: &Database) -> Result<(), StoreError> {
-    write(database, |transaction| note(transaction, birth(file)))
+pub(super) fn record_generation(file: &Path, database: &Database) -> Result<(), StoreError> {
+    write(database, |transaction| note(transaction, file_generation(file)))
 }
 
-fn note(transaction: &WriteTransaction, birth: Option<u64>) -> Result<(), StoreError> {
-    let Some(birth) = birth else { return Ok(()) };
-    transaction.open_table(BIRTH).map_err(failure)?.insert((), birth).map(drop).map_err(failure)
-}
-
-fn birth(file: &Path) -> Option<u64> {
-    stamp::birth(&fs::metadata(file).ok()?)
+fn note(transaction: &WriteTransaction, generation: Option<u64>) -> Result<(), StoreError> {
+    let Some(generation) = generation else { return Ok(()) };
+    transaction.open_table(GENERATION).map_err(failure)?.insert((), generation).map(drop).map_err(failure)
 }
 
 /// The metadata recorded in a store.
 struct StoreMetadata {
-    birth: Option<u64>,
+    generation: Option<u64>,
     stamps: AcceptedStamps,
     suspect_groups: BTreeMap<GroupId, Arc<str>>,
 }
 
 fn read(database: &Database) -> Result<StoreMetadata, StoreError> {
     let transaction = database.begin_read().map_err(failure)?;
-    let birth = single(&transaction, BIRTH)?;
+    let generation = single(&transaction, GENERATION)?;
     let stamps = single(&transaction, STAMPS)?.map(AcceptedStamps::of);
     let mut suspect_groups = BTreeMap::new();
     if let Some(table) = found(transaction.open_table(SUSPECT_GROUPS))? {
@@ -129,7 +126,7 @@ fn read(database: &Database) -> Result<StoreMetadata, StoreError> {
             suspect_groups.insert(GroupId(group.value()), why.value().into());
         }
     }
-    Ok(StoreMetadata { birth, stamps: stamps.unwrap_or_default(), suspect_groups })
+    Ok(StoreMetadata { generation, stamps: stamps.unwrap_or_default(), suspect_groups })
 }
 
 fn write(

@@ -1,23 +1,24 @@
 //! A small file that records how far the store was written, to detect a backup copied over newer files.
 //!
-//! Overwriting the store's file with a backup does not change its creation time. The stamp, however, is a new
-//! file each time: it is written as `groups.redb.stamp.new` and then renamed. It contains an id that is
-//! chosen each time the store is opened, the journal position and its own creation time.
+//! Overwriting the store's file with a backup does not change its [generation](file_generation). The stamp, however,
+//! is a new file each time: it is written as `groups.redb.stamp.new` and then renamed. It contains an id that is
+//! chosen each time the store is opened, the journal position and its own generation.
 //!
-//! - If an older stamp is restored, the creation time in it differs from that of the file.
+//! - If an older stamp is restored, the generation in it differs from that of the file.
 //! - If the stamp is not restored with the other files, it refers to an id or a record that the backup lacks.
 //!
 //! Stamps are not synced. A power loss may leave an older stamp, which is also valid, or an empty one, which
 //! is ignored.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use super::journal::JournalPosition;
 use super::writer::now;
 use macula_storage::{discard_staged, staging_path, with_suffix};
+use macula_transport::sys::file_generation;
 
 /// Suffix of the stamp file.
 const STAMP: &str = ".stamp";
@@ -40,15 +41,15 @@ pub(super) struct Stamp {
     pub opening: u64,
     /// All journal records before this number were synced.
     pub record: u64,
-    /// [Creation time](birth) of the file, or 0 if the file system does not record it.
-    pub birth: u64,
+    /// The [generation](file_generation) of the file, or 0 if the file system does not record it.
+    pub generation: u64,
 }
 
-/// A stamp read from disk, with the actual creation time of its file.
+/// A stamp read from disk, with the actual generation of its file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StampFile {
     pub stamp: Stamp,
-    /// Whether the creation time written in the file differs from the actual one.
+    /// Whether the generation written in the file differs from the actual one.
     pub is_copy: bool,
 }
 
@@ -68,11 +69,11 @@ impl AcceptedStamps {
     /// Returns the stored representation.
     pub(super) const fn numbers(self) -> [u64; 5] {
         let Self { before, opening, journal } = self;
-        [before.opening, before.record, before.birth, opening, journal]
+        [before.opening, before.record, before.generation, opening, journal]
     }
 
-    pub(super) const fn of([before, record, birth, opening, journal]: [u64; 5]) -> Self {
-        Self { before: Stamp { opening: before, record, birth }, opening, journal }
+    pub(super) const fn of([before, record, generation, opening, journal]: [u64; 5]) -> Self {
+        Self { before: Stamp { opening: before, record, generation }, opening, journal }
     }
 
     /// Returns whether a store whose journal ends at `end` contains everything written before the stamp.
@@ -84,22 +85,17 @@ impl AcceptedStamps {
     }
 }
 
-/// Returns a file's creation time in nanoseconds since the Unix epoch, if the file system records it.
-pub(super) fn birth(file: &Metadata) -> Option<u64> {
-    u64::try_from(file.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
-}
-
 /// Reads a store's stamp. Returns `None` if it is missing or invalid.
 pub(super) fn find(store: &Path) -> Option<StampFile> {
     let path = with_suffix(store, STAMP);
     let text = fs::read_to_string(&path).ok()?;
-    let birth = birth(&fs::metadata(&path).ok()?).unwrap_or(0);
+    let actual = file_generation(&path).unwrap_or(0);
     let (numbers, _) = text.split_once('\n')?;
     let numbers: Vec<u64> =
         numbers.split(' ').map(|number| u64::from_str_radix(number, 16).ok()).collect::<Option<_>>()?;
-    let [opening, record, recorded_birth] = *numbers else { return None };
-    let is_copy = recorded_birth != 0 && birth != 0 && recorded_birth != birth;
-    Some(StampFile { stamp: Stamp { opening, record, birth }, is_copy })
+    let [opening, record, recorded] = *numbers else { return None };
+    let is_copy = recorded != 0 && actual != 0 && recorded != actual;
+    Some(StampFile { stamp: Stamp { opening, record, generation: actual }, is_copy })
 }
 
 /// Removes the stamp of a store that is being replaced.
@@ -166,11 +162,11 @@ impl Stamper {
         let written = || {
             let mut file = File::create_new(&new)?;
             macula_transport::file::adopt(&new);
-            let birth = birth(&file.metadata()?).unwrap_or(0);
-            file.write_all(format!("{:x} {record:x} {birth:x}\n{TEXT}\n", self.opening).as_bytes())?;
+            let generation = file_generation(&new).unwrap_or(0);
+            file.write_all(format!("{:x} {record:x} {generation:x}\n{TEXT}\n", self.opening).as_bytes())?;
             macula_transport::sys::rename(&new, &self.path)
         };
-        // Remove the file on failure, since a leftover would have an outdated creation time.
+        // Remove the file on failure, since a leftover would have an outdated generation.
         written().inspect_err(|_| discard_staged(&self.path))
     }
 }

@@ -302,7 +302,7 @@ fn files_that_cannot_be_used_are_named() {
         ("authority.crt", "strange.crl", "strange.crl", "no configured authority"),
         ("authority.crt", "none.crl", "none.crl", "(os error 2)"),
         ("list.crl", "list.crl", "list.crl", "expected a certificate"),
-        (".", "list.crl", ".", "directory"),
+        (".", "list.crl", ".", if cfg!(windows) { "(os error 5)" } else { "directory" }),
     ] {
         let error = load(roots, lists).unwrap_err().to_string();
         assert!(error.contains(&format!("{guilty}: ")) && error.contains(why), "{error}");

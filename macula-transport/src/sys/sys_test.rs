@@ -19,16 +19,27 @@ fn id_follows_a_file_and_not_its_name() {
 }
 
 #[test]
-fn replacement_keeps_its_own_creation_time() {
+fn generation_survives_renaming_and_overwriting() {
     let directory = tempfile::tempdir().unwrap();
     let [path, new] = ["file", "new"].map(|name| directory.path().join(name));
     fs::write(&path, "old").unwrap();
-    sync_directory(directory.path()).unwrap();
     fs::write(&new, "new").unwrap();
-    let created = new.metadata().unwrap().created().ok();
-    fs::remove_file(&path).unwrap();
+    let expected = file_generation(&new);
     rename(&new, &path).unwrap();
-    assert_eq!(path.metadata().unwrap().created().ok(), created);
+    fs::write(&path, "newer").unwrap();
+    assert_eq!((file_generation(&path), file_generation(&new)), (expected, None));
+}
+
+/// Linux would give two files the same creation time within one tick of its clock.
+#[cfg(any(windows, target_vendor = "apple"))]
+#[test]
+fn copy_under_a_reused_name_is_another_generation() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, moved] = ["file", "moved"].map(|name| directory.path().join(name));
+    fs::write(&path, "old").unwrap();
+    rename(&path, &moved).unwrap();
+    fs::copy(&moved, &path).unwrap();
+    assert_ne!(file_generation(&path).unwrap(), file_generation(&moved).unwrap());
 }
 
 #[test]

@@ -6,9 +6,9 @@
 #[path = "windows_port.rs"]
 mod port;
 
-use std::fs::{self, File, FileTimes, Metadata, OpenOptions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::windows::fs::{FileExt as _, FileTimesExt as _, OpenOptionsExt as _};
+use std::os::windows::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,7 +29,6 @@ pub(crate) const PRIVACY_ADVICE: PrivacyAdvice = PrivacyAdvice {
 };
 
 const FILE_SHARE_DELETE: u32 = 0x4;
-const FILE_WRITE_ATTRIBUTES: u32 = 0x100;
 /// Required for opening a directory.
 const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
 const FILE_FLAG_DELETE_ON_CLOSE: u32 = 0x0400_0000;
@@ -54,13 +53,9 @@ pub(super) fn file_id(file: &File) -> io::Result<FileId> {
 }
 
 pub(super) fn inspect(path: &Path) -> io::Result<(FileId, Metadata)> {
-    let file = open_attributes(path, 0)?;
+    // No other handle can prevent opening a file without access to its content.
+    let file = OpenOptions::new().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
     Ok((file_id(&file)?, file.metadata()?))
-}
-
-/// Opens a file or directory without access to its content, which no other handle can prevent.
-fn open_attributes(path: &Path, access: u32) -> io::Result<File> {
-    OpenOptions::new().access_mode(access).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
 }
 
 pub(super) fn disk_space(directory: &Path) -> io::Result<DiskSpace> {
@@ -95,14 +90,7 @@ pub(super) fn write_all_at(file: &File, mut bytes: &[u8], mut offset: u64) -> io
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    let created = fs::symlink_metadata(from)?.created()?;
-    retry_while_busy(|| fs::rename(from, to))?;
-    // A file that takes over a recently used name inherits the creation time of its predecessor ("tunneling").
-    if fs::symlink_metadata(to).and_then(|renamed| renamed.created()).is_ok_and(|found| found != created) {
-        let times = FileTimes::new().set_created(created);
-        let _ = open_attributes(to, FILE_WRITE_ATTRIBUTES).and_then(|file| file.set_times(times));
-    }
-    Ok(())
+    retry_while_busy(|| fs::rename(from, to))
 }
 
 /// Repeats an operation while another handle may be in its way. Windows reports some of these cases as denied access.
