@@ -21,6 +21,7 @@ mod exact_numbers;
 pub mod failure;
 pub mod headers;
 pub mod input;
+mod linger;
 pub mod messaging;
 mod node_names;
 pub mod openapi;

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::client_user::{self, ClientUser};
 use crate::connection_limits::{ConnectionLimits, ConnectionPermit};
 use crate::failure::{ErrorCode, Failure};
+use crate::linger::Linger;
 use crate::socket::{DeadPeerTimeout, Socket};
 use crate::tls::Tls;
 use crate::{connection, proxy};
@@ -219,6 +220,7 @@ impl Port {
         F: Future<Output = ()> + Send + 'static,
     {
         let mut last_warning = None::<Instant>;
+        let linger = Linger::new(self.stop.clone());
         loop {
             let accepted = tokio::select! {
                 () = self.stop.cancelled() => return,
@@ -241,10 +243,11 @@ impl Port {
             };
             let port = self.clone();
             let serve = serve.clone();
+            let linger = linger.clone();
             // Boxed so that the handshake state does not stay in the task's memory for the life of the
             // connection.
             let opening = Box::pin(async move {
-                let opened = port.stop.run_until_cancelled(port.open(stream, from, permit)).await;
+                let opened = port.stop.run_until_cancelled(port.open(stream, from, permit, linger)).await;
                 opened.flatten().map(|(stream, info)| serve(stream, info))
             });
             tokio::spawn(boxed(async move {
@@ -259,6 +262,7 @@ impl Port {
         stream: TcpStream,
         from: SocketAddr,
         permit: ConnectionPermit,
+        linger: Linger,
     ) -> Option<(Box<dyn Stream>, ConnectionInfo)> {
         // These options are best effort. Without them, latency is higher.
         let _ = stream.set_nodelay(true);
@@ -266,7 +270,7 @@ impl Port {
         let mut first = [0];
         timeout(CLIENT_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
         let info = ConnectionInfo::new(from, stream.local_addr().ok(), permit);
-        let mut stream = Socket::new(stream, info.dead_peer_timeout.clone());
+        let mut stream = Socket::new(stream, info.dead_peer_timeout.clone(), linger);
         let from = info.from;
         if first == [TLS] {
             if let Err(error) = self.tls.config() {

@@ -10,6 +10,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+use crate::linger::Linger;
+
 /// Default value of [`DeadPeerTimeout`].
 const DEFAULT_TIMEOUT_SECS: u32 = 60;
 
@@ -35,16 +37,22 @@ impl DeadPeerTimeout {
 /// A TCP stream that follows a [`DeadPeerTimeout`]. The stream applies changes itself, because TLS and
 /// WebSocket layers hide it from the protocol, and a second descriptor would count against the open file limit.
 pub(crate) struct Socket {
-    stream: TcpStream,
+    /// `None` only while the socket is being dropped.
+    stream: Option<TcpStream>,
     timeout: DeadPeerTimeout,
     applied_secs: u32,
+    linger: Linger,
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, timeout: DeadPeerTimeout) -> Self {
-        let mut socket = Self { stream, timeout, applied_secs: 0 };
+    pub(crate) fn new(stream: TcpStream, timeout: DeadPeerTimeout, linger: Linger) -> Self {
+        let mut socket = Self { stream: Some(stream), timeout, applied_secs: 0, linger };
         socket.apply_timeout();
         socket
+    }
+
+    fn stream(&mut self) -> Pin<&mut TcpStream> {
+        Pin::new(self.stream.as_mut().expect("the socket has not been dropped"))
     }
 
     fn apply_timeout(&mut self) {
@@ -52,7 +60,15 @@ impl Socket {
         if std::mem::replace(&mut self.applied_secs, secs) == secs {
             return;
         }
-        crate::sys::set_dead_peer_timeout(&self.stream, Duration::from_secs(secs.into()));
+        crate::sys::set_dead_peer_timeout(&self.stream(), Duration::from_secs(secs.into()));
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if let Some(stream) = self.stream.take() {
+            self.linger.close(stream);
+        }
     }
 }
 
@@ -62,7 +78,7 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, into)
+        self.stream().poll_read(context, into)
     }
 }
 
@@ -73,7 +89,7 @@ impl AsyncWrite for Socket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.apply_timeout();
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        self.stream().poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -82,19 +98,19 @@ impl AsyncWrite for Socket {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.apply_timeout();
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+        self.stream().poll_write_vectored(context, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.stream.as_ref().is_some_and(TcpStream::is_write_vectored)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        self.stream().poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        self.stream().poll_shutdown(context)
     }
 }
 
@@ -102,6 +118,7 @@ impl AsyncWrite for Socket {
 mod tests {
     use tokio::io::AsyncWriteExt as _;
     use tokio::net::TcpListener;
+    use tokio_util::sync::CancellationToken;
 
     use socket2::SockRef;
 
@@ -112,13 +129,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let timeout = DeadPeerTimeout::default();
-        let mut socket = Socket::new(stream, timeout.clone());
+        let mut socket = Socket::new(stream, timeout.clone(), Linger::new(CancellationToken::new()));
         for (wanted, probe_delay, user_timeout) in
             [(15, 60, 60), (1_800, 1_800, 1_800), (98_303, 32_767, 98_303)]
         {
             timeout.raise_to(Duration::from_secs(wanted));
             socket.write_all(b"x").await.unwrap();
-            let options = SockRef::from(&socket.stream);
+            let options = SockRef::from(socket.stream.as_ref().unwrap());
             assert_eq!(options.tcp_keepalive_time().unwrap().as_secs(), probe_delay);
             assert_eq!(options.tcp_user_timeout().unwrap(), Some(Duration::from_secs(user_timeout)));
         }
