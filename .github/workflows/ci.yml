@@ -65,6 +65,13 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes --no-install-recommends gcc-arm-linux-gnueabihf libc6-dev-armhf-cross qemu-user
       - run: cargo xtask cross armv7
+      - name: Run the unit tests of the code that handles file sizes and offsets
+        run: >-
+          cargo test --locked --target armv7-unknown-linux-gnueabihf --lib
+          --package macula-storage --package macula-stream --package macula-config
+        env:
+          CARGO_TARGET_ARMV7_UNKNOWN_LINUX_GNUEABIHF_LINKER: arm-linux-gnueabihf-gcc
+          CARGO_TARGET_ARMV7_UNKNOWN_LINUX_GNUEABIHF_RUNNER: qemu-arm -L /usr/arm-linux-gnueabihf
 
   desktop:
     strategy:
@@ -72,28 +79,21 @@ jobs:
       matrix:
         runner: [macos-15, windows-2025]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
+    env:
+      # The excluded packages are tools for Linux.
+      PACKAGES: --workspace --exclude macula-bench --exclude macula-torture --exclude macula-fuzz --exclude xtask
     defaults:
       run:
         shell: bash
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
-      - name: Install the assembler that the TLS library needs
-        if: runner.os == 'Windows'
-        run: |
-          choco install --yes --no-progress nasm
-          echo 'C:\Program Files\NASM' >>"$GITHUB_PATH"
-      - run: cargo build --locked
       - run: cargo run --locked -- --version
-      - name: Test macula_ctl with real nodes
-        run: cargo test --locked --no-fail-fast --package macula-ctl --package macula-console -- --skip needs_
-      - name: Run the unit tests of the libraries
-        if: ${{ !cancelled() }}
-        # The excluded packages are tools for Linux.
-        run: >-
-          cargo test --locked --no-fail-fast --lib --workspace
-          --exclude macula-bench --exclude macula-torture --exclude macula-fuzz -- --skip needs_
+      - run: cargo +stable install --locked cargo-nextest
+      # This also builds the examples, which some tests run.
+      - run: cargo test --locked --no-run $PACKAGES
+      - run: cargo nextest run --locked --no-fail-fast $PACKAGES -- --skip needs_
       - name: Run the examples in the documentation
         if: ${{ !cancelled() }}
         run: cargo test --locked --doc --package macula

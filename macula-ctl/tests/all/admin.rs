@@ -1,22 +1,19 @@
 //! The admin API and its client under invalid input and load.
 
-#![cfg(target_os = "linux")]
-
 use std::ffi::{OsStr, OsString};
 use std::io::{BufRead, BufReader, Read, Write};
+#[cfg(unix)]
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use crate::support::User;
+use crate::support::{AdminStream, User, connect_admin};
 use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
 /// Sends a raw HTTP/1.0 request, so that the node closes the connection after the response.
-fn send(socket: &Path, head: &str, body: &[u8]) -> BufReader<UnixStream> {
-    let mut stream = UnixStream::connect(socket).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+fn send(socket: &Path, head: &str, body: &[u8]) -> BufReader<AdminStream> {
+    let mut stream = connect_admin(socket);
     let length = body.len();
     let head = format!(
         "{head} HTTP/1.0\r\nHost: n\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
@@ -97,12 +94,13 @@ fn invalid_requests_get_a_uniform_error() {
     let (_, answer) = ask(&socket, "PATCH /v1/tags", br#"{"zone":"x"}"#);
     assert!(answer.to_string().contains("unknown field `zone`"), "{answer}");
     // Input that is not HTTP closes only its own connection.
-    let mut stream = UnixStream::connect(&socket).unwrap();
+    let mut stream = connect_admin(&socket);
     stream.write_all(&[0xff; 1_000]).unwrap();
     let _ = stream.read_to_end(&mut Vec::new());
     assert_eq!(user.json(&["status"])["health"], "healthy");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn slow_client_has_bounded_memory_and_sees_its_losses() {
     let user = User::new();
@@ -144,6 +142,7 @@ fn slow_client_has_bounded_memory_and_sees_its_losses() {
     user.wait_for(&["subscriptions"], "no subscriptions", |rows| rows == &json!([]));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn two_hundred_clients_at_once() {
     let user = User::new();
@@ -167,6 +166,7 @@ fn two_hundred_clients_at_once() {
     wait_until("their file descriptors are closed", || fds() < 50);
 }
 
+#[cfg(unix)]
 #[test]
 fn node_stops_despite_a_stalled_client() {
     let user = User::new();
@@ -180,6 +180,7 @@ fn node_stops_despite_a_stalled_client() {
     assert_eq!(node.wait(), Some(0));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn every_list_supports_json() {
     let user = User::new();
@@ -214,6 +215,7 @@ fn every_list_supports_json() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn invalid_arguments_have_their_exit_codes() {
     let user = User::new();
@@ -273,7 +275,8 @@ fn closed_stdout_ends_a_command_quietly() {
         let status = child.wait().unwrap();
         assert!(status.success() && printed.is_empty(), "{args:?}: {status}: {printed}");
     }
-    // Streaming commands notice the closed pipe even when they have nothing to print.
+    // Streaming commands notice the closed pipe even when they have nothing to print. Windows does not report it.
+    #[cfg(unix)]
     for args in [&["subscribe", "x"][..], &["log", "tail", "x"], &["election", "observe", "x"]] {
         let mut child = user.command(args).spawn().unwrap();
         drop(child.stdout.take());

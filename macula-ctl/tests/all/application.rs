@@ -1,7 +1,5 @@
 //! Controlling applications with embedded nodes through `macula_ctl`.
 
-#![cfg(target_os = "linux")]
-
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -21,6 +19,7 @@ impl Thermostat {
     fn start(user: &User) -> Self {
         let test = std::env::current_exe().unwrap();
         let binary = test.parent().and_then(std::path::Path::parent).unwrap().join("examples/thermostat");
+        let binary = binary.with_extension(std::env::consts::EXE_EXTENSION);
         assert!(binary.exists(), "{} is not built: `cargo build --examples` first", binary.display());
         let home = user.home();
         let mut command = Command::new(binary);
@@ -64,7 +63,7 @@ fn application_is_reachable_by_name_until_it_exits() {
     assert_eq!(names, ["thermostat", "thermostat-2"]);
     for killed in [&mut first, &mut second] {
         killed.process.kill().unwrap();
-        assert!(killed.socket.exists(), "a killed process leaves its socket behind");
+        assert!(killed.socket.exists() || cfg!(windows), "a killed process leaves its socket behind on Unix");
     }
     let mut third = Thermostat::start(&user);
     assert_eq!(third.socket, first.socket);

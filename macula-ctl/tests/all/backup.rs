@@ -1,9 +1,6 @@
 //! `backup` and `restore` with real processes.
 
-#![cfg(target_os = "linux")]
-
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
@@ -61,7 +58,8 @@ fn a_backup_under_load_has_everything_that_was_acknowledged() {
         is_done.store(true, SeqCst);
         before
     });
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    #[cfg(unix)]
+    assert_eq!(crate::support::mode(file.as_ref()), 0o600);
     let id = node.id();
     node.kill();
 

@@ -1,7 +1,5 @@
 //! `bench` against a running node reports consistent counts.
 
-#![cfg(target_os = "linux")]
-
 use crate::support;
 use crate::support::User;
 use serde_json::Value;
@@ -51,6 +49,7 @@ fn impossible_run_is_rejected() {
     assert!(outcome.stderr().contains("--topic"), "{}", outcome.stderr());
 }
 
+#[cfg(unix)]
 #[test]
 fn interrupted_run_prints_partial_results() {
     let user = User::new();

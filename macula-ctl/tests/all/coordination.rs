@@ -1,14 +1,11 @@
 //! Elections, locks and logs between real processes, including crashes.
 
-#![cfg(target_os = "linux")]
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Stdio;
 
 use crate::support;
-use crate::support::{NodeProcess, User};
+use crate::support::{NodeProcess, User, connect_admin};
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
@@ -31,7 +28,7 @@ fn voters(user: &User, names: &[&str]) -> Vec<NodeProcess> {
 
 /// Sends a raw POST request and waits for the response.
 fn post(socket: &Path, path: &str, body: &Value) {
-    let mut stream = UnixStream::connect(socket).unwrap();
+    let mut stream = connect_admin(socket);
     let body = body.to_string();
     let head = format!("POST {path} HTTP/1.0\r\nHost: n\r\nContent-Type: application/json");
     write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
@@ -82,6 +79,7 @@ fn acknowledged_entries_survive_killing_each_node() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn next_candidate_leads_with_a_higher_token_after_a_crash() {
     let user = User::new();
@@ -153,6 +151,7 @@ fn leadership_is_transferred_and_a_member_replaced() {
     drop(fourth);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn lock_serialises_programs_with_increasing_tokens() {
     let user = User::with_relaxed_timing();
@@ -196,6 +195,7 @@ fn lock_serialises_programs_with_increasing_tokens() {
     user.wait_for(&["--node", "b", "lock", "list"], "the lock as free", |locks| locks == &json!([]));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn locked_program_gets_signals_and_is_killed_when_its_node_hangs() {
     let user = User::new();
@@ -232,6 +232,7 @@ fn locked_program_gets_signals_and_is_killed_when_its_node_hangs() {
     nodes[at].signal("CONT");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn lock_waiter_keeps_waiting_after_missing_its_turn() {
     let user = User::new();
@@ -324,6 +325,7 @@ fn group_is_abandoned_by_each_member_in_turn() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn lines_are_appended_as_they_arrive() {
     let user = User::new();
@@ -375,9 +377,8 @@ fn reading_a_growing_log_terminates() {
     const LINES_MAX: usize = 100;
     let user = User::new();
     let _node = user.start("node", &[]);
-    let long = "x".repeat(20_000);
-    let grow =
-        || assert_eq!(user.ctl(&["log", "append", "busy", &long, &long, &long, &long, &long]).code(), 0);
+    let lines = format!("{}\n", "x".repeat(20_000)).repeat(5);
+    let grow = || assert_eq!(user.ctl_with(&["log", "append", "busy"], lines.as_bytes()).code(), 0);
     grow();
     let mut read =
         user.command(&["log", "read", "busy", "-o", "ndjson"]).stdout(Stdio::piped()).spawn().unwrap();
@@ -388,6 +389,7 @@ fn reading_a_growing_log_terminates() {
     assert!((6..LINES_MAX).contains(&count), "{count} lines");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn log_retention_is_set_and_the_log_deleted() {
     let user = User::new();
@@ -432,6 +434,7 @@ fn log_retention_is_set_and_the_log_deleted() {
     assert_eq!(user.ctl(&["log", "delete", "events", "--yes"]).code(), 4, "the log is already deleted");
 }
 
+#[cfg(unix)]
 #[test]
 fn candidacy_and_campaign_command_end_together() {
     let user = User::new();
@@ -451,6 +454,7 @@ fn candidacy_and_campaign_command_end_together() {
     user.wait_for(&["election", "list"], "no leader", |elections| elections == &json!([]));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn streaming_commands_report_node_loss_in_their_exit_code() {
     let user = User::new();
@@ -501,6 +505,7 @@ fn log_rejects_a_stale_fencing_token() {
     assert_eq!(user.json(&["log", "read", "ledger"]).as_array().unwrap().len(), 2);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn leaving_releases_locks_and_vote_until_rejoining() {
     let user = User::new();

@@ -1,9 +1,6 @@
 //! The temporary data directories of `macula_ctl dev`.
 
-#![cfg(target_os = "linux")]
-
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use macula_testkit::blocking::wait_until;
@@ -32,6 +29,7 @@ fn run(user: &User, line: &str) {
     assert_eq!(outcome.code(), 0, "{line}: {}", outcome.stderr());
 }
 
+#[cfg(unix)]
 #[test]
 fn nodes_store_data_until_dev_exits() {
     let user = User::with_relaxed_timing();
@@ -39,7 +37,8 @@ fn nodes_store_data_until_dev_exits() {
     let printed = user.wait_for_log("dev", "deleted on exit");
     let data = printed.split("the nodes' data is in ").nth(1).unwrap().split(',').next().unwrap();
     let data = PathBuf::from(data);
-    assert_eq!(data.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    #[cfg(unix)]
+    assert_eq!(crate::support::mode(data.as_ref()), 0o700);
 
     let guest = wat::parse_str(include_str!("plugins/guest.wat")).unwrap();
     fs::write(user.home().join("guest.wasm"), guest).unwrap();
@@ -71,6 +70,7 @@ fn a_permanent_node_keeps_its_locks_when_dev_is_killed() {
     run(&user, "--node own lock run inventory -- true");
 }
 
+#[cfg(unix)]
 #[test]
 fn a_signal_during_the_start_leaves_no_data() {
     let user = User::new();
@@ -84,6 +84,7 @@ fn a_signal_during_the_start_leaves_no_data() {
     assert!(!has_data());
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn mqtt_message_reaches_another_node_needs_mosquitto() {
     let user = User::new();
@@ -96,6 +97,7 @@ fn mqtt_message_reaches_another_node_needs_mosquitto() {
     assert_eq!(rooms.line().split_whitespace().collect::<Vec<_>>(), ["home.attic", "18.5"]);
 }
 
+#[cfg(unix)]
 #[test]
 fn nodes_run_without_a_usable_temporary_directory() {
     let user = User::new();

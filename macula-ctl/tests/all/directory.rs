@@ -1,7 +1,5 @@
 //! The directory between real processes: lookups, diagnostics and persistence.
 
-#![cfg(target_os = "linux")]
-
 use crate::support::{NodeProcess, User};
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
@@ -29,6 +27,7 @@ fn contacts(table: &Value) -> usize {
     buckets.map(|bucket| bucket["contacts"].as_array().unwrap().len()).sum()
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn announcement_is_found_from_all_thirty_nodes() {
     let user = User::new();

@@ -1,7 +1,5 @@
 //! Node discovery, and the diagnostics of `check` when it fails.
 
-#![cfg(target_os = "linux")]
-
 use std::net::UdpSocket;
 
 use macula_testkit::blocking::wait_until;
@@ -85,6 +83,7 @@ int socket(int family, int type, int protocol) {
     return -1;
 }";
 
+#[cfg(target_os = "linux")]
 #[test]
 fn node_listens_on_ipv4_without_ipv6() {
     let user = User::new();

@@ -1,7 +1,5 @@
 //! JSON and NDJSON output of every command.
 
-#![cfg(target_os = "linux")]
-
 use std::collections::BTreeSet;
 
 use crate::support::User;

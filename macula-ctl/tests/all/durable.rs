@@ -1,7 +1,5 @@
 //! Durable subscriptions and the outbox between real processes.
 
-#![cfg(target_os = "linux")]
-
 use serde_json::{Value, json};
 
 use crate::support::{ProcessMesh, User};
@@ -91,6 +89,7 @@ fn acknowledged_messages_survive_crashes_of_both_nodes() {
     assert_eq!(numbers(&records, "sequence"), [1, 2, 3, 4]);
 }
 
+#[cfg(unix)]
 #[test]
 fn each_run_resumes_where_the_previous_one_stopped() {
     let mut mesh = mesh();
@@ -118,11 +117,11 @@ fn full_backlog_refuses_acknowledged_messages_and_reports_a_gap_for_others() {
     mesh.user.json(&["--node", "a", "config", "set", "durable.backlog_bytes_max", "64KiB"]);
     let addr = kill(&mut mesh, "b");
     let large = "x".repeat(40_000);
-    let plain = ["--node", "a", "publish", "meter.hall", large.as_str()];
-    let acknowledged = [&plain[..], &["--ack"][..]].concat();
+    let plain = ["--node", "a", "publish", "meter.hall", "-"];
+    let publish_large = |options: &[&str]| mesh.user.ctl_with(&[&plain, options].concat(), large.as_bytes());
     let mut stored = 0;
     let refused = loop {
-        let outcome = mesh.user.ctl(&acknowledged);
+        let outcome = publish_large(&["--ack"]);
         if outcome.code() != 0 {
             break outcome;
         }
@@ -131,7 +130,8 @@ fn full_backlog_refuses_acknowledged_messages_and_reports_a_gap_for_others() {
     };
     assert!(refused.code() == 8 && refused.stderr().contains("`archive`"), "{refused:?}");
     for _ in 0..3 {
-        assert_eq!(mesh.user.json(&plain)["dropped"], 1);
+        let published: Value = serde_json::from_str(&publish_large(&["-o", "json"]).stdout()).unwrap();
+        assert_eq!(published["dropped"], 1);
     }
     let backlog = wait_for_outbox(&mesh.user, stored);
     assert_eq!((&backlog["state"], &backlog["dropped"]), (&json!("full"), &json!(3)));

@@ -1,9 +1,6 @@
 //! `events`, `top` and `debug bundle`.
 
-#![cfg(target_os = "linux")]
-
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use serde_json::Value;
@@ -102,7 +99,8 @@ fn bundle_is_complete_and_contains_no_secrets() {
     let bundle = ["debug", "bundle", file.to_str().unwrap()];
     let listed = on_second(&bundle).stdout();
     assert!(listed.contains("configuration") && listed.contains("events"), "{listed}");
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    #[cfg(unix)]
+    assert_eq!(crate::support::mode(file.as_ref()), 0o600);
     let text = fs::read_to_string(&file).unwrap();
     for useful in
         [&*second.id(), "membership.protocol_period", "zone", "cellar", "member_joined", "macula_transport_"]
@@ -120,6 +118,7 @@ fn bundle_is_complete_and_contains_no_secrets() {
     assert_eq!(user.ctl(&[&["--node", "second"], &bundle[..]].concat()).code(), 2, "no file is overwritten");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn top_draws_and_restores_the_terminal() {
     let user = User::new();

@@ -1,7 +1,5 @@
 //! QoS 2 messages are delivered exactly once, even if the gateway is killed or not ready.
 
-#![cfg(target_os = "linux")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Result};
 use std::net::UdpSocket;

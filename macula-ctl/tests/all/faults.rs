@@ -1,7 +1,5 @@
 //! Killing, pausing and restarting node processes.
 
-#![cfg(target_os = "linux")]
-
 use std::path::Path;
 
 use crate::support::{NodeProcess, User, alive};
@@ -135,6 +133,7 @@ fn publisher_continues_while_a_subscriber_crashes_and_returns() {
     drop(b);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn procedure_is_withdrawn_when_its_client_dies() {
     let user = User::new();
@@ -150,6 +149,7 @@ fn procedure_is_withdrawn_when_its_client_dies() {
     wait_until("the procedure has no provider", || user.ctl(&["--node", "a", "call", "x.yes"]).code() == 4);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn calls_fail_over_to_a_live_provider() {
     let user = User::new();
@@ -177,6 +177,7 @@ fn calls_fail_over_to_a_live_provider() {
     drop(b);
 }
 
+#[cfg(unix)]
 #[test]
 fn paused_node_is_declared_dead_and_recovers() {
     let user = User::new();
@@ -204,6 +205,7 @@ fn paused_node_is_declared_dead_and_recovers() {
     assert_eq!(sub.json()["payload"], 1);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn stop_ends_the_process_despite_busy_clients() {
     let user = User::new();

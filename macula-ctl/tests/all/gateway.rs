@@ -1,7 +1,5 @@
 //! Gateway listeners, client authentication and the related commands.
 
-#![cfg(target_os = "linux")]
-
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
@@ -12,6 +10,7 @@ use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
+#[cfg(target_os = "linux")]
 use crate::docs::blocks;
 use crate::support::{NodeProcess, User};
 
@@ -398,6 +397,7 @@ fn removed_user_is_rejected_when_the_command_returns() {
     anna.ends();
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn client_certificate_replaces_a_password_needs_openssl() {
     let user = User::new();
@@ -538,6 +538,7 @@ fn large_retained_value_on_a_long_topic_survives_its_gateway() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn retained_changes_by_a_node_without_a_gateway_reach_clients_after_an_outage() {
     let user = User::new();
@@ -633,6 +634,7 @@ fn session_moves_between_gateways_without_a_policy_rule() {
     assert!(device.packet().ends_with(b"open"));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn rejected_certificate_gets_a_reason_needs_openssl() {
     let user = User::new();

@@ -1,21 +1,17 @@
 //! Health probes and metrics scraping.
 
-#![cfg(target_os = "linux")]
-
 use std::io::{Read as _, Seek as _, Write as _};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use macula_testkit::TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::support::{NodeProcess, User};
+use crate::support::{NodeProcess, User, connect_admin};
 
 /// Sends an HTTP/1.0 GET request to the admin socket, and returns the status, headers and body.
 fn get(node: &NodeProcess, path: &str, accept: &str) -> (u16, String, String) {
-    let mut stream = UnixStream::connect(node.socket()).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut stream = connect_admin(&node.socket());
     write!(stream, "GET {path} HTTP/1.0\r\nHost: n\r\nAccept: {accept}\r\n\r\n").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
@@ -67,6 +63,7 @@ fn metrics_format_is_negotiated() {
 }
 
 /// Validates the metrics and the alert rules with Prometheus' own checker.
+#[cfg(target_os = "linux")]
 #[test]
 fn metrics_and_alert_rules_are_valid_needs_promtool() {
     let user = User::new();

@@ -1,7 +1,5 @@
 //! Real-world input: negative numbers, stdin, Windows text, large or deeply nested JSON, and paths.
 
-#![cfg(target_os = "linux")]
-
 use crate::support::User;
 use serde_json::{Value, json};
 

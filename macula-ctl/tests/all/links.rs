@@ -1,7 +1,5 @@
 //! Links between closed meshes, and bridges to an MQTT listener.
 
-#![cfg(target_os = "linux")]
-
 use std::collections::BTreeSet;
 use std::fs;
 

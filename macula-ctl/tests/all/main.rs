@@ -1,8 +1,10 @@
 //! End-to-end tests of `macula_ctl` with real processes. They share one binary to save compile time, except
 //! for `fifty`, which takes measurements.
 //!
-//! Modules that need `/proc`, signals or GNU tools are only compiled for Linux.
+//! Tests that need `/proc` or GNU tools are only compiled for Linux, and those that send signals only for Unix. On
+//! Windows, the others need `cat`, `true` and `printenv` on the PATH, as in Git Bash.
 
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports, reason = "some tests are left out"))]
 #![allow(clippy::unwrap_used, reason = "test support functions fail by panicking too")]
 
 #[path = "../support/mod.rs"]

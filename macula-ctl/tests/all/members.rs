@@ -1,20 +1,16 @@
 //! Member names, tags and membership events.
 
-#![cfg(target_os = "linux")]
-
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use crate::support::User;
+use crate::support::{AdminStream, User, connect_admin};
 use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
 /// Sends a raw HTTP/1.0 request, so that the node closes the connection after the response.
-fn request(socket: &Path, head: &str, body: &str) -> BufReader<UnixStream> {
-    let mut stream = UnixStream::connect(socket).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+fn request(socket: &Path, head: &str, body: &str) -> BufReader<AdminStream> {
+    let mut stream = connect_admin(socket);
     let kind = "Content-Type: application/json";
     write!(stream, "{head} HTTP/1.0\r\nHost: n\r\n{kind}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
         .unwrap();

@@ -1,15 +1,15 @@
 //! Behaviour and messages that operators see when something goes wrong.
 
-#![cfg(target_os = "linux")]
-
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
 use crate::support::{User, send_signal};
 use macula_testkit::blocking::wait_until;
+#[cfg(unix)]
 use rustix::io::ioctl_fionbio;
 use serde_json::{Value, json};
 
+#[cfg(unix)]
 #[test]
 fn hung_node_is_reported_and_hides_no_others() {
     let user = User::new();
@@ -80,7 +80,7 @@ fn first_start_is_quiet_and_a_lost_key_warns() {
     let node = user.start("node", &[]);
     assert_eq!(user.ctl(&["log", "append", "orders", "one chair"]).code(), 0);
     assert_eq!((user.ctl(&["stop"]).code(), node.wait()), (0, Some(0)));
-    let key = user.home().join(".local/state/macula/node/node.key");
+    let key = user.home().join(".local/state").join("macula").join("node").join("node.key");
     let first = user.wait_for_log("node", "created a new identity");
     assert!(first.contains(key.to_str().unwrap()), "{first}");
     assert!(!first.contains("WARN") && !first.contains("ERROR"), "{first}");
@@ -126,6 +126,7 @@ fn node_that_is_its_own_seed_logs_it_once() {
     assert_eq!((lines("this node is its own seed"), lines("could not join")), (1, 0));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn long_call_waits_while_the_node_is_alive() {
     let user = User::new();
@@ -137,6 +138,7 @@ fn long_call_waits_while_the_node_is_alive() {
     assert_eq!((called.code(), called.stdout().trim()), (0, "42"), "{}", called.stderr());
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn control_characters_never_reach_the_terminal() {
     let user = User::new();
@@ -162,6 +164,7 @@ fn control_characters_never_reach_the_terminal() {
     assert!(!called.stderr().contains('\u{1b}'), "{:?}", called.stderr());
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn binary_results_are_written_unchanged() {
     let user = User::new();
@@ -172,6 +175,7 @@ fn binary_results_are_written_unchanged() {
     assert_eq!(raw.stdout, b"\x00\xff\x1bx", "{:?}", raw.stderr);
 }
 
+#[cfg(unix)]
 #[test]
 fn dev_nodes_stop_singly_or_together_on_a_signal() {
     let user = User::new();
@@ -232,6 +236,7 @@ fn context_is_validated_on_save_and_named_on_failure() {
     assert!(!user.ctl(&["status"]).stderr().contains("context set"));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn failed_start_reports_cause_and_fix() {
     let user = User::new();
@@ -312,6 +317,7 @@ fn node_does_not_join_itself() {
     itself(&user);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn provider_crash_differs_from_a_missing_node() {
     let user = User::new();
@@ -425,6 +431,7 @@ fn damaged_store_is_reported_without_a_panic() {
     assert!(!log.contains("panicked"), "{log}");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn unread_log_does_not_block_the_node() {
     let user = User::new();
@@ -446,6 +453,7 @@ fn unread_log_does_not_block_the_node() {
     assert!(printed.contains("created a new identity"), "{}", printed.trim());
 }
 
+#[cfg(unix)]
 #[test]
 fn deleted_admin_socket_is_recreated() {
     let user = User::new();

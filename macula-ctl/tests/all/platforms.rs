@@ -1,7 +1,5 @@
 //! A mesh of two builds of `macula_ctl`. `cargo xtask cross` makes one of them an emulated ARM program.
 
-#![cfg(target_os = "linux")]
-
 use std::fs;
 
 use macula_testkit::blocking::wait_for;

@@ -1,7 +1,5 @@
 //! Filters, queue groups, acknowledgements and retained values between real processes.
 
-#![cfg(target_os = "linux")]
-
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support;
@@ -196,6 +194,7 @@ fn queue_group_shares_messages_and_survives_a_crash() {
     assert!(wrong.stderr().contains("the name of a group is made of"), "{}", wrong.stderr());
 }
 
+#[cfg(unix)]
 #[test]
 fn acknowledged_publish_lists_its_recipients() {
     let user = User::new();
@@ -250,6 +249,7 @@ fn republished_message_is_delivered_once() {
     assert_eq!(empty.code(), 2, "{}", empty.stderr());
 }
 
+#[cfg(unix)]
 #[test]
 fn acknowledged_publish_waits_for_the_join() {
     let user = User::new();
@@ -305,6 +305,7 @@ fn payloads(text: &str) -> Vec<u64> {
     lines.filter_map(|message| message["payload"].as_u64()).collect()
 }
 
+#[cfg(unix)]
 #[test]
 fn acknowledged_messages_are_delivered_despite_crashes() {
     let user = User::new();
@@ -349,6 +350,7 @@ fn publish_large(user: &User, count: u32) {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn lagging_subscriber_drops_oldest_or_blocks_the_publisher() {
     const MESSAGES: u32 = 110;
@@ -429,13 +431,14 @@ fn retained_value_outlives_its_publisher() {
     assert_eq!(user.json(&["--node", "c", "retained", "home.#"])["values"], json!([]));
 
     let large = "x".repeat(64 * 1_024 + 1);
-    let retained = user.ctl(&["--node", "b", "publish", "home.hall", &large, "--retain"]);
+    let retained = user.ctl_with(&["--node", "b", "publish", "home.hall", "-", "--retain"], large.as_bytes());
     assert_eq!(retained.code(), 0, "{}", retained.stderr());
     assert_eq!(user.json(&["--node", "c", "retained", "home.#"])["values"][0]["payload"], json!(large));
     let refused = user.ctl(&["--node", "b", "retained", "home.**"]);
     assert_eq!(refused.code(), 2, "{}", refused.stderr());
 }
 
+#[cfg(unix)]
 #[test]
 fn stale_queue_group_membership_takes_no_messages() {
     let user = User::new();

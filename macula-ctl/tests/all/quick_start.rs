@@ -1,16 +1,14 @@
 //! The commands that a new user tries first. The `docs` module runs the README itself.
 
-#![cfg(target_os = "linux")]
-
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
-use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use crate::support::{User, alive};
 use serde_json::json;
 
+#[cfg(target_os = "linux")]
 #[test]
 fn two_nodes_meet_publish_and_call() {
     let user = User::new();
@@ -83,11 +81,12 @@ fn node_is_selected_by_name_address_socket_or_context() {
     assert_eq!(user.json(&["nodes"])[0]["name"], "a");
 }
 
+#[cfg(unix)]
 #[test]
 fn admin_socket_is_private() {
+    use crate::support::mode;
     let user = User::new();
     let a = user.start("a", &[]);
-    let mode = |path: &std::path::Path| path.metadata().unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&a.socket()), 0o600);
     assert_eq!(mode(a.socket().parent().unwrap()), 0o700);
 }
@@ -133,6 +132,7 @@ fn configuration_and_log_level_change_at_run_time() {
     assert_eq!(level["source"], "changed at run time");
 }
 
+#[cfg(unix)]
 #[test]
 fn signals_stop_a_node_gracefully() {
     let user = User::new();
@@ -146,6 +146,7 @@ fn signals_stop_a_node_gracefully() {
     assert!(!members.to_string().contains("\"dead\""), "the node left instead of dying: {members:#}");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn failing_program_is_a_handler_error() {
     let user = User::new();

@@ -3,13 +3,10 @@
 //! The files in `tests/released` are named after the release's commit. Run `record.sh` there to record a new
 //! release.
 
-#![cfg(target_os = "linux")]
-
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::ops::RangeInclusive;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -17,7 +14,7 @@ use macula_testkit::{TIMEOUT, blocking, reserve_addr};
 use serde_json::{Value, json};
 
 use crate::gateway::Device;
-use crate::support::{NodeProcess, User};
+use crate::support::{NodeProcess, User, connect_admin};
 
 /// Nodes in the `fb0b506` data: three voters that lost power together after committing 203 entries to the log
 /// `orders` and 5,000 to `numbers`.
@@ -304,7 +301,7 @@ fn every_released_route_and_metric_exists() {
         include_str!("../released/routes-09837065.txt"),
         include_str!("../released/routes-5d18abd9.txt"),
     ] {
-        assert_routes(routes, || UnixStream::connect(a.socket()).unwrap());
+        assert_routes(routes, || connect_admin(&a.socket()));
     }
     let http = listener(&user, "gateway.http");
     for routes in [

@@ -1,7 +1,5 @@
 //! A program can start a new node as soon as `Node::shutdown` has returned.
 
-#![cfg(target_os = "linux")]
-
 use std::path::Path;
 
 use macula::Node;

@@ -1,7 +1,5 @@
 //! Shared state between real processes: all kinds, partitions and usage errors.
 
-#![cfg(target_os = "linux")]
-
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
@@ -66,6 +64,7 @@ fn changes_merge_after_a_partition() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn paused_node_catches_up() {
     let user = User::new();
@@ -166,12 +165,12 @@ fn mistakes_are_explained() {
         (&["get", "greting"], 4, "there is no shared state `greting`"),
         (&["delete", "greting"], 4, "there is no shared state `greting`"),
         (&["get", "room", "--field", "size"], 4, "there is no field `size` in `room`"),
-        (&["set", "greeting", &long], 2, "at most 65536"),
+        (&["set", "greeting", "-"], 2, "at most 65536"),
         (&["set", "a b", "x"], 2, "a b"),
         (&["set", "greeting", "x", "--realm", "acme"], 2, "not in realm `acme`"),
         (&["incr", "visits", "--by", "two"], 2, "two"),
     ] {
-        let outcome = user.ctl(&[&["state"], args].concat());
+        let outcome = user.ctl_with(&[&["state"], args].concat(), long.as_bytes());
         assert_eq!(outcome.code(), code, "{args:?}: {}", outcome.stderr());
         assert!(outcome.stderr().contains(expected), "{args:?}: {}", outcome.stderr());
     }

@@ -1,11 +1,10 @@
 //! Diagnosing failed messages and calls with `trace`.
 
-#![cfg(target_os = "linux")]
-
 use serde_json::{Value, json};
 
 use crate::support::User;
 
+#[cfg(target_os = "linux")]
 #[test]
 fn trace_explains_failed_deliveries() {
     let user = User::new();

@@ -285,6 +285,33 @@ fn file_of(input: &[u8]) -> File {
     file
 }
 
+/// Returns the permission bits of a file.
+#[cfg(unix)]
+pub(crate) fn mode(path: &Path) -> u32 {
+    std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777
+}
+
+/// A blocking connection to an admin socket.
+#[cfg(unix)]
+pub(crate) type AdminStream = std::os::unix::net::UnixStream;
+#[cfg(windows)]
+pub(crate) type AdminStream = File;
+
+#[cfg(unix)]
+pub(crate) fn connect_admin(socket: &Path) -> AdminStream {
+    let stream = AdminStream::connect(socket).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream
+}
+
+/// Opens the pipe that the socket's file names. It is busy until the node has accepted the previous client.
+#[cfg(windows)]
+pub(crate) fn connect_admin(socket: &Path) -> AdminStream {
+    let entry: Value = serde_json::from_slice(&std::fs::read(socket).unwrap()).unwrap();
+    let pipe = entry["pipe"].as_str().unwrap();
+    blocking::wait_for("the pipe opens", || File::options().read(true).write(true).open(pipe))
+}
+
 /// Returns the ids of the members that are alive or suspected.
 pub(crate) fn alive(members: &Value) -> Vec<String> {
     let rows = members.as_array().unwrap().iter();
@@ -363,6 +390,9 @@ impl NodeProcess {
     /// Kills the node with SIGKILL, so that it cannot leave the mesh.
     pub(crate) fn kill(mut self) {
         self.process.kill().unwrap();
+        // On Windows, the node runs in a child process, which ends a moment later and takes its socket file with it.
+        #[cfg(windows)]
+        blocking::wait_until("the node has ended", || !self.socket().exists());
     }
 
     /// Sends the named signal.
