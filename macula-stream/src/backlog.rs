@@ -187,8 +187,7 @@ impl Shared {
         let table = self.table.lock();
         let ledger = self.store.ledger();
         let id = find_subscription(&ledger, realm, name)?;
-        let reader = ledger.reader(id).filter(|reader| reader.destination.group.is_empty())?;
-        Some(self.backlog(&table, &ledger, id, reader))
+        Some(self.backlog(&table, &ledger, id, ledger.reader(id)?))
     }
 
     fn backlog(&self, table: &Table, ledger: &Ledger, id: ReaderId, reader: &Reader) -> Backlog {

@@ -534,7 +534,12 @@ fn former_patterns(existing: &Destination, new: &[String]) -> Vec<String> {
 /// Returns this node's subscriptions.
 fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
     let destinations = ledger.readers().map(|(_, reader)| &reader.destination);
-    destinations.filter(|destination| destination.is_local() && destination.group.is_empty())
+    destinations.filter(|destination| is_local_subscription(destination))
+}
+
+/// Excludes the backlogs of queue groups, which are local too and have a name that a subscription may also have.
+fn is_local_subscription(destination: &Destination) -> bool {
+    destination.is_local() && destination.group.is_empty()
 }
 
 /// Finds a local subscription by name.
@@ -542,7 +547,9 @@ pub(crate) fn find_subscription(ledger: &Ledger, realm: &Realm, name: &str) -> O
     let realm = realm.to_wire();
     let found = ledger.readers().find(|(_, reader)| {
         let destination = &reader.destination;
-        destination.is_local() && destination.definition.name == name && destination.realm == realm
+        is_local_subscription(destination)
+            && destination.definition.name == name
+            && destination.realm == realm
     });
     found.map(|(id, _)| id)
 }

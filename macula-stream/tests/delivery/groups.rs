@@ -10,7 +10,7 @@ use macula_testkit::in_time;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::mesh::{Mesh, Node, backlog, id};
+use crate::mesh::{Mesh, Node, backlog, id, next, publish, subscribe};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -132,4 +132,23 @@ async fn a_backlog_that_was_idle_survives_a_short_absence_of_its_group() {
     };
     let (_, ()) = tokio::join!(timeout(Duration::from_secs(45), redelivering), leaving);
     assert_eq!(queued(&publisher, "jobs"), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscription_with_the_name_of_a_group_backlog_does_not_take_it() {
+    let mut mesh = Mesh::new(1);
+    let [proxy, publisher] = [1, 2].map(|n| mesh.start(n));
+    mesh.connect(1, 2).await;
+    proxy.set_proxy_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
+    store(&publisher, "jobs.a").await;
+
+    let mut namesake = subscribe(&publisher, &format!("group.{}", group("jobs").0), "news").await;
+    publish(&publisher, "news", "first").await.unwrap();
+    assert_eq!(next(&mut namesake).await, "first");
+
+    let (sender, mut taken) = mpsc::channel(16);
+    let redelivering =
+        publisher.redeliver(move |message| ready(sender.try_send(message.topic.to_string()).is_ok()));
+    let _ = timeout(MINUTE, redelivering).await;
+    assert_eq!(taken.try_recv().unwrap(), "jobs.a");
 }
