@@ -92,8 +92,8 @@ jobs:
       - run: cargo run --locked -- --version
       - run: cargo +stable install --locked cargo-nextest
       # This also builds the examples, which some tests run.
-      - run: cargo test --locked --no-run $PACKAGES
-      - run: cargo nextest run --locked --no-fail-fast $PACKAGES -- --skip needs_
+      - run: cargo test --locked --no-run ${{ env.PACKAGES }}
+      - run: cargo nextest run --locked --no-fail-fast ${{ env.PACKAGES }} -- --skip needs_
       - name: Run the examples in the documentation
         if: ${{ !cancelled() }}
         run: cargo test --locked --doc --package macula

@@ -7,7 +7,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use crate::support::{AdminStream, User, connect_admin};
-use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 

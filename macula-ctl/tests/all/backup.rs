@@ -1,6 +1,5 @@
 //! `backup` and `restore` with real processes.
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 

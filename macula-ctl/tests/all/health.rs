@@ -4,7 +4,6 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use macula_testkit::TIMEOUT;
 use serde_json::{Value, json};
 
 use crate::support::{NodeProcess, User, connect_admin};

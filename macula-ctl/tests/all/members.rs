@@ -4,7 +4,6 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 
 use crate::support::{AdminStream, User, connect_admin};
-use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
