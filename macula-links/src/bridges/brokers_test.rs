@@ -640,6 +640,16 @@ async fn retained_message_of_a_backlog_is_not_repeated_as_a_value() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retained_message_that_is_sent_again_is_not_repeated_as_a_value() {
+    let house = House::start(Quirks::default(), &mapping("3.1.1", "qos = 2")).await;
+    house.broker.0.lock().is_silent = true;
+    house.publish("door", "open", 2, true).await;
+    sleep(Duration::from_secs(1)).await;
+    house.reconnect().await;
+    assert_eq!(house.broker.accepted(), ["door open"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn message_limit_counts_only_the_messages_of_its_mapping() {
     let topics = "topics = [{ filter = 'few', qos = 1, queue_messages_max = 2 }, { filter = 't', qos = 1 }]";
     let house = House::start(Quirks::default(), topics).await;

@@ -554,7 +554,8 @@ impl Sender {
         }
     }
 
-    fn unreleased(&self) -> impl Iterator<Item = &Publication> {
+    /// Returns the messages that the broker has yet to accept, oldest first.
+    pub(super) fn unreleased(&self) -> impl Iterator<Item = &Publication> {
         self.in_flight
             .iter()
             .filter(|sent| sent.releases == 0)

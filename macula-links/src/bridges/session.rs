@@ -214,6 +214,10 @@ impl BridgeSession {
         self.outgoing.begin(self.end.outbox.backlog_end(), &mut self.end.outbox);
         let has_backlog = !self.outgoing.has_sent_backlog(&mut self.end.outbox);
         self.outgoing.values.begin(self.is_known && broker.has_session, broker.has_session, has_backlog);
+        // These are sent again, and must not be followed by their own value.
+        for change in self.outgoing.sender.unreleased().filter(|publication| publication.retain) {
+            self.outgoing.values.changed(change);
+        }
         self.receiver.begin(broker.has_session);
         self.filters.begin(now);
         self.echoes.begin(broker.has_session, if connection.is_echoed { CERTAIN } else { i8::MIN }, now);
