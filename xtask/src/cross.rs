@@ -62,7 +62,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
 }
 
 fn build(root: &Path, machine: Machine) -> Result<PathBuf, String> {
-    let (build, programs) = machine.compiler()?.build(root, "dev");
+    let (build, programs) = machine.compiler()?.build(root, "dev", "");
     watch(build, |_| ())?;
     Ok(programs.join("macula_ctl"))
 }

@@ -12,7 +12,6 @@ use std::process::Command;
 use crate::command::{cargo, output, target, watch};
 use crate::machine::Machine;
 use crate::tidy::metadata::packages;
-use crate::toolchain::target_variable;
 use crate::web;
 
 /// Directory of the Python tools that package and test a release.
@@ -96,8 +95,7 @@ const STATIC: &str = "-C target-feature=+crt-static --cfg getrandom_backend=\"li
 
 /// Builds the statically linked executables.
 fn programs(root: &Path, machine: Machine, profile: &str) -> Result<[PathBuf; 2], String> {
-    let (mut build, folder) = machine.compiler()?.build(root, profile);
-    build.env(target_variable(machine.triple, "RUSTFLAGS"), STATIC);
+    let (mut build, folder) = machine.compiler()?.build(root, profile, STATIC);
     build.env(format!("CARGO_PROFILE_{}_STRIP", profile.to_uppercase()), "symbols");
     watch(build, |_| ())?;
     Ok(PROGRAMS.map(|program| folder.join(program)))

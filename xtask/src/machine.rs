@@ -120,8 +120,9 @@ impl Machine {
 }
 
 impl Compiler {
-    /// Returns the command that builds `macula-ctl` with `profile`, and the directory of its executables.
-    pub(crate) fn build(&self, root: &Path, profile: &str) -> (Command, PathBuf) {
+    /// Returns the command that builds `macula-ctl` with `profile` and rustc's `flags`, and the directory of its
+    /// executables.
+    pub(crate) fn build(&self, root: &Path, profile: &str, flags: &str) -> (Command, PathBuf) {
         let triple = self.machine.triple;
         // Two compilers would replace each other's build scripts and macros in one directory.
         let target_dir = if self.toolchain.is_default() { target(root) } else { target(root).join("cross") };
@@ -132,13 +133,15 @@ impl Compiler {
         if self.machine.needs_gcc() {
             build.env(target_variable(triple, "LINKER"), self.machine.gcc());
         }
-        // GNU ld takes many minutes to link an unoptimised program for 32-bit ARM.
-        if let Some(lld) =
-            self.toolchain.lld_folder().filter(|_| profile == "dev" && triple.starts_with("armv7"))
-        {
-            build
-                .env("COMPILER_PATH", lld)
-                .env(target_variable(triple, "RUSTFLAGS"), "-Clink-arg=-fuse-ld=lld");
+        let mut flags = flags.to_owned();
+        // For a large 32-bit ARM program, GNU ld takes many minutes without optimisation. In a static one, it also drops
+        // the Thumb bit from the addresses of glibc's IFUNC resolvers, and the program crashes before `main`.
+        if self.machine.cpu == "arm" {
+            flags.push_str(" -Clink-arg=-fuse-ld=lld");
+            build.envs(self.toolchain.lld_folder().map(|folder| ("COMPILER_PATH", folder)));
+        }
+        if !flags.is_empty() {
+            build.env(target_variable(triple, "RUSTFLAGS"), flags);
         }
         (build, target_dir.join(triple).join(if profile == "dev" { "debug" } else { profile }))
     }
@@ -154,6 +157,18 @@ mod tests {
             assert_eq!(Machine::parse(name).unwrap().gcc(), "arm-linux-gnueabihf-gcc");
         }
         assert_eq!(Machine::parse("arm64").unwrap().name, "aarch64");
+    }
+
+    #[test]
+    fn only_32_bit_arm_is_linked_with_lld() {
+        for (name, expected) in [("armv7", "-Cstatic -Clink-arg=-fuse-ld=lld"), ("aarch64", "-Cstatic")] {
+            let machine = Machine::parse(name).unwrap();
+            let compiler = Compiler { machine, toolchain: Toolchain::default() };
+            let (build, _) = compiler.build(Path::new("."), "release", "-Cstatic");
+            let variable = target_variable(machine.triple, "RUSTFLAGS");
+            let (_, flags) = build.get_envs().find(|(name, _)| **name == *variable).unwrap();
+            assert_eq!(flags.unwrap(), expected);
+        }
     }
 
     #[test]
