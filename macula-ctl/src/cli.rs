@@ -96,6 +96,11 @@ impl Cli {
         if let Some(name) = cli.command.repeated() {
             output::say(&format!("note: `{name}` is given twice; using the last value"));
         }
+        if cfg!(windows) && std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"'")) {
+            output::say(
+                "note: single quotes are part of an argument in cmd; use double quotes to enclose it",
+            );
+        }
         cli
     }
 }

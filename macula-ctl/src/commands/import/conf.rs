@@ -86,12 +86,27 @@ impl MosquittoConfig {
 /// Lists the `*.conf` files of an `include_dir` in mosquitto's order: `A.conf`, `a.conf`, `B.conf`.
 fn included_files(directive: &Directive) -> Result<Vec<PathBuf>, CliError> {
     let mut files = list(&directive.path()?)?;
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
+    // Mosquitto for Windows ignores the case of the extension.
+    let ignores_case = cfg!(windows) || is_windows_path(&directive.value);
+    files.retain(|file| {
+        file.extension().is_some_and(|it| it == "conf" || ignores_case && it.eq_ignore_ascii_case("conf"))
+    });
     files.sort_by_cached_key(|file| {
         let bytes = file.as_os_str().as_encoded_bytes().iter();
         bytes.map(|byte| (byte.to_ascii_uppercase(), *byte)).collect::<Vec<_>>()
     });
     Ok(files)
+}
+
+/// Returns whether a path starts with a drive letter.
+fn is_windows_path(path: &str) -> bool {
+    matches!(path.as_bytes(), [drive, b':', ..] if drive.is_ascii_alphabetic())
+}
+
+/// Makes the components of a Windows path visible on every system.
+fn with_slashes(path: &Path) -> PathBuf {
+    let windows_path = path.to_str().filter(|path| is_windows_path(path));
+    windows_path.map_or_else(|| path.to_owned(), |path| path.replace('\\', "/").into())
 }
 
 /// Returns the paths of a directory's entries.
@@ -108,7 +123,8 @@ pub(super) fn read_text(file: &Path) -> Result<String, CliError> {
 
 fn unreadable(path: &Path) -> impl FnOnce(std::io::Error) -> CliError {
     move |cause| {
-        let hint = "check the path, or run the import as a user that can read it, for example with sudo";
+        let hint =
+            "check the path, or run the import as a user that can read it, with sudo or as administrator";
         CliError::usage(format!("cannot read {}: {cause}", path.display()), hint)
     }
 }
@@ -220,10 +236,11 @@ impl PathLookup {
     /// A relative path may also start at the main file's directory. Paths in the Docker image's `/mosquitto`
     /// are also looked up around that directory, which is mounted at `/mosquitto/config`.
     fn locate(&self, written: &Path) -> PathBuf {
+        let portable = with_slashes(written);
         let mapped = self
             .mappings
             .iter()
-            .filter_map(|mapping| Some((mapping, written.strip_prefix(&mapping.from).ok()?)));
+            .filter_map(|mapping| Some((mapping, portable.strip_prefix(with_slashes(&mapping.from)).ok()?)));
         if let Some((mapping, rest)) = mapped.min_by_key(|(_, rest)| rest.components().count()) {
             return mapping.to.components().chain(rest.components()).collect();
         }
@@ -296,7 +313,7 @@ impl Directive {
         fs::metadata(&found).and_then(|_| std::path::absolute(&found)).map_err(|cause| LineError {
             hint: match cause.kind() {
                 ErrorKind::NotFound => "correct the path, or give its location with `--map-path FROM=TO`",
-                _ => "run the import as a user that can read it, for example with sudo",
+                _ => "run the import as a user that can read it, with sudo or as administrator",
             },
             ..self.invalid(format!("names {}: {cause}", found.display()))
         })

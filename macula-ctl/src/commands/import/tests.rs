@@ -40,7 +40,8 @@ impl Imported {
     }
 }
 
-/// Converts `conf`, with `files` beside it and a password file named `passwd`. `/container` is mapped to them.
+/// Converts `conf`, with `files` beside it and a password file named `passwd`. `/container` and `C:\mosquitto` are
+/// mapped to them.
 fn try_import(conf: &str, files: &[(&str, &str)]) -> Result<Imported, CliError> {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
@@ -51,7 +52,8 @@ fn try_import(conf: &str, files: &[(&str, &str)]) -> Result<Imported, CliError> 
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content.replace("DIR", shown)).unwrap();
     }
-    let paths = [PathMapping { from: "/container".into(), to: root.into() }];
+    let paths =
+        ["/container", r"C:\mosquitto"].map(|from| PathMapping { from: from.into(), to: root.into() });
     let (conversion, _) = convert(&root.join("mosquitto.conf"), root, &paths)?;
     let mut files =
         vec![("macula.toml".to_owned(), config_text(&conversion, root, None).replace(shown, "DIR"))];
@@ -101,6 +103,13 @@ fn included_files_are_read_in_order_and_not_recursively() {
     assert_eq!(imported.value("mqtt"), Some("0.0.0.0:1884"));
     assert_eq!(imported.value("anonymous"), Some("never"));
     imported.assert_note("B.conf:3: include_dir", "ignores");
+}
+
+#[test]
+fn configuration_from_windows_is_mapped_and_includes_files_in_any_case() {
+    let files = [("more/USERS.CONF", "listener 1884\r\npassword_file C:\\mosquitto\\passwd\r\n")];
+    let imported = import("include_dir C:\\mosquitto\\more\r\n", &files);
+    assert!(imported.file("users").contains("anna:"), "{:?}", imported.notes);
 }
 
 #[test]
