@@ -341,6 +341,12 @@ fn quotes_and_whitespace_in_variables_are_ignored() {
 }
 
 #[test]
+fn windows_path_with_accidental_escapes_is_rejected() {
+    let found = errors(RawConfig::new().text("node.toml", r#"node.data_dir = "C:\temp\new""#));
+    assert!(found.len() == 1 && found[0].contains("double each backslash"), "{found:?}");
+}
+
+#[test]
 fn paths_are_relative_to_file_and_variables_need_a_section() {
     let file = "[quic]\nkey_file = \"node.key\"\n";
     let config = RawConfig::new().text("/etc/macula/node.toml", file).build().unwrap();

@@ -146,9 +146,13 @@ pub(crate) const TICKET: Rule = Rule {
 
 /// Checks the syntax of a path, without accessing the file system.
 pub(crate) fn path(text: &str) -> Result<(), String> {
+    let is_for_windows = cfg!(windows) || text.get(1..2) == Some(":");
     match text.trim() {
         "" => Err("it is empty".into()),
         path if path.contains('\0') => Err("it contains a NUL byte".into()),
+        path if is_for_windows && path.contains(char::is_control) => {
+            Err("it contains a control character: double each backslash, or use single quotes".into())
+        }
         _ => Ok(()),
     }
 }
