@@ -73,13 +73,12 @@ mod tests {
         assert_eq!(response, "refused");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn silent_clients_linger_in_limited_number_and_for_a_limited_time() {
         let mut connections = Vec::new();
         for _ in 0..=CONNECTIONS_MAX {
             connections.push(connection().await);
         }
-        tokio::time::pause();
         let linger = Linger::new(CancellationToken::new());
         let (_clients, servers): (Vec<_>, Vec<_>) = connections.into_iter().unzip();
         servers.into_iter().for_each(|server| linger.close(server));
