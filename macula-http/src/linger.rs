@@ -83,7 +83,7 @@ mod tests {
         let (_clients, servers): (Vec<_>, Vec<_>) = connections.into_iter().unzip();
         servers.into_iter().for_each(|server| linger.close(server));
         assert_eq!(Handle::current().metrics().num_alive_tasks(), CONNECTIONS_MAX);
-        tokio::time::sleep(2 * LINGER_TIMEOUT).await;
-        assert_eq!(linger.permits.available_permits(), CONNECTIONS_MAX);
+        let all_closed = linger.permits.acquire_many(CONNECTIONS_MAX as u32);
+        assert!(timeout(2 * LINGER_TIMEOUT, all_closed).await.is_ok());
     }
 }
