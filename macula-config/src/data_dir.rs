@@ -156,7 +156,7 @@ impl BaseDirs {
     pub fn socket_dir(&self) -> PathBuf {
         match (&self.runtime_dir, self.state_home()) {
             (Some(runtime), _) => runtime.join("macula"),
-            (None, Some(state)) => state.join("macula").join("run"),
+            (None, Some(state)) => socket_dir_in(&state),
             (None, None) => fallback_socket_dir(),
         }
     }
@@ -187,10 +187,7 @@ impl BaseDirs {
         let of_home = self.home.as_ref().map(|home| home.join(sys::STATE_IN_HOME));
         let own = self.state_home.clone().filter(|state| Some(state) != of_home.as_ref());
         let fallback_socket_dir = self.state_home().is_none().then(fallback_socket_dir);
-        own.into_iter()
-            .chain(of_home)
-            .map(|state| state.join("macula").join("run"))
-            .chain(fallback_socket_dir)
+        own.into_iter().chain(of_home).map(|state| socket_dir_in(&state)).chain(fallback_socket_dir)
     }
 
     /// Returns the path of the admin socket for `config`. The node and its clients both use this.
@@ -212,7 +209,11 @@ impl BaseDirs {
 
 /// Returns the socket directory for nodes without a home directory, such as system services.
 fn fallback_socket_dir() -> PathBuf {
-    std::env::temp_dir().join("macula").join("run")
+    socket_dir_in(&std::env::temp_dir())
+}
+
+fn socket_dir_in(parent: &Path) -> PathBuf {
+    parent.join("macula").join("run")
 }
 
 /// A data directory that is exclusively locked until this value is dropped.

@@ -63,7 +63,8 @@ fn file_is_read_in_any_supported_encoding() {
         assert!(Policy::read(&path).unwrap().allows(&user, &[], &Realm::default(), Right::Publish, "a"));
     }
     let missing = Policy::read(dir.path().join("none")).unwrap_err().to_string();
-    assert!(missing.contains("none: cannot be read: ") && missing.contains("(os error 2)"), "{missing}");
+    let not_found = std::io::Error::from_raw_os_error(2);
+    assert!(missing.contains(&format!("none: cannot be read: {not_found}")), "{missing}");
 }
 
 proptest! {

@@ -3,11 +3,10 @@
 #![cfg(target_os = "linux")]
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use macula_testkit::blocking::wait_until;
 
-use crate::support::{NodeProcess, User};
+use crate::support::{NodeProcess, User, mode};
 use crate::typed::{Dialogue, ctl_prints, eventually_prints, prints};
 
 const KEY_FILE: &str = ".local/state/macula/node/mesh/authority.key";
@@ -113,7 +112,7 @@ fn encrypted_backup_gives_another_node_the_key() {
     );
     ctl_prints(&user, "cert export --key backup", 1, &["backup: File exists"]);
     assert!(is_encrypted(&user, "backup"));
-    assert_eq!(fs::metadata(user.home().join("backup")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(mode(&user.home().join("backup")), 0o600);
 
     ctl_prints(&user, "--node b mesh import backup --passphrase-file wrong", 2, &["the passphrase is wrong"]);
     ctl_prints(

@@ -14,7 +14,7 @@ use macula_testkit::process::Process;
 use macula_testkit::reserve_port;
 use serde_json::Value;
 
-use crate::support::{NodeProcess, Outcome, User};
+use crate::support::{NodeProcess, Outcome, User, mode};
 
 /// The password of all users, and its hash from `mosquitto_passwd`.
 const PASSWORD: &str = "secret";
@@ -31,7 +31,7 @@ fn imported_node_needs_passwords_and_admits_no_other_node() {
     assert!(printed.contains("mosquitto.conf:4: log_dest: "), "{printed}");
     let start = format!("macula_ctl start --config {}\n", house.path("new/macula.toml").display());
     assert!(printed.ends_with(&start), "{printed}");
-    assert_eq!(fs::metadata(house.path("new/users")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(mode(house.path("new/users").as_ref()), 0o600);
 
     let node = house.start_node();
     assert!(connect(house.port, None, "a").is_none(), "local clients need a password");
@@ -71,7 +71,7 @@ fn files_are_replaced_only_with_consent_and_all_together() {
     fs::write(&conf, valid).unwrap();
     assert_eq!(house.user.ctl_in_terminal(&typed, "y\n").code(), 0);
     assert!(fs::read_to_string(&users).unwrap().contains(HASH));
-    assert_eq!(fs::metadata(&users).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(mode(users.as_ref()), 0o600);
     let first = fs::read_to_string(house.path("new/macula.toml")).unwrap();
     assert_eq!(house.import(&["--force"]).code(), 0);
     assert_eq!(fs::read_to_string(house.path("new/macula.toml")).unwrap(), first, "the node keeps its id");
