@@ -17,14 +17,18 @@ const PAGES_MAX: usize = 1_100;
 pub(crate) async fn initiate<T: Transport>(shared: &Shared<T>, peer: NodeId) -> Result<(), SyncError> {
     let timeout = shared.config.stream_timeout;
     let talk = async {
-        let first = shared.begin_sync().to_frame()?;
-        let (mut tx, mut rx) = shared.transport.stream(peer, first).await?;
-        let step = |message: &SyncMessage| matches!(message, SyncMessage::Digest { .. });
+        let (first, mut assumed) = shared.with_machine(|machine, _, _| machine.open_sync());
+        let (mut tx, mut rx) = shared.transport.stream(peer, first.to_frame()?).await?;
+        let step = |message: &SyncMessage| {
+            assumed.on_reply(message);
+            matches!(message, SyncMessage::Digest { .. })
+        };
         let exchange = merge_step(shared, peer, &mut rx, None, step).await?;
         send_all(&mut tx, &exchange).await?;
         tx.finish()?;
         let step = |message: &SyncMessage| matches!(message, SyncMessage::Supply { .. });
         merge_step(shared, peer, &mut rx, None, step).await?;
+        shared.with_machine(|machine, now, out| machine.close_sync(now, peer, assumed, out));
         Ok(())
     };
     tokio::time::timeout(timeout, talk).await.map_err(|_| SyncError::TimedOut(timeout))?
@@ -54,7 +58,7 @@ async fn merge_step<T: Transport>(
     peer: NodeId,
     rx: &mut impl StreamRx,
     first: Option<&Frame>,
-    belongs: impl Fn(&SyncMessage) -> bool,
+    mut belongs: impl FnMut(&SyncMessage) -> bool,
 ) -> Result<Vec<SyncMessage>, SyncError> {
     let mut replies = Vec::new();
     read_step(rx, first, |Decoded { message, refused }| {

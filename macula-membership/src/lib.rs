@@ -120,6 +120,7 @@ mod config;
 #[cfg(feature = "testing")]
 pub mod conformance;
 mod deprecated;
+mod dormant;
 mod driver;
 mod effect;
 mod event;
@@ -159,6 +160,7 @@ pub use admission::Voucher;
 pub use codec::{CodecError, Decoded};
 pub use config::{ConfigError, SwimConfig};
 pub use deprecated::*;
+pub use dormant::AssumedMembers;
 pub use driver::SwimDriver;
 pub use effect::{Effect, Effects};
 pub use event::{Event, EventError, EventReceiver};

@@ -81,6 +81,8 @@ pub struct Machine {
     pub(crate) roster: Roster,
     pub(crate) overlay: Overlay,
     pub(crate) tiers: Tiers,
+    /// See the `dormant` module.
+    pub(crate) dormant: BTreeMap<NodeId, Arc<Statement>>,
     pub(crate) feed: Feed,
     pub(crate) suspicions: Suspicions,
     pub(crate) gossip_queue: GossipQueue,
@@ -156,6 +158,7 @@ impl Machine {
             roster: Roster::new(hash_key),
             overlay: Overlay::new(me, positions(&me), config.rings),
             tiers: Tiers::default(),
+            dormant: BTreeMap::new(),
             feed: Feed::default(),
             suspicions: Suspicions::default(),
             gossip_queue: GossipQueue::new(config.news_max, hash_key),
@@ -305,6 +308,8 @@ impl Machine {
             self.flush_feed(out);
         }
         if now >= self.timers.sync {
+            // Right after a join, the rings still include the members of other sites.
+            self.review_tiers(now, out);
             self.sync_next(now, out);
         }
         if now >= self.timers.recontact {
@@ -366,6 +371,7 @@ impl Machine {
     /// Handles the loss of the connection to `id`. If this node monitors it, it is probed promptly.
     pub fn on_link_down(&mut self, now: Timestamp, id: NodeId) {
         self.links.remove(&id);
+        self.tiers.synced_with.take_if(|peer| *peer == id);
         self.tiers.expedite(now, &id);
         if self.leaving.is_none() && self.overlay.contains(&id) {
             self.check_soon(now, id);

@@ -130,7 +130,7 @@ impl Entry {
     /// Returns the member's contribution to its bucket hash. Tombstones contribute zero, so that the hash
     /// matches on nodes that have dropped them.
     fn hash(&self) -> u64 {
-        if self.state.is_present() { mix(word(&self.id(), 1) ^ mix(self.incarnation().0)) } else { 0 }
+        if self.state.is_present() { hash_of(&self.statement) } else { 0 }
     }
 }
 
@@ -318,8 +318,13 @@ impl Roster {
     }
 }
 
+/// Returns a live member's contribution to the hash of its bucket.
+pub(crate) fn hash_of(statement: &Statement) -> u64 {
+    mix(word(&statement.id(), 1) ^ mix(statement.incarnation().0))
+}
+
 /// Returns the anti-entropy bucket of `id`.
-const fn bucket_of(id: &NodeId) -> u8 {
+pub(crate) const fn bucket_of(id: &NodeId) -> u8 {
     id.as_bytes()[0]
 }
 

@@ -225,6 +225,18 @@ impl<T: Transport> Swim<T> {
         gone
     }
 
+    /// Encodes the member list for [`import_members`](Self::import_members). Returns `None` unless some member is
+    /// private, since the list is cheap to transfer otherwise.
+    pub fn export_members(&self) -> Option<Vec<u8>> {
+        self.shared.machine.lock().export_members()
+    }
+
+    /// Supplies the member list of an earlier run, so that only its changes have to be transferred. Its members are not
+    /// listed until a peer confirms them. Damaged entries are ignored.
+    pub fn import_members(&self, saved: Vec<u8>) {
+        self.shared.machine.lock().import_members(saved.into());
+    }
+
     /// Starts to leave, and tells the other members not to expect this node back. Call
     /// [`leave`](Membership::leave) afterwards to wait for their acknowledgements.
     pub fn leave_for_good(&self) {
@@ -398,10 +410,6 @@ impl<T: Transport> Shared<T> {
 
     pub(crate) fn deadline(&self) -> Timestamp {
         self.machine.lock().deadline()
-    }
-
-    pub(crate) fn begin_sync(&self) -> crate::SyncMessage {
-        self.machine.lock().begin_sync()
     }
 
     fn publish(&self, machine: &Machine) {

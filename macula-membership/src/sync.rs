@@ -10,7 +10,7 @@ use rand::RngExt as _;
 use crate::effect::{Effect, Effects};
 use crate::machine::Machine;
 use crate::message::{BUCKETS, BucketDigest, DigestEntry, UnconfirmedSuspicion, Update};
-use crate::roster::Entry;
+use crate::roster::{Entry, bucket_of};
 use crate::{Incarnation, MemberState, SyncMessage};
 
 /// Maximum number of digest entries per frame, at 41 bytes each.
@@ -73,7 +73,10 @@ impl Machine {
         out: &mut Effects,
     ) {
         match message {
-            SyncMessage::Buckets(theirs) => self.answer_buckets(theirs, replies),
+            SyncMessage::Buckets(theirs) => {
+                self.restore_for_dependant(now, from, theirs, out);
+                self.answer_buckets(from, theirs, replies);
+            }
             SyncMessage::Digest { buckets, last } => {
                 let returning = self.on_return(now, from, buckets);
                 let (mut lacking, wants) = self.compare_digest(now, buckets, out);
@@ -129,7 +132,8 @@ impl Machine {
         neighbours.retain(|id| is_catching_up || !self.tiers.is_hub(id));
         if !neighbours.is_empty() {
             let partner = neighbours[self.rng.random_range(0..neighbours.len())];
-            if !is_first && self.tiers.is_hub(&partner) && self.links.contains(&partner) {
+            let has_synced = !is_first || self.tiers.synced_with == Some(partner);
+            if has_synced && self.tiers.is_hub(&partner) && self.links.contains(&partner) {
                 self.request_list_hash(now, partner, out);
             } else {
                 self.sync_with(partner, out);
@@ -193,10 +197,13 @@ impl Machine {
     }
 
     /// Step 2: lists the members in the buckets that differ.
-    fn answer_buckets(&self, theirs: &[u64; BUCKETS], replies: &mut Vec<SyncMessage>) {
+    fn answer_buckets(&self, from: NodeId, theirs: &[u64; BUCKETS], replies: &mut Vec<SyncMessage>) {
         let mine = self.roster.buckets();
+        let restored = self.restored_buckets();
         let mut digests: [Option<BucketDigest>; BUCKETS] = std::array::from_fn(|bucket| {
-            let empty = BucketDigest { index: bucket as u8, complete: true, entries: Vec::new() };
+            // The peer is not asked for the members that this node's own next sync restores.
+            let complete = restored[bucket] != theirs[bucket] || bucket == usize::from(bucket_of(&from));
+            let empty = BucketDigest { index: bucket as u8, complete, entries: Vec::new() };
             (mine[bucket] != theirs[bucket]).then_some(empty)
         });
         for entry in self.roster.iter().filter(|entry| !self.tiers.presumed_dead.contains(&entry.id())) {
@@ -233,7 +240,10 @@ impl Machine {
             return Vec::new();
         }
         self.raise_incarnation(now, Incarnation::default());
-        let is_empty = buckets.iter().flat_map(|bucket| &bucket.entries).all(|entry| entry.id == from);
+        // The peer lists the presumed members of the buckets that it omits.
+        let differs = |id: &NodeId| buckets.iter().any(|bucket| bucket.index == bucket_of(id));
+        let is_empty = self.tiers.presumed_dead.iter().all(differs)
+            && buckets.iter().flat_map(|bucket| &bucket.entries).all(|entry| entry.id == from);
         if !is_empty || !self.tiers.last_hubs.contains(&from) {
             return Vec::new();
         }

@@ -81,6 +81,8 @@ pub(crate) struct Tiers {
     dependants: BTreeMap<NodeId, Timestamp>,
     /// The latest time at which each dependant's next heartbeat should arrive.
     next_heartbeats: BTreeMap<NodeId, Timestamp>,
+    /// The peer of the latest complete sync, until its connection closes.
+    pub(crate) synced_with: Option<NodeId>,
     /// When this node, being private, lost its last hub.
     stranded_since: Option<Timestamp>,
     /// Whether this node has given up on other sites since it lost its last hub.

@@ -272,18 +272,102 @@ fn restarted_hub(now: Timestamp) -> Machine {
     Machine::new(parts, now)
 }
 
-/// Runs a whole sync.
-fn sync(now: Timestamp, initiator: &mut Machine, responder: &mut Machine) {
-    let mut messages = vec![initiator.begin_sync()];
-    let (mut from, mut to) = (initiator, responder);
+/// Runs a whole sync, and returns the number of digest entries and updates that it has transferred.
+fn sync(now: Timestamp, initiator: &mut Machine, responder: &mut Machine) -> usize {
+    let (opening, mut assumed) = initiator.open_sync();
+    let mut messages = vec![opening];
+    let mut transferred = 0;
+    let (mut from, mut to) = (&mut *initiator, &mut *responder);
     while !messages.is_empty() {
         let mut replies = Vec::new();
         for message in &messages {
+            assumed.on_reply(message);
             to.on_sync(now, from.id(), message, &mut replies, &mut Effects::new());
+            transferred += match message {
+                SyncMessage::Buckets(_) => 0,
+                SyncMessage::Digest { buckets, .. } => buckets.iter().map(|it| it.entries.len()).sum(),
+                SyncMessage::Exchange { updates, .. } | SyncMessage::Supply { updates, .. } => updates.len(),
+            };
         }
         messages = replies;
         std::mem::swap(&mut from, &mut to);
     }
+    initiator.close_sync(now, responder.id(), assumed, &mut Effects::new());
+    transferred
+}
+
+/// Returns a site and its hub, which list the same 22 members.
+fn site_and_hub() -> (Machine, Machine, Timestamp) {
+    let (mut site, now) = node(&format!("private via={:016x}", IdPrefix::from(id(HUB)).0));
+    let mut hub = restarted_hub(now);
+    hub.set_tags(now, tags("public relay"), &mut Effects::new()).unwrap();
+    sync(now, &mut site, &mut hub);
+    (site, hub, now)
+}
+
+#[test]
+fn returning_site_is_sent_only_the_changes_however_long_it_was_away() {
+    for seconds in [120, 7_200] {
+        let (mut site, mut hub, mut now) = site_and_hub();
+        run(&mut site, &mut now, seconds, false);
+        assert_eq!(site.members_len(), 1);
+        hub.mark_dead(now, id(10), &mut Effects::new());
+        hub.raise_incarnation(now, Incarnation::default());
+        assert!(sync(now, &mut hub, &mut site) <= 6);
+        assert!(sync(now, &mut site, &mut hub) <= 6);
+        assert_eq!((site.members_len(), site.roster.list_hash()), (21, hub.roster.list_hash()));
+    }
+}
+
+#[test]
+fn restarted_hub_restores_the_saved_members_that_a_running_site_confirms() {
+    let (mut site, before, now) = site_and_hub();
+    site.mark_dead(now, id(10), &mut Effects::new());
+    let mut hub = restarted_hub(now);
+    hub.import_members(before.export_members().unwrap().into());
+    assert_eq!(hub.members_len(), 1);
+    assert!(sync(now, &mut site, &mut hub) <= 6);
+    assert_eq!((hub.members_len(), hub.state_of(&id(10))), (21, None));
+}
+
+#[test]
+fn two_restarted_nodes_do_not_confirm_each_others_saved_members() {
+    let (_, before, now) = site_and_hub();
+    let (mut site, _) = with_peer(&[]);
+    let mut hub = restarted_hub(now);
+    for machine in [&mut site, &mut hub] {
+        machine.import_members(before.export_members().unwrap().into());
+    }
+    sync(now, &mut site, &mut hub);
+    assert!((10..30).all(|n| hub.state_of(&id(n)).or(site.state_of(&id(n))).is_none()));
+}
+
+#[test]
+fn damaged_saved_members_are_fetched_again() {
+    let (_, mut hub, now) = site_and_hub();
+    let saved = hub.export_members().unwrap();
+    for at in (0..saved.len()).step_by(97) {
+        let mut damaged = saved.clone();
+        damaged[at] ^= 0x55;
+        let (mut site, _) = with_peer(&[]);
+        site.import_members(damaged.into());
+        sync(now, &mut site, &mut hub);
+        sync(now, &mut site, &mut hub);
+        assert!((10..30).all(|n| site.state_of(&id(n)) == Some(MemberState::Alive)), "byte {at}");
+    }
+}
+
+#[test]
+fn first_sync_after_a_join_does_not_go_to_another_site() {
+    let (mut machine, now) = with_peer(&[HUB]);
+    machine.set_tags(now, tags("local"), &mut Effects::new()).unwrap();
+    receive(&mut machine, now, vec![alive(HUB, 6, tags("public relay"))]);
+    receive(&mut machine, now, (10..60).map(|n| alive(n, 6, tags("private"))).collect());
+    machine.timers.probe = now + SECOND;
+    machine.timers.sync = now;
+    let mut out = Effects::new();
+    machine.on_timeout(now, &mut out);
+    assert_eq!(synced(&out), [id(HUB)]);
 }
 
 #[test]

@@ -357,8 +357,13 @@ impl Machine {
     /// Declares a member dead after its suspicion timed out.
     pub(crate) fn declare_dead(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         let Some(entry) = self.roster.get(&id) else { return };
-        // Peers would reject the accusation unless this node is a plausible monitor.
-        let accusation = self.is_credible(self.own(), entry).then(|| self.accusation(now, entry));
+        // Peers would reject the accusation unless this node is a plausible monitor. Another site's death is for
+        // its hubs to report.
+        let is_other_site = self.is_private(&self.me)
+            && self.is_across_uplink(&id)
+            && !self.hubs_of(entry.statement()).is_empty();
+        let accusation =
+            (!is_other_site && self.is_credible(self.own(), entry)).then(|| self.accusation(now, entry));
         self.mark_dead(now, id, out);
         if let Some(accusation) = accusation {
             self.spread(now, Update::Dead(accusation), None);
@@ -414,8 +419,10 @@ impl Machine {
             }
             self.lost_contacts.push_back((now, member.contact));
         }
+        if self.tiers.presumed_dead.remove(id) && self.dormant.len() < self.config.members_max {
+            self.dormant.insert(*id, entry.statement().clone());
+        }
         self.roster.remove(id);
-        self.tiers.presumed_dead.remove(id);
         true
     }
 

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use macula_membership::SyncMessage;
+use macula_membership::{AssumedMembers, Machine, SyncMessage};
 
 use super::Simulation;
 use super::event::{DialPurpose, Event, Parcel};
@@ -48,6 +48,7 @@ pub(crate) struct Exchange {
     /// Whether the exchange counts towards the responder's concurrency limit.
     inbound_syncs: bool,
     join: Option<Join>,
+    assumed: AssumedMembers,
 }
 
 impl Simulation {
@@ -68,6 +69,7 @@ impl Simulation {
         if join.is_some() {
             self.nodes[initiator.as_usize()].joining = Some(self.now);
         }
+        let (first, assumed) = self.nodes[initiator.as_usize()].swim.as_ref().map(Machine::open_sync).unzip();
         let exchange = Exchange {
             initiator,
             initiator_generation,
@@ -75,14 +77,13 @@ impl Simulation {
             responder_generation,
             inbound_syncs: false,
             join,
+            assumed: assumed.unwrap_or_default(),
         };
         self.exchanges.insert(id, exchange);
         self.queue.push(self.now + self.options.swim.stream_timeout, Event::ExchangeTimeout { exchange: id });
         if !self.network.is_live(initiator, responder) {
             self.on_unknown_link(initiator, responder);
         }
-        let first =
-            self.nodes[initiator.as_usize()].swim.as_ref().map(macula_membership::Machine::begin_sync);
         self.send_step(id, initiator, responder, first.into_iter().collect());
     }
 
@@ -130,8 +131,12 @@ impl Simulation {
         }
         let is_last =
             matches!(parcels.last(), Some(parcel) if matches!(parcel.message, SyncMessage::Supply { .. }));
+        parcels.iter().for_each(|parcel| exchange.assumed.on_reply(&parcel.message));
+        let confirmed = is_last.then(|| std::mem::take(&mut exchange.assumed));
         let replies = self.read_step(from, to, &parcels);
-        if is_last {
+        if let Some(confirmed) = confirmed {
+            let peer = self.nodes[from.as_usize()].id();
+            self.swim_turn(to, |machine, now, out| machine.close_sync(now, peer, confirmed, out));
             self.end_exchange(id, true);
         } else {
             self.send_step(id, to, from, replies);
