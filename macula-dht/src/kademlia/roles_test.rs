@@ -336,3 +336,16 @@ fn client_renews_its_watches_rarely_and_is_reminded_of_what_it_has_missed() {
         assert_eq!(mesh.values(watcher, key(1)), [value]);
     }
 }
+
+#[test]
+fn client_stops_polling_a_server_that_it_has_wrongly_declared_dead() {
+    let (mut mesh, [server, east, _]) = connected_homes();
+    mesh.watch(east, key(1));
+    mesh.run_for(Duration::from_mins(30));
+    mesh.lose(east, server);
+    mesh.back(east, server);
+    mesh.run_for(Duration::from_mins(10));
+    let before = mesh.requests;
+    mesh.run_for(Duration::from_hours(1));
+    assert!(mesh.requests - before < 40, "{} requests", mesh.requests - before);
+}

@@ -10,6 +10,12 @@ use super::config::Quotas;
 /// Maximum time for which a watch stays registered without being renewed.
 pub(super) const LAPSE_MAX: Duration = Duration::from_mins(10);
 
+/// A client that renews a watch within this time does not rely on reminders.
+const POLL_INTERVAL_MAX: Duration = Duration::from_mins(1);
+
+/// Minimum interval between the reminders for such a client, which may have other reasons to poll.
+const REMINDER_INTERVAL: Duration = Duration::from_mins(5);
+
 /// Number of watches that each client adds to the total quota.
 const WATCHES_PER_CLIENT: usize = 256;
 
@@ -32,8 +38,8 @@ struct Watcher {
     contact: Contact,
     /// Number of keys that the peer watches.
     watches: usize,
-    /// Whether the peer may rely on reminders.
-    is_reminded: bool,
+    /// When the peer was last shown that it may rely on reminders.
+    reminded_at: Option<Timestamp>,
 }
 
 impl Watchers {
@@ -65,8 +71,8 @@ impl Watchers {
             watches += 1;
         }
         self.watches.insert((key, id), now + lapse.min(LAPSE_MAX));
-        let is_reminded = self.reminded(&id).is_some();
-        self.peers.insert(id, Watcher { contact, watches, is_reminded });
+        let reminded_at = self.peers.get(&id).and_then(|peer| peer.reminded_at);
+        self.peers.insert(id, Watcher { contact, watches, reminded_at });
         true
     }
 
@@ -80,14 +86,24 @@ impl Watchers {
         live.filter_map(|((_, id), _)| Some(self.peers.get(id)?.contact.clone())).collect()
     }
 
-    /// Records that a watcher gets reminders. Returns whether it has watches and got none before.
-    pub(super) fn start_reminding(&mut self, id: &NodeId) -> bool {
-        self.peers.get_mut(id).is_some_and(|peer| !std::mem::replace(&mut peer.is_reminded, true))
+    /// Returns whether a client has registered this watch only a short while ago.
+    pub(super) fn is_fresh(&self, now: Timestamp, key: Key, id: NodeId) -> bool {
+        self.watches.get(&(key, id)).is_some_and(|until| *until + POLL_INTERVAL_MAX > now + LAPSE_MAX)
+    }
+
+    /// Records that a watcher gets reminders. Returns whether it has to be shown that, because it is new or still polls.
+    pub(super) fn start_reminding(&mut self, now: Timestamp, id: &NodeId, is_polling: bool) -> bool {
+        let Some(peer) = self.peers.get_mut(id) else { return false };
+        let is_due = peer.reminded_at.is_none_or(|at| is_polling && now >= at + REMINDER_INTERVAL);
+        if is_due {
+            peer.reminded_at = Some(now);
+        }
+        is_due
     }
 
     /// Returns the contact of a watcher that gets reminders.
     pub(super) fn reminded(&self, id: &NodeId) -> Option<&Contact> {
-        self.peers.get(id).filter(|peer| peer.is_reminded).map(|peer| &peer.contact)
+        self.peers.get(id).filter(|peer| peer.reminded_at.is_some()).map(|peer| &peer.contact)
     }
 
     /// Removes a peer's watch of a key.

@@ -2,7 +2,8 @@
 //!
 //! A renewal also repairs what a watcher has missed. Instead, a holder *reminds* a private watcher to renew all its
 //! watches after a push has failed, and after it has forgotten them. A reminder is a notification without records. The
-//! holder also sends one to each new private watcher, which shows that it can be relied on.
+//! holder also sends one to each new private watcher, which shows that it can be relied on. It repeats that for a watcher
+//! that keeps polling, because it has restarted, has wrongly declared the holder dead, or did not know it yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

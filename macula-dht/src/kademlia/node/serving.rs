@@ -59,8 +59,9 @@ impl Node {
         let contacts = self.table.closest_where(&find.key, self.config.k, wanted);
         let mut findings = Findings { contacts, unix: now.unix, ..Findings::default() };
         if let (Some(lapse), Some(sender)) = (find.watch, sender) {
+            let is_polling = self.watchers.is_fresh(now.at, find.key, from);
             findings.watching = self.watchers.register(now.at, find.key, sender, lapse);
-            if self.roles.is_private(&from) && self.watchers.start_reminding(&from) {
+            if self.roles.is_private(&from) && self.watchers.start_reminding(now.at, &from, is_polling) {
                 self.owe_reminder(now, &from, Duration::ZERO);
             }
         }
