@@ -11,6 +11,8 @@
 //!     DURABLE_DIGEST ─────────────▶                    all versions
 //!                    ◀───────────── DURABLE_ANNOUNCE … what the initiator lacks
 //! ```
+//!
+//! With a large table, the initiator adds a hash for each bucket, and "all versions" are those of the differing buckets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use super::announcement::Announcement;
 use super::registry::Accepted;
-use super::table::Versions;
+use super::table::{BUCKETS, Buckets, Table, Versions};
 use crate::forward::SessionError;
 use crate::service::Shared;
 
@@ -44,6 +46,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 const PUSHES_MAX: usize = 2_048;
 /// Number of received bytes to buffer before storing announcements. Bounds the memory used per exchange.
 const RECEIVE_BYTES: usize = 512 * 1024;
+/// Number of announcements above which the hashes of the buckets are shorter than two lists of versions.
+const UNBUCKETED_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(crate) struct Gossip<T: Transport> {
@@ -180,15 +184,16 @@ impl<T: Transport> Gossip<T> {
     }
 
     async fn compare(&self, id: NodeId) -> Result<(), SessionError> {
-        let sum = self.shared.table.lock().sum();
-        let (mut tx, mut rx) = self.transport.stream(id, digest(sum, &Versions::new())?).await?;
+        let opening = opening(&self.shared.table.lock())?;
+        let (mut tx, mut rx) = self.transport.stream(id, opening).await?;
         let Some(theirs) = rx.recv().await? else { return Ok(()) };
+        let buckets = covered_buckets(&theirs);
         let (newer, ours) = {
             let table = self.shared.table.lock();
-            (table.newer_than(&versions(&theirs)?), table.versions())
+            (table.newer_than(&versions(&theirs)?, buckets), digest(&table, buckets)?)
         };
         send(&mut tx, &newer).await?;
-        tx.send(digest(sum, &ours)?).await?;
+        tx.send(ours).await?;
         tx.finish()?;
         let (accepted, _) = self.receive(None, &mut rx).await?;
         self.push_to_peers(accepted.news, Some(id));
@@ -213,15 +218,14 @@ impl<T: Transport> Gossip<T> {
                 return Ok(tx.finish()?);
             }
             let theirs: wire::DurableDigest = first.header()?;
-            let (sum, ours) = {
-                let table = self.shared.table.lock();
-                (table.sum(), table.versions())
-            };
-            if theirs.sum != sum {
-                tx.send(digest(sum, &ours)?).await?;
+            if theirs.sum != self.shared.table.lock().sum() {
+                let buckets = differing_buckets(&self.shared.table.lock(), &first);
+                let ours = digest(&self.shared.table.lock(), buckets)?;
+                tx.send(ours).await?;
                 let (accepted, theirs) = self.receive(None, rx).await?;
                 self.push_to_peers(accepted.news, Some(from));
-                let newer = self.shared.table.lock().newer_than(&theirs.ok_or(SessionError::Protocol)?);
+                let newer =
+                    self.shared.table.lock().newer_than(&theirs.ok_or(SessionError::Protocol)?, buckets);
                 send(tx, &newer).await?;
             }
             Ok(tx.finish()?)
@@ -362,13 +366,44 @@ fn announce(encoded: Vec<u8>) -> Result<Frame, SessionError> {
     Ok(Frame::new(FrameKind::DURABLE_ANNOUNCE, &(), encoded.into())?)
 }
 
-fn digest(sum: u64, versions: &Versions) -> Result<Frame, SessionError> {
-    let mut payload = Vec::with_capacity(16 * versions.len());
-    for (key, version) in versions {
-        payload.put_u64(*key);
-        payload.put_u64(*version);
+fn opening(table: &Table) -> Result<Frame, SessionError> {
+    let mut payload = Vec::new();
+    if table.iter().count() > UNBUCKETED_MAX {
+        payload.extend(table.bucket_sums().into_iter().flat_map(u64::to_be_bytes));
     }
-    Ok(Frame::new(FrameKind::DURABLE_DIGEST, &wire::DurableDigest { sum }, payload.into())?)
+    digest_frame(table, payload)
+}
+
+fn differing_buckets(table: &Table, opening: &Frame) -> Buckets {
+    let (theirs, _) = opening.payload().as_chunks();
+    if theirs.len() != BUCKETS {
+        return Buckets::ALL;
+    }
+    let ours = table.bucket_sums();
+    let differing = (0..BUCKETS).filter(|at| ours[*at] != u64::from_be_bytes(theirs[*at]));
+    Buckets(differing.map(|at| 1 << at).sum())
+}
+
+fn digest(table: &Table, buckets: Buckets) -> Result<Frame, SessionError> {
+    let mut payload = Vec::new();
+    for (key, version) in table.versions(buckets) {
+        payload.put_u64(key);
+        payload.put_u64(version);
+    }
+    if buckets != Buckets::ALL {
+        payload.put_u64(buckets.0);
+    }
+    digest_frame(table, payload)
+}
+
+fn digest_frame(table: &Table, payload: Vec<u8>) -> Result<Frame, SessionError> {
+    Ok(Frame::new(FrameKind::DURABLE_DIGEST, &wire::DurableDigest { sum: table.sum() }, payload.into())?)
+}
+
+/// Returns the mask that follows a digest's versions. Older releases ignore the buckets, and send none.
+fn covered_buckets(digest: &Frame) -> Buckets {
+    let (_, mask) = digest.payload().as_chunks::<16>();
+    mask.try_into().map_or(Buckets::ALL, |mask| Buckets(u64::from_be_bytes(mask)))
 }
 
 fn versions(digest: &Frame) -> Result<Versions, SessionError> {

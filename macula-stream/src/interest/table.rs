@@ -36,7 +36,22 @@ pub(crate) struct Table {
 /// The version of each announcement, by [key](Announcement::key).
 pub(super) type Versions = BTreeMap<u64, u64>;
 
+/// Number of buckets into which a comparison divides the announcements.
+pub(super) const BUCKETS: usize = 64;
+
+/// The buckets that a comparison covers, as a bit mask.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Buckets(pub(super) u64);
+
+impl Buckets {
+    pub(super) const ALL: Self = Self(u64::MAX);
+}
+
 impl Announcement {
+    fn bucket(&self) -> usize {
+        (self.key() >> 58) as usize
+    }
+
     fn is_obsolete(&self) -> bool {
         let expiry_secs = self.list.entries.iter().map(|entry| entry.expiry_secs).max().unwrap_or(0);
         self.absent_secs > expiry_secs.saturating_add(GRACE_SECS)
@@ -151,24 +166,36 @@ impl Table {
         removed
     }
 
-    pub(super) fn versions(&self) -> Versions {
-        self.iter().map(|announcement| (announcement.key(), announcement.list.version)).collect()
+    fn within(&self, buckets: Buckets) -> impl Iterator<Item = &Announcement> {
+        self.iter().filter(move |announcement| (buckets.0 >> announcement.bucket()) & 1 == 1)
     }
 
-    /// Returns a hash of [`versions`](Self::versions), which is zero for an empty table.
+    pub(super) fn versions(&self, buckets: Buckets) -> Versions {
+        self.within(buckets).map(|announcement| (announcement.key(), announcement.list.version)).collect()
+    }
+
+    /// Returns a hash of all [`versions`](Self::versions), which is zero for an empty table.
     pub(super) fn sum(&self) -> u64 {
-        // Keys are hashes already, and multiplying by an odd number is a bijection.
-        let hash =
-            |announcement: &Announcement| (announcement.key() | 1).wrapping_mul(announcement.list.version);
-        self.iter().map(hash).fold(0, u64::wrapping_add)
+        self.bucket_sums().into_iter().fold(0, u64::wrapping_add)
+    }
+
+    pub(super) fn bucket_sums(&self) -> [u64; BUCKETS] {
+        let mut sums = [0_u64; BUCKETS];
+        for announcement in self.iter() {
+            // Keys are hashes already, and multiplying by an odd number is a bijection.
+            let hash = (announcement.key() | 1).wrapping_mul(announcement.list.version);
+            let sum = &mut sums[announcement.bucket()];
+            *sum = sum.wrapping_add(hash);
+        }
+        sums
     }
 
     /// Returns the announcements that a peer with `versions` lacks.
-    pub(super) fn newer_than(&self, versions: &Versions) -> Vec<Announcement> {
+    pub(super) fn newer_than(&self, versions: &Versions, buckets: Buckets) -> Vec<Announcement> {
         let is_newer = |announcement: &&Announcement| {
             versions.get(&announcement.key()).is_none_or(|version| *version < announcement.list.version)
         };
-        self.iter().filter(is_newer).cloned().collect()
+        self.within(buckets).filter(is_newer).cloned().collect()
     }
 }
 

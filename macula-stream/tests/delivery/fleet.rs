@@ -394,3 +394,21 @@ async fn a_corrupt_message_is_listed_as_lost() {
     let losses: Vec<_> = node.losses().iter().map(|loss| (loss.reason, loss.messages)).collect();
     assert_eq!(losses, [(DropReason::Disk, 1)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn large_tables_exchange_what_each_side_has_missed() {
+    let mut mesh = Mesh::new(1);
+    let server = mesh.start(1);
+    for n in 2..24 {
+        let site = mesh.start(n);
+        mesh.connect(n, 1).await;
+        drop(subscribe(&site, "commands", &format!("commands.{n}")).await);
+    }
+    mesh.cut_power(2).await;
+    drop(subscribe(mesh.node(3), "alarms", "alarm").await);
+    let van = mesh.start(2);
+    drop(subscribe(&van, "routes", "route").await);
+    mesh.connect(2, 1).await;
+    assert_eq!(publish(&van, "alarm", "fire").await.unwrap().len(), 1);
+    assert_eq!(publish(&server, "route", "north").await.unwrap().len(), 1);
+}
