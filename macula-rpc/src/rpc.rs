@@ -142,6 +142,27 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         }
     }
 
+    /// Registers a procedure without a directory record, so that only calls addressed to this node reach it.
+    ///
+    /// # Errors
+    /// As for [`register`](Procedures::register).
+    pub fn register_unlisted(
+        &self,
+        realm: Realm,
+        procedure: Name,
+        options: RegisterOptions,
+        handler: impl Handler,
+    ) -> Result<Registration, RegisterError> {
+        let host = &self.inner.host;
+        host.gate.check(Access { peer: host.node, realm: &realm, action: Action::Register(&procedure) })?;
+        host.registry.add(
+            Procedure { realm, name: procedure },
+            options,
+            handler,
+            self.inner.announcer.clone(),
+        )
+    }
+
     /// Announces all registered procedures again, for example after the directory has restarted.
     ///
     /// # Errors
@@ -301,14 +322,9 @@ impl<T: Transport, D: Directory> Procedures for Rpc<T, D> {
         options: RegisterOptions,
         handler: impl Handler,
     ) -> Result<Registration, RegisterError> {
-        let host = &self.inner.host;
-        let access = Access { peer: host.node, realm: &realm, action: Action::Register(&procedure) };
-        host.gate.check(access)?;
-        let procedure = Procedure { realm, name: procedure };
-        let announcer = self.inner.announcer.clone();
-        let registration = host.registry.add(procedure.clone(), options, handler, announcer)?;
+        let registration = self.register_unlisted(realm.clone(), procedure.clone(), options, handler)?;
         // If this fails or is cancelled, dropping `registration` unregisters the procedure.
-        self.inner.announcer.sync(&procedure).await?;
+        self.inner.announcer.sync(&Procedure { realm, name: procedure }).await?;
         Ok(registration)
     }
 
