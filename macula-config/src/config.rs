@@ -298,6 +298,7 @@ fn sections(settings: &[Setting]) -> Sections {
 /// be opened later and an unused certificate lifetime is harmless.
 fn unused_settings(all: &Sections, settings: &[Setting]) -> Vec<String> {
     const NO_LISTENER: &str = "no listener uses it yet, such as `gateway.mqtt_tls` or `gateway.http_tls`";
+    const NO_SCOPE: &str = "all topics belong to the whole mesh unless `scope.enabled` is true";
     let gateway = &all.gateway;
     let has_gateway = !gateway.all_listeners().is_empty();
     let has_https = all.admin.http.is_some() || has_gateway && gateway.cert_file.is_none();
@@ -305,6 +306,10 @@ fn unused_settings(all: &Sections, settings: &[Setting]) -> Vec<String> {
         ("gateway.cert_file", has_gateway, NO_LISTENER),
         ("gateway.rsa_cert_file", has_gateway, NO_LISTENER),
         ("gateway.client_ca_file", has_gateway, NO_LISTENER),
+        ("scope.name", all.scope.enabled, NO_SCOPE),
+        ("scope.export", all.scope.enabled, NO_SCOPE),
+        ("scope.import", all.scope.enabled, NO_SCOPE),
+        ("scope.shared", all.scope.enabled, NO_SCOPE),
         ("admin.https_cert_file", has_https, "no listener uses it yet, such as `admin.http`"),
         (
             "security.certificate_life",

@@ -5,9 +5,11 @@
 //!  ├── lock                   locked while a node runs; contains its process id
 //!  ├── node.key               the private key, which determines the node's id
 //!  ├── peers.json             peers saved for the next run
+//!  ├── members                the saved member list, in a mesh with private sites
 //!  ├── routing.table          the saved routing table
 //!  ├── notices                members' certificates and statements of the mesh's authorities
 //!  ├── sites.json             the names of enrolled nodes, and when they were last seen
+//!  ├── scope.json             the nodes of the scope, and the rules that its retained values follow
 //!  ├── mesh/                  the node's certificate in a closed mesh (docs/MESH.md)
 //!  ├── policy.deployed        the signed policy that an operator deployed to the mesh
 //!  ├── port                   the last port used, if none is configured
@@ -303,6 +305,11 @@ impl DataDir {
         self.path.join("peers.json")
     }
 
+    /// Returns the path of the saved member list.
+    pub fn members_file(&self) -> PathBuf {
+        self.path.join("members")
+    }
+
     /// Returns the path of the saved routing table.
     pub fn table_file(&self) -> PathBuf {
         self.path.join("routing.table")
@@ -316,6 +323,11 @@ impl DataDir {
     /// Returns the path of the list of sites.
     pub fn sites_file(&self) -> PathBuf {
         self.path.join("sites.json")
+    }
+
+    /// Returns the path of the file that describes the node's scope.
+    pub fn scope_file(&self) -> PathBuf {
+        self.path.join("scope.json")
     }
 
     /// Returns the path of the policy that an operator deployed to the mesh.

@@ -29,7 +29,7 @@ const ADDRESSES: [&str; 9] = [
 ];
 
 /// The other keys that decide who is admitted, or where messages go.
-const ACCESS: [&str; 15] = [
+const ACCESS: [&str; 21] = [
     "admin.http_names",
     "admin.remote",
     "bootstrap.multicast",
@@ -40,6 +40,12 @@ const ACCESS: [&str; 15] = [
     "plugins.enabled",
     "quic.alpn",
     "relay.enabled",
+    "scope.enabled",
+    "scope.export",
+    "scope.import",
+    "scope.name",
+    "scope.prefix",
+    "scope.shared",
     "security.forwarded_header",
     "security.policy_from_mesh",
     "security.renewal_grace",

@@ -48,6 +48,7 @@ mod hint;
 pub mod policy;
 mod saved;
 mod schema;
+mod scope;
 mod source;
 mod sys;
 mod value;
@@ -64,7 +65,7 @@ pub use schema::reference::reference_page;
 pub use schema::{
     AdminSection, BootstrapSection, DurableSection, GatewaySection, KEYS, LogSection, MembershipSection,
     NodeSection, PlatformSection, PluginsSection, PubsubSection, QuicSection, RelaySection, RoutingSection,
-    RpcSection, Sections, SecuritySection, StateSection, SupervisionSection, TunnelSection,
+    RpcSection, ScopeSection, Sections, SecuritySection, StateSection, SupervisionSection, TunnelSection,
 };
 pub use source::RawConfig;
 pub use source::encoding::{TextError, decoded, first_line};

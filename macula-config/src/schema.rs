@@ -705,6 +705,31 @@ schema! {
         /// retained.
         session_expiry_max: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("3650d"), Change::Live;
     }
+
+    /// A site's own topics, client identifiers and retained values. See docs/SCOPES.md.
+    scope: ScopeSection {
+        /// Whether the gateway's clients have a namespace of their own, which they share only with the nodes that
+        /// have the same `name`. The rest of the mesh sees only the topics that are exported or shared.
+        enabled: bool = Kind::Flag, Some("false"), STARTUP;
+
+        /// Name of the scope. If unset, it is the name that `macula_ctl invite --scope` has put into the node's
+        /// certificate, or else `node.name`.
+        name: Option<String> = Kind::Text(rule::NODE_NAME), None, STARTUP;
+
+        /// Topic under which the mesh knows all scopes. With the default, the topic `door` of the scope `van` is
+        /// `sites/van/door`.
+        prefix: String = Kind::Text(rule::TOPIC), Some("sites"), STARTUP;
+
+        /// Filters for the topics whose messages and retained values the rest of the mesh may receive.
+        export: Vec<String> = list(rule::FILTER, 0, 64), Some(""), STARTUP;
+
+        /// Filters for the topics on which the rest of the mesh may publish to this scope.
+        import: Vec<String> = list(rule::FILTER, 0, 64), Some(""), STARTUP;
+
+        /// Filters for the topics and procedures that belong to the whole mesh, and get no prefix. They take
+        /// precedence over `export` and `import`.
+        shared: Vec<String> = list(rule::FILTER, 0, 64), Some(""), STARTUP;
+    }
 }
 
 /// Returns the index of a key in [`KEYS`].

@@ -1,5 +1,6 @@
 //! Raw and validated values, and the kinds that convert one into the other.
 
+pub(crate) mod filter;
 pub(crate) mod ip_range;
 pub(crate) mod listener;
 mod missing_unit;

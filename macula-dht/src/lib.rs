@@ -65,6 +65,8 @@ mod directory;
 #[cfg(feature = "kademlia")]
 pub mod kademlia;
 mod memory;
+#[cfg(feature = "kademlia")]
+mod mirrored;
 mod watch_cache;
 
 pub use announcer::{Announcer, Records};
@@ -74,4 +76,6 @@ pub use directory::{
 #[cfg(feature = "kademlia")]
 pub use kademlia::{Kademlia, KademliaConfig, KademliaDriver};
 pub use memory::{MemoryDirectory, MemoryDirectoryNetwork};
+#[cfg(feature = "kademlia")]
+pub use mirrored::MirroredDirectory;
 pub use watch_cache::{Cached, WatchCache};

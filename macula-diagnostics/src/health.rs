@@ -65,6 +65,8 @@ pub mod name {
     pub const PORT_CERTIFICATE: &str = "port_certificate";
     /// The gateway's listeners.
     pub const GATEWAY: &str = "gateway";
+    /// The node's scope.
+    pub const SCOPE: &str = "scope";
     /// The WebAssembly plugins that are assigned to the node.
     pub const PLUGINS: &str = "plugins";
     /// Free space for the data directory.

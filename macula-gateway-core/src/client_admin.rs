@@ -53,6 +53,9 @@ pub async fn send(hub: &Hub, gateway: Option<NodeId>, request: ClientRequest) ->
 async fn find_gateways(hub: &Hub) -> (Vec<NodeId>, Option<String>) {
     let node = &hub.node;
     let mut found = vec![node.node_id()];
+    found.extend(
+        node.operator().proxy().foreign().into_iter().filter_map(|(id, is_proxy)| is_proxy.then_some(id)),
+    );
     let mut lookup_error = None;
     if node.members().len() > 1 {
         let lookup = node.operator().providers(SESSIONS_PROCEDURE);

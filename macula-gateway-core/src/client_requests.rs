@@ -18,6 +18,9 @@ const LOGGED_CHARS_MAX: usize = 300;
 /// Handler error code for a caller that may not make the request.
 pub(crate) const FORBIDDEN: u32 = 403;
 
+/// Handler error code of a node that has no listener, and only keeps a registry of sessions.
+pub(crate) const NO_GATEWAY: u32 = 404;
+
 /// Handler error code for a gateway that is starting or closing.
 pub(crate) const UNAVAILABLE: u32 = 503;
 

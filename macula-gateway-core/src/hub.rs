@@ -23,6 +23,7 @@ use crate::client_log::{Claimed, ClientLog};
 use crate::connection::Peer;
 use crate::error::{CertificateRejection, Revocation, SignInError};
 use crate::metrics::{Metrics, Protocol};
+use crate::namespace::Namespace;
 use crate::offers::Offers;
 use crate::quota::Quotas;
 use crate::session::Sessions;
@@ -35,6 +36,7 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Hub {
     /// A handle that does not keep the node running.
     pub node: Node,
+    pub namespace: Namespace,
     pub users: Users,
     pub clients: Arc<Clients>,
     pub sessions: Sessions,
@@ -100,6 +102,7 @@ impl Hub {
         let quotas = Quotas::new(&node.operator().config().gateway);
         let hub = Arc::new(Self {
             sessions: Sessions::open(&node, quotas.clone()),
+            namespace: Namespace::of(&node),
             node,
             users,
             clients,

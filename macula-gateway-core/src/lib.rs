@@ -31,6 +31,7 @@ pub mod lane;
 pub mod lazy_box;
 pub mod message;
 pub mod metrics;
+pub mod namespace;
 pub mod offers;
 pub mod progress;
 pub mod properties;

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
 use crate::error::Forbidden;
+use crate::namespace::Namespace;
 use crate::users::Rights;
 
 /// Maximum number of procedures that one connection may serve.
@@ -54,6 +55,8 @@ struct Servers {
 struct Server {
     /// `None` for links, which check their rights themselves.
     rights: Option<Arc<Rights>>,
+    /// The name by which it knows the procedure.
+    procedure: Name,
     /// Cancelled when the client is being disconnected.
     ended: CancellationToken,
     calls: mpsc::Sender<IncomingCall>,
@@ -80,8 +83,10 @@ impl Offers {
         calls: mpsc::Sender<IncomingCall>,
     ) -> Result<Offer, OfferError> {
         client.may(Right::Register, procedure.as_str())?;
-        let server = Server { rights: Some(client.rights().clone()), ended: client.ended().clone(), calls };
-        Ok(self.add(node, &node.realm(), &procedure, server).await?)
+        let mesh_name = Namespace::of(node).mesh_name(&procedure)?.into_owned();
+        let server =
+            Server { rights: Some(client.rights().clone()), procedure, ended: client.ended().clone(), calls };
+        Ok(self.add(node, &node.realm(), &mesh_name, server).await?)
     }
 
     /// Registers a provider in `realm`. The caller is responsible for authorization.
@@ -92,8 +97,9 @@ impl Offers {
         procedure: &Name,
         calls: mpsc::Sender<IncomingCall>,
     ) -> Result<Offer, Error> {
-        self.add(node, realm, procedure, Server { rights: None, ended: CancellationToken::new(), calls })
-            .await
+        let server =
+            Server { rights: None, procedure: procedure.clone(), ended: CancellationToken::new(), calls };
+        self.add(node, realm, procedure, server).await
     }
 
     async fn add(
@@ -151,6 +157,7 @@ impl Servers {
         let clients = self.clients.lock();
         let turn = self.turn.fetch_add(1, Relaxed) % clients.len().max(1);
         for client in clients.values().cycle().skip(turn).take(clients.len()) {
+            incoming.call.procedure = client.procedure.clone();
             // The policy may have changed since registration.
             let may = |rights: &Arc<Rights>| {
                 rights.check(Right::Register, incoming.call.procedure.as_str()).is_ok()

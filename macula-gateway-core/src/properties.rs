@@ -8,10 +8,9 @@ use macula_mqtt::codec::{Properties, Version, id, put_field, put_string, put_tex
 use macula_mqtt::topics::{self, is_portable};
 
 use crate::message::{Form, PLUGIN_PATH, Routed};
+pub use crate::namespace::RESPONSE_TOPIC;
 use crate::publish::EXPIRES;
 
-/// Header for the Response Topic, in MQTT syntax.
-pub const RESPONSE_TOPIC: &str = "mqtt-response-topic";
 /// Header for the Correlation Data.
 pub const CORRELATION_DATA: &str = "mqtt-correlation-data";
 /// Header for the Payload Format Indicator; `1` means UTF-8.

@@ -19,6 +19,7 @@ use macula_mqtt::QoS;
 use crate::clock;
 use crate::error::Forbidden;
 use crate::message::QUALITY;
+use crate::namespace::Namespace;
 use crate::users::Rights;
 
 /// How long a QoS 1 or 2 publish waits for subscribers to acknowledge.
@@ -67,8 +68,14 @@ impl Outgoing {
         node: &Node,
         rights: &Rights,
     ) -> Option<BoxFuture<'static, Result<(), Rejection>>> {
-        let verdict =
-            node.operator().plugins()?.validate(rights.user(), &self.topic, &self.payload, self.retain)?;
+        let plugins = node.operator().plugins()?;
+        let validate = |topic: &Name| plugins.validate(rights.user(), topic, &self.payload, self.retain);
+        // A validator from before a scope was switched on knows only the local name.
+        let mesh_name = Some(Namespace::of(node).key(&self.topic)).filter(|name| **name != self.topic);
+        let verdict = match (validate(&self.topic), mesh_name.and_then(|name| validate(&name))) {
+            (Some(local), Some(mesh)) => Box::pin(async { local.await.and(mesh.await) }),
+            (local, mesh) => local.or(mesh)?,
+        };
         rights.allows(Right::Publish, self.topic.as_str()).then_some(verdict)
     }
 }
@@ -187,6 +194,7 @@ pub async fn publish(
     if let Some(session) = session.and_then(|session| session.upgrade()) {
         session.publishes(&topic, &payload.bytes);
     }
+    let topic = Namespace::of(node).export(topic, &mut payload)?;
     let is_cleared = retain && payload.bytes.is_empty();
     if is_cleared {
         turn.wait_for_topic(&topic).await;

@@ -53,6 +53,7 @@ use self::similar::SimilarPatterns;
 use crate::delivery::{SessionId, Subscription};
 use crate::lane::Lane;
 use crate::message::{Arrival, Routed, has_retain_flag};
+use crate::namespace::Namespace;
 
 /// Number of messages routed before yielding to the connections.
 const BATCH: usize = 256;
@@ -76,12 +77,13 @@ const FEED: SubscribeOptions = SubscribeOptions {
 /// Maintains the mesh subscriptions of all sessions and distributes their messages.
 pub(crate) struct Router {
     node: Node,
+    pub(crate) namespace: Namespace,
     feed: FeedHandle,
     /// Notified when [`lost`](Self::lost) has increased.
     pub(crate) overflowed: Notify,
     audiences: Mutex<Audiences>,
     /// The feed's subscriptions, one per distinct pattern.
-    interests: Mutex<BTreeMap<Pattern, Weak<OnceCell<FeedInterest>>>>,
+    interests: Mutex<BTreeMap<Pattern, Weak<OnceCell<Vec<FeedInterest>>>>>,
     similar: Mutex<SimilarPatterns>,
     groups: Arc<Groups>,
     /// Notified when a session ends a shared subscription.
@@ -101,7 +103,7 @@ pub(crate) enum Interest {
     /// Shared by all sessions with this pattern.
     Plain {
         pattern: Pattern,
-        cell: Arc<OnceCell<FeedInterest>>,
+        cell: Arc<OnceCell<Vec<FeedInterest>>>,
     },
     Group {
         _membership: Membership,
@@ -125,6 +127,7 @@ impl Router {
             has_missed: AtomicBool::new(false),
             cursors: Mutex::default(),
             has_older: Arc::default(),
+            namespace: Namespace::of(&node),
             node,
         });
         tokio::spawn(boxed(router.clone().run(feed)));
@@ -141,7 +144,10 @@ impl Router {
                 self.overflowed.notify_one();
             }
             let is_batch = messages.len() > 1;
-            messages.drain(..).for_each(|message| self.route(&message));
+            for mut message in messages.drain(..) {
+                self.namespace.localize(&mut message);
+                self.route(&message);
+            }
             // Let the connections write a batch before routing more. Yielding costs a system call, which would add
             // to the latency of a single message.
             if is_batch { yield_now().await } else { consume_budget().await }
@@ -277,13 +283,21 @@ impl Router {
     }
 
     /// Checks that this node may subscribe to all of `pattern`. [`subscribe`](Self::subscribe) also accepts a part.
-    pub(crate) fn check_whole(&self, pattern: &Pattern) -> Result<(), SubscribeError> {
+    pub(crate) fn check_whole(&self, pattern: &Pattern) -> Result<(), Error> {
         let peer = self.node.node_id();
         let realm = self.node.realm();
-        if self.node.operator().allows(&Principal::Node(peer), &realm, Right::Subscribe, pattern.as_str()) {
-            return Ok(());
+        for pattern in self.namespace.mesh_patterns(pattern)? {
+            if !self.node.operator().allows(
+                &Principal::Node(peer),
+                &realm,
+                Right::Subscribe,
+                pattern.as_str(),
+            ) {
+                let access = Access { peer, realm: &realm, action: Action::Subscribe(pattern.as_str()) };
+                return Err(Error::Subscribe(access.forbidden().into()));
+            }
         }
-        Err(Access { peer, realm: &realm, action: Action::Subscribe(pattern.as_str()) }.forbidden().into())
+        Ok(())
     }
 
     /// Subscribes the feed to `pattern` unless it is already subscribed.
@@ -308,7 +322,7 @@ impl Router {
     }
 
     /// Returns the copy of `pattern` that its sessions share, and the cell that holds the feed's subscription to it.
-    fn interest(&self, pattern: &Pattern) -> (Pattern, Arc<OnceCell<FeedInterest>>) {
+    fn interest(&self, pattern: &Pattern) -> (Pattern, Arc<OnceCell<Vec<FeedInterest>>>) {
         let mut interests = self.interests.lock();
         if let Some((shared, cell)) = interests.get_key_value(pattern)
             && let Some(cell) = cell.upgrade()
@@ -346,7 +360,7 @@ impl Router {
 
     /// Looks up the retained values for an active subscription.
     pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<RetainedValues>, Error> {
-        let look_up = || self.node.retained_deferring(&self.feed, self.node.realm(), pattern.as_str());
+        let look_up = || self.namespace.retained(&self.node, &self.feed, pattern);
         self.look_ups.find(pattern, &self.known_values, look_up).await
     }
 }
@@ -363,21 +377,26 @@ async fn announce(
     node: Node,
     feed: FeedHandle,
     pattern: Pattern,
-    cell: Arc<OnceCell<FeedInterest>>,
+    cell: Arc<OnceCell<Vec<FeedInterest>>>,
 ) -> Result<(), Error> {
-    let subscribe =
-        || async {
+    let subscribe = |pattern: Pattern| {
+        let node = &node;
+        let feed = &feed;
+        let cell = &cell;
+        async move {
             loop {
                 // Start the delay now, so that a slow attempt is retried immediately. The feed only receives
                 // local messages while an attempt is running.
                 let pause = sleep(ANNOUNCE_INTERVAL);
-                match node.subscribe_into(&feed, node.realm(), pattern.as_str()).await {
+                match node.subscribe_into(feed, node.realm(), pattern.as_str()).await {
                     Err(Error::Subscribe(SubscribeError::Directory(DirectoryError::Unreachable {
                         ..
-                    }))) if Arc::strong_count(&cell) > 1 => pause.await,
+                    }))) if Arc::strong_count(cell) > 1 => pause.await,
                     result => return result,
                 }
             }
-        };
-    cell.get_or_try_init(subscribe).await.map(drop)
+        }
+    };
+    let namespace = Namespace::of(&node);
+    cell.get_or_try_init(|| namespace.for_each_pattern(&pattern, subscribe)).await.map(drop)
 }

@@ -55,6 +55,7 @@ mod details;
 mod history;
 mod inbox;
 mod merge;
+mod moves;
 mod occupancy;
 mod overflow;
 mod permissions;

@@ -91,9 +91,10 @@ impl GatewayHooks for GatewayControl {
 
     fn troubles(&self) -> Vec<(String, String)> {
         let Some((hub, ports)) = self.hub.upgrade().zip(self.ports.upgrade()) else { return Vec::new() };
-        let of_links = hub.service::<Links>().troubles(&hub.node).into_iter().chain(hub.users.failure());
+        let of_links = hub.service::<Links>().troubles(&hub.node).into_iter();
+        let always = of_links.chain(hub.users.failure()).chain(hub.sessions.moves_warning());
         if ports.open().is_empty() {
-            return ports.troubles().into_iter().chain(of_links).collect();
+            return ports.troubles().into_iter().chain(always).collect();
         }
         let fix = "correct the file; it is reloaded when it changes";
         let of_users = hub.users.troubles().map(|trouble| (trouble, fix.to_owned()));
@@ -103,7 +104,7 @@ impl GatewayHooks for GatewayControl {
             .chain(hub.sessions.inbox_warnings())
             .chain(hub.sessions.backlog_warnings())
             .chain(hub.sessions.storage_warning());
-        ports.troubles().into_iter().chain(of_users).chain(of_links).chain(of_limits).collect()
+        ports.troubles().into_iter().chain(of_users).chain(always).chain(of_limits).collect()
     }
 
     fn failures(&self) -> Vec<(String, String)> {

@@ -140,14 +140,25 @@ pub struct TestGateway {
 impl TestGateway {
     /// Adds a gateway to a node that runs [on this runtime](NodeBuilder::on_this_runtime), whatever its network.
     pub async fn start(node: Node) -> Self {
+        let gateway = Self::without_listeners(node).await;
+        gateway.open_listener();
+        gateway
+    }
+
+    /// Like [`start`](Self::start), for a node that is not configured to accept clients.
+    pub async fn without_listeners(node: Node) -> Self {
         macula_gateway_core::clock::simulate();
         // The gateway must not keep the node running.
         let handle = node.downgrade().upgrade().expect("the node is running");
         let gateway = Gateway::start(handle).await.expect("the gateway should start");
         let hub = gateway.hub.clone();
-        hub.sessions.expect_clients();
         tokio::spawn(boxed(gateway.run()));
         Self { node, hub }
+    }
+
+    /// Acts as if the first listener had been opened.
+    pub fn open_listener(&self) {
+        self.hub.sessions.expect_clients();
     }
 
     /// Returns the gateway's node.

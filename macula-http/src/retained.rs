@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use macula::pubsub::{Payload, RetainedMessage, SubscribeOptions};
+use macula::pubsub::{Payload, RetainedLookup, RetainedMessage, SubscribeOptions};
 use macula::{Message, Name, Node, Realm};
 use schemars::JsonSchema;
 
@@ -49,6 +49,11 @@ pub trait ListFormat: Send + Sync + 'static {
     /// Encodes a topic whose payload no reachable node has, or returns `None` to omit it.
     fn unavailable(&self, topic: &Name) -> Option<Vec<u8>>;
 
+    /// Returns the topic under which a listed value is loaded.
+    fn stored_topic(&self, topic: &Name) -> Name {
+        topic.clone()
+    }
+
     /// Returns the text after the last value. `failed` includes the unavailable payloads.
     fn end(&self, failed: usize) -> String;
 }
@@ -60,11 +65,14 @@ impl RetainedList {
     /// As for [`Node::retained`].
     pub async fn find(node: &Node, realm: Realm, pattern: &str) -> Result<Self, Failure> {
         let feed = node.feed(&SubscribeOptions::default());
-        let lookup = node.retained_deferring(feed.handle(), realm.clone(), pattern);
-        let found = lookup.await?;
+        Ok(Self::new(&node.retained_deferring(feed.handle(), realm.clone(), pattern).await?, realm))
+    }
+
+    /// Converts the result of a lookup in `realm`.
+    pub fn new(found: &RetainedLookup, realm: Realm) -> Self {
         let values = found.values.iter().map(to_value).collect();
         let deferred = found.deferred.iter().map(|value| value.topic().clone()).collect();
-        Ok(Self { values, deferred, failed: found.failed, realm })
+        Self { values, deferred, failed: found.failed, realm }
     }
 
     /// Streams all values in topic order. Each deferred one is loaded when the client is ready for it.
@@ -81,9 +89,10 @@ impl RetainedList {
                 let mut is_unavailable = false;
                 if value.is_none() {
                     // Look the topic up again, so that a value which has been replaced is not left out.
-                    let lookup = node.upgrade()?.retained(realm.clone(), topic.as_str());
+                    let lookup =
+                        node.upgrade()?.retained(realm.clone(), format.stored_topic(&topic).as_str());
                     let mut found = lookup.await.ok()?;
-                    value = found.values.pop();
+                    value = found.values.pop().map(|value| RetainedMessage { topic: topic.clone(), ..value });
                     is_unavailable = value.is_none() && found.failed > 0;
                     failed += found.failed;
                 }

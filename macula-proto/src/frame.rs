@@ -135,6 +135,10 @@ kinds! {
     DHT_NOTIFY = 20;
     /// Acknowledgement of [`DHT_NOTIFY`](Self::DHT_NOTIFY).
     DHT_NOTIFIED = 21;
+    /// Asks a node of the same scope for its records and their changes, or acknowledges a round of them.
+    DHT_MIRROR = 22;
+    /// One record in response to [`DHT_MIRROR`](Self::DHT_MIRROR), or the end of a round.
+    DHT_MIRRORED = 23;
     /// A published message.
     PUBLISH = 24;
     /// Delivery outcomes of published messages that requested an acknowledgement.

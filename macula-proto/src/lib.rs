@@ -41,6 +41,8 @@ mod message;
 mod misspelling;
 mod name;
 mod network;
+#[doc(hidden)]
+pub mod patterns;
 mod rate_limit;
 mod realm;
 mod series;

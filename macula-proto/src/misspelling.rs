@@ -19,7 +19,7 @@ pub struct Misspelling {
 }
 
 impl Misspelling {
-    /// Checks a pattern in any [spelling](crate::spelling), which may have the placeholders `{user}` and `{client}`.
+    /// Checks a pattern in any [spelling](crate::spelling), which may have a policy's placeholders.
     ///
     /// The canonical spelling is never reported, so authors can use it for unusual topics.
     ///
@@ -166,7 +166,9 @@ impl Corrector {
                 return placeholder.to_owned();
             }
             (Syntax::Rule, None) if has_variable(literal) => {
-                self.report("the only placeholders are `{user}` and `{client}`, each as a whole level");
+                self.report(
+                    "the only placeholders are `{user}`, `{client}` and `{scope}`, each as a whole level",
+                );
             }
             (Syntax::MqttFilter, _) if placeholder.is_some() || has_variable(literal) => {
                 self.report("variables are not replaced");
@@ -236,6 +238,7 @@ fn placeholder_for(level: &str) -> Option<&'static str> {
     match name.to_ascii_lowercase().replace(['_', '-'], "").as_str() {
         "u" | "user" | "username" => Some("{user}"),
         "c" | "client" | "clientid" | "iot:clientid" => Some("{client}"),
+        "scope" => Some("{scope}"),
         _ => None,
     }
 }

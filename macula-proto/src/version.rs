@@ -82,6 +82,8 @@ impl Capabilities {
     pub const LARGE_MESSAGES: Self = Self(128);
     /// The node applies amendments to lists of durable subscriptions.
     pub const DURABLE_AMENDMENTS: Self = Self(256);
+    /// The node reports which shards of shared state a search can skip.
+    pub const SHARD_SURVEYS: Self = Self(512);
     /// All capabilities that this version supports.
     pub const CURRENT: Self = Self::DIRECTORY
         .with(Self::NUMBERED_CALLS)
@@ -91,7 +93,8 @@ impl Capabilities {
         .with(Self::RELAY)
         .with(Self::DURABLE)
         .with(Self::LARGE_MESSAGES)
-        .with(Self::DURABLE_AMENDMENTS);
+        .with(Self::DURABLE_AMENDMENTS)
+        .with(Self::SHARD_SURVEYS);
 
     /// Returns the union of both sets.
     #[must_use]

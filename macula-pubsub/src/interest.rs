@@ -1,6 +1,7 @@
 //! Interest records, which subscribers announce in the directory and publishers look up.
 
 mod abbreviation;
+mod announce;
 pub(crate) mod inspect;
 pub(crate) mod keys;
 mod overflow;

@@ -122,6 +122,7 @@ mod metrics;
 mod options;
 mod pubsub;
 mod retain;
+mod scope;
 mod sealed;
 mod send;
 mod sizes;
@@ -167,6 +168,7 @@ pub use retain::store::{
     StoredValueReader, StoredValues, ValueVersion,
 };
 pub use retain::values::{Retained, RetainedFound, RetainedMessage};
+pub use scope::{Scope, ScopeRules};
 pub use send::acknowledged::{Acknowledged, MissReason, Missed};
 pub use send::context::{MissHandler, SendContext};
 pub use send::group::{GROUP_BYTES_MAX, GROUPS_MAX, Group, GroupError};

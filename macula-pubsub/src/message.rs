@@ -124,6 +124,11 @@ impl Message {
         self.is_retained || self.retained_as > 0
     }
 
+    /// Returns this copy's envelope for modification, as a gateway needs to rename topics.
+    pub fn envelope_mut(&mut self) -> &mut Envelope {
+        Arc::make_mut(&mut self.envelope)
+    }
+
     /// Returns whether the publisher is waiting for an acknowledgement.
     pub const fn is_awaited(&self) -> bool {
         self.is_awaited && self.receipt.is_some()

@@ -35,8 +35,8 @@ use crate::send::link::LinkLimits;
 use crate::send::recent::RecentRoutes;
 use crate::{
     Acknowledged, Bus, Headers, LastValues, Pattern, Payload, PubSubConfig, PubSubMetrics, PublishError,
-    PublishOptions, Published, RouteInfo, SendContext, StoredValueReader, SubscribeError, SubscribeOptions,
-    Subscription, SubscriptionInfo, SubscriptionState,
+    PublishOptions, Published, RouteInfo, Scope, SendContext, StoredValueReader, SubscribeError,
+    SubscribeOptions, Subscription, SubscriptionInfo, SubscriptionState,
 };
 
 /// Number of deduplication window shards. Sharding by publisher reduces contention between connections.
@@ -77,6 +77,8 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     pub(crate) local: LocalTable,
     pub(crate) directory: D,
     pub(crate) announcer: Arc<Announcer<D, Sealed<Interests>>>,
+    /// Announces interests to the other members of the scope, if [there is one](PubSub::set_scope).
+    pub(crate) scope_announcer: OnceLock<Arc<Announcer<D, Sealed<Interests>>>>,
     pub(crate) retained: Arc<Announcer<D, Sealed<RetainedTable>>>,
     /// For each realm, set once the values retained before the last restart have been recovered.
     pub(crate) resumed: BTreeMap<Realm, OnceCell<()>>,
@@ -129,6 +131,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             epoch,
             local: LocalTable::new(config.subscriptions_max),
             announcer: Arc::new(announcer),
+            scope_announcer: OnceLock::new(),
             retained: Arc::new(retained),
             resumed: config.realms.iter().map(|realm| (realm.clone(), OnceCell::new())).collect(),
             directory: directory.clone(),
@@ -175,6 +178,19 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self
     }
 
+    /// Keeps the topics of `scope` among its members, except for exported ones. `directory` must hold the records of
+    /// those nodes alone. Rejecting the messages that are not imported is left to the gate.
+    ///
+    /// Call it once, before use, and follow it with [`set_retained_store`](Self::set_retained_store).
+    pub fn set_scope(&self, scope: Arc<Scope>, directory: D) {
+        let inner = &self.inner;
+        let interests = Sealed::new(Interests::default(), inner.gate.clone());
+        let announcer = Announcer::new(directory.clone(), interests, inner.metrics.announce_failures.clone());
+        // Only the first call takes effect.
+        let _ = inner.scope_announcer.set(Arc::new(announcer));
+        let _ = inner.routes.scope.set((scope, directory));
+    }
+
     /// Stores retained values in `values` instead of the directory, and verifies them with `reader`.
     ///
     /// Call it once, before use and after [`with_trees`](Self::with_trees), whose key signs the values.
@@ -182,7 +198,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let inner = &self.inner;
         if let Some(fanout) = inner.fanout.get() {
             // Only the first call takes effect.
-            let _ = inner.shared.set(Shared::new(values, reader, fanout.signer.clone()));
+            let _ =
+                inner.shared.set(Shared::new(values, reader, fanout.signer.clone(), inner.scope().cloned()));
         }
     }
 
@@ -253,21 +270,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         if !subscriber.is_announced {
             return Ok(Subscription::new(subscriber, inner.clone()));
         }
-        let Some(key) = inner.announcer.with(|interests| interests.add(realm, &subscriber.want)) else {
+        if !inner.add_interests(&subscriber) {
             inner.forget(&subscriber);
             return Err(SubscribeError::GroupsAnnounced(subscriber.want.pattern.clone()));
-        };
-        let page = inner.announcer.with(|interests| interests.page_of(realm, &subscriber.want));
-        if let Some(page) = page {
-            subscriber.page.get_or_init(|| page);
         }
         // From here on, dropping `subscription` rolls everything back.
-        let mut subscription = Subscription::new(subscriber, inner.clone());
-        if let Some(page) = page {
-            // The page goes first, so that a publisher finds it as soon as the record refers to it.
-            inner.announcer.sync(&page).await?;
-        }
-        subscription.announced = inner.announce_subscription(&subscription, &key).await?;
+        let mut subscription = Subscription::new(subscriber.clone(), inner.clone());
+        subscription.announced = inner.announce_interests(&subscriber, &subscription).await?;
         Ok(subscription)
     }
 
@@ -292,10 +301,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// this in a single task, which may be restarted if it dies.
     pub async fn run(&self, stop: CancellationToken) {
         let inner = &self.inner;
+        let maintain_scope = async {
+            inner.scope_announcer.get()?.maintain().await;
+            Some(())
+        };
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             () = inner.announcer.maintain() => {}
+            Some(()) = maintain_scope => {}
             () = inner.retained.maintain() => {}
             () = inner.sweep() => {}
             () = inner.send_acks() => {}
@@ -306,6 +320,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         inner.local.close();
         inner.flush_acks();
         let farewell = async {
+            if let Some(announcer) = inner.scope_announcer.get() {
+                announcer.withdraw_all().await?;
+            }
             let withdrawn = inner.announcer.withdraw_all().await;
             inner.tasks.close();
             inner.tasks.wait().await;
@@ -331,6 +348,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     pub fn policy_changed(&self) {
         self.inner.routes.invalidate();
         self.inner.announcer.review();
+        self.inner.scope_announcer.get().inspect(|announcer| announcer.review());
         self.inner.retained.review();
     }
 
@@ -416,6 +434,10 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
+    pub(crate) fn scope(&self) -> Option<&Arc<Scope>> {
+        self.routes.scope.get().map(|(scope, _)| scope)
+    }
+
     /// Checks whether the gate permits this node to perform `action`.
     pub(crate) fn check(&self, realm: &Realm, action: Action<'_>) -> Result<(), Forbidden> {
         self.gate.check(Access { peer: self.me, realm, action })
@@ -463,21 +485,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 impl<T: Transport, D: Directory> SubscriptionOwner for Inner<T, D> {
     fn leave(&self, subscriber: &Subscriber) {
         if self.forget(subscriber) && subscriber.is_announced {
-            let realm = &subscriber.realm;
-            let want = &subscriber.want;
-            let key = self.announcer.with(|interests| interests.remove(realm, want));
-            self.announcer.sync_later(subscriber.page.get().copied().into_iter().chain([key]));
+            self.remove_interests(subscriber);
         }
     }
 
     fn left<'a>(&'a self, subscriber: &'a Subscriber) -> Withdrawal<'a> {
-        let key = crate::interest::keys::announced_at(&subscriber.realm, &subscriber.want.pattern);
-        Box::pin(async move {
-            if let Some(page) = subscriber.page.get() {
-                self.announcer.sync(page).await?;
-            }
-            self.announcer.sync(&key).await.map(drop)
-        })
+        Box::pin(self.sync_interests(subscriber))
     }
 }
 

@@ -49,16 +49,16 @@ impl<T: Transport> SharedState<T> {
     /// Clears the `is_complete` flags in a message if the sender may not see every object that they cover,
     /// since it then cannot know that its copy is complete.
     fn clear_unverifiable_flags(&self, from: NodeId, realm: &Realm, message: &mut Message) {
+        let everything = Access { peer: from, realm, action: Action::Subscribe("#") };
+        let sees_everything = || self.inner.gate.check_further(everything).is_ok();
         match message {
             Message::Followed(objects) => {
                 for (id, status) in objects {
                     status.is_complete &= self.may_share(from, realm, id).is_ok();
                 }
             }
-            Message::SearchPage { found, .. } => {
-                let everything = Access { peer: from, realm, action: Action::Subscribe("#") };
-                found.is_complete &= self.inner.gate.check_further(everything).is_ok();
-            }
+            Message::SearchPage { found, .. } => found.is_complete &= sees_everything(),
+            Message::Surveyed { empty, .. } if !sees_everything() => *empty = 0,
             _ => {}
         }
     }
@@ -114,7 +114,9 @@ impl<T: Transport> SharedState<T> {
         let is_open = |id: &&ObjectId| id.kind != Kind::Sealed;
         let verdict = match message.object().filter(is_open) {
             Some(id) => self.may_share(from, realm, id),
-            None if message.is_anti_entropy() => self.may_keep(from, realm),
+            None if message.is_anti_entropy() || self.inner.peers.is_private(realm) => {
+                self.may_keep(from, realm)
+            }
             None => Ok(()),
         };
         if let Err(forbidden) = verdict {

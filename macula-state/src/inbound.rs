@@ -108,7 +108,12 @@ impl<T: Transport> SharedState<T> {
             self.inner.requests.answer(from, request, found);
             return true;
         }
-        let wants_reply = matches!(message, Message::Find { .. } | Message::Follow(_));
+        if let Message::Surveyed { request, empty } = message {
+            self.inner.surveys.answer(from, request, empty);
+            return false;
+        }
+        let wants_reply =
+            matches!(message, Message::Survey { .. } | Message::Find { .. } | Message::Follow(_));
         if wants_reply && realm_state.replica.lock().is_alone() {
             // Refresh the placement first. A node that assumes it is alone would report its shards as
             // complete.
@@ -116,6 +121,10 @@ impl<T: Transport> SharedState<T> {
         }
         if let Message::Find { request, search } = message {
             self.answer(realm_state, &realm, from, request, search);
+            return true;
+        }
+        if let Message::Survey { request, search } = message {
+            self.answer_survey(realm_state, &realm, from, request, &search);
             return true;
         }
         let is_costly = message.is_costly() || bytes > SHORT_BYTES_MAX;

@@ -1,13 +1,16 @@
 //! Lists the objects of a realm. Each shard is read from one replica that has a complete copy. If there is no
 //! such replica, the results from all replicas are merged.
+//!
+//! A node behind a NAT starts with a *survey*: one request that names the shards without any match, which are skipped.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use macula_proto::{NodeId, Realm, UnixMillis};
+use macula_proto::{Capabilities, NodeId, Realm, UnixMillis};
 use macula_transport::Transport;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
@@ -36,6 +39,9 @@ const COMPARED_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of pages requested from one node per shard. A page holds up to a few thousand objects.
 const PAGES_MAX: usize = 1_000;
 
+/// Maximum number of objects in a shard that a survey scans, since it does not yield to other tasks.
+const SURVEYED_OBJECTS_MAX: usize = 2_048;
+
 /// An entry in a listing of shared objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -60,12 +66,12 @@ pub struct ObjectList {
 
 /// Outstanding search requests, keyed by request number.
 #[derive(Default)]
-pub(super) struct SearchRequests(Mutex<PendingRequests>);
+pub(super) struct SearchRequests<A = SearchPage>(Mutex<PendingRequests<A>>);
 
 #[derive(Default)]
-struct PendingRequests {
+struct PendingRequests<A> {
     last: u64,
-    pending: BTreeMap<u64, (NodeId, oneshot::Sender<SearchPage>)>,
+    pending: BTreeMap<u64, (NodeId, oneshot::Sender<A>)>,
     /// When each node last responded. Cleared when no requests are outstanding.
     heard: BTreeMap<NodeId, Instant>,
 }
@@ -81,13 +87,13 @@ struct QueriedNodes {
 }
 
 /// A guard that unregisters a request when dropped.
-struct RequestGuard<'a> {
-    requests: &'a SearchRequests,
+struct RequestGuard<'a, A> {
+    requests: &'a SearchRequests<A>,
     number: u64,
 }
 
-impl SearchRequests {
-    fn register(&self, node: NodeId) -> (RequestGuard<'_>, oneshot::Receiver<SearchPage>) {
+impl<A> SearchRequests<A> {
+    fn register(&self, node: NodeId) -> (RequestGuard<'_, A>, oneshot::Receiver<A>) {
         let (sender, answer) = oneshot::channel();
         let mut open = self.0.lock();
         open.last += 1;
@@ -96,7 +102,7 @@ impl SearchRequests {
         (RequestGuard { requests: self, number }, answer)
     }
 
-    pub(super) fn answer(&self, from: NodeId, number: u64, found: SearchPage) {
+    pub(super) fn answer(&self, from: NodeId, number: u64, found: A) {
         let PendingRequests { pending, heard, .. } = &mut *self.0.lock();
         if let Entry::Occupied(pending) = pending.entry(number)
             && pending.get().0 == from
@@ -113,7 +119,7 @@ impl SearchRequests {
     }
 }
 
-impl Drop for RequestGuard<'_> {
+impl<A> Drop for RequestGuard<'_, A> {
     fn drop(&mut self) {
         let PendingRequests { pending, heard, .. } = &mut *self.requests.0.lock();
         pending.remove(&self.number);
@@ -228,12 +234,58 @@ impl<T: Transport> SharedState<T> {
         self.update_placement(realm, realm_state);
         let permits = &Semaphore::new(SHARDS_AT_ONCE);
         let queried = &Mutex::default();
-        let shards = shards.map(|shard| async move {
+        let shards: Vec<Shard> = shards.collect();
+        let search = &Search { shard: Shard(0), prefix: prefix.into(), after: None, content_max, scope };
+        let empty = self.survey(realm_state, &shards, search, queried).await;
+        let shards = shards.into_iter().map(|shard| async move {
+            if empty & shard.bit() != 0 {
+                return Listing { seen: BTreeMap::new(), is_complete: true, is_own: false };
+            }
             let _permit = permits.acquire().await;
-            let search = Search { shard, prefix: prefix.into(), after: None, content_max, scope };
-            self.list_shard(realm_state, search, queried).await
+            self.list_shard(realm_state, Search { shard, ..search.clone() }, queried).await
         });
-        Ok(futures_util::future::join_all(shards).await)
+        Ok(join_all(shards).await)
+    }
+
+    /// Returns the mask of the `shards` for which the first replica to query has a complete copy without any match.
+    async fn survey(
+        &self,
+        realm_state: &RealmState,
+        shards: &[Shard],
+        search: &Search,
+        queried: &Mutex<QueriedNodes>,
+    ) -> u64 {
+        if !self.inner.peers.is_behind_nat() {
+            return 0;
+        }
+        let mut masks: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut has_alternative = false;
+        for &shard in shards {
+            let replica = realm_state.replica.lock();
+            if !replica.placement.is_mine(shard) {
+                *masks.entry(replica.search_targets(shard)[0]).or_default() |= shard.bit();
+                has_alternative |= replica.placement.others(shard).len() > 1;
+            }
+        }
+        let peers = self.inner.transport.peers().into_iter();
+        let capable = peers.filter(|peer| peer.capabilities.contains(Capabilities::SHARD_SURVEYS));
+        let targets = capable.filter_map(|peer| masks.remove_entry(&peer.id));
+        let surveys = targets.map(|(node, mask)| async move {
+            let (request, answer) = self.inner.surveys.register(node);
+            self.send_now(
+                realm_state,
+                node,
+                Message::Survey { request: request.number, search: search.clone() },
+            );
+            // A silent node must delay the listing only once.
+            match timeout(if has_alternative { HEDGE_DELAY } else { SEARCH_TIMEOUT }, answer).await {
+                Ok(Ok(empty)) => return empty & mask,
+                _ if has_alternative => _ = queried.lock().slow.insert(node),
+                _ => _ = queried.lock().has_answered.insert(node, false),
+            }
+            0
+        });
+        join_all(surveys).await.into_iter().sum()
     }
 
     async fn list_shard(
@@ -340,32 +392,64 @@ impl<T: Transport> SharedState<T> {
         (listed, None)
     }
 
-    /// Answers a peer's search with the objects that the peer may see. Pages without any such object are
-    /// skipped, since the peer would treat an empty page as the last one.
+    /// Answers a peer's search.
     pub(super) fn answer(
         &self,
         realm_state: &RealmState,
         realm: &Realm,
         from: NodeId,
         request: u64,
-        mut search: Search,
+        search: Search,
     ) {
+        if let Some(found) = self.visible_page(realm_state, realm, from, search) {
+            self.send_now(realm_state, from, Message::SearchPage { request, found });
+        }
+    }
+
+    pub(super) fn answer_survey(
+        &self,
+        realm_state: &RealmState,
+        realm: &Realm,
+        from: NodeId,
+        request: u64,
+        search: &Search,
+    ) {
+        let mut empty = 0;
+        for shard in Shard::all() {
+            if realm_state.replica.lock().table.len_of(shard) > SURVEYED_OBJECTS_MAX {
+                continue;
+            }
+            let search = Search { shard, after: None, content_max: 0, ..search.clone() };
+            let Some(found) = self.visible_page(realm_state, realm, from, search) else { return };
+            if found.is_complete && found.objects.is_empty() {
+                empty |= shard.bit();
+            }
+        }
+        self.send_now(realm_state, from, Message::Surveyed { request, empty });
+    }
+
+    /// Returns the next page of the objects that a peer may see. Pages without any such object are skipped, since the
+    /// peer would treat an empty page as the last one.
+    fn visible_page(
+        &self,
+        realm_state: &RealmState,
+        realm: &Realm,
+        peer: NodeId,
+        mut search: Search,
+    ) -> Option<SearchPage> {
         loop {
-            let Some(found) = realm_state.replica.lock().search_for(from, &search) else { return };
-            let last = found.objects.last().map(|object| object.id.clone());
-            let seen = self.as_seen_by(from, realm, Message::SearchPage { request, found });
-            match seen {
-                Some(Message::SearchPage { found, .. }) if found.objects.is_empty() && found.has_more => {
-                    search.after = last;
-                }
-                Some(answer) => return self.reply(realm_state, from, answer),
-                None => return,
+            let found = realm_state.replica.lock().search_for(peer, &search)?;
+            search.after = found.objects.last().map(|object| object.id.clone());
+            let seen = self.as_seen_by(peer, realm, Message::SearchPage { request: 0, found });
+            let Some(Message::SearchPage { found, .. }) = seen else { return None };
+            if !found.objects.is_empty() || !found.has_more {
+                return Some(found);
             }
         }
     }
 
-    fn reply(&self, realm_state: &RealmState, node: NodeId, answer: Message) {
-        realm_state.replica.lock().send(node, answer);
+    fn send_now(&self, realm_state: &RealmState, node: NodeId, message: Message) {
+        realm_state.replica.lock().send(node, message);
         self.inner.to_send.notify_one();
     }
 

@@ -84,6 +84,10 @@ pub(crate) enum Message {
     Find { request: u64, search: Search },
     /// The reply to [`Find`](Self::Find).
     SearchPage { request: u64, found: SearchPage },
+    /// Asks in which shards a search would find nothing. The search's own shard is ignored.
+    Survey { request: u64, search: Search },
+    /// The reply to [`Survey`](Self::Survey), with a bit for each shard that is complete and has no match.
+    Surveyed { request: u64, empty: u64 },
 }
 
 /// A replica's status for an object, in its reply to a follower.
@@ -187,6 +191,7 @@ impl Message {
             | Self::Summary { .. }
             | Self::Pull { .. }
             | Self::Rows { .. }
+            | Self::Survey { .. }
             | Self::Find { .. } => true,
             Self::Changed { .. }
             | Self::Keep { .. }
@@ -198,6 +203,7 @@ impl Message {
             | Self::Missed
             | Self::Leaving
             | Self::CompareDone { .. }
+            | Self::Surveyed { .. }
             | Self::SearchPage { .. } => false,
         }
     }
@@ -237,6 +243,8 @@ impl Message {
             | Self::Leaving
             | Self::CompareDone { .. }
             | Self::Pull { .. }
+            | Self::Survey { .. }
+            | Self::Surveyed { .. }
             | Self::Find { .. } => 64,
         }
     }
@@ -266,6 +274,8 @@ mod kind {
     pub(super) const PARTS: u8 = 16;
     pub(super) const ROWS: u8 = 17;
     pub(super) const KEEP: u8 = 18;
+    pub(super) const SURVEY: u8 = 19;
+    pub(super) const SURVEYED: u8 = 20;
 }
 
 impl Encode for Message {
@@ -300,6 +310,8 @@ impl Encode for Message {
             Self::Rows { id, number, change } => put(out, kind::ROWS, &[id, number, change]),
             Self::Find { request, search } => put(out, kind::FIND, &[request, search]),
             Self::SearchPage { request, found } => put(out, kind::FOUND, &[request, found]),
+            Self::Survey { request, search } => put(out, kind::SURVEY, &[request, search]),
+            Self::Surveyed { request, empty } => put(out, kind::SURVEYED, &[request, empty]),
         }
     }
 }
@@ -373,6 +385,8 @@ impl Decode for Message {
             }
             kind::FIND => Self::Find { request: u64::decode(from)?, search: Search::decode(from)? },
             kind::FOUND => Self::SearchPage { request: u64::decode(from)?, found: SearchPage::decode(from)? },
+            kind::SURVEY => Self::Survey { request: u64::decode(from)?, search: Search::decode(from)? },
+            kind::SURVEYED => Self::Surveyed { request: u64::decode(from)?, empty: u64::decode(from)? },
             _ => return Err(DecodeError("unknown message type")),
         })
     }

@@ -37,6 +37,11 @@ impl Shard {
     pub(crate) const fn index(self) -> usize {
         self.0 as usize
     }
+
+    /// Returns the shard's bit in a mask of shards.
+    pub(crate) const fn bit(self) -> u64 {
+        1 << self.0
+    }
 }
 
 /// A node that offers to replicate shared state.

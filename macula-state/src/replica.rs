@@ -473,7 +473,10 @@ impl Replica {
             }
             Message::Rows { id, number, change } => self.on_rows(now, from, id, number, &change),
             // The service layer handles searches, because they need the access policy.
-            Message::Find { .. } | Message::SearchPage { .. } => {}
+            Message::Find { .. }
+            | Message::SearchPage { .. }
+            | Message::Survey { .. }
+            | Message::Surveyed { .. } => {}
         }
     }
 

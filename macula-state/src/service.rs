@@ -84,6 +84,12 @@ pub trait StatePeers: Send + Sync + 'static {
     fn is_cut_off(&self) -> bool {
         false
     }
+
+    /// Returns whether only the nodes that may replicate a realm use it. The messages of other nodes are then rejected,
+    /// and the last replica stops without a successor.
+    fn is_private(&self, _realm: &Realm) -> bool {
+        false
+    }
 }
 
 /// The dependencies of [`SharedState`].
@@ -202,6 +208,7 @@ pub(super) struct Inner<T> {
     /// Locked only by the persistence task.
     pub(super) saving: tokio::sync::Mutex<Saving>,
     pub(super) requests: SearchRequests,
+    pub(super) surveys: SearchRequests<u64>,
     pub(super) proofs: OnceLock<Arc<dyn Proofs>>,
     pub(super) verification_batch: Mutex<VerificationBatch>,
     is_leaving: AtomicBool,
@@ -294,6 +301,7 @@ impl<T: Transport> SharedState<T> {
             links: Mutex::default(),
             saving: tokio::sync::Mutex::default(),
             requests: SearchRequests::default(),
+            surveys: SearchRequests::default(),
             proofs: OnceLock::new(),
             verification_batch: Mutex::default(),
             is_leaving: AtomicBool::default(),
@@ -399,6 +407,9 @@ impl<T: Transport> SharedState<T> {
             let outcome = realm_state.replica.lock().handover.as_ref().map(Handover::outcome);
             let blobs = self.hand_over_blobs(realm, realm_state, deadline).await;
             let Some(Err(mut error)) = outcome.map(|outcome| outcome.and(blobs)) else { continue };
+            if error.cause == HandoverCause::NoSuccessor && self.inner.peers.is_private(realm) {
+                continue;
+            }
             if error.cause == HandoverCause::NoSuccessor && self.failed_replicas(realm) > 0 {
                 error.cause = HandoverCause::Unreachable;
             }

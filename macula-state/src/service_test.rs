@@ -523,6 +523,26 @@ async fn hidden_page_does_not_end_listing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn survey_reveals_only_the_shards_with_visible_matches() {
+    let mesh = Mesh::new(2).await;
+    let realm = Realm::default();
+    let node = mesh.node(0);
+    let realm_state = node.realm_state(&realm).unwrap();
+    let ids = ["a.shown", "a.hidden", "b"]
+        .map(|name| ObjectId { name: name.parse().unwrap(), kind: Kind::Counter });
+    for id in &ids {
+        realm_state.replica.lock().edit(node.inner.now(), id, Edit::Count(1), false).unwrap();
+    }
+    *mesh.gate.0.lock() = Some(mesh.id(1));
+    *mesh.gate.1.lock() = "a.hidden".into();
+    let shard = ids[0].shard();
+    let search = Search { shard, prefix: "a.".into(), after: None, content_max: 0, scope: SearchScope::Open };
+    node.answer_survey(realm_state, &realm, mesh.id(1), 7, &search);
+    let messages = realm_state.replica.lock().take(&mesh.id(1));
+    assert!(messages.contains(&Message::Surveyed { request: 7, empty: !shard.bit() }), "{messages:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn listing_skips_unresponsive_nodes_quickly() {
     let mesh = Mesh::new(8).await;
     let ids: Vec<_> = (0..8).map(|at| mesh.id(at)).collect();

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Realm, wire};
-use macula_pubsub::WhenFull;
+use macula_pubsub::{Scope, WhenFull};
 
 use crate::LINK_PREFIX;
 
@@ -26,6 +27,8 @@ pub struct DurableConfig {
     /// Whether this node takes over a subscription from an absent node with the same name that it has never met, once
     /// it has one with the same name and patterns. Off by default.
     pub succeeds_namesakes: bool,
+    /// The node's scope, whose topics are stored for other nodes only if they are exported. None by default.
+    pub scope: Option<Arc<Scope>>,
 }
 
 /// Location of a node's log.
@@ -71,6 +74,7 @@ impl Default for DurableConfig {
             limits: Limits::default(),
             node_name: String::new(),
             succeeds_namesakes: false,
+            scope: None,
         }
     }
 }

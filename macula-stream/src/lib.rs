@@ -40,6 +40,7 @@
 
 mod access;
 mod backlog;
+mod boundary;
 mod config;
 mod deprecated;
 mod error;

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::boundary::Boundary;
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_sums};
@@ -123,7 +124,7 @@ impl<T: Transport> Durable<T> {
             adoption_sums: watch::Sender::new(adoption_sums(&table)),
             table: Mutex::new(table),
             store,
-            matcher: Matcher::default(),
+            matcher: Matcher::new(Boundary(config.scope)),
             last_for_own_proxy,
             is_proxy_restored: AtomicBool::new(false),
             group_backlogs,
@@ -219,12 +220,9 @@ impl<T: Transport> Durable<T> {
     /// # Errors
     /// As for [`subscribe`](Self::subscribe).
     pub async fn set_proxy_patterns(&self, realm: &Realm, patterns: &[Pattern]) -> Result<(), DurableError> {
-        let definition = wire::DurableDefinition {
-            patterns: patterns.iter().map(Pattern::to_string).collect(),
-            ..self.shared.proxy_definition(realm)
-        };
-        let (reader, announcement) = self.shared.define(realm, self.destination(definition, None))?;
-        self.publish_definition(reader, announcement).await
+        let patterns = self.shared.matcher.boundary.patterns(realm, patterns);
+        self.define_proxy(realm, wire::DurableDefinition { patterns, ..self.shared.proxy_definition(realm) })
+            .await
     }
 
     /// Announces the queue groups in which the proxy has a persistent member, as part of the
@@ -237,12 +235,17 @@ impl<T: Transport> Durable<T> {
         realm: &Realm,
         groups: &[(Group, Pattern)],
     ) -> Result<(), DurableError> {
-        let groups = groups.iter().map(|(group, pattern)| wire::DurableGroup {
-            name: group.to_string(),
-            pattern: pattern.to_string(),
-        });
-        let definition =
-            wire::DurableDefinition { groups: groups.collect(), ..self.shared.proxy_definition(realm) };
+        let groups = self.shared.matcher.boundary.groups(realm, groups);
+        self.define_proxy(realm, wire::DurableDefinition { groups, ..self.shared.proxy_definition(realm) })
+            .await
+    }
+
+    async fn define_proxy(
+        &self,
+        realm: &Realm,
+        mut definition: wire::DurableDefinition,
+    ) -> Result<(), DurableError> {
+        self.shared.matcher.boundary.mark(realm, &mut definition);
         let (reader, announcement) = self.shared.define(realm, self.destination(definition, None))?;
         self.publish_definition(reader, announcement).await
     }

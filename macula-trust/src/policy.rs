@@ -13,7 +13,6 @@ mod deployed;
 mod deployment;
 mod gate;
 mod ineffective;
-mod intersection;
 mod loader;
 mod offers;
 mod parser;
@@ -43,6 +42,7 @@ pub use self::loader::{PolicyError, PolicyErrors, PolicyLoader};
 pub use self::principal::{Principal, PrincipalError};
 pub use self::rights::{ADMIN_KEY, AdminLevel, Request, Right};
 pub use self::source::{PolicySource, SourceStatus};
+pub use self::template::{SCOPE_ROLE_PREFIX, certified_scope};
 
 /// A set of rules that grant rights to principals. Anything not granted is denied.
 #[derive(Clone, Debug)]
@@ -371,7 +371,7 @@ impl Policy {
         let granted = self.granted(principal, roles).filter(move |grant| grant.is_for(realm));
         granted.flat_map(move |grant| {
             grant.rules_for(right, effect).iter().filter_map(move |template| {
-                Some(Resolved { grant, template, rule: template.resolve(principal, effect)? })
+                Some(Resolved { grant, template, rule: template.resolve(principal, roles, effect)? })
             })
         })
     }
@@ -447,7 +447,7 @@ impl Grant {
         }
     }
 
-    /// Returns the rules that can apply to nodes, which are those without placeholders.
+    /// Returns the rules that apply to all nodes alike, which are those without placeholders.
     fn node_rules(&self, right: Right, effect: Effect) -> impl Iterator<Item = &Rule> {
         let templates = self.rules_for(right, effect).iter();
         templates.filter(|template| !template.has_placeholder).map(|template| &template.rule)
@@ -458,7 +458,7 @@ impl Grant {
     }
 
     fn has_some(&self, rights: &[Right]) -> bool {
-        rights.iter().any(|right| self.node_rules(*right, Effect::Allow).next().is_some())
+        rights.iter().flat_map(|right| self.rules_for(*right, Effect::Allow)).any(Template::is_for_nodes)
     }
 }
 

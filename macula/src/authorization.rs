@@ -14,7 +14,9 @@ use macula_membership::Membership as _;
 pub use macula_proto::{Access, Action, AllowAll, Forbidden, Gate, Object};
 use macula_proto::{NodeId, Realm};
 use macula_trust::policy::DeploymentProblem;
-pub use macula_trust::policy::{AdminLevel, DeployError, Principal, PrincipalError, Right};
+pub use macula_trust::policy::{
+    AdminLevel, DeployError, Principal, PrincipalError, Right, SCOPE_ROLE_PREFIX,
+};
 
 use crate::node::wiring::tags;
 use crate::{BoxFuture, Operator};

@@ -18,9 +18,9 @@ pub use macula_config::{
     DurableSection, Entry, ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key,
     Kind, ListenerKind, ListenerSetting, LogFormat, LogSection, MembershipSection, NodeIdSetting,
     NodeSection, Origin, PlatformSection, PluginsSection, PubsubSection, QuicSection, Raw, RawConfig,
-    RelaySection, RemoteAdmin, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections, SecuritySection,
-    StateSection, SupervisionSection, Tag, TagError, TextError, TopicSpelling, TunnelSection, Value,
-    WhenFull, decoded, expanded, first_line, redacted, reference_page,
+    RelaySection, RemoteAdmin, RoutingSection, RoutingStrategy, RpcSection, Rule, ScopeSection, Sections,
+    SecuritySection, StateSection, SupervisionSection, Tag, TagError, TextError, TopicSpelling,
+    TunnelSection, Value, WhenFull, decoded, expanded, first_line, redacted, reference_page,
 };
 pub use macula_discovery::AdvertisedAddr;
 pub use macula_transport::tls_files;

@@ -24,7 +24,8 @@ pub use macula_pubsub::{
     SubscriptionInfo, TreeInfo, Trie, Turn,
 };
 pub use macula_pubsub::{
-    DeferredValue, PayloadError, RetainedEntries, RetainedEntry, RetainedLookup, batch_wakeups,
+    DeferredValue, PayloadError, RetainedEntries, RetainedEntry, RetainedLookup, Scope, ScopeRules,
+    batch_wakeups,
 };
 use macula_pubsub::{PubSub, SendContext, Sending};
 use macula_transport::AnyTransport;

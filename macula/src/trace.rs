@@ -4,6 +4,8 @@
 //! and [`Operator::survey`](Operator::survey). A trace sends only the topic or procedure name when it queries
 //! other nodes, and they reveal only what their policy lets this node see.
 
+mod scope;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ pub use macula_diagnostics::trace::{
 };
 use macula_membership::{Member, MemberState};
 use macula_proto::{Name, NodeId, Realm};
-use macula_pubsub::{Filter, Pattern, Payload, PublishError};
+use macula_pubsub::{Filter, Pattern, Payload, PublishError, Scope};
 use macula_rpc::CallRequest;
 use macula_stream::Backlog;
 
@@ -44,7 +46,8 @@ impl Operator<'_> {
     /// reported in [`TracedNode::answer`].
     pub fn survey(self, realm: Realm) -> Answer<Vec<TracedNode>> {
         let node = self.node.clone();
-        self.node.on_node(async move { Ok(node.inner.core.traces.survey(&NodeView(&node), realm).await) })
+        self.node
+            .on_node(async move { Ok(node.inner.core.traces.survey(&NodeView(&node, None), realm).await) })
     }
 
     /// Hides a subscription, such as that of a monitor, from the traces and surveys of all nodes.
@@ -86,7 +89,10 @@ impl Operator<'_> {
             message.payload.check_within(bytes_max).map_err(PublishError::from)?;
             node.inner.discovery.arrived_or_timeout(options.within).await;
             let realm = message.realm.unwrap_or_else(|| node.realm());
-            let durable = matching_durable(&node, &realm, &message.topic, &message.payload);
+            let within = node.operator().scope().filter(|scope| !scope.may_leave(&realm, &message.topic));
+            let view = NodeView(&node, within.map(Arc::as_ref));
+            let mut durable = matching_durable(&node, &realm, &message.topic, &message.payload);
+            durable.retain(|subscription| view.includes(&subscription.owner));
             let message = TracedMessage {
                 realm,
                 topic: message.topic,
@@ -94,7 +100,8 @@ impl Operator<'_> {
                 options: message.options,
                 durable,
             };
-            let trace = node.inner.core.traces.trace_publish(&NodeView(&node), message, options).await?;
+            let mut trace = node.inner.core.traces.trace_publish(&view, message, options).await?;
+            scope::explain(&node, &mut trace);
             Ok(with_names(&node, trace))
         })
     }
@@ -124,7 +131,7 @@ impl Operator<'_> {
         self.node.on_node(async move {
             let request = node.with_defaults(request);
             node.inner.discovery.arrived_or_timeout(request.timeout.unwrap_or(options.within)).await;
-            let trace = node.inner.core.traces.trace_call(&NodeView(&node), request, options).await;
+            let trace = node.inner.core.traces.trace_call(&NodeView(&node, None), request, options).await;
             Ok(with_names(&node, trace))
         })
     }
@@ -159,18 +166,27 @@ fn with_names(node: &Node, mut trace: Trace) -> Trace {
     trace
 }
 
-/// Implements [`MeshView`] without adding the trait to the public API of [`Node`].
-struct NodeView<'a>(&'a Node);
+/// Implements [`MeshView`] without adding the trait to the public API of [`Node`]. With a scope, it shows only that
+/// scope's members.
+struct NodeView<'a>(&'a Node, Option<&'a Scope>);
+
+impl NodeView<'_> {
+    fn includes(&self, id: &NodeId) -> bool {
+        self.1.is_none_or(|scope| scope.has_member(id))
+    }
+}
 
 impl MeshView for NodeView<'_> {
     fn members(&self) -> Vec<NodeId> {
-        self.0.members().iter().map(Member::id).collect()
+        self.0.members().iter().map(Member::id).filter(|id| self.includes(id)).collect()
     }
 
     fn dead_members(&self) -> Vec<(NodeId, Duration)> {
         let dead =
             self.0.operator().gone_members().into_iter().filter(|member| member.state == MemberState::Dead);
-        dead.map(|member| (member.id(), self.0.operator().since(member.since))).collect()
+        dead.filter(|member| self.includes(&member.id()))
+            .map(|member| (member.id(), self.0.operator().since(member.since)))
+            .collect()
     }
 
     fn has_left(&self) -> bool {

@@ -10,7 +10,7 @@ use crate::value::Rule;
 use crate::value::ip_range::IpRange;
 use crate::value::listener::ListenerSetting;
 use crate::value::tag::Tag;
-use crate::value::web_origin;
+use crate::value::{filter, web_origin};
 
 pub(crate) const NODE_ID: Rule = Rule {
     expects: "`auto`, or a node id of 52 characters a-z, 2-7 (base32)",
@@ -101,6 +101,16 @@ pub(crate) const IP_RANGE: Rule = Rule {
 pub(crate) const REALM: Rule = Rule {
     expects: "a realm name",
     check: |text| text.parse::<Realm>().map(drop).map_err(|error| error.to_string()),
+};
+
+pub(crate) const FILTER: Rule = Rule {
+    expects: "an MQTT topic filter, as in `zigbee2mqtt/+/set` or `meters/#`",
+    check: |text| filter::pattern(text).map(drop),
+};
+
+pub(crate) const TOPIC: Rule = Rule {
+    expects: "an MQTT topic without wildcards, as in `sites`",
+    check: |text| filter::topic(text).map(drop),
 };
 
 pub(crate) const TAG: Rule = Rule {

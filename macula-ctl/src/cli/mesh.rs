@@ -86,6 +86,9 @@ pub(crate) struct Invite {
     /// Policy role for the invited nodes; may be repeated
     #[arg(long, value_name = "ROLE")]
     pub(crate) role: Vec<String>,
+    /// Name of the invited nodes' scope, which they cannot change; see `scope.enabled`
+    #[arg(long, value_name = "NAME", value_parser = scope_name)]
+    pub(crate) scope: Option<String>,
     /// Realm for the invited nodes; may be repeated [default: this node's realms]
     #[arg(long, value_name = "REALM")]
     pub(crate) realm: Vec<String>,
@@ -170,4 +173,11 @@ pub(crate) enum CertCommand {
         #[command(flatten)]
         from: PassphraseSource,
     },
+}
+
+/// Accepts the same names as the key `scope.name`.
+fn scope_name(text: &str) -> Result<String, String> {
+    let config = macula::config::RawConfig::new().set("scope.name", text).build().ok();
+    let rule = "expected 1 to 32 letters, digits, `_`, `-` and dots, not beginning with a dot";
+    config.and_then(|config| config.scope.name.clone()).ok_or_else(|| rule.into())
 }

@@ -319,9 +319,10 @@ pub(crate) async fn invite(client: &Client, args: cli::Invite) -> Result<(), Cli
             output::done(&ticket, "the ticket is withdrawn")
         }
         None => {
+            let scope = args.scope.map(|name| format!("{}{name}", macula::authorization::SCOPE_ROLE_PREFIX));
             let body = Invite {
                 realms: args.realm,
-                roles: args.role,
+                roles: scope.into_iter().chain(args.role).collect(),
                 expires_ms: Some(u64::try_from(args.expires.as_millis()).unwrap_or(u64::MAX)),
                 count: Some(args.count),
                 authority: args.authority,

@@ -151,6 +151,8 @@ pub enum TraceCause {
     Nobody,
     /// Any other cause.
     Other,
+    /// The topic does not cross the boundary of a scope.
+    Scope,
 }
 
 /// One step of a trace.

@@ -70,6 +70,7 @@ impl Hub {
         let prefix = prefix(client.user());
         let own = |mut backlog: Backlog| {
             backlog.name = backlog.name.strip_prefix(prefix.as_str())?.to_owned();
+            backlog.patterns.iter_mut().for_each(|it| *it = self.namespace.local(it).to_owned());
             Some(backlog)
         };
         self.local_backlogs().into_iter().filter_map(own).collect()

@@ -23,6 +23,7 @@ use super::unreadable::Offers;
 use crate::delivery::{Delivery, Incoming, SessionId, Subscription, mesh_group};
 use crate::hash::hash;
 use crate::message::{Routed, Share, is_for_connected};
+use crate::namespace::Namespace;
 
 /// Space for queue groups in the node's list of durable subscriptions, which must also hold the patterns.
 pub(crate) const GROUPS_BYTES_MAX: usize = 900 * 1024;
@@ -51,8 +52,8 @@ pub(super) struct Group {
     key: u64,
     members: Mutex<Members>,
     reservation: Mutex<Weak<Reservation>>,
-    /// The task that distributes the mesh subscription's messages.
-    task: OnceCell<AbortOnDropHandle<()>>,
+    /// The tasks that distribute the messages of the mesh subscriptions.
+    tasks: OnceCell<Vec<AbortOnDropHandle<()>>>,
 }
 
 #[derive(Default)]
@@ -97,15 +98,23 @@ impl Groups {
             Membership { group: group.clone(), session: session.id(), number, _reservation: reservation };
         let begin = || async {
             let mesh_group: pubsub::Group = mesh_group(name, &wanted.pattern).parse()?;
-            let options = SubscribeOptions { group: Some(mesh_group.clone()), ..SubscribeOptions::default() };
-            let offers = Offers::new(self.node.clone(), mesh_group.clone());
+            let namespace = Namespace::of(&self.node);
+            let options = SubscribeOptions {
+                group: Some(namespace.mesh_group(&mesh_group)),
+                ..SubscribeOptions::default()
+            };
+            let subscribe = |pattern: Pattern| {
+                self.node.operator().subscribe_partly(self.node.realm(), pattern.as_str(), options.clone())
+            };
+            let subscriptions = namespace.for_each_pattern(&wanted.pattern, subscribe).await?;
             let share = Arc::new(Share { mesh_group, local: Arc::<Group>::downgrade(&group) });
-            let subscription =
-                self.node.operator().subscribe_partly(self.node.realm(), wanted.pattern.as_str(), options);
-            let serving = serve(share, subscription.await?, offers);
-            Ok::<_, macula::Error>(AbortOnDropHandle::new(tokio::spawn(boxed(serving))))
+            let spawn = |subscription| {
+                let serving = serve(self.node.clone(), share.clone(), wanted.pattern.clone(), subscription);
+                AbortOnDropHandle::new(tokio::spawn(boxed(serving)))
+            };
+            Ok::<_, macula::Error>(subscriptions.into_iter().map(spawn).collect())
         };
-        group.task.get_or_try_init(begin).await?;
+        group.tasks.get_or_try_init(begin).await?;
         Ok(membership)
     }
 
@@ -155,9 +164,12 @@ pub(crate) fn group_key(name: &str, pattern: &Pattern) -> u64 {
     hash(&[name.as_bytes(), &[0], pattern.as_str().as_bytes()])
 }
 
-async fn serve(share: Arc<Share>, mut subscription: macula::Subscription, offers: Offers) {
+async fn serve(node: Node, share: Arc<Share>, pattern: Pattern, mut subscription: macula::Subscription) {
+    let namespace = Namespace::of(&node);
+    let offers = Offers::new(node, share.mesh_group.clone());
     while let Some(mut message) = subscription.recv().await {
-        if is_hidden(&message.topic, &message.pattern) {
+        namespace.localize(&mut message);
+        if is_hidden(&message.topic, &pattern) {
             continue;
         }
         let Some(group) = local_group(&share) else { return message.decline() };

@@ -65,7 +65,8 @@ impl Router {
     }
 
     async fn stored(&self, pattern: &str) -> RetainedEntries {
-        self.node.operator().retained_entries(self.node.realm(), pattern).await.unwrap_or_default()
+        let Ok(pattern) = pattern.parse() else { return RetainedEntries::default() };
+        self.namespace.retained_entries(&self.node, &pattern).await
     }
 
     /// Reads a topic again, and sends it unless it has changed since `compared_at`. Unlike a wildcard lookup, this read

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula::Message;
 use macula::pubsub::{DeferredValue, Pattern, RetainedLookup};
-use macula::{Answer, Message};
 use macula_mqtt::QoS;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -41,11 +41,11 @@ struct LookupQueue {
 
 impl LookUps {
     /// Returns the retained values from a lookup that starts after this call, and records them in `known_values`.
-    pub(super) async fn find(
+    pub(super) async fn find<F: Future<Output = Result<RetainedLookup, macula::Error>>>(
         &self,
         pattern: &Pattern,
         known_values: &Mutex<KnownValues>,
-        look_up: impl FnOnce() -> Answer<RetainedLookup>,
+        look_up: impl FnOnce() -> F,
     ) -> Result<Arc<RetainedValues>, macula::Error> {
         let turns = self.0.lock().entry(pattern.clone()).or_default().clone();
         let cell = turns.next.lock().clone();

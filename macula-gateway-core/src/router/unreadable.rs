@@ -9,6 +9,7 @@ use macula_proto::erase::boxed;
 use tokio::sync::Semaphore;
 
 use crate::message::{QUALITY, Routed};
+use crate::namespace::Namespace;
 
 /// Maximum number of one group's messages that are offered concurrently.
 const OFFERS_MAX: usize = 4_096;
@@ -44,12 +45,14 @@ impl Offers {
             return;
         };
         let (routed, _) = Routed::of(&message);
-        let payload = routed.payload.header(QUALITY, "0");
-        let publish = Publish::to(message.topic.clone(), payload);
+        let mut payload = routed.payload.header(QUALITY, "0");
+        let namespace = Namespace::of(&self.node);
+        let Ok(topic) = namespace.export(routed.topic, &mut payload) else { return };
+        let publish = Publish::to(topic, payload);
         let operator = self.node.operator();
         let offer = operator.proxy().publish_to_group(
             publish.retained(message.is_last_value()),
-            self.group.clone(),
+            namespace.mesh_group(&self.group),
             OFFER_TIMEOUT,
         );
         tokio::spawn(boxed(async move {

@@ -139,7 +139,7 @@ impl Attached {
         let mut state = self.checked_state().ok_or(SubscribeError::Displaced)?;
         state.permissions.rights.check_subscription(place.0.as_str())?;
         if !state.permissions.rights.is_filtered() {
-            self.sessions.router().check_whole(&place.0).map_err(macula::Error::Subscribe)?;
+            self.sessions.router().check_whole(&place.0)?;
         }
         // Messages arrive before the subscription is recorded.
         state.permissions.filter_unless_allowed(&place.0);

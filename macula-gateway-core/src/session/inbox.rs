@@ -97,7 +97,7 @@ struct DurableGroups {
 }
 
 /// The part of a pattern for which the policy lets publishers store messages for this node.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum StoredTopics {
     All,
     /// Every topic to which this node may subscribe.
@@ -226,14 +226,18 @@ impl Sessions {
             }
             let has_groups = !groups.is_empty();
             if was_created || !patterns.is_empty() || has_groups {
-                match operator.proxy().set_patterns(patterns.iter().cloned().collect()).await {
+                match operator
+                    .proxy()
+                    .set_patterns(patterns.iter().flat_map(|it| self.stored_parts(it)).collect())
+                    .await
+                {
                     Ok(()) => exists.notify_one(),
                     Err(error) => {
                         patterns.clear();
                         problem = Some(error.to_string());
                     }
                 }
-                if let Err(error) = operator.proxy().set_groups(groups.iter().cloned().collect()).await {
+                if let Err(error) = operator.proxy().set_groups(self.mesh_groups(&groups)).await {
                     groups.clear();
                     lacks_groups = !owned.is_empty();
                     group_problem = Some(error.to_string());
@@ -334,7 +338,38 @@ impl Sessions {
         (cover(patterns, is_allowed), problem)
     }
 
+    fn mesh_groups(&self, groups: &BTreeSet<(Group, Pattern)>) -> Vec<(Group, Pattern)> {
+        let mut all = Vec::new();
+        for (group, pattern) in groups {
+            let group = self.router().namespace.mesh_group(group);
+            all.extend(self.stored_parts(pattern).into_iter().map(|part| (group.clone(), part)));
+        }
+        all
+    }
+
+    /// Returns the mesh patterns of a client's pattern for which any message may be stored.
+    fn stored_parts(&self, pattern: &Pattern) -> Vec<Pattern> {
+        let mut parts = self.router().namespace.mesh_patterns(pattern).unwrap_or_default();
+        // The caller has checked the pattern as a whole.
+        if parts.len() > 1 {
+            parts.retain(|part| self.stored_mesh_topics(part) != StoredTopics::Nothing);
+        }
+        parts
+    }
+
     fn stored_topics(&self, pattern: &Pattern) -> StoredTopics {
+        let parts = self.router().namespace.mesh_patterns(pattern).unwrap_or_default();
+        let combine = |one: StoredTopics, other| {
+            if one == other { one } else { one.max(other).min(StoredTopics::Partial) }
+        };
+        parts
+            .iter()
+            .map(|part| self.stored_mesh_topics(part))
+            .reduce(combine)
+            .unwrap_or(StoredTopics::Nothing)
+    }
+
+    fn stored_mesh_topics(&self, pattern: &Pattern) -> StoredTopics {
         let pattern = pattern.as_str();
         let me = Principal::Node(self.node().node_id());
         let realm = self.node().realm();
@@ -391,6 +426,7 @@ impl Sessions {
                         // Acknowledge the copy up front, so that a full session cannot decline it. The batch
                         // decides the outcome.
                         copy.acknowledge();
+                        self.router().namespace.localize(&mut copy);
                         batch.messages.push(message);
                         self.router().route_durable(&copy).await;
                     }

@@ -79,7 +79,8 @@ impl Sessions {
         }
         // A server refutes the suspicions of every site that has lost its uplink.
         let was_reachable = before.is_some_and(|before| before.state == MemberState::Alive);
-        !(was_reachable && self.replication().is_registered_with(id))
+        let is_beyond_scope = self.node().operator().scope().is_some_and(|scope| !scope.has_member(id));
+        !(was_reachable && (is_beyond_scope || self.replication().is_registered_with(id)))
     }
 
     /// Reads the store for the subscriptions that made no lookup here, because they were resumed or declined retained

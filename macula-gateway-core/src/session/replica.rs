@@ -101,6 +101,9 @@ impl Sessions {
                     }
                     false => state.ownership.on_ended(epoch),
                 };
+                if decision == Decision::End && state.attachment.is_some() {
+                    self.moves().record(&session.name, from);
+                }
                 self.carry_out(&session, state, decision);
             }
             Note::Numbered { of, message, number } => {
@@ -417,6 +420,21 @@ impl Sessions {
 impl SessionState {
     pub(super) fn replica(&mut self) -> &mut Replica {
         self.replica.get_or_insert_default()
+    }
+
+    /// Queues the messages of an unrelated session of the same client. Returns `false` if some found no room.
+    pub(super) fn append_unordered(&mut self, other: Snapshot) -> bool {
+        let mut has_all = true;
+        for SavedDelivery { mut delivery, .. } in other.queue {
+            delivery.message = Arc::new(delivery.message.without_position());
+            has_all &= self.queue.has_room(delivery.message.payload.bytes.len());
+            // The queue rejects duplicates.
+            if has_all && let Pushed::Queued { .. } = self.queue.adopt(delivery.into()) {
+                self.store_newest(None);
+            }
+        }
+        self.wake();
+        has_all
     }
 
     /// Records the delivery numbers in the owner's snapshot, so that the client sees the same ones here.

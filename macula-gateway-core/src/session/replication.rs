@@ -12,6 +12,7 @@
 mod contacts;
 mod departure;
 mod find;
+mod foreign;
 #[cfg(feature = "testing")]
 mod fuzzing;
 
@@ -20,6 +21,7 @@ mod peer;
 mod ranking;
 mod reconcile;
 mod registry;
+mod returning;
 mod roster;
 mod snapshot;
 mod stored_lapses;
@@ -35,7 +37,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::membership::MemberState;
-use macula::network::Reachability;
+use macula::network::{MemberNetwork, Reachability};
 use macula::pubsub::MissHandler;
 use macula::rpc::RegisterOptions;
 use macula::{Call, HandlerError, Name, Node, NodeId, Reply};
@@ -53,6 +55,7 @@ pub(crate) use reconcile::NamedClaim;
 pub(crate) use snapshot::Snapshot;
 
 use self::contacts::{Contacts, Survey};
+use self::foreign::ForeignMembers;
 use self::note::Request;
 use self::peer::{EncodedNote, Peer};
 use self::ranking::{Location, Ranking};
@@ -113,6 +116,7 @@ struct Inner {
     seen: Mutex<BTreeSet<NodeId>>,
     ranking: Mutex<Ranking>,
     contacts: Mutex<Contacts>,
+    foreign: Mutex<ForeignMembers>,
     registries: Registries,
     /// The gateways that replicate this one's sessions.
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
@@ -178,6 +182,7 @@ impl Replication {
             seen: Mutex::default(),
             ranking: Mutex::default(),
             contacts: Mutex::default(),
+            foreign: Mutex::default(),
             registries: Registries::default(),
             peers: Mutex::default(),
             has_peers: AtomicBool::new(false),
@@ -228,9 +233,18 @@ impl Replication {
         self.0.contacts.lock().is_distant(gateway)
     }
 
-    /// Returns whether `gateway` is distant, and has had nothing to do with this one lately.
+    /// Returns whether `gateway` is at another private site, and has had nothing to do with this one lately.
     pub(super) fn is_unrelated(&self, gateway: &NodeId) -> bool {
+        if self.is_foreign(gateway) {
+            return !self.0.foreign.lock().is_near(gateway);
+        }
         self.0.contacts.lock().unrelated().contains(gateway)
+    }
+
+    /// Returns whether a scope's boundary separates `member` from this gateway.
+    pub(super) fn is_foreign(&self, member: &NodeId) -> bool {
+        let is_outside = self.0.node.operator().scope().is_some_and(|scope| !scope.has_member(member));
+        is_outside || self.0.foreign.lock().contains(member)
     }
 
     /// Returns whether this gateway enters its sessions in the registry of `gateway`.
@@ -272,12 +286,16 @@ impl Replication {
         tokio::select! {
             () = node.closed().cancelled_owned() => return,
             () = self.0.is_wanted.notified() => {}
+            () = self.keep_registry_only(&sessions) => {}
         }
         let options =
             RegisterOptions { description: "gateways: sessions of clients".into(), ..Default::default() };
         let asked = (node.clone(), sessions.clone());
         let handler = move |call: Call| answer(asked.0.clone(), asked.1.clone(), call);
-        let registered = node.register_in(node.realm(), SESSIONS_PROCEDURE, options, handler).await;
+        let registered = match node.operator().scope() {
+            Some(_) => node.operator().proxy().serve_unlisted(handler),
+            None => node.register_in(node.realm(), SESSIONS_PROCEDURE, options, handler).await,
+        };
         match &registered {
             Ok(_) => node.operator().proxy().advertise(),
             Err(error) => tracing::warn!(%error, "could not register the procedure for session takeover"),
@@ -296,6 +314,9 @@ impl Replication {
             let may_begin = has_found || begun.elapsed() > ARRIVAL_TIMEOUT;
             if may_begin && !self.0.has_discovered.send_replace(true) {
                 tokio::spawn(boxed(sessions.clone().query_owners(reclaiming.take())));
+                tokio::spawn(boxed(
+                    node.closed().run_until_cancelled_owned(sessions.clone().return_foreign()),
+                ));
                 self.announce_self();
             }
             self.reconcile(&sessions);
@@ -330,19 +351,25 @@ impl Replication {
             node.members().iter().map(|member| (member.id(), member.instance)).collect();
         networks.extend(node.operator().member_networks());
         advertised.extend(node.operator().proxy().advertised());
+        let foreign = ForeignMembers::of(node, &networks);
+        let mut reported = instances.clone();
+        reported.retain(|id, _| foreign.is_gateway(id));
+        *self.0.foreign.lock() = foreign;
+        if let Some(scope) = node.operator().scope() {
+            // The gateways of a scope work together as on one LAN, whatever their uplinks.
+            networks = scope.members().into_iter().map(|id| (id, MemberNetwork::default())).collect();
+        }
         let survey = Survey::of(node, &networks, &advertised);
-        let unrelated = {
-            let mut contacts = self.0.contacts.lock();
-            contacts.update(&survey);
-            contacts.unrelated().clone()
-        };
-        let mut members = Members { instances: instances.clone(), advertised, unrelated };
-        members.instances.remove(&me);
+        self.0.contacts.lock().update(&survey);
+        let mut members = Members { instances: instances.clone(), advertised };
+        members.instances.retain(|id, _| *id != me && !self.is_foreign(id));
         let is_lookup_due = roster.update(&members);
         let callers = std::mem::take(&mut *self.0.unknown_callers.lock());
         let is_unlisted = |id| members.instances.contains_key(id) && !roster.listed().contains_key(id);
         let mut has_found = true;
-        if is_lookup_due || callers.iter().any(is_unlisted) {
+        // In a fleet, a caller's tag is awaited instead, since a lookup would return the gateways of all sites.
+        let is_lookup_due = is_lookup_due || survey.remote.is_empty() && callers.iter().any(is_unlisted);
+        if is_lookup_due && node.operator().scope().is_none() {
             match node.operator().providers(SESSIONS_PROCEDURE).await {
                 Ok(providers) => roster.confirm(providers.iter().map(|it| it.contact.id), &members),
                 Err(_) => has_found = false,
@@ -350,9 +377,10 @@ impl Replication {
         }
         let listed = roster.listed();
         sessions.remember_gateways(&listed.keys().copied().collect::<Vec<_>>());
+        reported.extend(listed);
         // A node that is leaving loses its members, which must not count as an outage.
         let has_newcomer = !node.operator().is_shutting_down()
-            && self.0.lapses.with(|lapses| lapses.update(listed, self.uptime()));
+            && self.0.lapses.with(|lapses| lapses.update(&reported, self.uptime()));
         let live = listed.keys().copied().chain([me]);
         let mut chosen = {
             let mut ranking = self.0.ranking.lock();
@@ -366,10 +394,9 @@ impl Replication {
             ranking.replicas_for(&me)
         };
         chosen.truncate(REPLICAS);
-        // With older releases, a replica may be at another site. It has to be confirmed first.
+        // With older releases, a replica may be at another site.
         chosen.iter().for_each(|id| self.relate(*id));
-        chosen.retain(|id| !members.unrelated.contains(id));
-        self.update_registries(sessions, &survey, listed);
+        self.update_registries(sessions, &survey, &instances);
         let rest: Vec<NodeId> = listed.keys().copied().filter(|id| !chosen.contains(id)).collect();
         self.0.gateways.send_replace([&chosen[..], &rest].concat());
         self.choose(&chosen, &instances, sessions);
@@ -521,6 +548,15 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
     if let Some(request) = client_requests::decode(&call.payload) {
         return client_requests::answer(&node, &call, request).await;
     }
+    let gateway = Gateway::new(node, call.caller);
+    let request = Request::read(&call.payload).map_err(|error| HandlerError::new(error.to_string()))?;
+    if sessions.replication().is_foreign(&call.caller) && !sessions.is_part_of_return(&gateway, &request) {
+        let Request::Report(report) = request else {
+            return Err(HandlerError::new("the gateway is in another scope"));
+        };
+        reconcile::on_foreign_report(&sessions, &gateway, report);
+        return Ok(Reply::new("true"));
+    }
     sessions.replication().relate(call.caller);
     let replication = &sessions.replication().0;
     if !replication.gateways.borrow().contains(&call.caller) {
@@ -530,8 +566,6 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
         }
         replication.has_newcomer.notify_one();
     }
-    let gateway = Gateway::new(node, call.caller);
-    let request = Request::read(&call.payload).map_err(|error| HandlerError::new(error.to_string()))?;
     match request {
         Request::Notes(notes) => {
             let mut ended = Vec::new();
@@ -602,6 +636,9 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
             if gateway.may_change(&sessions, &of.name()) {
                 sessions.on_unreleased(&of.name(), packets);
             }
+        }
+        Request::Returning { of, is_replica } => {
+            return Ok(Reply::new(sessions.take_back(&gateway, of.name(), is_replica).await.to_string()));
         }
         Request::Homes(of) => {
             let are_here: Vec<bool> =

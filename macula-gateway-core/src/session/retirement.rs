@@ -30,7 +30,7 @@ impl Sessions {
         }
     }
 
-    fn with_home(&self, is_meant: impl Fn(&NodeId) -> bool) -> Vec<Arc<Session>> {
+    pub(super) fn with_home(&self, is_meant: impl Fn(&NodeId) -> bool) -> Vec<Arc<Session>> {
         let mut sessions = self.all();
         sessions.retain(|session| {
             let state = session.state.lock();

@@ -19,6 +19,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use super::attached::Attached;
 use super::history::Backlogs;
 use super::inbox::Inbox;
+use super::moves::Moves;
 use super::occupancy::Occupancy;
 use super::queue::{Limits, Queue};
 use super::sequences::Sequences;
@@ -60,9 +61,12 @@ struct Inner {
     by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
     sequences: Mutex<Sequences>,
     last_id: AtomicU64,
+    /// The highest id among the sessions that were restored from disk.
+    last_restored_id: u64,
     /// Number of dropped messages not attributed to any live session.
     dropped: AtomicU64,
     wills: Wills,
+    moves: Moves,
     inbox: Inbox,
     /// Retained-value lookups started since the last call to [`Sessions::lookups_so_far`].
     lookups: Mutex<TaskTracker>,
@@ -97,7 +101,7 @@ impl Sessions {
         let (store, loaded) = earlier.and_then(Store::open).unzip();
         let store = LazyStore::new(node.clone(), earlier.map(|_| store));
         let loaded = loaded.unwrap_or_default();
-        let last_id = AtomicU64::new(loaded.iter().map(|loaded| loaded.session).max().unwrap_or(0));
+        let last_restored_id = loaded.iter().map(|loaded| loaded.session).max().unwrap_or(0);
         let router = Router::new(node.clone());
         let sessions = Self(Arc::new(Inner {
             node: node.clone(),
@@ -109,9 +113,11 @@ impl Sessions {
             access: Mutex::default(),
             by_name: Mutex::default(),
             sequences: Mutex::default(),
-            last_id,
+            last_id: AtomicU64::new(last_restored_id),
+            last_restored_id,
             dropped: AtomicU64::new(0),
             wills: Wills::default(),
+            moves: Moves::default(),
             inbox: Inbox::default(),
             lookups: Mutex::default(),
             restoring: TaskTracker::new(),
@@ -157,7 +163,7 @@ impl Sessions {
         if message.quality == QoS::AtMostOnce {
             return publish::publish(self.node(), rights, message, None).await;
         }
-        let on_miss = self.replication().publishing(&message.topic);
+        let on_miss = self.replication().publishing(&self.router().namespace.key(&message.topic));
         let lost = self.router().lost();
         let reached = publish::publish(self.node(), rights, message, on_miss).await?;
         // Local sessions have no durable copy to fall back on, so the client has to resend.
@@ -243,6 +249,10 @@ impl Sessions {
         &self.0.wills
     }
 
+    pub(super) fn moves(&self) -> &Moves {
+        &self.0.moves
+    }
+
     pub fn runtime(&self) -> &Handle {
         &self.0.runtime
     }
@@ -284,6 +294,10 @@ impl Sessions {
         session
     }
 
+    pub(super) fn was_restored(&self, session: &Session) -> bool {
+        session.id.0 <= self.0.last_restored_id
+    }
+
     fn next_id(&self) -> SessionId {
         SessionId(self.0.last_id.fetch_add(1, Relaxed) + 1)
     }
@@ -303,7 +317,10 @@ impl Sessions {
     /// Reserves the next slot in the publish order of a session's client.
     pub(super) fn turn(&self, state: &mut SessionState, topic: &Name) -> Turn {
         let name = &state.name;
-        state.sequence.get_or_insert_with(|| self.0.sequences.lock().of(name)).turn(topic)
+        state
+            .sequence
+            .get_or_insert_with(|| self.0.sequences.lock().of(name))
+            .turn(&self.router().namespace.key(topic))
     }
 
     pub(super) fn writer(&self, session: SessionId) -> Option<SessionWriter> {

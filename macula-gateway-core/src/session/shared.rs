@@ -19,6 +19,7 @@ use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use crate::delivery::{Delivery, SessionName, Subscription};
 use crate::message::{CONNECTED_ONLY, QUALITY, Routed};
+use crate::namespace::Namespace;
 use crate::router::{group_key, redeliver};
 
 /// Interval between offers that no member has taken.
@@ -154,11 +155,12 @@ impl Sessions {
     async fn offer(&self, group: &Group, batch: &[Delivery], eligible: Eligible) -> Vec<usize> {
         let mut offers = JoinSet::new();
         for (index, delivery) in batch.iter().enumerate() {
-            let message = outgoing(&delivery.message, eligible);
+            let namespace = &self.router().namespace;
+            let Some(message) = outgoing(namespace, &delivery.message, eligible) else { continue };
             let operator = self.node().operator();
             let offer = operator.proxy().publish_to_group(
                 message.retained(delivery.retain),
-                group.clone(),
+                namespace.mesh_group(group),
                 OFFER_TIMEOUT,
             );
             offers.spawn(boxed(async move { matches!(offer.await, Ok(true)).then_some(index) }));
@@ -182,14 +184,15 @@ impl Sessions {
     }
 }
 
-fn outgoing(message: &Routed, eligible: Eligible) -> Publish {
+fn outgoing(namespace: &Namespace, message: &Routed, eligible: Eligible) -> Option<Publish> {
     let mut payload = message.payload.clone();
+    let topic = namespace.export(message.topic.clone(), &mut payload).ok()?;
     if eligible == Eligible::Connected {
         payload = payload.header(QUALITY, CONNECTED_ONLY);
     }
     // An id lets a node recognize a message whose acknowledgement was lost.
     let identified = payload.clone().id(&format!("passed-{:x}", message.key()));
-    Publish::to(message.topic.clone(), if identified.check().is_ok() { identified } else { payload })
+    Some(Publish::to(topic, if identified.check().is_ok() { identified } else { payload }))
 }
 
 impl Session {

@@ -52,11 +52,24 @@ impl Sessions {
         let is_complete =
             known.as_ref().is_some_and(|session| session.state.lock().ownership.is_complete_replica());
         let (found, have_all_answered) = self.replication().find(&name, known.is_some(), is_complete).await;
+        self.adopt(&name, known, is_complete, found).await;
+        have_all_answered
+    }
+
+    /// Makes this gateway the owner of a session, given the snapshots of other gateways. `known` is its own copy from
+    /// before it asked them, and `is_complete` means that this was an up-to-date replica.
+    pub(super) async fn adopt(
+        &self,
+        name: &SessionName,
+        known: Option<Arc<Session>>,
+        is_complete: bool,
+        found: Vec<(NodeId, Snapshot)>,
+    ) {
         for (_, snapshot) in &found {
             self.node().operator().proxy().follow_outbox_marks(&snapshot.outbox_marks);
         }
-        if found.is_empty() && self.known(&name).is_none() {
-            return have_all_answered;
+        if found.is_empty() && self.known(name).is_none() {
+            return;
         }
         let previous = found.iter().find(|(_, snapshot)| !snapshot.record.is_copy).or(found.first());
         let former_owners = found.iter().filter(|(_, snapshot)| !snapshot.record.is_copy).map(|(id, _)| *id);
@@ -65,12 +78,12 @@ impl Sessions {
         let adopted = former_owners.chain(followed).chain(previous).collect();
         let current = found.iter().filter(|(_, snapshot)| !snapshot.may_be_stale);
         let largest = current.map(|(id, it)| (*id, it.backlog_size())).max_by_key(|(_, size)| size.spilled);
-        let session = self.known_or_new(&name);
+        let session = self.known_or_new(name);
         let (changes, copy) = {
             let mut state = session.state.lock();
             if state.ownership.is_settled() {
                 // Another connection from the same client has already acquired the session.
-                return have_all_answered;
+                return;
             }
             state.promise = Promise::Written;
             state.queue.remember();
@@ -93,7 +106,7 @@ impl Sessions {
         // Messages that arrived between the snapshot and the subscriptions must precede the later ones.
         if let Some(previous) = previous
             && let Ok(Ok(Some(latest))) =
-                timeout(SUBSCRIBE_TIMEOUT, self.replication().fetch(previous, &name)).await
+                timeout(SUBSCRIBE_TIMEOUT, self.replication().fetch(previous, name)).await
         {
             let mut state = session.state.lock();
             if state.ownership.is_owner() && state.attachment.is_none() {
@@ -101,7 +114,6 @@ impl Sessions {
             }
         }
         copy.into_iter().for_each(SpillCopy::spawn);
-        have_all_answered
     }
 
     /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
@@ -109,6 +121,7 @@ impl Sessions {
         let session = self.known(name)?;
         let mut state = session.state.lock();
         if state.disconnect() {
+            self.moves().record(name, to);
             self.connection_ended(&mut state, true);
         }
         if state.expires_after.is_zero() && !state.ownership.is_unconfirmed() {

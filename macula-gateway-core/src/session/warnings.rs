@@ -1,4 +1,4 @@
-//! Health warnings about the backlogs of persistent sessions.
+//! Health warnings about sessions.
 
 use std::time::Duration;
 
@@ -21,6 +21,23 @@ const PROBLEMS: [(Check, &str); 3] = [
 ];
 
 impl Sessions {
+    /// Returns a message and a fix if a client identifier keeps moving between this gateway and another.
+    pub fn moves_warning(&self) -> Option<(String, String)> {
+        let (name, series) = self.moves().worst()?;
+        let message = format!(
+            "{} keeps moving between this gateway and node {} ({} times), so two devices probably have \
+             its identifier",
+            name.label(),
+            series.gateway.short(),
+            series.moves
+        );
+        let fix = match self.node().operator().scope() {
+            Some(_) => "give each device its own identifier, or each site its own `scope.name`",
+            None => "set `scope.enabled` to give each site its own identifiers and topics (docs/SCOPES.md)",
+        };
+        Some((message, fix.into()))
+    }
+
     /// Returns a message and a fix for each kind of problem that the backlogs of this gateway's sessions have.
     pub fn backlog_warnings(&self) -> Vec<(String, String)> {
         let mut sessions = self.all();

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::error::Forbidden;
 use crate::metrics::Metrics;
+use crate::namespace::Namespace;
 
 /// Size at which the cache is cleared, since a client can request any number of names.
 const DECISIONS_MAX: usize = 4_096;
@@ -144,7 +145,7 @@ impl Rights {
         let UserRights { node, realm, .. } = &*self.shared;
         let me = Principal::Node(node.node_id());
         self.allows(Right::Subscribe, topic.as_str())
-            && node.operator().allows(&me, realm, Right::Subscribe, topic.as_str())
+            && node.operator().allows(&me, realm, Right::Subscribe, Namespace::of(node).key(topic).as_str())
     }
 
     /// Like [`check`](Self::check), but does not count or log a denial.

@@ -10,6 +10,7 @@ use macula::pubsub::{Message, Pattern, SubscribeOptions};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::hub::durable::{check_rights, may_read};
+use macula_gateway_core::namespace::Namespace;
 use macula_http::Failure;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -22,6 +23,7 @@ const WINDOW_BYTES: usize = 1024 * 1024;
 /// Reads the messages of a durable subscription as fast as the client acknowledges them.
 pub(super) struct Consumer {
     client: Arc<Client>,
+    namespace: Namespace,
     pattern: Pattern,
     window: Arc<Window>,
     subscription: DurableSubscription,
@@ -76,10 +78,20 @@ impl Consumer {
         window.acknowledge(after);
         let options =
             SubscribeOptions::default().durable(admitted.name.as_str()).map_err(Failure::invalid)?;
-        let options = options.for_user(client.user());
-        let subscription = hub.node.subscribe_durable(hub.node.realm(), pattern.as_str(), options).await?;
+        let mut patterns = hub.namespace.mesh_patterns(&pattern)?;
+        let first = patterns.remove(0);
+        let options = options.for_user(client.user()).with_patterns(patterns);
+        let subscription = hub.node.subscribe_durable(hub.node.realm(), first.as_str(), options).await?;
         let backlog = admitted.backlog.as_ref().map_or(0, |backlog| backlog.messages);
-        Ok(Self { client, pattern, window, subscription, backlog, is_resumed: admitted.backlog.is_some() })
+        Ok(Self {
+            client,
+            namespace: hub.namespace.clone(),
+            pattern,
+            window,
+            subscription,
+            backlog,
+            is_resumed: admitted.backlog.is_some(),
+        })
     }
 
     /// Waits for the next message or gap. `convert` copies the message, which stays in the window until the client
@@ -116,6 +128,7 @@ impl Consumer {
                 }
             };
             check_rights(&self.client, self.pattern.as_str())?;
+            self.namespace.localize(&mut message.0);
             let is_repeated = self.backlog > 0 && message.0.sequence <= self.window.state.lock().acknowledged;
             self.backlog = self.backlog.saturating_sub(1);
             if is_repeated {

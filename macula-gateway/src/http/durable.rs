@@ -95,14 +95,15 @@ pub(super) async fn pull(
     let pattern = pattern(&options.pattern)?;
     let spelling = hub.node.operator().spelling_for(&options.pattern);
     let admitted = hub.admit_durable(client, &name, pattern.as_str())?;
+    let mut patterns = hub.namespace.mesh_patterns(&pattern)?;
     let params = Pull {
-        pattern: options.pattern,
+        pattern: patterns.remove(0).to_string(),
         after: options.after,
         max: options.max.map(|max| usize::try_from(max).unwrap_or(usize::MAX)),
         wait_ms: options.wait_ms,
         ..Pull::default()
     };
-    let for_user = |options: DurableOptions| options.for_user(client.user());
+    let for_user = |options: DurableOptions| options.for_user(client.user()).with_patterns(patterns);
     let batch = tokio::select! {
         batch = durable::pull_with(&hub.node, hub.node.realm(), admitted.name.as_str(), &params, for_user) => batch,
         forbidden = hub.until_forbidden(client, pattern.as_str()) => Err(forbidden.into()),
@@ -110,11 +111,12 @@ pub(super) async fn pull(
     };
     // Check rights first, so that a revoked client is told why.
     check_rights(client, pattern.as_str())?;
-    let batch = batch?;
+    let mut batch = batch?;
 
     let mut response =
         DurableBatch { messages: Vec::new(), lost: batch.gap, after: params.after.unwrap_or(0) };
-    for message in &batch.messages {
+    for message in &mut batch.messages {
+        hub.namespace.localize(message);
         response.after = message.sequence;
         if may_read(client, message.topic.as_str()) {
             client.count_out(message.payload.len());

@@ -37,6 +37,7 @@ impl CallOptions {
     ) -> Result<Reply, Failure> {
         let procedure = messaging::name(procedure)?;
         client.may(Right::Call, procedure.as_str())?;
+        let procedure = hub.namespace.mesh_name(&procedure)?.into_owned();
         let headers = messaging::text_headers(&payload.headers);
         let options = messaging::CallOptions { timeout_ms: self.timeout_ms, idempotent: self.idempotent };
         let mut call = options.request(hub.node.realm(), procedure, payload.bytes, &payload.content_type);

@@ -7,10 +7,10 @@ use axum::response::Response;
 use macula::Name;
 use macula::authorization::Right;
 use macula::pubsub::spelling::{Spelling, canonical, readable};
-use macula::pubsub::{Pattern, Payload, RetainedMessage, Turn};
-use macula_gateway_core::client::Client;
+use macula::pubsub::{Pattern, Payload, RetainedMessage, SubscribeOptions, Turn};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::message::{PLUGIN_PATH, is_shown};
+use macula_gateway_core::namespace::Namespace;
 use macula_gateway_core::publish::{Outgoing, Reached};
 use macula_http::answer::{Answer, Document, Events, JsonBody, Replicated, json, line};
 use macula_http::input::{Path, Query};
@@ -114,11 +114,14 @@ pub(super) struct TopicValue {
 }
 
 /// The format of a list of [`TopicValue`]s, with topics in the given spelling.
-struct ValuesFormat(Spelling);
+struct ValuesFormat {
+    spelling: Spelling,
+    namespace: Namespace,
+}
 
 impl ValuesFormat {
     fn shown(&self, topic: &Name, payload: Payload) -> TopicValue {
-        let topic = self.0.apply(topic.as_str()).into_owned();
+        let topic = self.spelling.apply(topic.as_str()).into_owned();
         TopicValue { topic, content: JsonPayload::of(&with_headers(payload, is_shown)), unavailable: false }
     }
 }
@@ -135,6 +138,10 @@ impl ListFormat for ValuesFormat {
     /// The header that marks a list as incomplete has already been sent, so the entry has to say it.
     fn unavailable(&self, topic: &Name) -> Option<Vec<u8>> {
         Some(line(&TopicValue { unavailable: true, ..self.shown(topic, Payload::default()) }))
+    }
+
+    fn stored_topic(&self, topic: &Name) -> Name {
+        self.namespace.key(topic).into_owned()
     }
 
     fn end(&self, _: usize) -> String {
@@ -183,10 +190,14 @@ pub(super) async fn read(
     }
     let pattern = pattern(&topic)?;
     let node = &request.hub.node;
-    let mut found = find_retained(&request.hub, request.client()?, &pattern).await?;
+    request.client()?.may(Right::Subscribe, pattern.as_str())?;
+    let mut found = find_retained(&request.hub, &pattern).await?;
     let is_complete = found.failed == 0;
     if !pattern.is_exact() {
-        let format = ValuesFormat(node.operator().spelling_for(&topic));
+        let format = ValuesFormat {
+            spelling: node.operator().spelling_for(&topic),
+            namespace: request.hub.namespace.clone(),
+        };
         let list = if found.deferred.is_empty() {
             let values = found.values.into_iter().map(|value| format.shown(&value.topic, value.payload));
             JsonBody::whole(values.collect())
@@ -202,10 +213,11 @@ pub(super) async fn read(
     Ok(Replicated { answer: Read::One(Content(with_headers(value.payload, is_shown))), is_complete })
 }
 
-/// Looks up retained values on behalf of `client`.
-async fn find_retained(hub: &Hub, client: &Client, pattern: &Pattern) -> Result<RetainedList, Failure> {
-    client.may(Right::Subscribe, pattern.as_str())?;
-    RetainedList::find(&hub.node, hub.node.realm(), pattern.as_str()).await
+/// Looks up the retained values of a client's pattern.
+pub(super) async fn find_retained(hub: &Hub, pattern: &Pattern) -> Result<RetainedList, Failure> {
+    let feed = hub.node.feed(&SubscribeOptions::default());
+    let found = hub.namespace.retained(&hub.node, feed.handle(), pattern).await?;
+    Ok(RetainedList::new(&found, hub.node.realm()))
 }
 
 /// Keeps only the headers whose names pass `is_kept`.

@@ -72,7 +72,9 @@ impl Calls {
             return Reason::TopicInvalid;
         };
         let correlation = request.headers.get(CORRELATION_DATA).cloned();
-        let mut call = CallRequest::new(procedure).realm(hub.node.realm()).payload(request.bytes.clone());
+        let Ok(procedure) = hub.namespace.mesh_name(&procedure) else { return Reason::TopicInvalid };
+        let mut call =
+            CallRequest::new(procedure.into_owned()).realm(hub.node.realm()).payload(request.bytes.clone());
         call = call.content_type(&*request.content_type);
         for (name, value) in request.headers.iter().filter(|(name, _)| !is_special(name)) {
             call = call.header(name, String::from_utf8_lossy(value));

@@ -8,6 +8,7 @@ mod origins;
 mod proxies;
 mod requests;
 mod resume;
+mod scopes;
 mod socket;
 mod spelling;
 mod strict;

@@ -22,6 +22,7 @@ mod properties;
 mod replacement;
 mod restarts;
 mod retirement;
+mod scopes;
 mod simulated;
 mod sites;
 mod stale_values;

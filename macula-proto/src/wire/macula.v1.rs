@@ -2906,6 +2906,9 @@ pub struct DurableDefinition {
     /// matches only acknowledged messages; older releases ignore it
     #[prost(bool, tag = "8")]
     pub is_acknowledged_only: bool,
+    /// those of the patterns and groups that only the owner's scope may match
+    #[prost(string, repeated, tag = "9")]
+    pub internal_patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableGroup {

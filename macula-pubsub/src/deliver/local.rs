@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 use crate::deliver::feed::SharedQueue;
 use crate::deliver::mailbox::Mailbox;
 use crate::deliver::partial::{Coverage, TopicCheck};
+use crate::interest::keys::Reach;
 use crate::interest::keys::Want;
 use crate::message::Content;
 use crate::{
@@ -34,8 +35,8 @@ pub(crate) struct Subscriber {
     pub(crate) receiver: SubscriptionId,
     /// Whether other nodes are asked to send their messages.
     pub(crate) is_announced: bool,
-    /// Key of the overflow page on which the subscription is announced, if any.
-    pub(crate) page: OnceLock<Key>,
+    /// The records that list the subscription, each overflow page before the record that refers to it.
+    pub(crate) records: OnceLock<Box<[(Reach, Key)]>>,
     /// Whether the policy forbids any of the pattern. The subscription then receives only what `topic_check` allows.
     is_forbidden: AtomicBool,
     /// Set if the subscription accepts a part of its pattern.
@@ -103,7 +104,6 @@ impl LocalTable {
         let realm = realm.clone();
         let is_forbidden = AtomicBool::new(allowed == Coverage::Part);
         let lag = options.lag;
-        let page = OnceLock::new();
         let subscriber = Arc::new(Subscriber {
             id,
             realm,
@@ -112,7 +112,7 @@ impl LocalTable {
             mailbox,
             receiver,
             is_announced,
-            page,
+            records: OnceLock::new(),
             is_forbidden,
             topic_check,
         });

@@ -209,7 +209,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             && !delivery.has_no_recipients()
             && let Some(shared) = self.shared.get()
         {
-            shared.values.mark_used(&content.realm, &content.topic, content.payload.bytes.len());
+            shared.mark_used(&content.realm, &content.topic, content.payload.bytes.len());
         }
         let groups_missed = scope.groups.len().saturating_sub(delivery.groups);
         self.metrics.group_missed.inc_by(groups_missed as u64);

@@ -53,6 +53,14 @@ pub struct Want {
     pub group: Option<Group>,
 }
 
+/// The nodes that can see a record, which determines its directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    /// The members of this node's [`Scope`](crate::Scope).
+    Scope,
+    Mesh,
+}
+
 /// Returns the key at which a subscription to `pattern` is announced.
 pub fn announced_at(realm: &Realm, pattern: &Pattern) -> Key {
     if pattern.is_exact() {

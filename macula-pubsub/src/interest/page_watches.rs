@@ -9,6 +9,8 @@ use macula_dht::Watch;
 use macula_proto::Key;
 use parking_lot::Mutex;
 
+use super::keys::Reach;
+
 /// The pages that one route watches. Most routes have none, and never take the lock to send a message.
 #[derive(Default)]
 pub(super) struct PageWatches {
@@ -21,7 +23,7 @@ pub(super) struct PageWatches {
 
 #[derive(Default)]
 struct State {
-    watches: BTreeMap<Key, Arc<Watch>>,
+    watches: BTreeMap<(Reach, Key), Arc<Watch>>,
     /// Whether a lookup has yet to succeed.
     is_pending: bool,
     /// The generations of the former watches, which keep the sum from decreasing.
@@ -32,7 +34,11 @@ impl PageWatches {
     /// Returns whether exactly the `wanted` pages have been looked up. The result is cached until `generation`
     /// changes.
     #[inline]
-    pub(super) fn is_current(&self, generation: u64, wanted: impl FnOnce() -> BTreeSet<Key>) -> bool {
+    pub(super) fn is_current(
+        &self,
+        generation: u64,
+        wanted: impl FnOnce() -> BTreeSet<(Reach, Key)>,
+    ) -> bool {
         if self.checked.load(Acquire) == generation {
             return true;
         }
@@ -47,8 +53,8 @@ impl PageWatches {
     /// Watches the `wanted` pages instead of the current ones, and returns the watches.
     pub(super) fn update(
         &self,
-        wanted: impl FnOnce() -> BTreeSet<Key>,
-        watch: impl Fn(Key) -> Arc<Watch>,
+        wanted: impl FnOnce() -> BTreeSet<(Reach, Key)>,
+        watch: impl Fn((Reach, Key)) -> Arc<Watch>,
     ) -> Vec<Arc<Watch>> {
         let mut state = self.state.lock();
         let wanted = wanted();

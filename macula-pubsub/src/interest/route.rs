@@ -21,8 +21,8 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
-use crate::Pattern;
 use crate::fanout::TreeKey;
+use crate::interest::keys::Reach;
 use crate::interest::page_watches::PageWatches;
 use crate::interest::subscribers::{self, Subscribers, TreeSubscribers};
 use crate::interest::{keys, overflow};
@@ -31,15 +31,22 @@ use crate::sealed;
 use crate::send::link::{Link, LinkLimits};
 use crate::send::outdated::OutdatedPeers;
 use crate::send::plan::Plan;
+use crate::{Pattern, Scope};
 
 /// Maximum number of dead or departed subscribers remembered per topic.
 const LOST_MAX: usize = 16;
+
+/// Maximum number of subscribers among which private ones do not count towards a tree. The directory lists a few more,
+/// and the rest depend on the tree.
+const SITES_DIRECT_MAX: usize = 990;
 
 /// Maximum number of overflow pages that are watched for one topic.
 const PAGE_WATCHES_MAX: usize = 2 * overflow::PAGES_MAX as usize;
 
 pub(crate) struct Routes<D> {
     directory: D,
+    /// The node's scope, and the directory of its members.
+    pub(crate) scope: Arc<OnceLock<(Arc<Scope>, D)>>,
     liveness: Arc<dyn Liveness>,
     pub(crate) cache: WatchCache<(Realm, Name), TopicRoute>,
     watches: Arc<Mutex<SharedWatches>>,
@@ -63,24 +70,26 @@ pub(crate) struct Routes<D> {
 struct RouteContext {
     me: NodeId,
     gate: Arc<dyn Gate>,
-    watch: Box<dyn Fn(Key) -> Arc<Watch> + Send + Sync>,
+    watch: Box<StartWatch>,
 }
+
+type StartWatch = dyn Fn((Reach, Key)) -> Arc<Watch> + Send + Sync;
 
 /// Directory watches shared between routes.
 #[derive(Default)]
 struct SharedWatches {
-    by_key: BTreeMap<Key, Weak<Watch>>,
+    by_key: BTreeMap<(Reach, Key), Weak<Watch>>,
     /// Number of watches that were in use after the last call to `prune`.
     live: usize,
 }
 
 impl SharedWatches {
     /// Returns the watch of `key`, starting it if necessary.
-    fn get(&mut self, directory: &impl Directory, key: Key) -> Arc<Watch> {
+    fn get(&mut self, directory: &impl Directory, key: (Reach, Key)) -> Arc<Watch> {
         if let Some(watch) = self.by_key.get(&key).and_then(Weak::upgrade) {
             return watch;
         }
-        let watch = Arc::new(directory.watch(key));
+        let watch = Arc::new(directory.watch(key.1));
         self.by_key.insert(key, Arc::downgrade(&watch));
         // Evicted routes leave stale keys behind. Pruning only when the table has doubled keeps the amortized
         // cost per key constant.
@@ -104,6 +113,9 @@ pub(crate) type Route = Cached<TopicRoute>;
 pub(crate) struct TopicRoute {
     realm: Realm,
     topic: Name,
+    /// The directories in which the topic's subscribers are listed.
+    reaches: &'static [Reach],
+    /// The watches of the topic's keys in each of those directories.
     watches: Vec<Arc<Watch>>,
     pages: PageWatches,
     context: Arc<RouteContext>,
@@ -157,13 +169,19 @@ impl<D: Directory> Routes<D> {
         resent: Counter,
     ) -> Self {
         let watches: Arc<Mutex<SharedWatches>> = Arc::default();
+        let scope = Arc::<OnceLock<(Arc<Scope>, D)>>::default();
         let watch = {
+            let scope = scope.clone();
             let watches = watches.clone();
             let directory = directory.clone();
-            move |key: Key| watches.lock().get(&directory, key)
+            move |(reach, key)| {
+                let of_scope = scope.get().filter(|_| reach == Reach::Scope);
+                watches.lock().get(of_scope.map_or(&directory, |(_, directory)| directory), (reach, key))
+            }
         };
         Self {
             directory,
+            scope,
             liveness,
             cache: WatchCache::new(routes_max),
             watches,
@@ -231,10 +249,22 @@ impl<D: Directory> Routes<D> {
     fn make(&self, realm: &Realm, topic: &Name) -> TopicRoute {
         // Any previous route for this topic raised `sequence_floor` before it was evicted.
         let last_sequence = self.sequence_floor.load(Ordering::Acquire);
+        let reaches: &[Reach] = match self.scope.get() {
+            Some((scope, _)) if !scope.may_leave(realm, topic) => &[Reach::Scope],
+            // The records of the mesh come last, because only they say who is in a tree.
+            Some((scope, _)) if scope.contains(realm, topic.as_str()) => &[Reach::Scope, Reach::Mesh],
+            _ => &[Reach::Mesh],
+        };
+        let keys = keys::resolved_at(realm, topic);
+        let mut watches = Vec::with_capacity(reaches.len() * keys.len());
+        for reach in reaches {
+            watches.extend(keys.iter().map(|key| (self.context.watch)((*reach, *key))));
+        }
         TopicRoute {
             realm: realm.clone(),
             topic: topic.clone(),
-            watches: keys::resolved_at(realm, topic).into_iter().map(&self.context.watch).collect(),
+            reaches,
+            watches,
             pages: PageWatches::default(),
             context: self.context.clone(),
             order: Mutex::new(Order { last_sequence, plan: None }),
@@ -268,7 +298,12 @@ impl<D: Directory> Routes<D> {
             }
         }
         let mut subscribers = Subscribers::new(generation, route.unnamed());
-        let trees = self.direct_max.get().map(|most| subscribers::trees(&peers, *most)).unwrap_or_default();
+        // A tree may lead out of the scope.
+        let direct_max = self.direct_max.get().filter(|_| route.reaches.contains(&Reach::Mesh));
+        // A server is connected to the private sites anyway, and a tree would connect them to each other.
+        let serves_sites = !self.is_private(&self.me) && peers.len() <= SITES_DIRECT_MAX;
+        let count = |id: &NodeId| !(serves_sites && self.is_private(id));
+        let trees = direct_max.map(|most| subscribers::trees(&peers, *most, count)).unwrap_or_default();
         let key = |pattern: &Pattern| TreeKey { realm: route.realm.clone(), pattern: pattern.clone() };
         let roster =
             |pattern| Arc::new(TreeSubscribers::new(key(pattern), &peers, |contact| self.link(contact)));
@@ -382,11 +417,12 @@ impl TopicRoute {
     }
 
     /// Returns the keys of the topic's pages, ignoring the nodes that may not subscribe to it.
-    fn page_keys(&self) -> BTreeSet<Key> {
+    fn page_keys(&self) -> BTreeSet<(Reach, Key)> {
         let RouteContext { me, gate, .. } = &*self.context;
         let realm = &self.realm;
         let mut pages = BTreeSet::new();
-        for found in self.watches.iter().map(|watch| watch.current()) {
+        for (index, found) in self.watches.iter().map(|watch| watch.current()).enumerate() {
+            let reach = self.reaches[index * self.reaches.len() / self.watches.len()];
             for record in found.records.iter().filter(|record| record.announcer.id != *me) {
                 let value = gate.unseal(realm, &record.key, &record.value);
                 let Some(interest) = value.and_then(|value| keys::parse(&value)) else { continue };
@@ -395,7 +431,8 @@ impl TopicRoute {
                 // The result is cached, so only a gate that reports its changes may exclude a node here.
                 if !interest.overflow.is_empty() && (!gate.is_counting() || gate.check(access).is_ok()) {
                     let room = PAGE_WATCHES_MAX - pages.len();
-                    pages.extend(overflow::resolved_at(realm, &self.topic, &interest).into_iter().take(room));
+                    let keys = overflow::resolved_at(realm, &self.topic, &interest);
+                    pages.extend(keys.into_iter().take(room).map(|key| (reach, key)));
                 }
             }
         }

@@ -252,14 +252,19 @@ fn allowed(
 }
 
 /// Returns the patterns that are delivered through trees, because they have more than `direct_max`
-/// subscribers or their tree already has members.
-pub(crate) fn trees(peers: &BTreeMap<NodeId, PeerInterest>, direct_max: usize) -> BTreeSet<Pattern> {
-    let patterns = || peers.values().flat_map(|wanted| &wanted.patterns);
+/// subscribers that `count`, or their tree already has members.
+pub(crate) fn trees(
+    peers: &BTreeMap<NodeId, PeerInterest>,
+    direct_max: usize,
+    count: impl Fn(&NodeId) -> bool,
+) -> BTreeSet<Pattern> {
+    let patterns = peers.values().flat_map(|wanted| &wanted.patterns);
     let mut trees: BTreeSet<Pattern> =
-        patterns().filter(|(_, is_in)| **is_in).map(|(pattern, _)| pattern.clone()).collect();
+        patterns.filter(|(_, is_in)| **is_in).map(|(pattern, _)| pattern.clone()).collect();
     if peers.len() > direct_max {
         let mut counts: BTreeMap<&Pattern, usize> = BTreeMap::new();
-        patterns().for_each(|(pattern, _)| *counts.entry(pattern).or_insert(0) += 1);
+        let counted = peers.iter().filter(|(id, _)| count(id)).flat_map(|(_, wanted)| &wanted.patterns);
+        counted.for_each(|(pattern, _)| *counts.entry(pattern).or_insert(0) += 1);
         let crowded = counts.into_iter().filter(|(_, count)| *count > direct_max);
         trees.extend(crowded.map(|(pattern, _)| pattern.clone()));
     }

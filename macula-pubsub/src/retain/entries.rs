@@ -9,7 +9,6 @@ use macula_transport::Transport;
 use crate::deliver::partial::Coverage;
 use crate::pubsub::{Inner, PubSub};
 use crate::retain::last_value::{Claim, last_claim};
-use crate::retain::shared::Shared;
 use crate::{DeferredValue, Message, Pattern, SubscribeError, SubscriptionId};
 
 /// The result of the latest write to a retained topic.
@@ -66,19 +65,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     async fn all_claims(&self, realm: &Realm, pattern: &Pattern) -> (BTreeMap<Name, Vec<Claim>>, usize) {
         let mut claims = BTreeMap::new();
         let mut failed = 0;
-        if self.shared.get().is_none_or(Shared::uses_directory) {
+        if self.shared.get().is_none_or(|shared| shared.reads_directory(realm, pattern.as_str())) {
             claims = self.claims_of(realm, pattern, &mut failed).await;
         }
         let Some(shared) = self.shared.get() else { return (claims, failed) };
-        let mut stored = match pattern.as_str().parse::<Name>() {
-            Ok(topic) => shared.values.last(realm, &topic).await,
-            Err(_) => shared.values.find(realm, pattern.literal_prefix(usize::MAX), true).await,
-        };
-        stored.values.retain(|value| pattern.matches(&value.topic));
+        let stored = shared.read(realm, pattern, true).await;
         for (topic, claim) in self.open_values(shared, realm, stored.values).await {
             claims.entry(topic).or_default().push(claim);
         }
-        (claims, failed + stored.failed + usize::from(shared.values.is_cut_off(realm)))
+        (claims, failed + stored.failed)
     }
 }
 
@@ -87,11 +82,7 @@ fn entry(claims: &[Claim], pattern: &Pattern) -> Option<RetainedEntry> {
     let claim = last_claim(claims.iter())?;
     let subscription = SubscriptionId(0);
     if let Some(value) = claim.large.clone() {
-        return Some(RetainedEntry::Deferred(DeferredValue {
-            value,
-            subscription,
-            pattern: pattern.clone(),
-        }));
+        return Some(RetainedEntry::Deferred(DeferredValue::new(value, subscription, pattern)));
     }
     if let Some(content) = &claim.value {
         return Some(RetainedEntry::Value(Message {

@@ -42,9 +42,10 @@ pub struct PayloadDigest {
 /// A retained value whose large payload has not been loaded yet. See [`PubSub::load_retained`].
 #[derive(Clone, Debug)]
 pub struct DeferredValue {
-    pub(super) value: Arc<LargeValue>,
-    pub(super) subscription: SubscriptionId,
-    pub(super) pattern: Pattern,
+    value: Arc<LargeValue>,
+    topic: Name,
+    subscription: SubscriptionId,
+    pattern: Pattern,
 }
 
 /// Result of [`PubSub::retained_deferring`] and [`PubSub::list_retained`].
@@ -65,7 +66,7 @@ pub struct RetainedLookup {
 pub(crate) struct LargeValue {
     content: Content,
     /// The value as it is stored, which identifies the payload.
-    stored: Bytes,
+    pub(super) stored: Bytes,
     bytes: usize,
     until: Option<UnixMillis>,
 }
@@ -77,9 +78,18 @@ impl LargeValue {
 }
 
 impl DeferredValue {
+    pub(super) fn new(value: Arc<LargeValue>, subscription: SubscriptionId, pattern: &Pattern) -> Self {
+        Self { topic: value.topic().clone(), value, subscription, pattern: pattern.clone() }
+    }
+
+    /// Changes the topic under which the value is presented, also once it is loaded.
+    pub fn rename(&mut self, topic: Name) {
+        self.topic = topic;
+    }
+
     /// Returns the topic on which the value was published.
     pub fn topic(&self) -> &Name {
-        self.value.topic()
+        &self.topic
     }
 
     /// Returns the size of the payload.
@@ -89,7 +99,12 @@ impl DeferredValue {
 
     /// Returns the value with its headers and other metadata, but with an empty payload.
     pub fn without_payload(&self) -> Message {
-        Message { is_retained: true, ..self.value.content.to_message(self.subscription, &self.pattern) }
+        self.message(self.value.content.clone())
+    }
+
+    fn message(&self, content: Content) -> Message {
+        let content = Content { topic: self.topic.clone(), ..content };
+        Message { is_retained: true, ..content.to_message(self.subscription, &self.pattern) }
     }
 }
 
@@ -178,7 +193,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
         let shared = self.inner.shared.get().filter(|shared| shared.values.stores_large_payloads());
         let shared = shared.ok_or(RetainError::TooLarge(bytes))?;
-        shared.values.check_room(realm, topic, bytes).map_err(RetainError::Refused)
+        shared.values.check_room(shared.main_store(realm, topic), topic, bytes).map_err(RetainError::Refused)
     }
 
     /// Loads a deferred value. Returns `None` if it has since been replaced or cleared, or has expired. A
@@ -187,9 +202,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// # Errors
     /// [`DirectoryError::Unreachable`] if no reachable node has the payload.
     pub async fn load_retained(&self, deferred: &DeferredValue) -> Result<Option<Message>, DirectoryError> {
-        let DeferredValue { value, subscription, pattern } = deferred;
-        let content = self.inner.load_large(value).await?;
-        Ok(content.map(|content| Message { is_retained: true, ..content.to_message(*subscription, pattern) }))
+        Ok(self.inner.load_large(&deferred.value).await?.map(|content| deferred.message(content)))
     }
 }
 
@@ -243,7 +256,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             if let Some(content) = self.load_large(&value).await? {
                 return Ok(Some(content));
             }
-            let found = shared.values.last(&realm, &topic).await.values;
+            let found = shared.read(&realm, &Pattern::from(&topic), true).await.values;
             let Some((_, claim)) = self.open_values(shared, &realm, found).await.pop() else {
                 return Ok(None);
             };
@@ -262,12 +275,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Ok(None);
         }
         let Content { realm, topic, .. } = &value.content;
-        if let Some(bytes) = shared.values.large_payload(realm, topic, value.stored.clone()).await {
+        if let Some(bytes) = shared.large_payload(realm, topic, &value.stored).await {
             let mut content = value.content.clone();
             content.payload.bytes = bytes;
             return Ok(Some(content));
         }
-        let current = shared.values.last(realm, topic).await.values;
+        let current = shared.read(realm, &Pattern::from(topic), true).await.values;
         let is_replaced = current.iter().any(|found| found.bytes != value.stored);
         if is_replaced { Ok(None) } else { Err(self.unavailable(topic)) }
     }

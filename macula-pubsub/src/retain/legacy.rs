@@ -69,6 +69,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) {
         let realm = &content.realm;
         let topic = &content.topic;
+        if shared.main_store(realm, topic) != realm {
+            return;
+        }
         if shared.uses_directory()
             && let Err(error) = self.resume_retained(realm).await
         {

@@ -28,7 +28,7 @@ use crate::retain::store::{
     FoundValue, LastValues, STORED_PAYLOAD_BYTES_MAX, StoredValue, StoredValueReader, StoredValues,
 };
 use crate::retain::values::{RetainOutcome, Values};
-use crate::{Pattern, Payload, PublishError, RetainError};
+use crate::{Pattern, Payload, PublishError, RetainError, Scope};
 
 /// Maximum number of values verified inline. Larger sets are verified on blocking threads.
 const INLINE_VERIFY_MAX: usize = 64;
@@ -41,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) values: Arc<dyn LastValues>,
     pub(super) reader: StoredValueReader,
     signer: Arc<dyn Signer>,
+    pub(super) scope: Option<Arc<Scope>>,
     /// Whether legacy members were seen and their records have not been migrated yet.
     pub(super) had_legacy: AtomicBool,
 }
@@ -50,8 +51,9 @@ impl Shared {
         values: Arc<dyn LastValues>,
         reader: StoredValueReader,
         signer: Arc<dyn Signer>,
+        scope: Option<Arc<Scope>>,
     ) -> Self {
-        Self { values, reader, signer, had_legacy: AtomicBool::new(false) }
+        Self { values, reader, signer, scope, had_legacy: AtomicBool::new(false) }
     }
 
     /// Returns whether the directory must be consulted as well.
@@ -70,7 +72,7 @@ impl Shared {
 
     /// Signs `content` as the successor of `claims`, expiring at `until`. A nonzero `failed` means that
     /// `claims` may be incomplete. A large payload is replaced by its `digest`.
-    fn seal(
+    pub(super) fn seal(
         &self,
         gate: &dyn Gate,
         rank: &Rank,
@@ -90,16 +92,6 @@ impl Shared {
         let bytes = wire::KeptValue { value: Some(signed), record: None }.encode_to_vec().into();
         let mark = Claim::of(&content.realm, &content.topic, content.publisher, body, 0)?.mark();
         Some(StoredValue { bytes, mark })
-    }
-
-    /// Stores the signed `value` of `content`.
-    async fn keep(&self, content: &Content, value: StoredValue) -> Result<usize, DirectoryError> {
-        let Content { realm, topic, payload, .. } = content;
-        if payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
-            self.values.keep_large(realm, topic, value, payload.bytes.clone()).await
-        } else {
-            self.values.keep(realm, topic, value).await
-        }
     }
 }
 
@@ -156,7 +148,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let before = self.current_claims(shared, realm, topic).await;
         let (claims, failed) = &before;
         // A node that is cut off cannot tell whether a value exists, so it always writes a tombstone.
-        let is_cut_off = shared.values.is_cut_off(realm);
+        let is_cut_off = shared.concerns_mesh(realm, topic) && shared.values.is_cut_off(realm);
         if claims.is_empty() && *failed > 0 && !is_cut_off {
             return Err(DirectoryError::Unreachable { asked: *failed, waited: self.config.lookup_timeout });
         }
@@ -199,7 +191,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // The timestamp appears to be in the future, but no other replica is reachable to confirm that. Keep
         // it, since the local clock may be slow, and an earlier timestamp would lose to the previous value
         // once the replicas are back.
-        if !shared.values.has_other_replicas(&content.realm, &content.topic) {
+        if !shared
+            .values
+            .has_other_replicas(shared.main_store(&content.realm, &content.topic), &content.topic)
+        {
             return Some((rank, stored));
         }
         // No other replica accepted a timestamp after the previous value's, so that value came from a fast
@@ -212,15 +207,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Returns the values of all topics that match `pattern`.
     pub(super) async fn find_shared(&self, shared: &Shared, realm: &Realm, pattern: &Pattern) -> Values {
-        let uses_directory = shared.uses_directory();
-        let StoredValues { mut values, mut failed } = match pattern.as_str().parse::<Name>() {
-            Ok(topic) => shared.values.last(realm, &topic).await,
-            Err(_) => shared.values.find(realm, pattern.literal_prefix(usize::MAX), uses_directory).await,
-        };
-        values.retain(|value| pattern.matches(&value.topic));
-        failed = failed.max(usize::from(shared.values.is_cut_off(realm)));
+        let uses_directory = shared.reads_directory(realm, pattern.as_str());
+        let StoredValues { mut values, mut failed } = shared.read(realm, pattern, uses_directory).await;
         for value in &values {
-            shared.values.mark_used(realm, &value.topic, value.bytes.len());
+            shared.mark_used(realm, &value.topic, value.bytes.len());
         }
         // Sorting these is cheaper than sorting the claims, which are much larger.
         values.sort_unstable_by(|one, other| one.topic.cmp(&other.topic));
@@ -242,19 +232,24 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Returns all claims on a topic, with the one from the store last, and the number of failed lookups.
     /// Being cut off counts as one.
-    async fn current_claims(&self, shared: &Shared, realm: &Realm, topic: &Name) -> (Vec<Claim>, usize) {
+    pub(super) async fn current_claims(
+        &self,
+        shared: &Shared,
+        realm: &Realm,
+        topic: &Name,
+    ) -> (Vec<Claim>, usize) {
         let mut claims = Vec::new();
         let mut failed = 0;
-        if shared.uses_directory() {
+        if shared.reads_directory(realm, topic.as_str()) {
             match self.claims(realm, topic).await {
                 Ok(older) => claims = older,
                 Err(_) => failed += 1,
             }
         }
-        let found = shared.values.last(realm, topic).await;
+        let found = shared.predecessors(realm, topic).await;
         let stored = self.open_values(shared, realm, found.values).await;
         claims.extend(stored.into_iter().map(|(_, claim)| claim));
-        (claims, failed + found.failed.max(usize::from(shared.values.is_cut_off(realm))))
+        (claims, failed + found.failed)
     }
 
     /// Verifies and decodes values in order, treating expired ones as cleared. Invalid and unauthorized values

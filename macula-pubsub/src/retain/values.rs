@@ -104,7 +104,7 @@ impl Values {
         let subscription = feed.id();
         let message =
             |content: &Content| Message { is_retained: true, ..content.to_message(subscription, pattern) };
-        let defer = |value| DeferredValue { value, subscription, pattern: pattern.clone() };
+        let defer = |value| DeferredValue::new(value, subscription, pattern);
         RetainedLookup {
             values: self.contents.iter().map(message).collect(),
             deferred: self.large.into_iter().map(defer).collect(),

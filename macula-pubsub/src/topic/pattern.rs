@@ -82,7 +82,11 @@ impl Pattern {
 
     /// Returns whether the pattern matches `topic`.
     pub fn matches(&self, topic: &Name) -> bool {
-        let mut levels = topic.segments();
+        self.matches_text(topic.as_str())
+    }
+
+    pub(crate) fn matches_text(&self, topic: &str) -> bool {
+        let mut levels = topic.split('.');
         let mut segments = self.segments();
         while let Some(segment) = segments.next() {
             let is_match = match segment {
@@ -98,12 +102,12 @@ impl Pattern {
     }
 
     /// Handles the patterns in which `#` is not the last segment.
-    fn matches_with_inner_wildcard(&self, topic: &Name) -> bool {
+    fn matches_with_inner_wildcard(&self, topic: &str) -> bool {
         let pattern: Vec<Segment<'_>> = self.segments().collect();
         // Simulate an NFA whose states are the bits of `states`: bit i is set if the first i pattern segments
         // have matched. The limit on segments keeps them within 64 bits.
         let mut states = close_over_many(&pattern, 1);
-        for segment in topic.segments() {
+        for segment in topic.split('.') {
             let next = pattern.iter().enumerate().filter(|(at, _)| states & (1 << at) != 0);
             let next = next.fold(0, |next, (at, wanted)| match wanted {
                 Segment::Literal(literal) if *literal != segment => next,

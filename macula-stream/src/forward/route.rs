@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use macula_proto::{NodeId, wire};
+use macula_proto::{Name, NodeId, Realm, wire};
 use macula_pubsub::Pattern;
 
 use crate::DropReason;
@@ -27,7 +27,9 @@ pub(super) struct Route {
     own: Option<Source>,
     /// The backlogs of other proxies, whose entries are sent if they match `patterns`.
     inherited: Vec<Source>,
-    patterns: Vec<Pattern>,
+    /// Each pattern, and whether it is internal to the scope of `node`.
+    patterns: Vec<(Pattern, bool)>,
+    realm: Realm,
     /// The ordinal of the last of the reader's own entries that was prepared or acknowledged.
     ordinal: AtomicU64,
 }
@@ -80,10 +82,12 @@ impl Route {
         let inherited: Vec<Source> =
             destination.inherited.iter().filter_map(|id| Source::of(ledger, *id)).collect();
         let patterns = destination.definition.patterns.iter().filter(|_| !inherited.is_empty());
-        let patterns = patterns.filter_map(|it| it.parse().ok()).collect();
+        let internal = &destination.definition.internal_patterns;
+        let patterns = patterns.filter_map(|it| Some((it.parse().ok()?, internal.contains(it)))).collect();
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
         let ordinal = AtomicU64::new(progress.cursor.ordinal);
         let own = Source::of(ledger, id).filter(|_| local.is_none());
-        Some(Self { node, open, reader: id, own, inherited, patterns, ordinal })
+        Some(Self { node, open, reader: id, own, inherited, patterns, realm, ordinal })
     }
 
     /// Returns the readers whose entries are sent.
@@ -143,6 +147,13 @@ impl Route {
             })
     }
 
+    fn wants_inherited(&self, shared: &Shared, topic: &Name) -> bool {
+        self.patterns.iter().any(|(pattern, is_internal)| {
+            pattern.matches(topic)
+                && shared.matcher.boundary.admits(&self.node, &self.realm, topic, *is_internal)
+        })
+    }
+
     /// Converts entries to their form on the wire. A message that the subscriber may not read becomes a gap.
     pub(super) fn prepare(
         &self,
@@ -162,11 +173,8 @@ impl Route {
                 if is_denied {
                     shared.store.ledger().count_dropped(self.reader, 1, DropReason::Forbidden);
                 }
-            } else {
-                let is_wanted = topic.is_some_and(|topic| self.patterns.iter().any(|it| it.matches(&topic)));
-                if is_denied || !is_wanted {
-                    continue;
-                }
+            } else if is_denied || !topic.is_some_and(|topic| self.wants_inherited(shared, &topic)) {
+                continue;
             }
             prepared.push(wire::DurableEntry {
                 run: entry.run,

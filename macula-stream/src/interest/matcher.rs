@@ -13,6 +13,7 @@ use parking_lot::RwLock;
 
 use crate::Outgoing;
 use crate::access::{Scope, Subscriber};
+use crate::boundary::Boundary;
 use crate::groups::backlog_name;
 use crate::store::{Ledger, Reader, ReaderId};
 
@@ -21,6 +22,7 @@ const MISSES: usize = 4_096;
 
 #[derive(Default)]
 pub(crate) struct Matcher {
+    pub(crate) boundary: Boundary,
     tries: RwLock<Tries>,
     /// Whether any proxy has announced a queue group.
     has_groups: AtomicBool,
@@ -47,11 +49,17 @@ struct Target {
     filter: Option<Filter>,
     is_acknowledged_only: bool,
     is_proxy: bool,
+    /// Whether the pattern applies only to publishers in the owner's scope.
+    is_internal: bool,
     user: String,
     permit: Permit,
 }
 
 impl Matcher {
+    pub(crate) fn new(boundary: Boundary) -> Self {
+        Self { boundary, ..Self::default() }
+    }
+
     /// Rebuilds the pattern index from the ledger's readers.
     pub(crate) fn rebuild(&self, ledger: &Ledger, realms: &BTreeSet<Realm>) {
         let mut tries = Tries::new();
@@ -128,6 +136,7 @@ impl Matcher {
             trie.matching(message.topic, |(id, group), target| {
                 if group.is_none()
                     && (message.is_acknowledged || !target.is_acknowledged_only)
+                    && target.is_within(&self.boundary, message.realm, message.topic)
                     && target.is_allowed(message.realm, message.topic, me, gate)
                     && target.filter.as_ref().is_none_or(|filter| filter.accepts(message.payload))
                 {
@@ -162,6 +171,7 @@ impl Matcher {
         if let Some(trie) = self.tries.read().get(realm) {
             trie.matching(topic, |(id, group), target| {
                 if let Some(group) = group
+                    && target.is_within(&self.boundary, realm, topic)
                     && gate.is_none_or(|gate| target.is_allowed(realm, topic, me, gate))
                 {
                     groups.push((*id, group.clone()));
@@ -194,7 +204,9 @@ fn index<'a>(
         });
         // A filter from a later release may not parse. Delivering too much is better than losing messages.
         let filter: Option<Filter> = definition.filter.parse().ok();
+        let internal: BTreeSet<&String> = definition.internal_patterns.iter().collect();
         for (pattern, group) in plain.chain(groups) {
+            let is_internal = internal.contains(pattern);
             let Ok(pattern) = pattern.parse::<Pattern>() else { continue };
             let target = Target {
                 owner: destination.remote_owner(),
@@ -202,6 +214,7 @@ fn index<'a>(
                 filter: filter.clone(),
                 is_acknowledged_only: is_proxy || definition.is_acknowledged_only,
                 is_proxy,
+                is_internal,
                 user: destination.user.clone(),
                 permit: Permit::default(),
             };
@@ -213,6 +226,10 @@ fn index<'a>(
 }
 
 impl Target {
+    fn is_within(&self, boundary: &Boundary, realm: &Realm, topic: &Name) -> bool {
+        self.owner.is_none_or(|owner| boundary.admits(&owner, realm, topic, self.is_internal))
+    }
+
     fn is_allowed(&self, realm: &Realm, topic: &Name, me: NodeId, gate: &dyn Gate) -> bool {
         let node = self.owner.unwrap_or(me);
         let subscriber = Subscriber { gate, node, realm, is_proxy: self.is_proxy, user: &self.user };

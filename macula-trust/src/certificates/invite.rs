@@ -41,6 +41,11 @@ impl Invite {
         self
     }
 
+    /// Names the scope of the admitted nodes, which is their value for a policy's `{scope}`.
+    pub fn scope(self, name: &str) -> Self {
+        self.role(&format!("{}{name}", crate::policy::SCOPE_ROLE_PREFIX))
+    }
+
     /// Sets how long the ticket is valid.
     pub const fn expires(mut self, within: Duration) -> Self {
         self.expires = within;

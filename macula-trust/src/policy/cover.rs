@@ -10,12 +10,8 @@
 //! `$`, which the fewest rules match, and a leading `+` by itself.
 
 use macula_proto::limits::NAME_SEGMENTS_MAX;
-
-/// The wildcard for a first segment that does not start with `$` (MQTT 5, section 4.7.2).
-pub(super) const PLUS: &str = "+";
-
-/// The canonical spelling of `$`.
-const DOLLAR: &str = "-_24";
+pub(super) use macula_proto::patterns::PLUS;
+use macula_proto::patterns::matches_plus;
 
 /// Maximum number of prefixes that a search visits. A pattern that needs more is treated as not covered, which takes
 /// many `#` in the pattern and rules that tell their expansions apart.
@@ -239,10 +235,6 @@ impl Search<'_> {
         // A name has at least one segment.
         if shape.is_empty() { "*".into() } else { shape }
     }
-}
-
-pub(super) fn matches_plus(segment: &str) -> bool {
-    !segment.starts_with(DOLLAR)
 }
 
 fn is_wildcard(segment: &str) -> bool {

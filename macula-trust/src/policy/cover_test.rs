@@ -1,3 +1,4 @@
+use macula_proto::patterns::intersection;
 use proptest::prelude::*;
 
 use super::*;
@@ -123,6 +124,26 @@ proptest! {
         for name in names() {
             let is_matched = rule.matches(&Name::of(name.as_str()).unwrap());
             prop_assert_eq!(is_matched, matches(&rule.pattern, &name), "{}", name);
+        }
+    }
+}
+
+#[test]
+fn overly_complex_patterns_are_given_up() {
+    assert_eq!(intersection("#.a.#.a.#.a.#.a.#.a.#.a.#.a.#", "#.b.#.b.#.b.#.b.#.b.#.b.#.b.#"), None);
+}
+
+proptest! {
+    #[test]
+    fn intersection_matches_the_common_names(
+        one in "([ab*#+]|-_24a)(\\.[ab*#]){0,3}",
+        other in "([ab*#+]|-_24a)(\\.[ab*#]){0,3}",
+        names in prop::collection::vec("([abx]|-_24[ax])(\\.[abx]){0,4}", 32),
+    ) {
+        let parts = intersection(&one, &other).unwrap();
+        for name in &names {
+            let matches = |pattern: &String| Rule::new(pattern.clone(), 1).matches(&Name::of(name).unwrap());
+            prop_assert_eq!(parts.iter().any(matches), matches(&one) && matches(&other), "{}", name);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Finds deny rules that forbid nothing, which usually means that they have a typing mistake.
 
-use super::intersection::intersection;
+use macula_proto::patterns::intersection;
+
 use super::template::Template;
 use super::{Principal, Right, Section, Subject};
 

@@ -261,15 +261,19 @@ impl Parser {
             Err(error) => Err(with_correction(&loader, text, error)),
         };
         let is_for_nodes_only = matches!(subject, Subject::AllNodes | Subject::One(Principal::Node(_)));
+        let is_for_users_only = matches!(subject, Subject::AllUsers | Subject::One(Principal::User(_)));
         let verb = if effect == Effect::Allow { "allows" } else { "denies" };
         let mut templates = Vec::new();
         for (template, written) in self.all(key, value, read) {
             if let Some(misspelling) = Misspelling::in_rule(&written) {
                 let warning = format!("`{key}`: {written:?} probably {verb} nothing, because {misspelling}");
                 self.warn_about_rule(&template, &warning);
-            } else if is_for_nodes_only && template.has_placeholder {
+            } else if is_for_nodes_only && !template.is_for_nodes() {
                 let warning =
-                    format!("`{}` has no effect, as placeholders do not apply to nodes", template.text);
+                    format!("`{}` has no effect, as these placeholders do not apply to nodes", template.text);
+                self.warn_about_rule(&template, &warning);
+            } else if template.uses_scope() && (is_for_users_only || !template.is_for_nodes()) {
+                let warning = format!("`{}` has no effect, as only nodes have a `{{scope}}`", template.text);
                 self.warn_about_rule(&template, &warning);
             }
             templates.push(template);

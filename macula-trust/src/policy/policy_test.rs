@@ -328,3 +328,21 @@ proptest! {
         let _ = Policy::parse("p.toml", &lines.join("\n"));
     }
 }
+
+#[test]
+fn scope_placeholder_stands_for_the_name_in_the_certificate() {
+    let policy = parse("[all_nodes]\npublish = ['sites/{scope}/#']\ndeny_publish = ['sites/{scope}/set']\n");
+    assert_eq!(policy.warnings(), [""; 0]);
+    let node = Principal::Node(macula_proto::NodeId::from_bytes([1; 32]));
+    for (role, topic, is_allowed) in [
+        ("scope.van", "sites.van.door", true),
+        ("scope.van", "sites.van.set", false),
+        ("scope.van", "sites.shop.door", false),
+        ("scope.van.door", "sites.van.door", false),
+        ("van", "sites.van.door", false),
+    ] {
+        let allows = policy.allows(&node, &[role.into()], &Realm::default(), Right::Publish, topic);
+        assert_eq!(allows, is_allowed, "{role} {topic}");
+    }
+    assert!(parse("[all_users]\npublish = ['sites/{scope}/#']\n").warnings()[0].contains("only nodes"));
+}

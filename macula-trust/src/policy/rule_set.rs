@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use macula_proto::patterns::intersection;
+
 use super::Grant;
 use super::cover::{Rule, uncovered};
-use super::intersection::intersection;
 use super::template::Template;
 
 /// A rule with its placeholders replaced, and its origin.

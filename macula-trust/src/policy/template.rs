@@ -9,6 +9,15 @@ use super::{PolicyLoader, Principal};
 
 const USER: &str = "{user}";
 const CLIENT: &str = "{client}";
+const SCOPE: &str = "{scope}";
+
+/// The prefix of the role by which a certificate names the scope of its node, as in `scope.van`.
+pub const SCOPE_ROLE_PREFIX: &str = "scope.";
+
+/// Returns the name of the scope among the roles of a certificate.
+pub fn certified_scope(roles: &[String]) -> Option<&str> {
+    roles.iter().find_map(|role| role.strip_prefix(SCOPE_ROLE_PREFIX)).filter(|name| !name.is_empty())
+}
 
 /// The user name of gateway clients without credentials, which is no value for `{user}`.
 const ANONYMOUS: &str = "anonymous";
@@ -75,20 +84,36 @@ impl Template {
         self.rule.pattern.split('.').any(|segment| segment == CLIENT)
     }
 
-    /// Returns the rule for `principal`, or `None` if it does not apply.
-    pub(super) fn resolve(&self, principal: &Principal, effect: Effect) -> Option<Cow<'_, Rule>> {
+    pub(super) fn uses_scope(&self) -> bool {
+        self.rule.pattern.split('.').any(|segment| segment == SCOPE)
+    }
+
+    /// Returns whether a node can have a value for each placeholder.
+    pub(super) fn is_for_nodes(&self) -> bool {
+        !self.has_placeholder || !self.rule.pattern.split('.').any(|segment| matches!(segment, USER | CLIENT))
+    }
+
+    /// Returns the rule for `principal`, whose certificate has `roles`, or `None` if it does not apply.
+    pub(super) fn resolve(
+        &self,
+        principal: &Principal,
+        roles: &[String],
+        effect: Effect,
+    ) -> Option<Cow<'_, Rule>> {
         if !self.has_placeholder {
             return Some(Cow::Borrowed(&self.rule));
         }
         let (user, client) = match principal {
-            Principal::Node(_) => return None,
+            Principal::Node(_) if !self.is_for_nodes() => return None,
             Principal::User(user) => (Some(user.as_str()), None),
             Principal::Client { user, id } => (Some(user.as_str()), Some(id.as_str())),
-            Principal::Role(_) => (None, None),
+            Principal::Node(_) | Principal::Role(_) => (None, None),
         };
         let mut pattern = String::new();
         for segment in self.rule.pattern.split('.') {
-            if is_placeholder(segment) {
+            if segment == SCOPE {
+                push_level(certified_scope(roles)?, &mut pattern);
+            } else if is_placeholder(segment) {
                 let value = if segment == USER { user.filter(|user| *user != ANONYMOUS) } else { client };
                 match value.filter(|value| !value.is_empty()) {
                     Some(value) => push_level(value, &mut pattern),
@@ -107,7 +132,7 @@ impl Template {
 }
 
 fn is_placeholder(segment: &str) -> bool {
-    matches!(segment, USER | CLIENT)
+    matches!(segment, USER | CLIENT | SCOPE)
 }
 
 /// Rejects misplaced and misspelled placeholders, which would silently match nothing.
@@ -116,14 +141,14 @@ fn check_placeholder(segment: &str) -> Result<(), String> {
         return Ok(());
     }
     let shown = segment.escape_debug();
-    if segment.contains(USER) || segment.contains(CLIENT) {
-        return Err(format!("`{USER}` and `{CLIENT}` must be whole segments, unlike `{shown}`"));
+    if [USER, CLIENT, SCOPE].iter().any(|placeholder| segment.contains(placeholder)) {
+        return Err(format!("`{USER}`, `{CLIENT}` and `{SCOPE}` must be whole segments, unlike `{shown}`"));
     }
     let word = segment.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
     if word.is_some_and(|word| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphabetic() || c == '_'))
     {
         return Err(format!(
-            "unknown placeholder `{shown}`: use `{USER}` or `{CLIENT}`. In a pattern with dots, `-_7b` and `-_7d` are literal braces"
+            "unknown placeholder `{shown}`: use `{USER}`, `{CLIENT}` or `{SCOPE}`. In a pattern with dots, `-_7b` and `-_7d` are literal braces"
         ));
     }
     Ok(())

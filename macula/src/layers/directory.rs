@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_dht::{Announced, Directory, DirectoryError, Found, Kademlia, MemoryDirectory, Watch};
+use macula_dht::{
+    Announced, Directory, DirectoryError, Found, Kademlia, MemoryDirectory, MirroredDirectory, Watch,
+};
 use macula_membership::{Event, Member};
 use macula_proto::{Frame, Key, NodeId};
 use macula_transport::{AnyRx, AnyTransport, AnyTx, PeerEvent, Target};
@@ -55,6 +57,8 @@ pub trait DirectoryLayer: Directory {
 }
 
 impl DirectoryLayer for MemoryDirectory {}
+
+impl DirectoryLayer for MirroredDirectory {}
 
 /// A node's directory. Kademlia is dispatched statically, and other implementations are boxed.
 #[derive(Clone)]

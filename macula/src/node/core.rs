@@ -39,6 +39,7 @@ use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::durable::Recorder;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::network;
+use crate::node::wiring::scope::ScopeMember;
 use crate::supervisor::{SpawnError, Supervisor};
 use crate::{BoxFuture, StartError};
 
@@ -56,6 +57,7 @@ pub(crate) struct Environment {
     pub(crate) signer: Arc<dyn Signer>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) gate: Arc<dyn Gate>,
+    pub(crate) scope: Option<Arc<ScopeMember>>,
     pub(crate) trust_store: TrustStore,
     pub(crate) deployed_policy: Weak<DeployedPolicy>,
     pub(crate) feed: EventLog,
@@ -77,6 +79,7 @@ pub(crate) struct Core {
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
     pub(crate) durable: Durable<AnyTransport>,
     pub(crate) recorder: Recorder,
+    pub(crate) scope: Option<Arc<ScopeMember>>,
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) admin: AdminService,
     /// Answers status queries, once the node has started.
@@ -132,6 +135,8 @@ pub(crate) mod task {
     pub(crate) const BOOTSTRAP: &str = "bootstrap";
     pub(crate) const POLICY: &str = "policy";
     pub(crate) const SITES: &str = "sites";
+    /// Runs only if `scope.enabled` is set.
+    pub(crate) const SCOPE: &str = "scope";
     /// Runs only on the QUIC transport.
     pub(crate) const NETWORK: &str = "network";
     /// Runs only on the QUIC transport.
@@ -157,7 +162,7 @@ impl Core {
     pub(crate) fn new(
         transport: AnyTransport,
         book: Arc<AddressBook>,
-        config: CoreConfig,
+        mut config: CoreConfig,
         env: Environment,
         custom: CustomLayers,
     ) -> Result<Self, StartError> {
@@ -165,6 +170,7 @@ impl Core {
             signer,
             clock,
             gate,
+            scope,
             trust_store,
             deployed_policy,
             feed,
@@ -235,6 +241,7 @@ impl Core {
             gate: gate.clone(),
             liveness: peer_view.clone(),
         };
+        config.durable.scope = scope.as_ref().map(|member| member.scope.clone());
         let durable = Durable::open(transport.clone(), config.durable, environment)
             .map_err(|cause| StartError::File { path, cause })?;
         let pubsub = PubSub::new(
@@ -248,6 +255,9 @@ impl Core {
         )
         .with_trees(signer, verifier, seed.wrapping_add(2));
         pubsub.observe_headers(spans::delivered);
+        if let Some(member) = &scope {
+            pubsub.set_scope(member.scope.clone(), AnyDirectory::custom(member.directory.clone()));
+        }
         let rpc = Rpc::new(
             transport.clone(),
             directory.clone(),
@@ -274,6 +284,7 @@ impl Core {
             pubsub,
             rpc,
             durable,
+            scope,
             traces,
             admin: AdminService::new(),
             site_queries: Arc::default(),
@@ -370,6 +381,7 @@ impl Core {
             pubsub: self.pubsub.clone(),
             rpc: self.rpc.clone(),
             durable: self.durable.clone(),
+            scope: self.scope.clone(),
             platform,
             events: self.feed.events(Layer::Transport),
             misplaced: self.misplaced.clone(),

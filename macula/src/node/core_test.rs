@@ -56,6 +56,7 @@ impl Mesh {
             signer: Arc::new(SecretKey::from_seed([n + 1; 32])),
             clock: clock.clone(),
             gate: Arc::new(AllowAll),
+            scope: None,
             trust_store: TrustStore::new(TrustAnchors::default(), clock.clone(), None).unwrap(),
             deployed_policy: Weak::new(),
             feed: EventLog::default(),

@@ -15,6 +15,7 @@ use crate::layers::{AnyDirectory, AnyMembership, reject_stream};
 use crate::node::core::{Platform, Streams};
 use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::gossip::NodeGossip;
+use crate::node::wiring::scope::ScopeMember;
 
 /// The transport's inbound handler.
 pub(crate) struct Router {
@@ -29,6 +30,7 @@ pub(crate) struct Router {
     pub(crate) site_queries: Arc<OnceLock<Streams>>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
     pub(crate) durable: Durable<AnyTransport>,
+    pub(crate) scope: Option<Arc<ScopeMember>>,
     pub(crate) platform: Option<Platform>,
     pub(crate) events: Events,
     /// Counts frames that arrived on a channel (datagram, lane or stream) that their layer does not use.
@@ -116,7 +118,12 @@ impl Inbound<AnyTransport> for Router {
                 }
             }
             (Service::Membership, _) => Box::pin(self.membership.on_stream(from, first, tx, rx)).await,
-            (Service::Directory, _) => Box::pin(self.directory.on_stream(from, first, tx, rx)).await,
+            (Service::Directory, _) => {
+                match self.scope.as_ref().filter(|_| first.kind() == FrameKind::DHT_MIRROR) {
+                    Some(scope) => Box::pin(scope.on_stream(from, &first, tx, rx)).await,
+                    None => Box::pin(self.directory.on_stream(from, first, tx, rx)).await,
+                }
+            }
             (Service::Durable, _) => Box::pin(self.durable.on_stream(from, first, tx, rx)).await,
             (Service::Rpc, _) => self.rpc.on_stream(from, first, tx, rx).await,
             (Service::Platform, Some(platform)) => (platform.streams)(from, first, tx, rx).await,

@@ -15,6 +15,7 @@
 //! | `network` | publishes the node's reachability and relays in its tags | publishes them again |
 //! | `advertise`, `port_mapping` | resolve advertised names; renew the router's mapping | start again |
 //! | `sites` | follows the membership, and saves the list of sites | state is preserved |
+//! | `scope` | finds the members of the scope, and mirrors their records | fetches the records again |
 //! | `usage` | samples traffic and disk writes | start again |
 //! | `tunnel` | accepts tunnels over TCP | open tunnels are redialled |
 //! | `bootstrap` | dials seeds and saved peers | starts a new plan |
@@ -73,6 +74,7 @@ use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::network;
+use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
 use crate::node::wiring::{durable, enrolment, tags};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
@@ -210,8 +212,12 @@ async fn enter_and_open(
         enrolment::check_open(config, data.as_ref(), layer)?;
     }
     enrolment::enter(config, data.as_ref()).await?;
-    open(ledger.clone(), start_options, &base_dirs, data, handlers_on, dropped)
-        .map_err(|error| blame_saved_values(ledger, error))
+    let inner = open(ledger.clone(), start_options, &base_dirs, data, handlers_on, dropped)
+        .map_err(|error| blame_saved_values(ledger, error))?;
+    if let Some(scope) = &inner.core.scope {
+        boxed(scope.migrate_at_start(&inner.discovery)).await;
+    }
+    Ok(inner)
 }
 
 /// Creates and starts all components in dependency order.
@@ -247,6 +253,7 @@ fn open(
         clock.clone(),
         events.clone(),
     )?;
+    let scope = ScopeMember::open(&config, &identity, &trust_store, data.as_ref())?;
     let custom_layer = start_options.layers.lowest();
     let mut custom = std::mem::take(&mut start_options.layers);
     if let Some(layer) = custom_layer
@@ -272,7 +279,8 @@ fn open(
     let env = Environment {
         signer: signer.clone(),
         clock: clock.clone(),
-        gate: start_options.gate.clone(),
+        gate: scope::guarded(scope.as_deref(), &start_options.gate),
+        scope,
         trust_store: trust_store.clone(),
         deployed_policy: Arc::downgrade(&authorization.deployed),
         feed,
@@ -403,6 +411,10 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     })?;
     let sites = inner.sites.clone();
     supervisor.spawn(task::SITES, move |stop| sites.clone().run(stop))?;
+    if let Some(scope) = inner.core.scope.clone() {
+        let discovery = inner.discovery.clone();
+        supervisor.spawn(task::SCOPE, move |stop| scope.clone().run(discovery.clone(), stop))?;
+    }
     network::spawn(&inner.core, inner.advertiser.as_deref(), supervisor)?;
     if let Some(metrics) = inner.core.transport.as_quic().map(|quic| quic.metrics().clone()) {
         let usage = inner.usage.clone();

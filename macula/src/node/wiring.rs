@@ -16,6 +16,8 @@ pub(crate) mod multicast;
 pub(crate) mod network;
 #[cfg(feature = "coordination")]
 mod retained;
+pub(crate) mod saved_members;
+pub(crate) mod scope;
 pub(crate) mod sites;
 #[cfg(feature = "coordination")]
 pub(crate) mod state;

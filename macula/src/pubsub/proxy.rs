@@ -2,16 +2,20 @@
 //!
 //! A *proxy* has one durable subscription on behalf of all its clients, which may move to other proxies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use macula_membership::Membership as _;
-use macula_proto::{Key, Name, NodeId};
-use macula_pubsub::{Group, Pattern};
+use macula_membership::{Member, Membership as _};
+use macula_proto::{Access, Action, Gate as _, Key, Name, NodeId};
+use macula_pubsub::{Group, Pattern, Scope};
+use macula_rpc::{Handler, RegisterOptions, Registration};
 use macula_stream::DurableSubscription;
 
+use crate::gateway::SESSIONS_PROCEDURE;
+use crate::node::wiring::scope::ScopeTag;
 use crate::node::wiring::tags::{GATEWAY_TAG, set_reserved};
-use crate::{Answer, Node, Operator, Publish};
+use crate::{Answer, Error, Node, Operator, Publish};
 
 /// Timeout for looking up a topic's subscribers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,6 +31,16 @@ impl<'a> Operator<'a> {
     pub const fn proxy(self) -> Proxy<'a> {
         Proxy { node: self.node }
     }
+
+    /// Returns the node's scope, if `scope.enabled` is set. It converts between the topics of the gateway's clients and
+    /// those of the mesh, which all methods of a [`Node`] use.
+    pub fn scope(self) -> Option<&'a Arc<Scope>> {
+        self.node.inner.core.scope.as_ref().map(|member| &member.scope)
+    }
+}
+
+fn sessions_procedure() -> Name {
+    SESSIONS_PROCEDURE.parse().expect("the procedure name is valid")
 }
 
 impl Proxy<'_> {
@@ -38,18 +52,88 @@ impl Proxy<'_> {
         }
     }
 
-    /// Returns for each live member whether it has [advertised](Self::advertise) itself as a proxy in this realm. Any
-    /// member can claim that. Members that do not say, such as those of older releases, are left out.
+    /// Returns for each live member whether it has [advertised](Self::advertise) itself as a proxy in this realm, and
+    /// may be one. Members that do not say, such as those of older releases, are left out.
     pub fn advertised(self) -> BTreeMap<NodeId, bool> {
-        let tag = self.tag();
-        let members = self.node.inner.core.membership.members();
-        members
-            .iter()
-            .filter_map(|member| Some((member.id(), *member.tags.get(GATEWAY_TAG)? == tag)))
+        self.claims(&self.tag())
+    }
+
+    /// Serves the proxies' procedure without being listed as a proxy, and tells all members that this node keeps a
+    /// registry of sessions.
+    ///
+    /// # Errors
+    /// Fails if the procedure cannot be registered.
+    pub fn serve_registry(self, handler: impl Handler) -> Result<Registration, Error> {
+        let registration = self.serve_unlisted(handler)?;
+        set_reserved(&self.node.inner.core, GATEWAY_TAG, Some(self.registry_tag()));
+        Ok(registration)
+    }
+
+    /// Serves the proxies' procedure without a directory record, by which older releases would find a proxy.
+    ///
+    /// # Errors
+    /// Fails if the procedure cannot be registered.
+    pub fn serve_unlisted(self, handler: impl Handler) -> Result<Registration, Error> {
+        let rpc = &self.node.inner.core.rpc;
+        Ok(rpc.register_unlisted(
+            self.node.realm(),
+            sessions_procedure(),
+            RegisterOptions::default(),
+            handler,
+        )?)
+    }
+
+    /// Returns the live members that only [keep a registry](Self::serve_registry).
+    pub fn registries(self) -> BTreeSet<NodeId> {
+        self.claims(&self.registry_tag())
+            .into_iter()
+            .filter(|(_, claims)| *claims)
+            .map(|(id, _)| id)
             .collect()
     }
 
+    /// Returns the live members on the other side of a scope's boundary, and whether each has advertised itself as a
+    /// proxy in this realm. Clients cannot move between them and this node.
+    pub fn foreign(self) -> BTreeMap<NodeId, bool> {
+        let core = &self.node.inner.core;
+        let own = core.scope.as_ref().and_then(|scope| ScopeTag::parse(&scope.tag)).map(|tag| tag.identity);
+        let realm = self.realm_tag();
+        let is_proxy = |it: &Member| it.tags.get(GATEWAY_TAG).is_some_and(|tag| tag.starts_with(&realm));
+        let members = core.membership.members();
+        let others = members.iter().filter(|it| it.state.is_present() && it.id() != self.node.node_id());
+        let foreign = others.filter(|it| ScopeTag::of(it).map(|tag| tag.identity) != own);
+        foreign.map(|member| (member.id(), is_proxy(member))).collect()
+    }
+
+    /// Any member can set the tag, so this applies the same check as a lookup of the procedure's providers.
+    fn claims(self, tag: &str) -> BTreeMap<NodeId, bool> {
+        let inner = &self.node.inner;
+        let realm = &self.node.realm();
+        let procedure = sessions_procedure();
+        let may_serve = |peer| {
+            inner
+                .authorization
+                .gate
+                .check_further(Access { peer, realm, action: Action::Register(&procedure) })
+                .is_ok()
+        };
+        let members = inner.core.membership.members();
+        members
+            .iter()
+            .filter_map(|it| Some((it.id(), it.tags.get(GATEWAY_TAG)? == tag && may_serve(it.id()))))
+            .collect()
+    }
+
+    fn registry_tag(self) -> String {
+        format!("r{}", self.tag())
+    }
+
+    /// The suffix hides a proxy in a scope from those without one, whatever their release.
     fn tag(self) -> String {
+        self.realm_tag() + if self.node.operator().scope().is_some() { "s" } else { "" }
+    }
+
+    fn realm_tag(self) -> String {
         let key = Key::derive("gateway", &self.node.realm(), "");
         key.as_bytes()[..4].iter().map(|byte| format!("{byte:02x}")).collect()
     }

@@ -7,8 +7,14 @@ use crate::Node;
 
 impl Node {
     pub(crate) fn state_check(&self) -> HealthFinding {
-        let realms: Vec<_> =
-            self.operator().realms().into_iter().filter_map(|realm| self.state_facts(realm)).collect();
+        let of_scope = self.operator().scope().map(|scope| scope.store_realm().clone());
+        let realms: Vec<_> = self
+            .operator()
+            .realms()
+            .into_iter()
+            .chain(of_scope)
+            .filter_map(|realm| self.state_facts(realm))
+            .collect();
         shared_state(&realms, self.members().len() < 2)
     }
 

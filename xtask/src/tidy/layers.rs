@@ -112,12 +112,13 @@ const FACADE: [&str; 31] = [
 ];
 
 /// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
-const GATEWAY_CORE: [&str; 30] = [
+const GATEWAY_CORE: [&str; 31] = [
     "sys",
     "clock",
     "lane",
     "lazy_box",
     "hash",
+    "namespace",
     "fuzzing",
     "quota",
     "error GatewayError",

@@ -5,8 +5,8 @@
 //! | public, at the same site, or of an older release | always | always |
 //! | *distant*: at another private site | if a [registry](super::registry) names it | if it is *related* |
 //!
-//! A distant gateway is related for a while after a registry has named it, or it has sent a request. In a mesh whose
-//! public nodes run no gateway there is no registry, and no gateway counts as distant.
+//! A distant gateway is related for a while after a registry has named it, or it has sent a request. If no public node
+//! keeps a registry, no gateway counts as distant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +21,7 @@ const REGISTRIES_SINCE: (u32, u32) = (0, 3);
 /// How long a distant gateway stays related.
 const RELATED_FOR: Duration = Duration::from_secs(600);
 
-/// Time allowed for a public node to start its gateway.
+/// Time allowed for a public node to start its registry.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of related gateways.
@@ -34,7 +34,7 @@ pub(super) struct Survey {
     pub(super) is_public: bool,
     /// Whether any member is public or a relay.
     pub(super) has_servers: bool,
-    /// The other public gateways that keep a registry.
+    /// The other public nodes that keep a registry.
     pub(super) registries: BTreeSet<NodeId>,
     /// The gateways at other private sites that use registries.
     pub(super) remote: BTreeSet<NodeId>,
@@ -62,6 +62,7 @@ impl Survey {
         let me = node.node_id();
         let own = networks.get(&me).cloned().unwrap_or_default();
         let versions = node.operator().member_versions();
+        let registries = node.operator().proxy().registries();
         let mut survey = Self {
             is_public: own.reachability == Reachability::Public,
             has_servers: own.is_relay,
@@ -70,6 +71,9 @@ impl Survey {
         };
         for (id, network) in networks.iter().filter(|(id, _)| **id != me) {
             survey.has_servers |= network.reachability == Reachability::Public || network.is_relay;
+            if network.reachability == Reachability::Public && registries.contains(id) {
+                survey.registries.insert(*id);
+            }
             let release = versions.get(id).and_then(|version| release_of(version));
             if advertised.get(id) != Some(&true) || release < Some(REGISTRIES_SINCE) {
                 continue;

@@ -124,11 +124,13 @@ impl Replication {
         if distant.is_empty() {
             return queued;
         }
+        // A registry on a node without clients sees no epochs.
+        let knows_latest = self.0.registries.is_public() || near.keys().any(|id| self.is_registered_with(id));
         let replication = self.clone();
         tokio::spawn(boxed(async move {
             let holders = locating.await.holders;
             // If the other gateway's clock is ahead, it ignores the note. The reports then settle who owns the session.
-            let may_be_behind = replication.0.epochs.lock().latest() > epoch;
+            let may_be_behind = !knows_latest || replication.0.epochs.lock().latest() > epoch;
             for id in &holders {
                 let Some(peer) = distant.get(id) else { continue };
                 peer.notify(note.clone());
@@ -244,7 +246,7 @@ pub(super) fn request_to(node: &Node, id: NodeId, payload: Bytes) -> CallRequest
 }
 
 /// Requests a snapshot from a gateway. Returns `None` if it has no such session.
-async fn ask(node: &Node, id: NodeId, request: &Request) -> Result<Option<Snapshot>, Unanswered> {
+pub(super) async fn ask(node: &Node, id: NodeId, request: &Request) -> Result<Option<Snapshot>, Unanswered> {
     let request = request_to(node, id, request.to_bytes().into()).timeout(TRANSFER_TIMEOUT);
     let mut parts = node.call_stream(request).await.map_err(|_| Unanswered)?;
     let mut bytes = Vec::new();

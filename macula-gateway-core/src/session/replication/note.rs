@@ -94,6 +94,12 @@ pub(super) enum Request {
     Report(Report),
     /// Enters the sender's sessions in the receiver's registry, and asks for their other holders.
     Holding(Names),
+    /// Offers a session to the gateway in another scope at which its client last connected.
+    Returning {
+        of: Of,
+        /// Whether the sender already follows that gateway.
+        is_replica: bool,
+    },
 }
 
 impl Note {

@@ -17,7 +17,7 @@ use macula::rpc::CallError;
 use macula::{CallRequest, Error, Name, Node, NodeId};
 use macula_proto::erase::boxed;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::Replication;
 use super::note::{Of, Request};
@@ -67,7 +67,9 @@ impl Replication {
             let replication = self.clone();
             let sessions = sessions.clone();
             tokio::spawn(boxed(async move {
-                let processed = if !replication.is_unrelated(&due.gateway) {
+                let processed = if replication.is_foreign(&due.gateway) {
+                    replication.report_to_foreign(&due).await
+                } else if !replication.is_unrelated(&due.gateway) {
                     send_report(&replication.0.node, &sessions, &due).await
                 } else if replication.turns_out_to_concern(&due).await {
                     replication.0.lapses.with(|lapses| lapses.postponed(&due));
@@ -81,6 +83,46 @@ impl Replication {
                 replication.0.lapses.with(|lapses| lapses.reported(&due, processed));
             }));
         }
+    }
+
+    /// Reports the missed messages that a gateway beyond a scope's boundary turns out to subscribe to.
+    async fn report_to_foreign(&self, due: &Due) -> Processed {
+        let node = &self.0.node;
+        let may_leave =
+            |topic: &Name| node.operator().scope().is_none_or(|it| it.may_leave(it.realm(), topic));
+        let parsed =
+            due.topics.keys.iter().filter_map(|(topic, age)| Some((topic.parse::<Name>().ok()?, *age)));
+        let mut unreported: Vec<_> = parsed.filter(|(topic, _)| may_leave(topic)).collect();
+        let mut any = due.topics.any.filter(|_| !self.is_unrelated(&due.gateway));
+        let gateway = Gateway::new(node.clone(), due.gateway);
+        unreported.retain(|(topic, _)| gateway.is_trusted_with(Right::Subscribe, topic.as_str()));
+        let begun = Instant::now();
+        // A returning gateway needs time to announce its subscriptions.
+        for delay in HOLD_CHECKS {
+            if unreported.is_empty() && any.is_none() {
+                break;
+            }
+            if node.closed().run_until_cancelled_owned(sleep_until(begun + delay)).await.is_none() {
+                return Processed::Nothing;
+            }
+            let mut topics = Excerpt { keys: Vec::new(), any: any.take() };
+            for (topic, age_ms) in std::mem::take(&mut unreported) {
+                match node.operator().proxy().is_subscriber(due.gateway, topic.clone()).await {
+                    Ok(Some(true)) => {
+                        topics.keys.push((topic.to_string(), age_ms.saturating_add(delay.as_millis() as u64)))
+                    }
+                    Ok(Some(false)) => unreported.push((topic, age_ms)),
+                    _ => return Processed::Nothing,
+                }
+            }
+            topics.shorten(TOPICS_MAX);
+            if !topics.is_empty()
+                && call(node, due.gateway, Report { topics, ..Report::default() }).await.is_none()
+            {
+                return Processed::Nothing;
+            }
+        }
+        Processed::All
     }
 
     /// Holds back the report for an unrelated gateway until that has had time to announce its sessions and
@@ -140,10 +182,7 @@ impl Replication {
                 sessions.on_claim(sender.id, &of.name(), claim);
             }
         }
-        if !topics.is_empty() {
-            sessions.router().has_missed.store(true, Relaxed);
-            disconnect_subscribers(sessions, sender, &topics);
-        }
+        on_missed_messages(sessions, sender, &topics);
         if wills.is_empty() {
             return true;
         }
@@ -151,6 +190,14 @@ impl Replication {
         apply_wills(sessions, sender, &wills, has_caught_up.then(|| self.uptime()));
         has_caught_up
     }
+}
+
+/// Applies the part of a report that may cross a scope's boundary.
+pub(super) fn on_foreign_report(sessions: &Sessions, sender: &Gateway, Report { mut topics, .. }: Report) {
+    if let Some(scope) = sessions.node().operator().scope() {
+        topics.keys.retain(|(topic, _)| topic.parse().is_ok_and(|it| scope.may_enter(scope.realm(), &it)));
+    }
+    on_missed_messages(sessions, sender, &topics);
 }
 
 async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
@@ -204,8 +251,10 @@ fn has_caught_up(sessions: &Sessions, is_local: bool, age: Duration) -> bool {
         .any(|backlog| backlog.name == GATEWAY_SUBSCRIPTION && backlog.is_active && backlog.age >= Some(age))
 }
 
-/// Disconnects the clients that have missed a QoS 1 or 2 message on one of `topics`.
-fn disconnect_subscribers(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<String>) {
+/// Disconnects the clients that have missed a QoS 1 or 2 message on one of `topics`, and refreshes retained values.
+fn on_missed_messages(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<String>) {
+    sessions.router().has_missed.fetch_or(!topics.is_empty(), Relaxed);
+    let namespace = &sessions.router().namespace;
     let is_durable = sessions.receives_durably();
     let disconnect = |session: &Session, age_ms: u64| {
         let mut state = session.state.lock();
@@ -215,8 +264,9 @@ fn disconnect_subscribers(sessions: &Sessions, sender: &Gateway, topics: &Excerp
     };
     for (topic, age_ms) in &topics.keys {
         let Ok(name) = topic.parse::<Name>() else { continue };
-        if sender.is_trusted_with(Right::Publish, topic) {
-            let audience = sessions.router().audience(&name);
+        let local = namespace.local_name(&name);
+        if *namespace.key(&local) == name && sender.is_trusted_with(Right::Publish, topic) {
+            let audience = sessions.router().audience(&local);
             let reliable = audience.iter().filter(|recipient| recipient.is_reliable());
             for session in reliable.filter_map(Session::of) {
                 disconnect(session, *age_ms);

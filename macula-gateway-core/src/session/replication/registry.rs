@@ -1,7 +1,7 @@
 //! Finds the [distant](super::contacts) gateways that hold a session, without asking all of them.
 //!
 //! ```text
-//!   private gateway ── "I hold these names" ──► registry on each public gateway
+//!   private gateway ── "I hold these names" ──► registry on each public node
 //!                   ◄── the other holders ────
 //! ```
 //!
@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use macula::NodeId;
+use macula::network::Reachability;
+use macula::{Call, HandlerError, NodeId, Reply};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,7 @@ use super::contacts::Survey;
 use super::find::request_to;
 use super::note::Request;
 use super::{PEER_TIMEOUT, Replication};
+use crate::client_requests::NO_GATEWAY;
 use crate::delivery::SessionName;
 use crate::protocol::{Epoch, Holders, NAMES_MAX, NameHash, Names};
 use crate::session::Sessions;
@@ -41,6 +43,9 @@ const OUTDATED_NAMES_MAX: usize = 256;
 
 /// Minimum interval between the lists that remove an outdated name which another gateway has asked for.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(120);
+
+/// Minimum interval between reviews of the members on a node without listeners.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -135,6 +140,10 @@ impl Registries {
         self.state.lock().is_listed()
     }
 
+    pub(super) fn is_public(&self) -> bool {
+        self.state.lock().is_public
+    }
+
     pub(super) fn contains(&self, gateway: &NodeId) -> bool {
         self.state.lock().others.contains_key(gateway)
     }
@@ -197,30 +206,62 @@ impl RegistriesState {
 }
 
 impl Replication {
-    /// Applies the current membership. `listed` has the live gateways with their instances.
+    /// Keeps a registry on a node without listeners, once it is public and private gateways exist. Never returns.
+    pub(super) async fn keep_registry_only(&self, sessions: &Sessions) {
+        let node = &self.0.node;
+        let mut registration = None;
+        loop {
+            sleep(REVIEW_INTERVAL).await;
+            let mut events = node.member_events();
+            let networks = node.operator().member_networks();
+            let is_public =
+                networks.get(&node.node_id()).is_some_and(|it| it.reachability == Reachability::Public);
+            if is_public {
+                let survey = Survey::of(node, &networks, &node.operator().proxy().advertised());
+                let gateways: Vec<NodeId> = survey.remote.iter().copied().collect();
+                sessions.remember_gateways(&gateways);
+                self.0.gateways.send_replace(gateways);
+                self.update_registries(sessions, &survey, &BTreeMap::new());
+                if registration.is_none() && !survey.remote.is_empty() {
+                    let replication = self.clone();
+                    let handler = move |call: Call| std::future::ready(replication.answer_as_registry(&call));
+                    registration = node.operator().proxy().serve_registry(handler).ok();
+                }
+            }
+            let _ = events.recv().await;
+        }
+    }
+
+    fn answer_as_registry(&self, call: &Call) -> Result<Reply, HandlerError> {
+        let Ok(Request::Holding(names)) = Request::read(&call.payload) else {
+            return Err(HandlerError::new("this node has no listener for clients").code(NO_GATEWAY));
+        };
+        Ok(Reply::new(serde_json::to_vec(&self.on_names(call.caller, &names)).unwrap_or_default()))
+    }
+
+    /// Applies the current membership.
     pub(super) fn update_registries(
         &self,
         sessions: &Sessions,
         survey: &Survey,
-        listed: &BTreeMap<NodeId, u64>,
+        instances: &BTreeMap<NodeId, u64>,
     ) {
         let registries = &self.0.registries;
-        let is_expected = |id: &NodeId| survey.is_public && listed.contains_key(id);
-        let expected = survey.remote.iter().copied().filter(is_expected).collect();
+        let expected = if survey.is_public { &survey.remote } else { &BTreeSet::new() };
         // A list can arrive before its gateway is discovered.
         let mut known = self.0.seen.lock().clone();
         known.extend(self.0.node.members().iter().map(macula::Member::id));
-        registries.own.lock().update(&expected, |id| known.contains(id), self.uptime());
+        registries.own.lock().update(expected, |id| known.contains(id), self.uptime());
 
         let mut state = registries.state.lock();
         state.is_public = survey.is_public;
         state.recent.retain(|_, used| used.elapsed() < RECENT_FOR);
         let is_wanted = |id: &NodeId| !survey.is_public && survey.registries.contains(id);
-        state.others.retain(|id, it| is_wanted(id) && listed.get(id) == Some(&it.instance));
+        state.others.retain(|id, it| is_wanted(id) && instances.get(id) == Some(&it.instance));
         if state.is_listed() {
             state.listed_until = self.uptime();
         }
-        for (&id, &instance) in listed.iter().filter(|(id, _)| is_wanted(id)) {
+        for (&id, &instance) in instances.iter().filter(|(id, _)| is_wanted(id)) {
             state.others.entry(id).or_insert_with(|| {
                 let shared = Arc::<RegistrationShared>::default();
                 let task = self.0.node.closed().run_until_cancelled_owned(serve(

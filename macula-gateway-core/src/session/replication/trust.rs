@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use macula::authorization::{Principal, Right};
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::pubsub::Pattern;
-use macula::{Node, NodeId};
+use macula::{Name, Node, NodeId};
 
 use super::note::{Note, Of};
 use crate::delivery::{SessionName, Subscription};
+use crate::namespace::Namespace;
 use crate::session::{Session, Sessions};
 use crate::store::{SavedSession, SavedSubscription, SavedWill};
 
@@ -32,8 +33,8 @@ impl Gateway {
 
     /// Returns whether the gateway may read every topic that a session can receive here through `pattern`.
     fn may_subscribe(&self, name: &SessionName, pattern: &Pattern) -> bool {
-        let pattern = pattern.as_str();
-        if self.may(Right::Subscribe, pattern) {
+        let parts = Namespace::of(&self.node).mesh_patterns(pattern).unwrap_or_default();
+        if parts.iter().all(|part| self.may(Right::Subscribe, part.as_str())) {
             return true;
         }
         let operator = self.node.operator();
@@ -41,10 +42,23 @@ impl Gateway {
         let gateway = Principal::Node(self.id);
         let client = Principal::Client { user: name.user.to_string(), id: name.id.to_string() };
         let reads_as_much_as = |other: &Principal| {
-            operator.allows_as_much_as(&gateway, other, &realm, Right::Subscribe, pattern)
+            parts
+                .iter()
+                .all(|it| operator.allows_as_much_as(&gateway, other, &realm, Right::Subscribe, it.as_str()))
         };
-        !operator.allowed_parts(&gateway, &realm, Right::Subscribe, pattern).is_empty()
-            && (reads_as_much_as(&client) || reads_as_much_as(&Principal::Node(self.node.node_id())))
+        let reads_some = |it: &Pattern| {
+            !operator.allowed_parts(&gateway, &realm, Right::Subscribe, it.as_str()).is_empty()
+        };
+        // In a scope, the rights of clients and of nodes refer to different names.
+        let is_comparable = operator.scope().is_none();
+        parts.iter().any(reads_some)
+            && (is_comparable && reads_as_much_as(&client)
+                || reads_as_much_as(&Principal::Node(self.node.node_id())))
+    }
+
+    /// Like [`may`](Self::may), for a client's topic.
+    fn may_use(&self, right: Right, topic: &Name) -> bool {
+        self.may(right, Namespace::of(&self.node).key(topic).as_str())
     }
 
     /// Returns whether the gateway may hold any session: either there is no policy, or it may call the
@@ -63,7 +77,7 @@ impl Gateway {
         let will = session.will.as_ref().and_then(SavedWill::read);
         self.is_trusted()
             || session.subscriptions().all(|wanted| self.may_subscribe(&session.name(), &wanted.pattern))
-                && will.is_none_or(|will| self.may(Right::Publish, will.message.topic.as_str()))
+                && will.is_none_or(|will| self.may_use(Right::Publish, &will.message.topic))
     }
 
     fn may_have_subscription(&self, of: &Of, subscription: &SavedSubscription) -> bool {
@@ -74,9 +88,10 @@ impl Gateway {
     /// Returns whether the gateway may hold a session, including its messages.
     fn may_have_all(&self, session: &Session) -> bool {
         let state = session.state.lock();
-        let topics: BTreeSet<&str> =
-            state.queue.to_confirm().map(|(delivery, _)| delivery.message.topic.as_str()).collect();
-        self.may_have(&state.record()) && topics.into_iter().all(|topic| self.may(Right::Subscribe, topic))
+        let topics: BTreeSet<&Name> =
+            state.queue.to_confirm().map(|(delivery, _)| &delivery.message.topic).collect();
+        self.may_have(&state.record())
+            && topics.into_iter().all(|topic| self.may_use(Right::Subscribe, topic))
     }
 
     /// Returns whether to accept `note` from this gateway, which must own the session or be allowed to hold it.
@@ -109,8 +124,8 @@ impl Gateway {
     }
 
     /// Returns whether the gateway may hold messages on `topic`.
-    pub(super) fn may_read(&self, topic: &macula::Name) -> bool {
-        self.is_trusted() || self.may(Right::Subscribe, topic.as_str())
+    pub(super) fn may_read(&self, topic: &Name) -> bool {
+        self.is_trusted() || self.may_use(Right::Subscribe, topic)
     }
 
     /// Returns whether the gateway may fetch the session and its messages. Returns `true` for an unknown session.

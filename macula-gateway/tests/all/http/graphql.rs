@@ -19,7 +19,7 @@ impl Gateway {
     }
 
     /// Returns the `data` of an operation that must succeed.
-    async fn data(&self, query: &str) -> Value {
+    pub(super) async fn data(&self, query: &str) -> Value {
         let mut response = self.graphql(query).await;
         assert!(response["errors"].is_null(), "{query}: {response}");
         response["data"].take()

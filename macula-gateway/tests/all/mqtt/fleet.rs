@@ -1,6 +1,7 @@
 //! The cost of events in a fleet of private sites with devices, which must not grow with the number of sites.
 //!
-//! `MACULA_FLEET_SITES` sets the number of sites. The limits are the same for any number.
+//! The test compares a small fleet with a larger one, whose size `MACULA_FLEET_SITES` sets. The limits are the same for
+//! any size.
 
 use std::time::Duration;
 
@@ -9,43 +10,85 @@ use tokio::time::sleep;
 
 use super::outages::{MINUTE, SECOND, clean, persistent};
 use super::probe::{Connect, Probe, block, text};
-use super::sites::Fleet;
+use super::sites::{Fleet, Site};
 
-/// The cost of one event.
+const SMALL: usize = 4;
+const LARGE: usize = 24;
+
+const SYNC_OPENING_BYTES: u64 = 2_048;
+
+/// By how much the median [`Traffic::content`] may grow with the fleet. A digest of the members would add more.
+const MEDIAN_SLACK: u64 = 800;
+
+/// The same for a single site, which may happen to renew its records or to repeat an announcement.
+const SITE_SLACK: u64 = 4_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Traffic {
+    /// IP bytes in both directions.
+    uplink: u64,
+    /// Bytes of frames in both directions. They vary much less, since they exclude handshakes, acknowledgements and the
+    /// fixed-size openings of membership syncs, whose number depends on timing.
+    content: u64,
+}
+
+/// The cost of one event, including the idle traffic of its period.
 #[derive(Debug)]
 struct Cost {
     event: &'static str,
-    /// Bytes on the uplink of the first site, at which the event occurs.
-    own_bytes: u64,
-    /// The most bytes on the uplink of any other site.
-    other_bytes: u64,
-    /// The most connections that any site has had to other sites.
-    connections: usize,
+    period: Duration,
+    /// The first site, at which the event occurs.
+    own: Traffic,
+    /// The median and the maximum of the other sites.
+    median: Traffic,
+    busiest: Traffic,
+    /// The limits for the uplinks of `own` and `median`.
+    limits: [u64; 2],
 }
 
+/// Attributes all traffic to the latest event.
 struct Meter {
-    bytes: Vec<u64>,
+    totals: Vec<Traffic>,
+    costs: Vec<Cost>,
+}
+
+impl Traffic {
+    fn of(site: &Site) -> Self {
+        // Each side of a complete sync sends two frames.
+        let syncs = site.counter(r#"frames_sent_total{kind="SWIM_SYNC"}"#)
+            - site.counter(r#"frames_received_total{kind="SWIM_SYNC"}"#) / 2;
+        let frames = site.counter("sent_bytes_total") + site.counter("received_bytes_total");
+        Self { uplink: site.network.uplink_bytes(), content: frames - syncs * SYNC_OPENING_BYTES }
+    }
+
+    fn since(self, before: Self) -> Self {
+        Self { uplink: self.uplink - before.uplink, content: self.content - before.content }
+    }
+
+    /// Returns the values that would be at `index` if each field were sorted.
+    fn ranked(all: &[Self], index: usize) -> Self {
+        let of =
+            |field: fn(&Self) -> u64| *all.iter().map(field).collect::<Vec<_>>().select_nth_unstable(index).1;
+        Self { uplink: of(|it| it.uplink), content: of(|it| it.content) }
+    }
 }
 
 impl Meter {
-    fn start(fleet: &Fleet) -> Self {
-        Self { bytes: fleet.sites.iter().map(|site| site.network.uplink_bytes()).collect() }
-    }
-
-    /// Lets `period` pass, and returns the traffic since the start, including that of idle sites.
-    async fn read(self, fleet: &Fleet, event: &'static str, period: Duration) -> Cost {
+    /// Lets `period` pass, after which only periodic traffic remains, and records the traffic since the last call.
+    async fn record(&mut self, fleet: &Fleet, event: &'static str, period: Duration, limits: [u64; 2]) {
         let server = fleet.server.node().node_id();
-        let mut connections = 0;
         for _ in 0..period.as_secs() / 5 {
             sleep(5 * SECOND).await;
-            for site in &fleet.sites {
-                let peers = site.gateway.node().operator().peers();
-                connections = connections.max(peers.iter().filter(|peer| peer.id != server).count());
-            }
+            let mut peers = fleet.sites.iter().flat_map(|site| site.gateway.node().operator().peers());
+            assert!(peers.all(|peer| peer.id == server), "{event}: two sites are connected");
         }
-        let mut bytes =
-            fleet.sites.iter().zip(self.bytes).map(|(site, before)| site.network.uplink_bytes() - before);
-        Cost { event, own_bytes: bytes.next().unwrap(), other_bytes: bytes.max().unwrap(), connections }
+        let before = std::mem::replace(&mut self.totals, fleet.sites.iter().map(Traffic::of).collect());
+        let mut traffic = self.totals.iter().zip(before).map(|(total, before)| total.since(before));
+        let own = traffic.next().unwrap();
+        let others: Vec<_> = traffic.collect();
+        let median = Traffic::ranked(&others, others.len() / 2);
+        let busiest = Traffic::ranked(&others, others.len() - 1);
+        self.costs.push(Cost { event, period, own, median, busiest, limits });
     }
 }
 
@@ -74,63 +117,77 @@ async fn measure(sites: usize) -> Vec<Cost> {
     for site in &fleet.sites {
         devices.push(device(&site.gateway).await);
     }
-    // Until the gateways have stopped refreshing retained values.
-    sleep(10 * MINUTE).await;
-    let mut costs = Vec::new();
-    let short = 10 * SECOND;
-    let long = 2 * MINUTE;
-
-    costs.push(Meter::start(&fleet).read(&fleet, "nothing", short).await);
-
-    let meter = Meter::start(&fleet);
-    let mut script = clean("script").to(&fleet.sites[0].gateway).await;
-    costs.push(meter.read(&fleet, "a clean session", short).await);
-
-    let meter = Meter::start(&fleet);
-    let _lamp = persistent("lamp").to(&fleet.sites[0].gateway).await;
-    costs.push(meter.read(&fleet, "a persistent session", short).await);
-
-    let meter = Meter::start(&fleet);
-    publish(&mut script, 1, "status/script").await;
-    costs.push(meter.read(&fleet, "a retained status", short).await);
-
-    let meter = Meter::start(&fleet);
-    assert_eq!(script.try_subscribe("commands/script").await, 1);
-    costs.push(meter.read(&fleet, "a subscription", short).await);
-
-    let meter = Meter::start(&fleet);
-    fleet.sites[0].cut_off();
     sleep(MINUTE).await;
-    fleet.sites[0].reconnect();
-    costs.push(meter.read(&fleet, "an outage of the uplink", long).await);
+    assert!(fleet.sites.iter().all(|site| site.counter("connections_opened_total") == 1));
+    let mut meter = Meter { totals: fleet.sites.iter().map(Traffic::of).collect(), costs: Vec::new() };
+    let short = 10 * SECOND;
 
-    let meter = Meter::start(&fleet);
-    fleet = fleet.restart_server(5 * SECOND).await;
-    costs.push(meter.read(&fleet, "a restart of the server", long).await);
+    meter.record(&fleet, "Nothing", MINUTE, [2_000, 1_000]).await;
 
-    let meter = Meter::start(&fleet);
+    let mut script = clean("script").to(&fleet.sites[0].gateway).await;
+    meter.record(&fleet, "A clean session starts", short, [3_000, 400]).await;
+
+    let mut lamp = persistent("lamp").to(&fleet.sites[0].gateway).await;
+    meter.record(&fleet, "A persistent session starts", short, [3_000, 400]).await;
+
+    publish(&mut script, 1, "status/script").await;
+    meter.record(&fleet, "A retained status", short, [3_000, 400]).await;
+
+    assert_eq!(script.try_subscribe("commands/script/#").await, 1);
+    meter.record(&fleet, "A clean session subscribes", short, [3_000, 400]).await;
+
+    assert_eq!(lamp.try_subscribe("commands/lamp/#").await, 1);
+    meter.record(&fleet, "A persistent session subscribes", short, [3_000, 800]).await;
+
     fleet.restart_site(0).await;
-    costs.push(meter.read(&fleet, "a restart of the site", long).await);
+    meter.totals[0].content = 0;
+    devices[0] = device(&fleet.sites[0].gateway).await;
+    meter.record(&fleet, "The site restarts", 75 * SECOND, [75_000, 3_000]).await;
 
-    let meter = Meter::start(&fleet);
     fleet.add_site().await;
-    costs.push(meter.read(&fleet, "a new site", long).await);
-    costs
+    meter.record(&fleet, "Another site joins", MINUTE, [5_000, 3_000]).await;
+
+    // The site is away for long enough to give up on the others, and misses a subscription.
+    fleet.sites[0].cut_off();
+    sleep(2 * MINUTE).await;
+    assert_eq!(persistent("pager").to(&fleet.server).await.try_subscribe("alarms/#").await, 1);
+    fleet.sites[0].reconnect();
+    meter.record(&fleet, "The uplink fails for 2 min", 75 * SECOND, [70_000, 7_000]).await;
+
+    fleet = fleet.restart_server(5 * SECOND).await;
+    meter.record(&fleet, "The server restarts in 5 s", 75 * SECOND, [55_000, 45_000]).await;
+
+    fleet = fleet.restart_server(MINUTE).await;
+    meter.record(&fleet, "The server restarts in 1 min", 75 * SECOND, [55_000, 45_000]).await;
+    meter.costs
+}
+
+/// Prints the IP bytes, with the content in parentheses.
+fn print_table(sites: usize, costs: &[Cost]) {
+    println!(
+        "\n| Event among {sites} sites | Then idle for | That site | Median of the others | Busiest other |"
+    );
+    println!("|---|---|---|---|---|");
+    for Cost { event, period, own, median, busiest, .. } in costs {
+        let [own, median, busiest] =
+            [own, median, busiest].map(|it| format!("{:.1} kB ({} B)", it.uplink as f64 / 1e3, it.content));
+        println!("| {event} | {period:?} | {own} | {median} | {busiest} |");
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_event_involves_unrelated_sites() {
-    let sites = std::env::var("MACULA_FLEET_SITES").map_or(6, |sites| sites.parse().unwrap());
-    let costs = measure(sites).await;
-    costs.iter().for_each(|cost| println!("{cost:?}"));
-    let [of_devices @ .., outage, server_restart, site_restart, new_site] = &costs[..] else {
-        unreachable!()
-    };
-    for Cost { event, own_bytes, other_bytes, connections } in of_devices {
-        assert!(*own_bytes < 4_000 && *other_bytes < 3_000 && *connections == 0, "{event}");
+async fn no_cost_of_a_site_grows_with_the_fleet() {
+    let sites = std::env::var("MACULA_FLEET_SITES").map_or(LARGE, |sites| sites.parse().unwrap());
+    let small = measure(SMALL).await;
+    print_table(SMALL, &small);
+    let large = measure(sites).await;
+    print_table(sites, &large);
+    for (small, large) in small.iter().zip(&large) {
+        assert!(large.own.uplink <= large.limits[0] && large.median.uplink <= large.limits[1], "{large:?}");
+        assert!(large.busiest.uplink <= large.limits[1] * 5 / 4 + 2_000, "{large:?}");
+        let has_grown = large.median.content > small.median.content + MEDIAN_SLACK
+            || large.busiest.content > small.busiest.content + SITE_SLACK
+            || large.own.content > small.own.content + SITE_SLACK;
+        assert!(!has_grown, "{small:?} has grown to {large:?}");
     }
-    assert!(outage.other_bytes < 10_000 && outage.connections == 0);
-    assert!(server_restart.other_bytes < 200_000 && server_restart.connections == 0);
-    // A starting node is occasionally connected to one other site.
-    assert!(site_restart.connections < sites - 1 && new_site.connections < sites - 1);
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use macula::gateway::SESSIONS_PROCEDURE;
 use macula::testing::{Injected, MemoryUdp, Router};
 use macula::{Node, NodeBuilder};
 use macula_gateway::testing::TestGateway;
@@ -23,6 +24,7 @@ const TAKEN_OVER: u8 = 0x8E;
 pub(super) struct Fleet {
     internet: MemoryUdp,
     directory: TempDir,
+    server_has_listener: bool,
     pub(super) server: TestGateway,
     pub(super) sites: Vec<Site>,
 }
@@ -34,16 +36,21 @@ pub(super) struct Site {
 
 impl Fleet {
     pub(super) async fn start(sites: usize) -> Self {
+        Self::with_server(sites, true).await
+    }
+
+    async fn with_server(sites: usize, server_has_listener: bool) -> Self {
         let internet = MemoryUdp::default();
         let directory = tempfile::tempdir().unwrap();
-        let server = start_server(&internet, &directory).await;
-        let mut fleet = Self { internet, directory, server, sites: Vec::new() };
+        let server = start_server(&internet, &directory, server_has_listener).await;
+        let mut fleet = Self { internet, directory, server_has_listener, server, sites: Vec::new() };
         for _ in 0..sites {
             fleet.add_site().await;
             sleep(2 * SECOND).await;
         }
         sleep(90 * SECOND).await;
-        assert!(fleet.sites.iter().all(|site| site.gateway.other_gateways() == sites));
+        let others = sites - usize::from(!server_has_listener);
+        assert!(fleet.sites.iter().all(|site| site.gateway.other_gateways() == others));
         fleet
     }
 
@@ -70,7 +77,7 @@ impl Fleet {
 
     pub(super) async fn restart_server(mut self, downtime: Duration) -> Self {
         stop(self.server, &self.internet, downtime).await;
-        self.server = start_server(&self.internet, &self.directory).await;
+        self.server = start_server(&self.internet, &self.directory, self.server_has_listener).await;
         self
     }
 
@@ -80,6 +87,13 @@ impl Fleet {
 }
 
 impl Site {
+    /// Returns the value of one of the transport's counters.
+    pub(super) fn counter(&self, name: &str) -> u64 {
+        let prefix = format!("macula_transport_{name} ");
+        let metrics = self.gateway.node().operator().metrics();
+        metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap()
+    }
+
     pub(super) fn cut_off(&self) {
         self.network.change_router(|router| router.blocks = |_| true);
     }
@@ -94,8 +108,9 @@ fn builder(network: &MemoryUdp, directory: &TempDir, name: &str) -> NodeBuilder 
     Node::builder().name(name).data_dir(directory.path().join(name)).injected(injected).on_this_runtime()
 }
 
-async fn start_server(internet: &MemoryUdp, directory: &TempDir) -> TestGateway {
-    TestGateway::start(builder(internet, directory, "server").listen(SERVER).start().await.unwrap()).await
+async fn start_server(internet: &MemoryUdp, directory: &TempDir, has_listener: bool) -> TestGateway {
+    let node = builder(internet, directory, "server").listen(SERVER).start().await.unwrap();
+    if has_listener { TestGateway::start(node).await } else { TestGateway::without_listeners(node).await }
 }
 
 async fn stop(gateway: TestGateway, network: &MemoryUdp, downtime: Duration) {
@@ -205,4 +220,32 @@ async fn only_the_site_that_has_missed_messages_gets_a_report() {
         assert!(peers.len() <= 1, "{}", fleet.site(2).node().node_id().short());
         sleep(5 * SECOND).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_without_listeners_keeps_the_registry() {
+    let mut fleet = Fleet::with_server(4, false).await;
+    fleet.sites[3].cut_off();
+    promptly("a new session", persistent("lamp").to(fleet.site(0))).await;
+    drop(subscriber(fleet.site(0), persistent("van")).await);
+    let mut before = with_status().to(fleet.site(0)).await;
+    fleet = fleet.restart_server(5 * SECOND).await;
+    sleep(2 * MINUTE).await;
+    publish(&mut clean("sensor").to(fleet.site(0)).await, 0..3).await;
+    let mut van = persistent("van").to(fleet.site(1)).await;
+    assert!(van.has_session());
+    expect(&mut van, 0..3).await;
+    sleep(SECOND).await;
+    drop(van);
+    let _after = with_status().to(fleet.site(1)).await;
+    promptly("the takeover", expect_disconnect(&mut before, TAKEN_OVER)).await;
+
+    // Older releases would take a provider of this procedure for a gateway.
+    let providers = fleet.server.node().operator().providers(SESSIONS_PROCEDURE).await.unwrap();
+    assert!(providers.iter().all(|provider| !provider.local));
+
+    fleet.server.open_listener();
+    assert!(persistent("van").to(&fleet.server).await.has_session());
+    sleep(MINUTE).await;
+    assert_eq!(fleet.sites[2].counter("connections_opened_total"), 2, "one for each run of the server");
 }

@@ -306,6 +306,9 @@ impl Mesh for Layers {
         self.core.directory.bootstrap(peer).await.map_err(|error| error.to_string())?;
         // Otherwise a message that is published right after joining could miss durable subscriptions.
         self.core.durable.caught_up(DURABLE_SYNC_TIMEOUT).await;
+        if let Some(scope) = &self.core.scope {
+            scope.caught_up(&self.core.membership).await;
+        }
         if was_alone {
             self.core.pubsub.mesh_joined();
         }

@@ -9,7 +9,7 @@ use macula_platform::node::SharedState;
 use macula_platform::{BlobRef, Proofs, SealedValue, StateError, Written};
 use macula_proto::{Ed25519Verifier, Gate, Name, Realm, UnixMillis, wire};
 use macula_pubsub::{
-    FoundValue, LastValues, StoreFuture, StoredValue, StoredValueReader, StoredValues, ValueVersion,
+    FoundValue, LastValues, Scope, StoreFuture, StoredValue, StoredValueReader, StoredValues, ValueVersion,
 };
 
 use super::state::REPLICA_TAG;
@@ -19,7 +19,8 @@ use crate::node::core::{Core, PeerView};
 /// Makes pub/sub store its retained values in `state`.
 pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gate>) {
     let reader = StoredValueReader::new(gate, Arc::new(Ed25519Verifier));
-    state.with_proofs(Arc::new(Signatures(reader.clone())));
+    let scope = core.scope.as_ref().map(|member| member.scope.clone());
+    state.with_proofs(Arc::new(Signatures { reader: reader.clone(), scope }));
     let state = state.clone();
     let peer_view = core.peer_view.clone();
     let directory = core.directory.clone();
@@ -27,23 +28,27 @@ pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gat
 }
 
 /// Authenticates the writer of a retained value by its signature.
-struct Signatures(StoredValueReader);
+struct Signatures {
+    reader: StoredValueReader,
+    scope: Option<Arc<Scope>>,
+}
 
 impl Proofs for Signatures {
     fn written(&self, realm: &Realm, name: &Name, value: &Bytes) -> Option<Written> {
-        self.0.mark(realm, name, value).map(written)
+        let scope = self.scope.as_deref().filter(|scope| scope.store_realm() == realm);
+        self.reader.mark(scope.map_or(realm, Scope::realm), name, value).map(written)
     }
 
     fn prepare(&self, values: &[&Bytes]) {
-        self.0.prove(values);
+        self.reader.prove(values);
     }
 
     fn gone_by(&self, value: &Bytes) -> Option<UnixMillis> {
-        self.0.gone_by(value)
+        self.reader.gone_by(value)
     }
 
     fn blob(&self, value: &Bytes) -> Option<BlobRef> {
-        self.0.payload_digest(value).map(|digest| BlobRef { sha256: digest.sha256, bytes: digest.bytes })
+        self.reader.payload_digest(value).map(|digest| BlobRef { sha256: digest.sha256, bytes: digest.bytes })
     }
 }
 

@@ -23,6 +23,7 @@ use self::roster::{Occasion, Roster, Sighting, Unsaved};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::Core;
+use crate::node::wiring::saved_members::SavedMembers;
 
 /// Time for which changes are collected before the roster is updated, for each entry that an update has to visit.
 const UPDATE_DELAY_PER_ENTRY: Duration = Duration::from_millis(2);
@@ -43,6 +44,7 @@ pub(crate) struct SiteKeeper {
     /// Whether the node opens a port on a home router, which makes it public without making it a server.
     maps_port: bool,
     roster: Mutex<Roster>,
+    members: Option<SavedMembers>,
     /// Wakes the task after a change from another source than the membership or the certificates.
     pub(crate) changed: Notify,
     pub(crate) queries: Semaphore,
@@ -65,6 +67,7 @@ impl SiteKeeper {
             manager,
             clock,
             roster: Mutex::new(file.as_ref().and_then(load).unwrap_or_default()),
+            members: SavedMembers::open(core, data),
             file,
             maps_port: config.node.port_mapping,
             changed: Notify::new(),
@@ -123,6 +126,15 @@ impl SiteKeeper {
     }
 
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let save_members = async {
+            if let Some(members) = &self.members {
+                members.run(&stop).await;
+            }
+        };
+        tokio::join!(self.follow(&stop), save_members);
+    }
+
+    async fn follow(&self, stop: &CancellationToken) {
         let mut writes = RateLimiter::default();
         let mut certificates = self.core.peer_view.trust_store.subscribe();
         while !stop.is_cancelled() {

@@ -19,6 +19,7 @@ use crate::data_dir::DataDir;
 use crate::node::clock::DatedClock;
 use crate::node::core::{Core, PeerView, StateFrames};
 use crate::node::startup::StartOptions;
+use crate::node::wiring::scope;
 
 /// The tag that lists the realms whose shared state a node stores. Nodes of version 0.1.0 forward and display
 /// it as an ordinary tag.
@@ -47,13 +48,14 @@ pub(crate) fn layer(
         store,
         peers: role,
         clock: Arc::new(DatedClock(Arc::new(TokioClock::default()))),
-        gate: start_options.gate.clone(),
+        gate: scope::guarded(core.scope.as_deref(), &start_options.gate),
         seed: seed.wrapping_add(1 << 32),
     };
     let mut limits = StateConfig::default();
     limits.memory_max = config.state.memory_max;
     limits.disk_max = config.state.disk_max;
-    SharedState::new(environment, config.node.realms.clone(), &limits)
+    let of_scope = core.scope.as_ref().map(|member| member.scope.store_realm());
+    SharedState::new(environment, config.node.realms.iter().chain(of_scope).cloned().collect(), &limits)
 }
 
 /// Returns the value of the tag of a node that offers to store these realms.

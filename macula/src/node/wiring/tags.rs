@@ -9,6 +9,7 @@ use crate::config::{Config, ConfigError, Origin, Tag};
 use crate::node::core::Core;
 use crate::node::wiring::anchors::HOSTS_TAG;
 use crate::node::wiring::authorization::Authorization;
+use crate::node::wiring::scope::SCOPE_TAG;
 
 pub(crate) const KEY: &str = "node.tags";
 
@@ -43,6 +44,7 @@ pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static 
         .and(core.membership.as_swim())
         .map(|_| tiers_tag(config.membership.heartbeat_interval));
     let reserved = [
+        (SCOPE_TAG, core.scope.as_ref().map(|scope| scope.tag.clone())),
         (NETWORK_TAG, network),
         (TIERS_TAG, tiers),
         (HOSTS_TAG, current.get(HOSTS_TAG).cloned()),
@@ -101,6 +103,9 @@ fn set(core: &Core, tags: Tags) {
 
 /// Fails if `config` has tags that the node's membership cannot publish.
 pub(crate) fn check_supported(core: &Core, config: &Config) -> Result<(), ConfigError> {
+    if core.scope.is_some() && !core.membership.supports_tags() {
+        return Err(check::invalid(config, "scope.enabled", &"the custom membership does not support tags"));
+    }
     if config.node.tags.is_empty() || core.membership.supports_tags() {
         return Ok(());
     }

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use juniper::graphql_object;
+use macula::Name;
 use macula::authorization::Right;
-use macula::pubsub::Payload;
 use macula::pubsub::spelling::{Spelling, canonical};
-use macula::{Name, Node};
+use macula::pubsub::{Pattern, Payload};
+use macula_gateway_core::hub::Hub;
 use macula_http::Failure;
-use macula_http::retained::RetainedList;
 
 use super::content::Content;
 use crate::http::graphql::context::{Caller, Context};
 use crate::http::graphql::listings::{ListedTopic, Listing, RetainedListings};
 use crate::http::graphql::scalars::{Long, Scalar, int};
 use crate::http::request::pattern;
+use crate::http::topics::find_retained;
 
 /// Total payload size at which a page of retained values ends.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -77,7 +78,7 @@ impl RetainedPage {
         let (mut listing, mut loaded) =
             match after.as_deref().and_then(|after| listings.take(pattern.as_str(), after)) {
                 Some(listing) => (listing, Payloads::new()),
-                None => list(node, pattern.as_str(), after.as_deref().unwrap_or_default()).await?,
+                None => list(&caller.hub, &pattern, after.as_deref().unwrap_or_default()).await?,
             };
 
         let spelling = node.operator().spelling_for(wanted);
@@ -86,7 +87,8 @@ impl RetainedPage {
         while let Some(ListedTopic { topic, .. }) = listing.entries.front() {
             let topic = topic.clone();
             if !loaded.contains_key(&topic) {
-                page.is_complete &= load(node, &listing, first - page.messages.len(), &mut loaded).await?;
+                page.is_complete &=
+                    load(&caller.hub, &listing, first - page.messages.len(), &mut loaded).await?;
             }
             listing.entries.pop_front();
             let Some(payload) = loaded.remove(&topic).flatten() else { continue };
@@ -105,8 +107,8 @@ impl RetainedPage {
 }
 
 /// Looks up all values of `pattern`. Returns the topics that sort after `after`, and the payloads that were loaded.
-async fn list(node: &Node, pattern: &str, after: &str) -> Result<(Listing, Payloads), Failure> {
-    let found = RetainedList::find(node, node.realm(), pattern).await?;
+async fn list(hub: &Hub, pattern: &Pattern, after: &str) -> Result<(Listing, Payloads), Failure> {
+    let found = find_retained(hub, pattern).await?;
     let small = found.values.iter().map(|value| (&value.topic, value.payload.bytes.len()));
     let large = found.deferred.iter().map(|topic| (topic, PAGE_BYTES));
     let later = small.chain(large).filter(|(topic, _)| topic.as_str() > after);
@@ -118,11 +120,11 @@ async fn list(node: &Node, pattern: &str, after: &str) -> Result<(Listing, Paylo
 }
 
 /// Loads the current values of up to `count` topics at the front of `listing`. Returns whether no lookup failed.
-async fn load(node: &Node, listing: &Listing, count: usize, loaded: &mut Payloads) -> Result<bool, Failure> {
+async fn load(hub: &Hub, listing: &Listing, count: usize, loaded: &mut Payloads) -> Result<bool, Failure> {
     let mut lookups = Vec::new();
     let mut bytes = 0;
     for entry in listing.entries.iter().take(count.min(LOOKUPS_MAX)) {
-        lookups.push(node.retained(node.realm(), entry.topic.as_str()));
+        lookups.push(hub.node.retained(hub.node.realm(), hub.namespace.key(&entry.topic).as_str()));
         bytes += entry.bytes;
         if bytes >= PAGE_BYTES {
             break;

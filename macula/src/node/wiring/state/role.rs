@@ -32,6 +32,7 @@ use crate::config::{Config, Origin};
 use crate::data_dir::DataDir;
 use crate::node::core::{Core, PeerView};
 use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::scope::ScopeMember;
 use crate::node::wiring::tags::{self, STANDBY_TAG};
 
 /// Interval between reviews of the role.
@@ -46,6 +47,7 @@ const MOVED_AFTER: Duration = Duration::from_secs(30);
 /// This node's role in shared state.
 pub(crate) struct ReplicaRole {
     peers: Arc<PeerView>,
+    scope: Option<Arc<ScopeMember>>,
     /// The view of each of this node's realms.
     views: BTreeMap<Realm, Mutex<MeshView>>,
     /// The realms that this node is configured to store.
@@ -86,6 +88,7 @@ impl ReplicaRole {
             |realm: &Realm| (realm.clone(), Mutex::new(MeshView::new(me, realm.clone(), gate.clone())));
         Self {
             peers: core.peer_view.clone(),
+            scope: core.scope.clone(),
             views: config.node.realms.iter().map(view).collect(),
             is_requested: config.entry("state.keep").is_ok_and(|entry| entry.origin != Origin::Default),
             realms: if config.state.keep { config.node.realms.clone() } else { Vec::new() },
@@ -273,8 +276,14 @@ impl ReplicaRole {
 
 impl StatePeers for ReplicaRole {
     fn keepers(&self, realm: &Realm) -> Vec<(ReplicaNode, u64)> {
-        let offered = self.peers.keepers(realm);
         let members = self.peers.membership.members();
+        if let Some(scope) = self.scope.as_ref().filter(|_| self.is_private(realm)) {
+            let claimants = scope.claimants(&members);
+            return claimants
+                .map(|(it, tag)| (ReplicaNode { node: it.id(), is_durable: tag.is_durable }, it.instance))
+                .collect();
+        }
+        let offered = self.peers.keepers(realm);
         let is_standby = self.is_standby(realm);
         match self.view(realm) {
             Some(view) => view.replicas(Instant::now(), &members, is_standby, offered),
@@ -306,7 +315,15 @@ impl StatePeers for ReplicaRole {
 
     fn is_standby(&self, realm: &Realm) -> bool {
         let role = self.role.lock();
-        role.standby.as_ref().is_some_and(|standby| standby.contains(realm) || !self.realms.contains(realm))
+        !self.is_private(realm)
+            && role
+                .standby
+                .as_ref()
+                .is_some_and(|standby| standby.contains(realm) || !self.realms.contains(realm))
+    }
+
+    fn is_private(&self, realm: &Realm) -> bool {
+        self.scope.as_ref().is_some_and(|member| member.scope.store_realm() == realm)
     }
 
     fn spares_in_site(&self, realm: &Realm) -> Vec<ReplicaNode> {

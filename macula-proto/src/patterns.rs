@@ -1,20 +1,29 @@
-//! The intersection of two patterns.
+//! Operations on patterns in canonical spelling, which the policy and scopes share.
 
 use std::collections::BTreeSet;
 
-use super::cover::{PLUS, matches_plus};
+/// The wildcard for a first segment that does not start with `$` (MQTT 5, section 4.7.2).
+pub const PLUS: &str = "+";
+
+/// The canonical spelling of `$`.
+pub const DOLLAR: &str = "-_24";
 
 /// Maximum number of steps for one intersection. Only patterns with many `#` come near it.
 const STEPS_MAX: usize = 10_000;
 
 /// Returns patterns that together match exactly the names that both `one` and `other` match. Returns `None` if
-/// that takes more than [`STEPS_MAX`] steps.
-pub(super) fn intersection(one: &str, other: &str) -> Option<BTreeSet<String>> {
+/// that takes more than 10,000 steps.
+pub fn intersection(one: &str, other: &str) -> Option<BTreeSet<String>> {
     let one: Vec<&str> = one.split('.').collect();
     let other: Vec<&str> = other.split('.').collect();
     let mut search = Search { prefix: Vec::new(), found: BTreeSet::new(), steps: 0 };
     search.visit(&one, &other);
     (search.steps <= STEPS_MAX).then_some(search.found)
+}
+
+/// Returns whether [`PLUS`] matches a first segment.
+pub fn matches_plus(segment: &str) -> bool {
+    !segment.starts_with(DOLLAR)
 }
 
 struct Search<'a> {
@@ -60,33 +69,5 @@ impl<'a> Search<'a> {
         self.prefix.push(segment);
         self.visit(one, other);
         self.prefix.pop();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::policy::cover::{Name, Rule};
-
-    #[test]
-    fn overly_complex_patterns_are_given_up() {
-        assert_eq!(intersection("#.a.#.a.#.a.#.a.#.a.#.a.#.a.#", "#.b.#.b.#.b.#.b.#.b.#.b.#.b.#"), None);
-    }
-
-    proptest! {
-        #[test]
-        fn intersection_matches_the_common_names(
-            one in "([ab*#+]|-_24a)(\\.[ab*#]){0,3}",
-            other in "([ab*#+]|-_24a)(\\.[ab*#]){0,3}",
-            names in prop::collection::vec("([abx]|-_24[ax])(\\.[abx]){0,4}", 32),
-        ) {
-            let parts = intersection(&one, &other).unwrap();
-            for name in &names {
-                let matches = |pattern: &String| Rule::new(pattern.clone(), 1).matches(&Name::of(name).unwrap());
-                prop_assert_eq!(parts.iter().any(matches), matches(&one) && matches(&other), "{}", name);
-            }
-        }
     }
 }

@@ -1,0 +1,50 @@
+//! Detects clients at different gateways that have the same identifier, and keep disconnecting each other.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula::NodeId;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::delivery::SessionName;
+
+/// Number of moves in a series at which it is reported.
+const REPORTED_MOVES_MIN: u32 = 3;
+
+/// Time without a move that ends a series.
+const QUIET_PERIOD: Duration = Duration::from_secs(600);
+
+/// Maximum number of clients that are tracked.
+const CLIENTS_MAX: usize = 256;
+
+/// The recent occasions on which another gateway has taken over a client that was connected here.
+#[derive(Default)]
+pub(super) struct Moves(Mutex<BTreeMap<SessionName, Series>>);
+
+#[derive(Clone, Copy)]
+pub(super) struct Series {
+    pub(super) moves: u32,
+    pub(super) gateway: NodeId,
+    last_at: Instant,
+}
+
+impl Moves {
+    pub(super) fn record(&self, name: &SessionName, gateway: NodeId) {
+        let mut all = self.0.lock();
+        all.retain(|_, series| series.last_at.elapsed() < QUIET_PERIOD);
+        let moves = all.remove(name).map_or(1, |series| series.moves.saturating_add(1));
+        if all.len() < CLIENTS_MAX {
+            all.insert(name.clone(), Series { moves, gateway, last_at: Instant::now() });
+        }
+    }
+
+    /// Returns the client that moves most often, if any keeps moving.
+    pub(super) fn worst(&self) -> Option<(SessionName, Series)> {
+        let all = self.0.lock();
+        let current = all
+            .iter()
+            .filter(|(_, it)| it.moves >= REPORTED_MOVES_MIN && it.last_at.elapsed() < QUIET_PERIOD);
+        current.max_by_key(|(_, series)| series.moves).map(|(name, series)| (name.clone(), *series))
+    }
+}

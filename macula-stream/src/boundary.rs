@@ -1,0 +1,63 @@
+//! Applies the node's [`Scope`] to durable delivery.
+//!
+//! Every node learns a proxy's patterns. A proxy in a scope therefore announces the whole scope and its import rules in
+//! place of its clients' filters, which then stay private and change without telling the mesh.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use macula_proto::{Name, NodeId, Realm, wire};
+use macula_pubsub::{Group, Pattern, Scope};
+
+/// The boundary of the node's scope, if it has one.
+#[derive(Default)]
+pub(crate) struct Boundary(pub(crate) Option<Arc<Scope>>);
+
+impl Boundary {
+    /// Returns whether this node's message may be stored for `owner`. An [internal](Self::mark) pattern applies only
+    /// within the owner's scope.
+    pub(crate) fn admits(&self, owner: &NodeId, realm: &Realm, topic: &Name, is_internal: bool) -> bool {
+        match &self.0 {
+            Some(scope) => (!is_internal && scope.may_leave(realm, topic)) || scope.has_member(owner),
+            None => !is_internal,
+        }
+    }
+
+    /// Returns the patterns that the proxy announces in order to get the messages of `wanted`.
+    pub(crate) fn patterns(&self, realm: &Realm, wanted: &[Pattern]) -> Vec<String> {
+        let Some(scope) = &self.0 else { return wanted.iter().map(Pattern::to_string).collect() };
+        let mut patterns = BTreeSet::new();
+        for pattern in wanted {
+            if scope.contains(realm, pattern.as_str()) {
+                patterns.extend(scope.imports_for(pattern).chain([scope.pattern()]));
+            } else {
+                patterns.insert(pattern);
+            }
+        }
+        patterns.into_iter().map(Pattern::to_string).collect()
+    }
+
+    /// Returns the groups that the proxy announces. They cannot be widened, since a member has to take each message.
+    pub(crate) fn groups(&self, realm: &Realm, wanted: &[(Group, Pattern)]) -> Vec<wire::DurableGroup> {
+        let mut groups = Vec::new();
+        for (group, pattern) in wanted {
+            let parts = self.0.iter().flat_map(|scope| scope.inbound_parts(realm, pattern));
+            for pattern in parts.filter(|part| part != pattern).chain([pattern.clone()]) {
+                groups.push(wire::DurableGroup { name: group.to_string(), pattern: pattern.to_string() });
+            }
+        }
+        groups
+    }
+
+    /// Marks the patterns that match topics which are not imported as internal.
+    pub(crate) fn mark(&self, realm: &Realm, definition: &mut wire::DurableDefinition) {
+        definition.internal_patterns.clear();
+        let Some(scope) = &self.0 else { return };
+        let is_internal = |text: &&String| {
+            text.parse().is_ok_and(|pattern| !scope.inbound_parts(realm, &pattern).contains(&pattern))
+        };
+        let all = definition.patterns.iter().chain(definition.groups.iter().map(|group| &group.pattern));
+        let internal: BTreeSet<&String> = all.filter(is_internal).collect();
+        definition.internal_patterns = internal.into_iter().cloned().collect();
+    }
+}

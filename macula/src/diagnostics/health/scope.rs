@@ -1,0 +1,71 @@
+//! The health check of the node's scope.
+
+use macula_diagnostics::Finding;
+use macula_diagnostics::health::HealthFinding;
+use macula_diagnostics::health::name::SCOPE;
+use macula_diagnostics::text::count;
+use macula_membership::{Member, Membership as _};
+use macula_proto::spelling::to_mqtt;
+
+use crate::Node;
+use crate::diagnostics::display_name;
+
+impl Node {
+    pub(super) fn scope_check(&self) -> Option<HealthFinding> {
+        let core = &self.inner.core;
+        let own = core.scope.as_ref()?;
+        let name = own.scope.name();
+        let warning = |message: String, advice: &str| Some(Finding::warning(SCOPE, message, advice));
+        let all = core.membership.members();
+        let claimants: Vec<_> = own.claimants(&all).collect();
+        let Some((me, own_tag)) = claimants.iter().find(|(member, _)| member.id() == self.node_id()) else {
+            return warning(
+                format!("the node's tags leave no room to name the scope `{name}`"),
+                "shorten `node.tags`",
+            );
+        };
+        if own.has_fitting_certificate(&me.id()) == Some(false) {
+            return warning(
+                format!("the node's certificate no longer fits the scope `{name}`"),
+                "restart the node",
+            );
+        }
+        let is_named_after_node = !own.is_certified && self.operator().config().scope.name.is_none();
+        let uplink = |member: &Member| member.network()?.site;
+        for (member, tag) in &claimants {
+            let node = display_name(&core.names, member.id());
+            if own.has_fitting_certificate(&member.id()) == Some(false) {
+                return warning(
+                    format!(
+                        "{node} claims the scope `{name}`, but only one of the two has it in its certificate"
+                    ),
+                    "let all nodes of a scope join with a ticket from `macula_ctl invite --scope NAME`",
+                );
+            }
+            if is_named_after_node && uplink(me).zip(uplink(member)).is_some_and(|(own, other)| own != other)
+            {
+                return warning(
+                    format!("{node} has another uplink, but shares the scope `{name}` and all its topics"),
+                    "give each site its own name, or set `scope.name` if the two belong together",
+                );
+            }
+            if tag.rules != own_tag.rules {
+                return warning(
+                    format!("{node} exports, imports or shares other topics of the scope `{name}`"),
+                    "give all nodes of the scope the same section `scope`, and restart them",
+                );
+            }
+        }
+        if own.is_migrating() {
+            return warning(
+                format!("some retained values have yet to be copied to the scope `{name}`"),
+                "the node keeps trying; it needs its uplink, and the right to publish under its prefix",
+            );
+        }
+        let nodes = count(claimants.len(), "live node", "live nodes");
+        Some(Finding::ok(
+            SCOPE,
+            format!("`{name}` has {nodes}, and the prefix `{}`", to_mqtt(own.scope.prefix().as_str())),
+        ))
+    }
+}

@@ -1,0 +1,199 @@
+//! Finds the other members of the node's [`Scope`], and mirrors their directory records.
+//!
+//! A member is a node that claims the same scope, and whose certificate names the same scope as this node's, or none if
+//! this node's does not. It stays one while it is absent, so that its messages are stored.
+
+mod gate;
+mod migration;
+mod saved;
+mod tag;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_config::check;
+use macula_dht::MirroredDirectory;
+use macula_membership::{Member, Membership as _};
+use macula_proto::erase::boxed;
+use macula_proto::{Contact, Frame, Gate, Liveness as _, NodeId};
+use macula_pubsub::Scope;
+use macula_transport::{AnyRx, AnyTx, Claims, Identity};
+use macula_trust::gossip::TrustStore;
+use macula_trust::policy::certified_scope;
+use macula_trust::{NodeStatus, StatusSource};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+pub(crate) use self::gate::NOT_IMPORTED;
+use self::gate::ScopeGate;
+use self::saved::ScopeFile;
+pub(crate) use self::tag::{SCOPE_TAG, ScopeTag};
+use crate::config::{Config, ConfigError};
+use crate::data_dir::DataDir;
+use crate::layers::{AnyMembership, reject_stream};
+use crate::node::core::Core;
+use crate::node::wiring::discovery::Discovery;
+
+/// How long a joining node waits for the records of the other members.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A node's part in its scope.
+pub(crate) struct ScopeMember {
+    pub(crate) scope: Arc<Scope>,
+    pub(crate) directory: MirroredDirectory,
+    me: NodeId,
+    /// The value of this node's [`SCOPE_TAG`].
+    pub(crate) tag: String,
+    pub(crate) is_certified: bool,
+    trust_store: TrustStore,
+    pub(crate) file: ScopeFile,
+}
+
+/// Returns `gate` with the boundary of the node's scope, if it has one.
+pub(crate) fn guarded(member: Option<&ScopeMember>, gate: &Arc<dyn Gate>) -> Arc<dyn Gate> {
+    match member {
+        Some(member) => Arc::new(ScopeGate { scope: member.scope.clone(), inner: gate.clone() }),
+        None => gate.clone(),
+    }
+}
+
+impl ScopeMember {
+    /// Returns `None` if the node has no scope. Blocks on disk I/O.
+    pub(crate) fn open(
+        config: &Config,
+        identity: &Identity,
+        trust_store: &TrustStore,
+        data: Option<&DataDir>,
+    ) -> Result<Option<Arc<Self>>, ConfigError> {
+        let claims = identity.chain().first().and_then(Claims::of).unwrap_or_default();
+        let certified = certified_scope(&claims.roles);
+        let Some(scope) = config.build_scope(certified)? else {
+            data.into_iter().for_each(ScopeFile::remove);
+            return Ok(None);
+        };
+        if !cfg!(feature = "coordination") {
+            let rule = "the program must be built with the feature `coordination` of the crate `macula`";
+            return Err(check::invalid(config, "scope.enabled", &rule));
+        }
+        let me = identity.id();
+        let file = ScopeFile::open(data, &scope);
+        file.members().into_iter().chain([me]).for_each(|id| scope.set_member(id, true));
+        Ok(Some(Arc::new(Self {
+            tag: tag::value(&scope, data.is_some()),
+            scope: Arc::new(scope),
+            directory: MirroredDirectory::new(Contact { id: me, addrs: Vec::new() }),
+            me,
+            is_certified: certified.is_some(),
+            trust_store: trust_store.clone(),
+            file,
+        })))
+    }
+
+    /// Returns the live nodes that claim to be in this scope, including this one.
+    pub(crate) fn claimants<'a>(
+        &self,
+        all: &'a [Member],
+    ) -> impl Iterator<Item = (&'a Member, ScopeTag<'a>)> {
+        let own = ScopeTag::parse(&self.tag).map(|tag| tag.identity);
+        let live = all.iter().filter(|member| member.state.is_present() || member.id() == self.me);
+        live.filter_map(move |member| {
+            Some((member, ScopeTag::of(member).filter(|it| Some(it.identity) == own)?))
+        })
+    }
+
+    /// Waits briefly for the records of the live members.
+    pub(crate) async fn caught_up(&self, membership: &AnyMembership) {
+        let peers: Vec<NodeId> = self.claimants(&membership.members()).map(|(it, _)| it.id()).collect();
+        let all = async {
+            for peer in peers.iter().filter(|peer| **peer != self.me) {
+                self.directory.caught_up(peer).await;
+            }
+        };
+        let _ = timeout(CATCH_UP_TIMEOUT, all).await;
+    }
+
+    /// Serves a stream that starts with `DHT_MIRROR`. It can arrive before the sender's tag.
+    pub(crate) async fn on_stream(&self, from: NodeId, first: &Frame, tx: AnyTx, rx: AnyRx) {
+        let identity = |tag| Some(ScopeTag::parse(tag)?.identity);
+        let claimed = str::from_utf8(first.payload()).ok().and_then(identity);
+        if claimed != identity(&self.tag) || self.has_fitting_certificate(&from) != Some(true) {
+            return reject_stream(tx, rx);
+        }
+        self.scope.set_member(from, true);
+        self.directory.serve(from, tx, rx).await;
+    }
+
+    pub(crate) async fn run(self: Arc<Self>, discovery: Arc<Discovery>, stop: CancellationToken) {
+        let work =
+            async { tokio::join!(self.follow_members(discovery.core()), self.finish_migration(&discovery)) };
+        stop.run_until_cancelled(work).await;
+    }
+
+    /// Keeps the members up to date, and follows the live ones. Never returns.
+    async fn follow_members(&self, core: &Core) {
+        let mut events = core.membership.subscribe();
+        let mut certificates = self.trust_store.subscribe();
+        let mut followed = BTreeMap::new();
+        loop {
+            let live = self.review(core);
+            followed.retain(|id, _| live.contains_key(id));
+            for (id, contact) in live {
+                followed.entry(id).or_insert_with(|| self.follow(core, contact));
+            }
+            self.file.save().await;
+            tokio::select! {
+                event = events.recv() => if matches!(event, Err(macula_membership::EventError::Closed)) {
+                    return std::future::pending().await;
+                },
+                _ = certificates.changed() => {}
+            }
+        }
+    }
+
+    fn follow(&self, core: &Core, peer: Contact) -> AbortOnDropHandle<()> {
+        let directory = self.directory.clone();
+        let transport = core.transport.clone();
+        let greeting = self.tag.clone().into();
+        AbortOnDropHandle::new(tokio::spawn(boxed(async move {
+            directory.follow(&transport, peer, greeting).await
+        })))
+    }
+
+    /// Updates the members, and returns the other live ones.
+    fn review(&self, core: &Core) -> BTreeMap<NodeId, Contact> {
+        let all = core.membership.members();
+        let mut durable = self.file.members();
+        let mut live = BTreeMap::new();
+        for (member, tag) in self.claimants(&all).filter(|(member, _)| member.id() != self.me) {
+            let id = member.id();
+            if self.has_fitting_certificate(&id).unwrap_or_else(|| self.scope.has_member(&id)) {
+                self.scope.set_member(id, true);
+                durable.extend(tag.is_durable.then_some(id));
+                live.insert(id, Contact::clone(&member.contact));
+            }
+        }
+        for id in self.scope.members().into_iter().filter(|id| *id != self.me && !live.contains_key(id)) {
+            let is_elsewhere = all.iter().any(|member| member.id() == id && member.state.is_present());
+            let is_gone_for_good = !durable.contains(&id) && core.peer_view.is_gone(&id);
+            if is_elsewhere || is_gone_for_good || self.has_fitting_certificate(&id) == Some(false) {
+                self.scope.set_member(id, false);
+                durable.remove(&id);
+            }
+        }
+        self.file.set_members(&durable);
+        live
+    }
+
+    /// Returns `None` if the certificate has yet to arrive.
+    pub(crate) fn has_fitting_certificate(&self, id: &NodeId) -> Option<bool> {
+        let expected = self.is_certified.then(|| self.scope.name());
+        match StatusSource::status(&self.trust_store, id) {
+            NodeStatus::Member(claims) => Some(certified_scope(&claims.roles) == expected),
+            NodeStatus::Open if expected.is_none() => Some(true),
+            NodeStatus::Revoked => Some(false),
+            NodeStatus::Open | NodeStatus::Unknown => None,
+        }
+    }
+}

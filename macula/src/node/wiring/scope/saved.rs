@@ -1,0 +1,110 @@
+//! `scope.json`, which has the members of the scope and the layout of its retained values.
+//!
+//! Losing the file costs little: the members are found again, and copying the values once more replaces none.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use macula_proto::NodeId;
+use macula_pubsub::{Pattern, Scope};
+use macula_transport::file::{load_or_quarantine, replace_own};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::data_dir::DataDir;
+
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+pub(crate) struct ScopeFile {
+    path: Option<PathBuf>,
+    current: Mutex<Content>,
+    written: tokio::sync::Mutex<Content>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Content {
+    /// The ids of the other members that have a data directory.
+    members: BTreeSet<String>,
+    /// The prefix of the scope that they are in.
+    prefix: String,
+    /// `None` while the values from before the scope remain to be copied.
+    layout: Option<Layout>,
+}
+
+/// The settings that determine where retained values are stored.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Layout {
+    pub(super) prefix: String,
+    pub(super) export: BTreeSet<String>,
+    pub(super) shared: BTreeSet<String>,
+}
+
+impl Layout {
+    pub(super) fn of(scope: &Scope) -> Self {
+        let texts = |patterns: &[Pattern]| patterns.iter().map(Pattern::to_string).collect();
+        let rules = scope.rules();
+        Self {
+            prefix: scope.prefix().to_string(),
+            export: texts(&rules.export),
+            shared: texts(&rules.shared),
+        }
+    }
+}
+
+impl ScopeFile {
+    /// Loads the file. Must precede the opening of shared state, whose file shows that the node has run before.
+    pub(super) fn open(data: Option<&DataDir>, scope: &Scope) -> Self {
+        let path = data.map(DataDir::scope_file);
+        let load = |path: &PathBuf| {
+            load_or_quarantine(path, "the members of the scope", FILE_BYTES_MAX, |it| {
+                serde_json::from_slice(it)
+            })
+        };
+        let written: Content = path.as_ref().and_then(load).unwrap_or_default();
+        let mut current = Content { prefix: scope.prefix().to_string(), ..written.clone() };
+        if current.prefix != written.prefix {
+            current.members.clear();
+        }
+        if !data.is_some_and(|data| data.state_file().exists()) {
+            current.layout = Some(Layout::of(scope));
+        }
+        Self { path, current: Mutex::new(current), written: written.into() }
+    }
+
+    /// Deletes the file of a node that runs without a scope, so that a later scope takes its new values over.
+    pub(super) fn remove(data: &DataDir) {
+        // Most nodes have none.
+        let _ = std::fs::remove_file(data.scope_file());
+    }
+
+    pub(super) fn members(&self) -> BTreeSet<NodeId> {
+        self.current.lock().members.iter().filter_map(|id| id.parse().ok()).collect()
+    }
+
+    pub(super) fn set_members(&self, members: &BTreeSet<NodeId>) {
+        self.current.lock().members = members.iter().map(NodeId::to_string).collect();
+    }
+
+    pub(super) fn layout(&self) -> Option<Layout> {
+        self.current.lock().layout.clone()
+    }
+
+    pub(super) fn set_layout(&self, layout: Layout) {
+        self.current.lock().layout = Some(layout);
+    }
+
+    /// Writes the file if its content has changed. After a failure, the next call tries again.
+    pub(super) async fn save(&self) {
+        let mut written = self.written.lock().await;
+        let current = self.current.lock().clone();
+        let Some(path) = self.path.clone().filter(|_| current != *written) else { return };
+        let bytes = serde_json::to_vec(&current).expect("there are no maps");
+        match tokio::task::spawn_blocking(move || replace_own(&path, &bytes)).await {
+            Ok(Ok(())) => *written = current,
+            Ok(Err(error)) => tracing::warn!(%error, "could not save the members of the scope"),
+            // The runtime is shutting down.
+            Err(_) => {}
+        }
+    }
+}
