@@ -15,7 +15,7 @@ use crate::support::User;
 const GUIDE: &str = "docs/guide";
 
 /// Ports used in the pages. Each is replaced with a reserved port.
-const PORTS: [&str; 4] = ["8080", "8081", "1883", "8883"];
+const PORTS: [&str; 6] = ["8080", "8081", "1883", "1884", "1885", "8883"];
 
 /// Words that mark a command as running until Ctrl-C. Such commands are started in the background.
 const LONG_RUNNING: [&str; 11] = [
@@ -56,6 +56,7 @@ pages! {
     backup: "docs/BACKUP.md";
     calls: "docs/CALLS.md";
     gateway: "docs/GATEWAY.md";
+    scopes: "docs/SCOPES.md";
     links: "docs/LINKS.md";
     bridges: "docs/BRIDGES.md";
     mqtt_needs_mosquitto: "docs/MQTT.md";
@@ -72,7 +73,7 @@ pages! {
     guide_concepts: "docs/guide/2-concepts.md";
     guide_deployment: "docs/guide/3-deployment.md";
     guide_operations_needs_curl: "docs/guide/4-operations.md";
-    guide_sites: "docs/guide/6-sites.md";
+    guide_sites_needs_mosquitto: "docs/guide/6-sites.md";
     guide_migration_needs_mosquitto: "docs/guide/7-mosquitto.md";
     guide_fleet: "docs/guide/8-fleet.md";
 }
