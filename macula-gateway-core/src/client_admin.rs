@@ -15,7 +15,7 @@ use macula::rpc::CallError;
 use macula::{CallRequest, Error, HandlerError, Node, NodeId};
 use tokio::time::timeout;
 
-use crate::client_requests::{Encoded, FORBIDDEN};
+use crate::client_requests::{Encoded, FORBIDDEN, NO_GATEWAY};
 use crate::clock;
 use crate::delivery::SessionName;
 use crate::hub::Hub;
@@ -105,7 +105,10 @@ fn failure(error: impl Into<Error>) -> ClientRequestError {
         Error::Call(
             CallError::Handler(HandlerError { code: Some(FORBIDDEN), .. }) | CallError::Forbidden { .. },
         ) => ClientRequestError::Forbidden,
-        Error::Call(CallError::UnknownProcedure { .. }) => ClientRequestError::NoGateway,
+        Error::Call(
+            CallError::UnknownProcedure { .. }
+            | CallError::Handler(HandlerError { code: Some(NO_GATEWAY), .. }),
+        ) => ClientRequestError::NoGateway,
         error => ClientRequestError::Unreachable(error.to_string()),
     }
 }

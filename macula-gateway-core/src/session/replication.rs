@@ -413,7 +413,8 @@ impl Replication {
             Duty::Succeed if !can_detect_failure(owner) => Duty::Replicate,
             duty => duty,
         };
-        sessions.review_owners(duty, has_newcomer);
+        let has_new_contact = roster.has_new_contact(self.0.contacts.lock().unrelated());
+        sessions.review_owners(duty, has_newcomer, has_new_contact);
         sessions.end_retired(false);
         has_found
     }

@@ -172,7 +172,14 @@ impl Sessions {
 
     /// Takes over the sessions whose owner has failed, and drops the replicas that other gateways now hold
     /// instead. See [`Ownership::review`](crate::protocol::Ownership::review).
-    pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty, has_newcomer: bool) {
+    ///
+    /// `has_newcomer` covers all gateways, and `has_new_contact` only those that may share sessions with this one.
+    pub(crate) fn review_owners(
+        &self,
+        duty: impl Fn(&NodeId) -> Duty,
+        has_newcomer: bool,
+        has_new_contact: bool,
+    ) {
         let mut taken = Vec::new();
         let mut departed = BTreeSet::new();
         for session in self.all() {
@@ -189,7 +196,7 @@ impl Sessions {
                 && state.ownership.follows().is_some_and(|owner| duty(&owner) == Duty::None);
             let duty = |owner: &NodeId| if is_lingering { Duty::Replicate } else { duty(owner) };
             let owner = state.ownership.follows().filter(|_| state.is_persistent());
-            let decision = state.ownership.review(duty, has_newcomer, now);
+            let decision = state.ownership.review(duty, has_new_contact, now);
             let decision = self.keep_unclaimed(&session, &mut state, decision);
             let is_stuck = decision == Decision::Nothing && state.is_stuck(is_lingering);
             self.carry_out(&session, state, decision);

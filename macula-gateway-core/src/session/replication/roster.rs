@@ -3,7 +3,7 @@
 //! A gateway advertises itself in a member tag. Only members of older releases, which have no tag, require lookups,
 //! whose answer names all gateways.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula::NodeId;
 
@@ -20,6 +20,8 @@ pub(super) struct Roster {
     /// The other live gateways, with their instances. They stay listed while they are alive, because the directory may
     /// briefly omit some when another node leaves.
     listed: BTreeMap<NodeId, u64>,
+    /// Those of them that were not [unrelated](super::contacts) at the last check.
+    contacts: BTreeMap<NodeId, u64>,
 }
 
 impl Roster {
@@ -40,6 +42,14 @@ impl Roster {
             .any(|id| !members.advertised.contains_key(id) && !self.listed.contains_key(id))
     }
 
+    /// Returns whether a gateway that may share sessions with this one has appeared since the last call.
+    pub(super) fn has_new_contact(&mut self, unrelated: &BTreeSet<NodeId>) -> bool {
+        let contacts = self.listed.iter().filter(|(id, _)| !unrelated.contains(id));
+        let before =
+            std::mem::replace(&mut self.contacts, contacts.map(|(id, instance)| (*id, *instance)).collect());
+        self.contacts.iter().any(|(id, instance)| before.get(id) != Some(instance))
+    }
+
     /// Lists the live members among `gateways`.
     pub(super) fn confirm(&mut self, gateways: impl IntoIterator<Item = NodeId>, members: &Members) {
         self.listed.extend(gateways.into_iter().filter_map(|id| Some((id, *members.instances.get(&id)?))));
@@ -55,6 +65,16 @@ mod tests {
     fn member(instance: u64, advertises: Option<bool>) -> Members {
         let advertised = advertises.map(|advertises| (OTHER, advertises)).into_iter().collect();
         Members { instances: [(OTHER, instance)].into(), advertised }
+    }
+
+    #[test]
+    fn an_unrelated_gateway_is_new_only_once_it_becomes_related() {
+        let mut roster = Roster::default();
+        roster.update(&member(1, Some(true)));
+        assert!(!roster.has_new_contact(&[OTHER].into()));
+        assert!(roster.has_new_contact(&BTreeSet::new()) && !roster.has_new_contact(&BTreeSet::new()));
+        roster.update(&member(2, Some(true)));
+        assert!(roster.has_new_contact(&BTreeSet::new()));
     }
 
     #[test]

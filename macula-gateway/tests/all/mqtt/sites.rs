@@ -1,11 +1,13 @@
 //! Clients at private sites behind modelled routers, which find each other's sessions through the server.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::testing::{Injected, MemoryUdp, Router};
 use macula::{Node, NodeBuilder};
-use macula_gateway::testing::TestGateway;
+use macula_gateway::testing::{TestGateway, TestMesh};
+use macula_proto::{Access, Action, Forbidden, Gate, NodeId};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -248,4 +250,26 @@ async fn a_server_without_listeners_keeps_the_registry() {
     assert!(persistent("van").to(&fleet.server).await.has_session());
     sleep(MINUTE).await;
     assert_eq!(fleet.sites[2].counter("connections_opened_total"), 2, "one for each run of the server");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_may_not_serve_sessions_is_not_taken_for_a_gateway() {
+    struct Excludes(NodeId);
+
+    impl Gate for Excludes {
+        fn check(&self, access: Access<'_>) -> Result<(), Forbidden> {
+            self.check_further(access)
+        }
+
+        fn check_further(&self, access: Access<'_>) -> Result<(), Forbidden> {
+            let is_denied = access.peer == self.0 && matches!(access.action, Action::Register(_));
+            if is_denied { Err(access.forbidden()) } else { Ok(()) }
+        }
+    }
+
+    let mesh = TestMesh::default();
+    let [excluded, _allowed] = mesh.gateways().await;
+    let gateway = mesh.gateway(Node::builder().gate(Arc::new(Excludes(excluded.node().node_id())))).await;
+    sleep(MINUTE).await;
+    assert_eq!((gateway.node().members().len(), gateway.other_gateways()), (3, 1));
 }
