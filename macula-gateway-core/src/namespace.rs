@@ -63,12 +63,12 @@ impl Namespace {
 
     /// Returns the local form of a mesh name or pattern.
     pub fn local<'a>(&self, mesh: &'a str) -> &'a str {
-        self.0.as_ref().and_then(|scope| scope.local_name(mesh)).unwrap_or(mesh)
+        self.0.as_ref().and_then(|scope| scope.local_stored_name(mesh)).unwrap_or(mesh)
     }
 
     /// Returns the local name of a topic or procedure. One without the prefix is shared, or dates from before the scope.
     pub(crate) fn local_name(&self, mesh: &Name) -> Name {
-        let local = self.0.as_ref().and_then(|scope| scope.local_name(mesh.as_str())?.parse().ok());
+        let local = self.0.as_ref().and_then(|scope| scope.local_stored_name(mesh.as_str())?.parse().ok());
         local.unwrap_or_else(|| mesh.clone())
     }
 

@@ -43,6 +43,7 @@ pub struct Scope {
     realm: Realm,
     store_realm: Realm,
     prefix: Name,
+    former_prefix: Option<Name>,
     /// Matches all mesh names of the scope.
     whole: Pattern,
     rules: ScopeRules,
@@ -68,10 +69,17 @@ impl Scope {
             imports: imports.collect::<Result<_, _>>()?,
             whole: format!("{prefix}.#").parse()?,
             prefix: prefix.parse().map_err(|_| PatternError::Length(prefix.len()))?,
+            former_prefix: None,
             rules,
             members: RwLock::default(),
             generation: AtomicU64::new(0),
         })
+    }
+
+    /// Sets the prefix that the scope had before it was renamed.
+    #[must_use]
+    pub fn with_former_prefix(self, former_prefix: Option<Name>) -> Self {
+        Self { former_prefix, ..self }
     }
 
     /// Returns the scope's name, such as `van`.
@@ -153,6 +161,14 @@ impl Scope {
     /// Returns a mesh name or pattern without the prefix, or `None` if it is not under the prefix.
     pub fn local_name<'a>(&self, mesh: &'a str) -> Option<&'a str> {
         mesh.strip_prefix(self.prefix.as_str())?.strip_prefix('.')
+    }
+
+    /// Like [`local_name`](Self::local_name), for a name that may have been stored before the scope was renamed.
+    pub fn local_stored_name<'a>(&self, mesh: &'a str) -> Option<&'a str> {
+        self.local_name(mesh).or_else(|| {
+            let local = mesh.strip_prefix(self.former_prefix.as_ref()?.as_str())?.strip_prefix('.');
+            local.filter(|_| !matches_any(&self.rules.shared, mesh))
+        })
     }
 
     /// Returns whether a mesh name, or every name of a pattern, belongs to the scope.

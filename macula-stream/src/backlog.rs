@@ -202,7 +202,11 @@ impl Shared {
             owner_name: table.name_of(&owner).map(String::from),
             is_local: destination.is_local(),
             group: destination.group.parse().ok(),
-            patterns: definition.patterns.clone(),
+            patterns: if definition.is_proxy() {
+                definition.patterns.clone()
+            } else {
+                crate::boundary::chosen_patterns(definition)
+            },
             filter: Some(definition.filter.clone()).filter(|filter| !filter.is_empty()),
             messages: reader.queued_messages(),
             matched: progress.ordinal,

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use macula_proto::patterns::intersection;
 use macula_proto::{Name, NodeId, Realm, wire};
 use macula_pubsub::{Group, Pattern, Scope};
 
@@ -49,8 +50,26 @@ impl Boundary {
         groups
     }
 
-    /// Marks the patterns that match topics which are not imported as internal.
+    /// Returns the patterns of a gateway user's subscription in the current scope. The first of them is the user's.
+    pub(crate) fn renamed(&self, realm: &Realm, patterns: &[String]) -> Option<Vec<String>> {
+        let scope = self.0.as_ref().filter(|scope| scope.realm() == realm)?;
+        let first = patterns.first()?;
+        let local = scope.local_stored_name(first).unwrap_or(first).parse().ok()?;
+        Some(scope.mesh_patterns(&local).ok()?.iter().map(Pattern::to_string).collect())
+    }
+
+    /// Marks the patterns that match topics which are not imported as internal. A named subscription gets their imported
+    /// parts as further patterns.
     pub(crate) fn mark(&self, realm: &Realm, definition: &mut wire::DurableDefinition) {
+        if !definition.is_proxy() {
+            definition.patterns = chosen_patterns(definition);
+            let chosen: Vec<Pattern> = definition.patterns.iter().filter_map(|it| it.parse().ok()).collect();
+            let parts =
+                self.0.iter().flat_map(|scope| chosen.iter().flat_map(|it| scope.inbound_parts(realm, it)));
+            definition
+                .patterns
+                .extend(parts.filter(|part| !chosen.contains(part)).map(|part| part.to_string()));
+        }
         definition.internal_patterns.clear();
         let Some(scope) = &self.0 else { return };
         let is_internal = |text: &&String| {
@@ -60,4 +79,20 @@ impl Boundary {
         let internal: BTreeSet<&String> = all.filter(is_internal).collect();
         definition.internal_patterns = internal.into_iter().cloned().collect();
     }
+}
+
+/// Returns a subscription's patterns without the imported parts of its internal ones.
+pub(crate) fn chosen_patterns(definition: &wire::DurableDefinition) -> Vec<String> {
+    let internal = &definition.internal_patterns;
+    let is_part = |pattern: &String| {
+        internal
+            .iter()
+            .any(|whole| intersection(pattern, whole).is_some_and(|common| common.contains(pattern)))
+    };
+    definition
+        .patterns
+        .iter()
+        .filter(|pattern| internal.contains(pattern) || !is_part(pattern))
+        .cloned()
+        .collect()
 }

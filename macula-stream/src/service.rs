@@ -189,6 +189,37 @@ impl<T: Transport> Durable<T> {
         Ok(subscription)
     }
 
+    /// Adapts the stored subscriptions to the node's [scope](DurableConfig::scope), which may have changed since its last
+    /// run. If `is_renamed`, those [of users](DurableOptions::for_user) also get the scope's prefix.
+    pub async fn follow_scope(&self, is_renamed: bool) {
+        let boundary = &self.shared.matcher.boundary;
+        let mut announcement = None;
+        for stored in self.shared.named_subscriptions() {
+            let realm = Realm::from_wire(&stored.realm).unwrap_or_default();
+            let mut definition = stored.definition.clone();
+            if is_renamed
+                && !stored.user.is_empty()
+                && let Some(patterns) = boundary.renamed(&realm, &definition.patterns)
+            {
+                definition.patterns = patterns;
+            }
+            boundary.mark(&realm, &mut definition);
+            if definition != stored.definition {
+                let name = definition.name.clone();
+                match self.shared.define(&realm, Destination { definition, ..stored }) {
+                    Ok((_, latest)) => announcement = latest.or(announcement),
+                    Err(error) => {
+                        tracing::warn!(name, %error, "could not adapt a durable subscription to the scope")
+                    }
+                }
+            }
+        }
+        if announcement.is_some() {
+            // The store reports a failed write, and retries it.
+            let _ = self.sync_and_spread(announcement).await;
+        }
+    }
+
     /// Copies the limits that `options` leave unset from the existing subscription, if there is one.
     fn inherit_limits(&self, realm: &Realm, options: &DurableOptions, wanted: &mut Destination) {
         let known = self.shared.find_local(realm, &options.name);
@@ -243,9 +274,8 @@ impl<T: Transport> Durable<T> {
     async fn define_proxy(
         &self,
         realm: &Realm,
-        mut definition: wire::DurableDefinition,
+        definition: wire::DurableDefinition,
     ) -> Result<(), DurableError> {
-        self.shared.matcher.boundary.mark(realm, &mut definition);
         let (reader, announcement) = self.shared.define(realm, self.destination(definition, None))?;
         self.publish_definition(reader, announcement).await
     }

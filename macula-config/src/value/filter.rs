@@ -13,6 +13,9 @@ pub(crate) fn pattern(text: &str) -> Result<Pattern, String> {
     if text.starts_with("$share/") {
         return Err(format!("`{shown}` is a shared subscription: leave out `$share/` and the group"));
     }
+    if let Some(name) = text.strip_prefix("$call/").or(text.strip_prefix("$serve/")) {
+        return Err(format!("`{shown}` names a procedure: write `{}`", name.escape_debug()));
+    }
     if let Some(misspelling) = Misspelling::in_rule(text) {
         return Err(format!("`{shown}` probably matches nothing, because {misspelling}"));
     }

@@ -4,18 +4,18 @@ use macula_dht::Directory;
 use macula_proto::{Name, NodeId, Realm};
 use macula_transport::Transport;
 
-use crate::Pattern;
 use crate::pubsub::{Inner, PubSub};
 use crate::retain::large::PayloadDigest;
-use crate::retain::last_value::Claim;
+use crate::retain::last_value::{Claim, last_value};
 use crate::retain::shared::Shared;
+use crate::{Pattern, Payload};
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Stores the values of `pattern` again, with their original times and without publishing them. `store` is the
     /// scope's realm or its [store realm](crate::Scope::store_realm).
     ///
-    /// `rename` gets each topic and its publisher, and returns the new topic or `None` to skip the value. A value never
-    /// replaces that of another topic. Returns `false` if some may have been missed.
+    /// `rename` gets each topic and its publisher, and returns the new topic or `None` to skip the value. The later of two
+    /// values or tombstones wins. Returns `false` if some may have been missed.
     pub async fn copy_retained(
         &self,
         store: &Realm,
@@ -25,8 +25,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let inner = &self.inner;
         let Some((shared, scope)) = inner.shared.get().zip(inner.scope()) else { return false };
         let found = match store == scope.realm() {
-            true => shared.query_mesh(store, pattern, pattern, false).await,
-            false => shared.query(store, pattern, pattern, false).await,
+            true => shared.query_mesh(store, pattern, pattern, true).await,
+            false => shared.query(store, pattern, pattern, true).await,
         };
         let mut is_complete = found.failed == 0;
         for (topic, claim) in inner.open_values(shared, scope.realm(), found.values).await {
@@ -40,23 +40,30 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 
 impl<T: Transport, D: Directory> Inner<T, D> {
     async fn copy_value(&self, shared: &Shared, store: &Realm, claim: Claim, topic: &Name) -> Option<()> {
+        let scope = shared.scope.as_ref()?;
+        let realm = scope.realm();
         let version = claim.mark();
-        let Some(mut old) = claim.value else { return Some(()) };
-        let realm = &old.realm;
-        self.may_publish(realm, topic, &old.payload).ok()?;
-        let mut digest = None;
-        if let Some(large) = claim.large {
-            old.payload.bytes = shared.values.large_payload(store, &old.topic, large.stored.clone()).await?;
-            digest = Some(PayloadDigest::of(&old.payload.bytes));
-        }
         let before = self.current_claims(shared, realm, topic).await;
-        if old.topic != *topic && !before.0.is_empty() {
+        // A value that has become exported finds itself.
+        let is_superseded = before.0.iter().any(|it| it.mark().at >= version.at && it.mark() != version);
+        if is_superseded || (claim.value.is_none() && last_value(before.0.iter()).is_none()) {
             return Some(());
         }
-        let mut content = self.content(realm, topic, old.payload);
+        let mut payload = claim.value.as_ref().map_or_else(Payload::default, |old| old.payload.clone());
+        self.may_publish(realm, topic, &payload).ok()?;
+        let mut digest = None;
+        if let Some((old, large)) = claim.value.zip(claim.large) {
+            payload.bytes = shared.values.large_payload(store, &old.topic, large.stored.clone()).await?;
+            digest = Some(PayloadDigest::of(&payload.bytes));
+        }
+        let mut content = self.content(realm, topic, payload);
         content.sequence = self.reserve(realm, topic);
         let rank = self.rank(&[]).at(version.at);
         let value = shared.seal(&*self.gate, &rank, &content, digest, version.until, &before)?;
+        // Other nodes can only clear an imported value that they can see.
+        if store == realm && scope.may_enter(realm, topic) && !scope.may_leave(realm, topic) {
+            shared.keep_in(realm, &content, value.clone()).await.ok()?;
+        }
         shared.keep(&content, value).await.ok().map(drop)
     }
 }

@@ -17,7 +17,7 @@ use macula_proto::{Name, Realm};
 use crate::Pattern;
 use crate::message::Content;
 use crate::retain::shared::Shared;
-use crate::retain::store::{FoundValue, STORED_PAYLOAD_BYTES_MAX, StoredValue, StoredValues};
+use crate::retain::store::{FoundValue, STORED_PAYLOAD_BYTES_MAX, StoreFuture, StoredValue, StoredValues};
 
 impl Shared {
     /// Returns the values that match `pattern`. Expired ones may be included, and always are with `with_over`. Being cut
@@ -56,17 +56,27 @@ impl Shared {
 
     /// Stores the signed `value` of `content`, and returns its number of copies in the [main store](Self::main_store).
     pub(super) async fn keep(&self, content: &Content, value: StoredValue) -> Result<usize, DirectoryError> {
-        let Content { realm, topic, payload, .. } = content;
-        let keep = |store| match payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
-            true => self.values.keep_large(store, topic, value.clone(), payload.bytes.clone()),
-            false => self.values.keep(store, topic, value.clone()),
-        };
+        let Content { realm, topic, .. } = content;
+        let keep = |store| self.keep_in(store, content, value.clone());
         let main = self.main_store(realm, topic);
         let Some(own) = self.scope_store(realm, topic).filter(|own| *own != main) else {
             return keep(main).await;
         };
         let (own, exported) = tokio::join!(keep(own), keep(main));
         own.and(exported)
+    }
+
+    pub(super) fn keep_in<'a>(
+        &'a self,
+        store: &'a Realm,
+        content: &'a Content,
+        value: StoredValue,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
+        let Content { topic, payload, .. } = content;
+        match payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
+            true => self.values.keep_large(store, topic, value, payload.bytes.clone()),
+            false => self.values.keep(store, topic, value),
+        }
     }
 
     /// Returns the payload of a large value.

@@ -36,8 +36,9 @@ impl Shared {
     pub(crate) fn define(
         &self,
         realm: &Realm,
-        wanted: Destination,
+        mut wanted: Destination,
     ) -> Result<(ReaderId, Option<Announcement>), DurableError> {
+        self.matcher.boundary.mark(realm, &mut wanted.definition);
         if !self.realms.contains(realm) {
             return Err(DurableError::NotInRealm(realm.clone()));
         }
@@ -124,6 +125,11 @@ impl Shared {
             is_gateway: true,
             ..current
         }
+    }
+
+    /// Returns this node's subscriptions, except the proxy's.
+    pub(crate) fn named_subscriptions(&self) -> Vec<Destination> {
+        local(&self.store.ledger()).filter(|it| !it.definition.is_proxy()).cloned().collect()
     }
 
     /// Returns the reader of a local subscription.

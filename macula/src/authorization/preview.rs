@@ -11,6 +11,7 @@ use macula_trust::policy::NodeGate;
 
 use super::{Policy, Principal, Right};
 use crate::Operator;
+use crate::node::wiring::scope::ScopeTag;
 use crate::node::wiring::tags;
 use crate::plugin::{self, OBJECT_PREFIX, PluginInfo};
 
@@ -20,7 +21,7 @@ const NAMED_MAX: usize = 5;
 /// The effects of a policy that is not in force yet.
 impl Operator<'_> {
     /// Returns a description of each way in which `policy` would stop messages that flow now: a durable subscription
-    /// that it forbids, or gateways whose clients it leaves without rights.
+    /// that it forbids, or a scope or the clients of gateways that it leaves without rights.
     pub fn disruptions(self, policy: &Policy) -> Vec<String> {
         let inner = &self.node.inner;
         let preview = Preview::new(self, policy);
@@ -49,6 +50,22 @@ impl Operator<'_> {
                 .any(|right| preview.allows_some(&client, &self.node.realm(), right, "#"))
         };
         let members = inner.core.membership.members();
+        for (member, tag) in members.iter().filter_map(|member| Some((member, ScopeTag::of(member)?))) {
+            let (prefix, realm) = tag.identity.split_once('@').unwrap_or((tag.identity, ""));
+            let realm = Realm::from_wire(realm).unwrap_or_default();
+            if !preview.allows_some(
+                &Principal::Node(member.id()),
+                &realm,
+                Right::Publish,
+                &format!("{prefix}.#"),
+            ) {
+                found.push(format!(
+                    "node {} needs `publish` for its scope `{prefix}.#`; `{{scope}}` applies only if it has joined with a \
+                     ticket from `invite --scope`",
+                    member.id().short()
+                ));
+            }
+        }
         let has_gateway =
             members.iter().any(|it| it.tags.get(tags::GATEWAY_TAG).is_some_and(|tag| !tag.is_empty()));
         if has_gateway && !clients.any(has_rights) {

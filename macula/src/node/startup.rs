@@ -214,6 +214,8 @@ async fn enter_and_open(
     enrolment::enter(config, data.as_ref()).await?;
     let inner = open(ledger.clone(), start_options, &base_dirs, data, handlers_on, dropped)
         .map_err(|error| blame_saved_values(ledger, error))?;
+    let is_migrating = inner.core.scope.as_ref().is_some_and(|scope| scope.is_migrating());
+    boxed(inner.core.durable.follow_scope(is_migrating)).await;
     if let Some(scope) = &inner.core.scope {
         boxed(scope.migrate_at_start(&inner.discovery)).await;
     }

@@ -101,6 +101,8 @@ async fn a_node_cannot_enter_a_certified_scope_by_naming_it() {
     let is_reported = || format!("{:?}", van.node.operator().health()).contains("claims the scope `van`");
     wait_until("all nodes to meet", || is_reported() && members().contains(&spare.node.node_id())).await;
     assert!(!members().contains(&intruder.node.node_id()));
+    let disruptions = van.node.operator().disruptions(&Policy::parse("test", POLICY).unwrap());
+    assert!(disruptions.len() == 1 && disruptions[0].contains("invite --scope"), "{disruptions:?}");
 
     van.ask("POST /v1/topics/door.state?retain=true", &[], b"1").await;
     assert_eq!(intruder.ask("GET /v1/topics/door.state", &[], b"").await.status, 404);

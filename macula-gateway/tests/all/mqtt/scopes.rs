@@ -346,7 +346,7 @@ async fn switching_the_scope_on_keeps_sessions_queues_and_retained_values() {
 
     let van = start(world.scoped(&lan, "van")).await;
     assert_eq!(retained(&van, "#").await, [&picture, "z/lamp 1", "z/plug/set on"]);
-    assert_eq!(retained(&server, "sites/#").await, ["sites/van/z/lamp 1"]);
+    assert_eq!(retained(&server, "sites/#").await, ["sites/van/z/lamp 1", "sites/van/z/plug/set on"]);
     publish(&server, 0, &["sites/van/z/lamp/set 3", "z/lamp/set other"]).await;
     sleep(MINUTE).await;
     for id in ["lamp", "sleeper"] {
@@ -357,8 +357,8 @@ async fn switching_the_scope_on_keeps_sessions_queues_and_retained_values() {
     }
 
     stop(van, &lan).await;
-    let van = start(world.scoped(&lan, "van").set("scope.export", "z/#")).await;
-    assert_eq!(retained(&server, "sites/#").await, ["sites/van/z/lamp 1", "sites/van/z/plug/set on"]);
+    let van = start(world.scoped(&lan, "van").set("scope.export", "z/+,home/#")).await;
+    assert_eq!(retained(&server, "sites/van/home/#").await, [format!("sites/van/{picture}")]);
     stop(van, &lan).await;
     let van = start(world.scoped(&lan, "van").set("scope.name", "lorry")).await;
     assert_eq!(retained(&van, "#").await, [&picture, "z/lamp 1", "z/plug/set on"]);
@@ -477,4 +477,63 @@ async fn other_sites_and_shared_topics_connect_no_sites() {
     set_uplink(&sites[1].2, true).await;
     let bytes = sites[0].2.uplink_bytes() - before;
     assert!(bytes < 8_000, "{bytes} bytes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_scope_keeps_its_commands_and_latest_values() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let van = settled(world.scoped(&lan, "van")).await;
+    drop(subscriber(&van, persistent("lamp"), "z/lamp/set").await);
+    publish(&van, RETAIN, &["z/a 1", "home/b 1"]).await;
+    publish(&server, RETAIN, &["sites/van/z/c/set 1"]).await;
+    stop(van, &lan).await;
+    publish(&server, 0, &["sites/van/z/lamp/set on"]).await;
+
+    let bus = settled(world.scoped(&lan, "van").set("scope.name", "bus")).await;
+    assert_eq!(received(&mut persistent("lamp").to(&bus).await).await, ["z/lamp/set on"]);
+    assert_eq!(retained(&bus, "#").await, ["home/b 1", "z/a 1", "z/c/set 1"]);
+    publish(&bus, RETAIN, &["z/a 2", "home/b "]).await;
+    publish(&server, RETAIN, &["sites/bus/z/c/set "]).await;
+    stop(bus, &lan).await;
+    assert_eq!(retained(&settled(world.scoped(&lan, "van")).await, "#").await, ["z/a 2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scope_ends_only_on_request() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let van = settled(world.scoped(&lan, "van")).await;
+    drop(subscriber(&van, persistent("lamp"), "z/lamp/set").await);
+    publish(&van, RETAIN, &["home/a 1"]).await;
+    stop(van, &lan).await;
+    publish(&server, 0, &["sites/van/z/lamp/set on"]).await;
+    let error = world.unscoped(&lan, "van").start().await.unwrap_err();
+    assert!(error.to_string().contains("lacks the section `scope`"), "{error}");
+
+    stop(settled(world.scoped(&lan, "van").set("scope.shared", "#")).await, &lan).await;
+    let van = settled(world.unscoped(&lan, "van").set("scope.enabled", "false")).await;
+    assert_eq!(received(&mut persistent("lamp").to(&van).await).await, ["z/lamp/set on"]);
+    assert_eq!(retained(&van, "#").await, ["home/a 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_durable_subscription_of_a_user_follows_the_scope_and_its_imports() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let van = settled(world.unscoped(&lan, "van")).await;
+    let options = macula::pubsub::SubscribeOptions::default().durable("app").unwrap().for_user("anna");
+    drop(van.node().subscribe_durable(van.node().realm(), "z.#", options).await.unwrap());
+    stop(van, &lan).await;
+    let backlog =
+        |at: &TestGateway| at.node().operator().backlogs().into_iter().find(|it| it.name == "app").unwrap();
+    for (import, sent, stored) in [("z/+/set", 1, 2), ("z/#", 3, 5)] {
+        let van = settled(world.scoped(&lan, "van").set("scope.import", import)).await;
+        publish(&van, 0, &["z/a 1"]).await;
+        publish(&server, 0, &["z/a 2", "sites/van/z/a 3", "sites/van/z/a/set 4"]).await;
+        sleep(SECOND).await;
+        assert_eq!((backlog(&server).matched, backlog(&van).messages), (sent, stored));
+        assert_eq!(backlog(&van).patterns, ["sites.van.z.#"]);
+        stop(van, &lan).await;
+    }
 }

@@ -30,7 +30,7 @@ pub(crate) use self::gate::NOT_IMPORTED;
 use self::gate::ScopeGate;
 use self::saved::ScopeFile;
 pub(crate) use self::tag::{SCOPE_TAG, ScopeTag};
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, Origin};
 use crate::data_dir::DataDir;
 use crate::layers::{AnyMembership, reject_stream};
 use crate::node::core::Core;
@@ -70,6 +70,18 @@ impl ScopeMember {
         let claims = identity.chain().first().and_then(Claims::of).unwrap_or_default();
         let certified = certified_scope(&claims.roles);
         let Some(scope) = config.build_scope(certified)? else {
+            // A forgotten configuration file must not expose the site's topics.
+            let is_unset = config.entry("scope.enabled")?.origin == Origin::Default;
+            if is_unset && data.is_some_and(|data| data.scope_file().exists()) {
+                let rule = "the node has a scope, but its configuration lacks the section `scope`: restore it, or see \
+                            \"Switching off\" in docs/SCOPES.md";
+                return Err(check::invalid(config, "scope.enabled", &rule));
+            }
+            if let Some(name) = certified.filter(|_| is_unset) {
+                tracing::warn!(
+                    "the certificate names the scope `{name}`, which has no effect without `scope.enabled`"
+                );
+            }
             data.into_iter().for_each(ScopeFile::remove);
             return Ok(None);
         };
@@ -79,6 +91,7 @@ impl ScopeMember {
         }
         let me = identity.id();
         let file = ScopeFile::open(data, &scope);
+        let scope = scope.with_former_prefix(file.former_prefix());
         file.members().into_iter().chain([me]).for_each(|id| scope.set_member(id, true));
         Ok(Some(Arc::new(Self {
             tag: tag::value(&scope, data.is_some()),

@@ -32,7 +32,9 @@ impl ScopeGate {
         match &mut access.action {
             Action::Publish(topic) if !scope.may_enter(access.realm, topic) => obstacle = Some(NOT_IMPORTED),
             // The rights of users refer to local names.
-            Action::SubscribeAs { pattern, .. } => *pattern = scope.local_name(pattern).unwrap_or(pattern),
+            Action::SubscribeAs { pattern, .. } => {
+                *pattern = scope.local_stored_name(pattern).unwrap_or(pattern)
+            }
             _ => {}
         }
         match obstacle.filter(|_| !scope.has_member(&access.peer)) {
@@ -59,7 +61,8 @@ impl Gate for ScopeGate {
 
     fn allows_part(&self, access: Access<'_>, topic: Option<&Name>) -> bool {
         let for_user = topic.filter(|_| matches!(access.action, Action::SubscribeAs { .. }));
-        let local: Option<Name> = for_user.and_then(|it| self.scope.local_name(it.as_str())?.parse().ok());
+        let local: Option<Name> =
+            for_user.and_then(|it| self.scope.local_stored_name(it.as_str())?.parse().ok());
         self.pass(access).is_ok_and(|access| self.inner.allows_part(access, local.as_ref().or(topic)))
     }
 

@@ -82,7 +82,7 @@ impl ScopeMember {
         core.pubsub.copy_retained(scope.realm(), pattern, &rename).await
     }
 
-    /// Copies the scope's own values that have a new name, or may have become exported.
+    /// Copies the scope's values that have a new name, or may have become exported.
     async fn copy_within_scope(&self, core: &Core, old: &Layout) -> bool {
         let scope = &self.scope;
         let Ok(pattern) = format!("{}.#", old.prefix).parse() else { return true };
@@ -93,6 +93,11 @@ impl ScopeMember {
             let new = scope.mesh_name(&local).ok()?;
             (new != *topic || added.iter().any(|rule| rule.matches(&local))).then_some(new)
         };
-        core.pubsub.copy_retained(scope.store_realm(), &pattern, &rename).await
+        let rename_imported = |topic: &Name, publisher: &NodeId| {
+            rename(topic, publisher).filter(|new| scope.may_enter(scope.realm(), new))
+        };
+        let has_imported = old.prefix == scope.prefix().as_str()
+            || core.pubsub.copy_retained(scope.realm(), &pattern, &rename_imported).await;
+        core.pubsub.copy_retained(scope.store_realm(), &pattern, &rename).await && has_imported
     }
 }

@@ -1,11 +1,11 @@
 //! `scope.json`, which has the members of the scope and the layout of its retained values.
 //!
-//! Losing the file costs little: the members are found again, and copying the values once more replaces none.
+//! Losing the file costs little: the members are found again, and copying the values once more replaces no later one.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use macula_proto::NodeId;
+use macula_proto::{Name, NodeId};
 use macula_pubsub::{Pattern, Scope};
 use macula_transport::file::{load_or_quarantine, replace_own};
 use parking_lot::Mutex;
@@ -28,6 +28,8 @@ struct Content {
     members: BTreeSet<String>,
     /// The prefix of the scope that they are in.
     prefix: String,
+    /// The prefix before the last change, under which other nodes may still have messages for this one.
+    former_prefix: String,
     /// `None` while the values from before the scope remain to be copied.
     layout: Option<Layout>,
 }
@@ -65,6 +67,7 @@ impl ScopeFile {
         let mut current = Content { prefix: scope.prefix().to_string(), ..written.clone() };
         if current.prefix != written.prefix {
             current.members.clear();
+            current.former_prefix.clone_from(&written.prefix);
         }
         if !data.is_some_and(|data| data.state_file().exists()) {
             current.layout = Some(Layout::of(scope));
@@ -76,6 +79,10 @@ impl ScopeFile {
     pub(super) fn remove(data: &DataDir) {
         // Most nodes have none.
         let _ = std::fs::remove_file(data.scope_file());
+    }
+
+    pub(super) fn former_prefix(&self) -> Option<Name> {
+        self.current.lock().former_prefix.parse().ok()
     }
 
     pub(super) fn members(&self) -> BTreeSet<NodeId> {
