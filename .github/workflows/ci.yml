@@ -82,7 +82,7 @@ jobs:
     timeout-minutes: 180
     env:
       # The excluded packages are tools for Linux.
-      PACKAGES: --workspace --exclude macula-bench --exclude macula-torture --exclude macula-fuzz --exclude xtask
+      PACKAGES: --workspace --exclude macula-bench --exclude macula-torture --exclude macula-simulated-os --exclude macula-fuzz --exclude xtask
     defaults:
       run:
         shell: bash

@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 33] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 34] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -67,6 +67,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 33] = [
         12,
         Some(&["macula-proto", "macula", "macula-console", "macula-gateway", "macula-plugin"]),
     ),
+    ("macula-simulated-os", 11, Some(&[])),
     ("macula-sim", 12, None),
     ("macula-bench", 12, None),
     ("macula-torture", 12, None),

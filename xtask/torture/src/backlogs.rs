@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The edge node has no gateway, and is cut off but never stopped. It publishes, is the only voter, and has the
-//! subscriptions whose gaps must be exact. As in [`sessions`], a failing seed may need several runs to fail again.
+//! subscriptions whose gaps must be exact.
 
 mod accounts;
 mod check;
@@ -31,8 +31,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::report::Report;
 use crate::sessions::cluster::Cluster;
-use crate::sessions::{self, history};
-use crate::simulated;
+use crate::sessions::history;
+use crate::{replay, simulated};
 use accounts::{Accounts, DESTINATIONS, Kind, Limit, Machine};
 use faults::BacklogFault;
 
@@ -127,8 +127,12 @@ impl World {
 
 /// Runs all seeds. Fails on a violation, or if too little happened for the result to be meaningful.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
-    sessions::init_logging();
-    simulated::run_seeds(options.seeds.clone(), options.jobs, |seed| run_seed(seed, options))
+    replay::run_if_child(|seed| run_seed(seed, options));
+    simulated::run_seeds(options.seeds.clone(), options.jobs, |seed| {
+        let outcome = replay::spawn(seed, &[]);
+        print!("{}", outcome.output);
+        outcome.report
+    })
 }
 
 async fn run_seed(seed: u64, options: &Options) -> Report {
@@ -219,10 +223,6 @@ async fn run_scenario(
             ));
         }
     }
-    for gateway in world.cluster.running() {
-        world.cluster.kill(gateway).await;
-    }
-    world.edge.shutdown().await;
     took_effect
 }
 

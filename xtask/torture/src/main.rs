@@ -29,6 +29,7 @@ mod model;
 mod node;
 mod process;
 mod record;
+mod replay;
 mod report;
 mod resource;
 mod sessions;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
 
 /// Counters that may be zero in a valid run.
 pub(crate) const OPTIONAL_COUNTS: [&str; 3] =
@@ -16,7 +17,7 @@ pub(crate) const ALLOWED: &str = "allowed by";
 const PROBLEMS_SHOWN: usize = 10;
 
 /// Counters and violations from one or more runs.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     counts: BTreeMap<String, usize>,
     pub(crate) problems: Vec<String>,
@@ -33,6 +34,11 @@ impl Report {
             let count = took_effect.iter().filter(|other| *other == fault).count();
             self.count(&format!("fault `{}`", name(fault)), count);
         }
+    }
+
+    /// Returns the names of the counters.
+    pub(crate) fn counters(&self) -> impl Iterator<Item = &str> {
+        self.counts.keys().map(String::as_str)
     }
 
     /// Merges the report of another run into this one.

@@ -1,14 +1,14 @@
 //! Runs MQTT clients against whole nodes with gateways, on the in-memory network and under paused time.
 //!
 //! ```text
-//!   seed ──► faults ──► cluster: gateways ◀── client, session
+//!   plan ──► faults ──► cluster: gateways ◀── client, session, archive
 //!              └───────────► history ◀──────────┘
 //!                               └──► facts ──► check ──► explain
 //! ```
 //!
-//! The seed determines the random choices of the faults, the clients and the network. Nodes draw their keys and
-//! their jitter from the system, so a failing seed may need several runs to fail again.
+//! The seed determines the whole run: see [`replay`].
 
+mod archive;
 mod check;
 mod client;
 pub(crate) mod cluster;
@@ -16,30 +16,29 @@ mod explain;
 mod facts;
 mod faults;
 pub(crate) mod history;
+mod plan;
 pub(crate) mod session;
 
 use std::cell::{Cell, RefCell};
-use std::fmt;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::task::{JoinSet, LocalSet};
+use tokio::task::{JoinSet, LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::FormatTime;
 
-use crate::report::Report;
+use crate::replay::{self, Outcome};
+use crate::report::{Report, name};
 use crate::simulated;
 use client::{Client, PROFILES};
 use cluster::Cluster;
-use faults::SessionFault;
 use history::{Event, MESH, Recorder};
+use plan::{PlannedFault, SessionFault};
 
 /// Time for the clients to connect and subscribe before the first fault.
 const SETUP_PERIOD: Duration = Duration::from_secs(5);
@@ -53,17 +52,26 @@ const DRAIN_PERIOD: Duration = Duration::from_secs(70);
 /// Time beyond the fault phase after which a run counts as hung.
 const HANG_TIMEOUT: Duration = Duration::from_secs(900);
 
+/// Number of kinds of fault in one run.
+const FAULT_KINDS: Range<usize> = 4..10;
+
 #[derive(Args)]
 pub(crate) struct Options {
     /// Seeds to run: `7..8` is seed 7 alone
     #[arg(long, value_name = "A..B", default_value = "1..11", value_parser = simulated::seeds)]
     seeds: Range<u64>,
-    /// Faults to inject [default: all]
+    /// Faults from which each seed chooses [default: all]
     #[arg(long, value_delimiter = ',')]
     faults: Vec<SessionFault>,
-    /// Duration of the faults in simulated seconds, extended until each kind has taken effect
+    /// Period in which faults begin, in simulated seconds
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
+    /// Numbers of the planned faults to leave out
+    #[arg(long, value_delimiter = ',')]
+    without: Vec<usize>,
+    /// Do not search for a shorter list of faults when a seed fails
+    #[arg(long)]
+    no_shrink: bool,
     /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -94,43 +102,103 @@ struct World {
     stop: CancellationToken,
 }
 
-/// Timestamps log lines with the history's clock.
-struct VirtualTime;
+/// The choices that a seed makes before its run.
+struct Setup {
+    gateways: usize,
+    has_scope: bool,
+    queue_messages_max: &'static str,
+    faults: Vec<SessionFault>,
+    plan: Vec<PlannedFault>,
+}
 
-impl FormatTime for VirtualTime {
-    fn format_time(&self, writer: &mut Writer<'_>) -> fmt::Result {
-        write!(writer, "{:8.3}", history::now().as_secs_f64())
+impl Options {
+    fn faults(&self) -> &[SessionFault] {
+        if self.faults.is_empty() { SessionFault::value_variants() } else { &self.faults }
+    }
+}
+
+impl Setup {
+    fn new(seed: u64, options: &Options) -> Self {
+        let mut rng = StdRng::seed_from_u64(!seed);
+        let gateways = rng.random_range(2..=5);
+        // Some kinds hide the effects of others, so each run omits a few.
+        let mut faults = options.faults().to_vec();
+        faults.shuffle(&mut rng);
+        faults.truncate(rng.random_range(FAULT_KINDS));
+        let mut plan = plan::new(&faults, gateways, Duration::from_secs(options.seconds), &mut rng);
+        plan.retain(|fault| !options.without.contains(&fault.number));
+        let queue_messages_max = ["4", "16", "1000"][rng.random_range(0..3)];
+        Self { gateways, has_scope: rng.random_bool(0.25), queue_messages_max, faults, plan }
     }
 }
 
 /// Runs all seeds. Fails on a violation, or if too little happened for the result to be meaningful.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
-    init_logging();
-    simulated::run_seeds(options.seeds.clone(), options.jobs, |seed| run_seed(seed, options))
+    replay::run_if_child(|seed| run_seed(seed, options));
+    simulated::run_seeds(options.seeds.clone(), options.jobs, |seed| {
+        let mut outcome = replay::spawn(seed, &[]);
+        if !outcome.report.problems.is_empty() {
+            let without =
+                if options.no_shrink { options.without.clone() } else { shrink(seed, options, &mut outcome) };
+            outcome.output += &format!("repeat with: {}\n", command(seed, options, &without));
+        }
+        print!("{}", outcome.output);
+        outcome.report
+    })
 }
 
-/// Prints the nodes' logs with virtual times, if `RUST_LOG` is set.
-pub(crate) fn init_logging() {
-    if let Ok(filter) = EnvFilter::try_from_default_env() {
-        tracing_subscriber::fmt().with_env_filter(filter).with_timer(VirtualTime).with_ansi(false).init();
+/// Leaves out each fault without which the seed still has its first kind of violation, and returns their numbers.
+fn shrink(seed: u64, options: &Options, outcome: &mut Outcome) -> Vec<usize> {
+    let kind = outcome.report.counters().find(|it| it.starts_with(check::VIOLATIONS)).map(str::to_owned);
+    let mut without = options.without.clone();
+    for fault in Setup::new(seed, options).plan.iter().rev() {
+        without.push(fault.number);
+        let shorter = replay::spawn(seed, &[without_argument(&without)]);
+        let has_kind = kind.as_ref().is_none_or(|kind| shorter.report.counters().any(|it| it == kind));
+        if has_kind && !shorter.report.problems.is_empty() {
+            *outcome = shorter;
+        } else {
+            without.pop();
+        }
     }
+    without
+}
+
+fn without_argument(numbers: &[usize]) -> String {
+    format!("--without={}", numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(","))
+}
+
+fn command(seed: u64, options: &Options, without: &[usize]) -> String {
+    let mut command = format!(
+        "cargo xtask torture sessions --no-shrink --seeds={seed}..{} --seconds={}",
+        seed + 1,
+        options.seconds
+    );
+    if !options.faults.is_empty() {
+        command += &format!(" --faults={}", options.faults.iter().map(name).collect::<Vec<_>>().join(","));
+    }
+    if !without.is_empty() {
+        command += &format!(" {}", without_argument(without));
+    }
+    command
 }
 
 async fn run_seed(seed: u64, options: &Options) -> Report {
-    let mut rng = StdRng::seed_from_u64(seed);
+    let Setup { gateways, has_scope, queue_messages_max, faults, plan } = Setup::new(seed, options);
     let recorder = Recorder::start();
-    let faults =
-        if options.faults.is_empty() { SessionFault::value_variants() } else { options.faults.as_slice() };
+    recorder
+        .record(MESH, Event::Note(format!("queues of {queue_messages_max} messages, scope: {has_scope}")));
+    let settings = vec![("gateway.queue_messages_max", queue_messages_max)];
     let world = Rc::new(World {
-        cluster: Cluster::new(seed, rng.random_range(3..=5)),
+        cluster: Cluster::new(seed, gateways).with_settings(settings).with_scope(has_scope),
         recorder: recorder.clone(),
         phase: Cell::new(Phase::Setup),
-        faults: faults.to_vec(),
+        faults,
         took_effect: RefCell::default(),
         stop: CancellationToken::new(),
     });
     let duration = Duration::from_secs(options.seconds);
-    let scenario = timeout(duration + HANG_TIMEOUT, Box::pin(run_scenario(&world, duration, &mut rng)));
+    let scenario = timeout(duration + HANG_TIMEOUT, Box::pin(run_scenario(&world, plan, duration, seed)));
     let tasks = LocalSet::new();
     if tasks.run_until(scenario).await.is_err() {
         recorder.record(MESH, Event::Failure("the run hung".to_owned()));
@@ -138,31 +206,40 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
 
     let history = recorder.take();
     let (mut report, violations) = check::all(&history);
-    report.count_faults(faults, world.took_effect.borrow().as_slice());
+    let took_effect = world.took_effect.take();
+    took_effect.iter().for_each(|fault| report.count(&format!("fault `{}`", name(fault)), 1));
+    report.count("faults", took_effect.len());
     if options.verbose || !violations.is_empty() {
         println!("seed {seed}\n{}", explain::run(&history, &violations, options.verbose));
     }
     report
 }
 
-async fn run_scenario(world: &Rc<World>, duration: Duration, rng: &mut StdRng) {
-    let late_gateways = usize::from(world.faults.contains(&SessionFault::Join));
+async fn run_scenario(world: &Rc<World>, plan: Vec<PlannedFault>, duration: Duration, seed: u64) {
+    let late_gateways = plan.iter().filter(|fault| fault.kind == SessionFault::Join).count();
     for gateway in 0..world.cluster.size() - late_gateways {
         let id = world.cluster.start(gateway).await;
-        world.recorder.record(MESH, Event::Note(format!("g{gateway} starts as {id}")));
+        world.recorder.record(MESH, Event::Note(format!("g{gateway} starts as {}", id.short())));
     }
-    faults::wait_until_whole(world).await;
+    faults::wait_until(world, || world.cluster.is_whole()).await;
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut clients = JoinSet::new();
     for profile in PROFILES {
         let cue = SETUP_PERIOD + duration.mul_f64(rng.random_range(0.0..1.0));
         clients.spawn_local(Client::new(world.clone(), profile, cue, rng.random()).run());
     }
+    // A durable subscription has no replica.
+    let loses_disk =
+        |fault: &PlannedFault| matches!(fault.kind, SessionFault::Replace | SessionFault::Rollback);
+    if !plan.iter().any(|fault| loses_disk(fault) && fault.victims == [archive::GATEWAY]) {
+        spawn_local(archive::consume(world.clone()));
+    }
     sleep(SETUP_PERIOD).await;
 
     world.phase.set(Phase::Faults);
-    faults::inject(world, duration, rng).await;
+    tokio::join!(faults::inject(world, plan), sleep(duration));
     world.phase.set(Phase::Recovery);
-    faults::wait_until_whole(world).await;
+    faults::wait_until(world, || world.cluster.is_whole()).await;
     sleep(RECOVERY_PERIOD).await;
     world.phase.set(Phase::Drain);
     sleep(DRAIN_PERIOD).await;
@@ -172,9 +249,6 @@ async fn run_scenario(world: &Rc<World>, duration: Duration, rng: &mut StdRng) {
     }
     world.stop.cancel();
     clients.join_all().await;
-    for gateway in world.cluster.running() {
-        world.cluster.kill(gateway).await;
-    }
 }
 
 #[cfg(test)]

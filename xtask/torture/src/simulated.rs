@@ -48,15 +48,18 @@ pub(crate) fn seeds(text: &str) -> Result<Range<u64>, String> {
 
 /// Runs the coordination workload with each seed.
 pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<CoordinationBug>) -> Result<(), String> {
-    run_seeds(seeds, jobs, |seed| run_workload(seed, plant))
+    run_seeds(seeds, jobs, |seed| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        runtime.expect("the runtime should start").block_on(run_workload(seed, plant))
+    })
 }
 
-/// Runs `workload` under paused time with each seed, and prints a combined report. Fails as described in
+/// Runs `workload` with each seed, and prints a combined report. Fails as described in
 /// [`Report::verdict`].
-pub(crate) fn run_seeds<F: Future<Output = Report>>(
+pub(crate) fn run_seeds(
     seeds: Range<u64>,
     jobs: usize,
-    workload: impl Fn(u64) -> F + Sync,
+    workload: impl Fn(u64) -> Report + Sync,
 ) -> Result<(), String> {
     let next = AtomicU64::new(seeds.start);
     let total = Mutex::new(Report::default());
@@ -66,10 +69,7 @@ pub(crate) fn run_seeds<F: Future<Output = Report>>(
             if seed >= seeds.end {
                 return;
             }
-            let runtime =
-                tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-            let runtime = runtime.expect("the runtime should start");
-            let mut report = runtime.block_on(workload(seed));
+            let mut report = workload(seed);
             // Report only the first violation of each seed.
             report.problems.truncate(1);
             for problem in &mut report.problems {

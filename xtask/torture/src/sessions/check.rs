@@ -2,7 +2,7 @@
 //!
 //! The guarantees have three limits, and the anomalies that they allow are counted separately:
 //!
-//! 1. A message that is only in one outbox is lost with that disk. No fault destroys a disk, so this allows nothing.
+//! 1. A message that is only in one outbox is lost with that disk.
 //! 2. A gateway stores messages only for the subscriptions that it knows. While it is cut off, it does not learn that a
 //!    session has moved to a gateway without a replica. Its messages then arrive through the replicas, and may be late.
 //! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
@@ -11,10 +11,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::client::WORKERS;
 use super::facts::{Facts, Message, SeparatedMove, Subscription};
 use super::history::{Cause, Event, History, MessageId, Outage};
 use crate::report::{ALLOWED, Report};
 
+/// Prefix of the counters of violations.
+pub(super) const VIOLATIONS: &str = "violations of kind";
+
+const LOST_DISK: &str = "limit 1, messages on a destroyed disk";
 const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
 const UNKNOWN_MOVE: &str = "limit 2, reorderings after a move that the publisher could not see";
 const ABSENT_SESSION: &str = "limit 3, moves without a session";
@@ -68,7 +73,10 @@ pub(super) fn all(history: &History) -> (Report, Vec<Violation>) {
     checker.allow(ABSENT_SESSION, facts.moves.iter().filter(|moved| !moved.is_resumed).count());
     for subscription in &facts.subscriptions {
         checker.check_completeness(subscription);
-        checker.check_deliveries(subscription);
+        // A shared subscription promises no order.
+        if !WORKERS.contains(&subscription.client) {
+            checker.check_deliveries(subscription);
+        }
     }
     checker.check_clients();
 
@@ -79,7 +87,7 @@ pub(super) fn all(history: &History) -> (Report, Vec<Violation>) {
     );
     report.count("deliveries", facts.subscriptions.iter().map(|it| it.deliveries.len()).sum());
     for violation in &violations {
-        report.count(&format!("violations of kind {:?}", violation.kind), 1);
+        report.count(&format!("{VIOLATIONS} {:?}", violation.kind), 1);
         report.problems.push(format!("{} {}", violation.client, violation.text));
     }
     (report, violations)
@@ -91,7 +99,10 @@ impl<'a> Checker<'a> {
     fn check_completeness(&mut self, subscription: &Subscription) {
         let facts = self.facts;
         let client = subscription.client;
-        let received: BTreeSet<MessageId> = subscription.deliveries.iter().map(|it| it.message).collect();
+        let partners =
+            facts.subscriptions.iter().filter(|it| WORKERS.contains(&client) && WORKERS.contains(&it.client));
+        let deliveries = partners.chain([subscription]).flat_map(|it| &it.deliveries);
+        let received: BTreeSet<MessageId> = deliveries.map(|it| it.message).collect();
         for (&id, message) in &facts.messages {
             if !message.is_acknowledged || received.contains(&id) || !is_sent_after(message, subscription) {
                 continue;
@@ -109,6 +120,10 @@ impl<'a> Checker<'a> {
             }
             if self.was_unknown(subscription, message) {
                 self.allow(UNKNOWN_SUBSCRIPTION, 1);
+                continue;
+            }
+            if self.was_on_lost_disk(message) {
+                self.allow(LOST_DISK, 1);
                 continue;
             }
             let messages = [previous, Some(id), next].into_iter().flatten().collect();
@@ -144,7 +159,7 @@ impl<'a> Checker<'a> {
             let is_first = seen.insert(id);
             let newest = latest.get(id.publisher).map_or(id, |newest| id.max(*newest));
             latest.insert(id.publisher, newest);
-            let (kind, later, text) = if !is_first && delivery.qos == 2 {
+            let (kind, later, text) = if !is_first && delivery.qos == 2 && message.qos == 2 {
                 (Kind::Duplicated, id, format!("got {id} again at QoS 2"))
             } else if is_first && id < newest && is_sent_after(message, subscription) {
                 (Kind::Reordered, newest, format!("got {id} after {newest}"))
@@ -200,11 +215,25 @@ impl<'a> Checker<'a> {
 
     /// Returns whether a gateway that got the message was cut off from the subscription ever since it was made.
     fn was_unknown(&self, subscription: &Subscription, message: &Message) -> bool {
-        let Some((subscribed_at, home)) = subscription.start else { return true };
-        self.history.outages.iter().any(|outage| {
-            outage.from <= subscribed_at + ANNOUNCE_TIME
-                && message.first_sent <= outage.until
-                && message.gateways.iter().any(|gateway| outage.separates(*gateway, home))
+        let Some(&(subscribed_at, home)) = subscription.starts.get(&message.topic) else { return true };
+        let known_at =
+            |gateway: &usize| self.history.next_contact(*gateway, home, subscribed_at, ANNOUNCE_TIME);
+        message.gateways.iter().any(|gateway| message.first_sent <= known_at(gateway))
+    }
+
+    /// Returns whether a gateway that got the message lost its disk before it could reach all the others.
+    fn was_on_lost_disk(&self, message: &Message) -> bool {
+        let mut losses = self
+            .history
+            .outages
+            .iter()
+            .filter(|it| it.cause == Cause::DiskLost && message.first_sent <= it.from);
+        losses.any(|loss| {
+            let source = loss.side[0];
+            let contact =
+                |other: &usize| self.history.next_contact(source, *other, message.last_sent, ANNOUNCE_TIME);
+            message.gateways.contains(&source)
+                && self.facts.gateways.iter().any(|other| contact(other) > loss.from)
         })
     }
 
@@ -255,5 +284,8 @@ impl<'a> Checker<'a> {
 }
 
 fn is_sent_after(message: &Message, subscription: &Subscription) -> bool {
-    subscription.start.is_some_and(|(subscribed_at, _)| subscribed_at < message.first_sent)
+    subscription
+        .starts
+        .get(&message.topic)
+        .is_some_and(|(subscribed_at, _)| *subscribed_at < message.first_sent)
 }

@@ -17,8 +17,9 @@ fn connect(client: &'static str, gateway: usize, session: Presence) -> Vec<Step>
 }
 
 fn publish(numbers: &[u32]) -> Vec<Step> {
-    let events =
-        |number: &u32| [Event::Sent { message: id(*number), qos: 2 }, Event::Acknowledged(id(*number))];
+    let events = |number: &u32| {
+        [Event::Sent { message: id(*number), topic: 0, qos: 2 }, Event::Acknowledged(id(*number))]
+    };
     numbers.iter().flat_map(events).map(|event| ("pub", event)).collect()
 }
 
@@ -34,7 +35,7 @@ fn deliver(numbers: &[u32]) -> Vec<Step> {
 fn history(session: Presence, rest: &[Vec<Step>]) -> History {
     let start = [
         connect("sub", 1, session),
-        vec![("sub", Event::Subscribed)],
+        vec![("sub", Event::Subscribed(0))],
         connect("pub", 0, Presence::Absent),
         publish(&[1, 2, 3]),
     ];
@@ -74,7 +75,7 @@ fn loss_duplication_and_reordering_are_detected() {
 #[test]
 fn qos_1_may_repeat_and_unacknowledged_messages_may_be_lost() {
     let repeated = ("sub", Event::Delivered { message: id(1), qos: 1, packet_id: 1 });
-    let unacknowledged = ("pub", Event::Sent { message: id(4), qos: 2 });
+    let unacknowledged = ("pub", Event::Sent { message: id(4), topic: 0, qos: 2 });
     assert!(kinds(&persistent(&[deliver(&[1, 2, 3]), vec![repeated, unacknowledged]])).is_empty());
 }
 

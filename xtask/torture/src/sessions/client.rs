@@ -13,9 +13,9 @@ use tokio::io::DuplexStream;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::faults::SessionFault;
 use super::history::{Event, Presence};
-use super::session::{Packet, Publish, Session};
+use super::plan::SessionFault;
+use super::session::{Packet, Publish, SWITCH_TOPIC, Session};
 use super::{Phase, World};
 
 const CONNACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,6 +29,10 @@ const IN_FLIGHT_MAX: usize = 8;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Publisher,
+    /// Repeats one payload and one packet identifier at QoS 2.
+    Switch,
+    /// A member of a shared subscription.
+    Worker,
     /// A late subscriber first connects during the faults.
     Subscriber {
         qos: u8,
@@ -47,7 +51,12 @@ pub(super) struct Profile {
     is_persistent: bool,
 }
 
-pub(super) const PROFILES: [Profile; 10] = [
+pub(super) const WORKERS: [&str; 2] = ["worker-a", "worker-b"];
+
+pub(super) const PROFILES: [Profile; 13] = [
+    Profile { name: "switch", role: Role::Switch, is_persistent: true },
+    Profile { name: WORKERS[0], role: Role::Worker, is_persistent: true },
+    Profile { name: WORKERS[1], role: Role::Worker, is_persistent: true },
     Profile { name: "pub-a", role: Role::Publisher, is_persistent: true },
     Profile { name: "pub-b", role: Role::Publisher, is_persistent: true },
     Profile { name: "sub-qos1", role: Role::Subscriber { qos: 1, is_late: false }, is_persistent: true },
@@ -82,6 +91,7 @@ pub(super) struct Client {
     world: Rc<World>,
     profile: Profile,
     level: u8,
+    is_mobile: bool,
     rng: StdRng,
     session: Session,
     gateway: usize,
@@ -96,16 +106,33 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(world: Rc<World>, profile: Profile, cue: Duration, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let level: u8 = rng.random_range(4..=5);
-        let session = Session::new(profile.name, level, world.recorder.clone());
+        let level: u8 = if profile.role == Role::Switch { 5 } else { rng.random_range(4..=5) };
+        let mut gateways = world.cluster.running();
+        // Each side of a scope's boundary has its own groups.
+        gateways.retain(|it| profile.role != Role::Worker || world.cluster.topic_prefix(*it).is_empty());
+        let gateway = *gateways.choose(&mut rng).expect("two gateways are running");
+        let prefix =
+            if profile.role == Role::Worker { "$share/jobs/" } else { world.cluster.topic_prefix(gateway) };
+        let mut session = Session::new(profile.name, level, prefix.to_owned(), world.recorder.clone());
+        // The first connection sends these.
+        match profile.role {
+            Role::Worker => _ = session.subscribe(0, 1),
+            Role::Subscriber { qos, .. } => {
+                for topic in [0].into_iter().chain((level == 5).then_some(SWITCH_TOPIC)) {
+                    session.subscribe(topic, qos);
+                }
+            }
+            _ => {}
+        }
         let now = Instant::now();
         Self {
             world,
             profile,
             level,
+            is_mobile: rng.random_bool(0.7),
             rng,
             session,
-            gateway: 0,
+            gateway,
             cue: now + cue,
             next_burst: now,
             attempts: 0,
@@ -117,7 +144,6 @@ impl Client {
         if matches!(self.profile.role, Role::Subscriber { is_late: true, .. }) {
             sleep_until(self.cue).await;
         }
-        self.gateway = self.world.cluster.running().choose(&mut self.rng).copied().unwrap_or(0);
         let stop = self.world.stop.clone();
         while !stop.is_cancelled() {
             let Some((mut probe, exited)) = self.connect().await else {
@@ -154,7 +180,11 @@ impl Client {
                 }
                 _ => self.fail_over(),
             }
-            let millis = if self.rng.random_bool(0.7) { 1..20 } else { 20..4_000 };
+            let millis = match self.rng.random_range(0..10) {
+                0 if self.world.phase.get() == Phase::Faults => 4_000..30_000,
+                0..=3 => 20..4_000,
+                _ => 1..20,
+            };
             sleep(self.millis(millis)).await;
         }
         self.record(Event::Failure("is not connected at the end".to_owned()));
@@ -175,7 +205,7 @@ impl Client {
         let Some(probe) = outcome.filter(Probe::is_accepted) else {
             self.record(Event::Note(format!("was not accepted by g{gateway} within {limit:?}")));
             // The gateway may have started a new session, and the CONNACK that says so may be lost.
-            self.session.is_subscribed = false;
+            self.session.doubt_subscriptions();
             return None;
         };
         let session = match (self.profile.is_persistent, probe.has_session()) {
@@ -188,7 +218,7 @@ impl Client {
     }
 
     async fn handshake(&self, stream: DuplexStream) -> Probe {
-        let topic = status_topic(self.profile.name);
+        let topic = status_topic(&self.world, self.gateway, self.profile.name);
         let offline = format!("offline {}", self.attempts);
         let connect = Connect {
             level: self.level,
@@ -225,7 +255,7 @@ impl Client {
                     Some(end) => return end,
                     None => interrupt_at = Instant::now() + self.millis(1_000..40_000),
                 },
-                () = sleep_until(self.next_burst), if role == Role::Publisher => packets = self.burst(),
+                () = sleep_until(self.next_burst) => packets = self.burst(),
                 () = probe.readable() => {
                     let Some(packet) = probe.bytes().await else { return End::ClosedByGateway };
                     packets.extend(self.session.receive(&packet));
@@ -238,28 +268,40 @@ impl Client {
     /// Returns the first packets of a connection.
     fn greeting(&mut self, has_session: bool) -> Vec<Packet> {
         let mut packets = self.session.resume(has_session);
-        match self.profile.role {
-            Role::Subscriber { qos, .. } if !self.session.is_subscribed => {
-                packets.push(self.session.subscribe(qos));
-            }
-            Role::Device { .. } => {
-                let online = format!("online {}", self.attempts);
-                self.record(Event::Note(format!("publishes {online:?}")));
-                packets.push(self.session.publish_retained(&status_topic(self.profile.name), &online));
-            }
-            _ => {}
+        if let Role::Device { .. } = self.profile.role {
+            let online = format!("online {}", self.attempts);
+            self.record(Event::Note(format!("publishes {online:?}")));
+            let topic = status_topic(&self.world, self.gateway, self.profile.name);
+            packets.push(self.session.publish_retained(&topic, &online));
         }
         packets
     }
 
+    /// Returns the next messages of a publisher, or the next change of a subscriber.
     fn burst(&mut self) -> Vec<Packet> {
         self.next_burst = Instant::now() + self.millis(100..4_000);
         if self.world.phase.get() == Phase::Drain {
             return Vec::new();
         }
-        let wanted: usize = self.rng.random_range(1..=3);
-        let count = wanted.min(IN_FLIGHT_MAX.saturating_sub(self.session.in_flight()));
-        (0..count).map(|_| self.session.publish_next(self.rng.random_range(1..=2))).collect()
+        let Self { session, rng, .. } = self;
+        match self.profile.role {
+            Role::Publisher => {
+                let count = IN_FLIGHT_MAX.saturating_sub(session.in_flight()).min(rng.random_range(1..=4));
+                (0..count)
+                    .map(|_| session.publish_next(rng.random_range(0..SWITCH_TOPIC), rng.random_range(1..=2)))
+                    .collect()
+            }
+            Role::Switch if session.in_flight() == 0 => vec![session.publish_next(SWITCH_TOPIC, 2)],
+            Role::Subscriber { qos, .. } if self.world.phase.get() == Phase::Faults => {
+                let topic = rng.random_range(1..SWITCH_TOPIC);
+                match rng.random_range(0..20) {
+                    0 => vec![session.unsubscribe(topic)],
+                    1..=4 => vec![session.subscribe(topic, qos)],
+                    _ => Vec::new(),
+                }
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn interruption(&mut self) -> Option<End> {
@@ -272,7 +314,9 @@ impl Client {
     }
 
     fn may_inject(&self, fault: SessionFault) -> bool {
-        self.world.phase.get() == Phase::Faults && self.world.faults.contains(&fault)
+        self.world.phase.get() == Phase::Faults
+            && self.world.faults.contains(&fault)
+            && (self.is_mobile || fault != SessionFault::Move)
     }
 
     /// Decides whether to try another gateway after a failure.
@@ -284,8 +328,7 @@ impl Client {
 
     /// Picks another running gateway, and returns whether there is one.
     fn change_gateway(&mut self) -> bool {
-        let mut others = self.world.cluster.running();
-        others.retain(|gateway| *gateway != self.gateway);
+        let others = self.world.cluster.partners(self.gateway);
         let Some(&gateway) = others.choose(&mut self.rng) else { return false };
         self.gateway = gateway;
         true
@@ -322,7 +365,7 @@ pub(super) async fn read_statuses(world: &World, gateway: usize) {
     let Some((stream, _)) = world.cluster.connect(gateway) else { return };
     let id = format!("inspector-{gateway}");
     let mut probe = Connect::new(&id).to(stream).await;
-    probe.subscribe("status/#", 0, 0, &mut Vec::new()).await;
+    probe.subscribe(&status_topic(world, gateway, "#"), 0, 0, &mut Vec::new()).await;
     let devices: Vec<Profile> =
         PROFILES.into_iter().filter(|profile| matches!(profile.role, Role::Device { .. })).collect();
     let mut statuses = BTreeMap::new();
@@ -331,11 +374,11 @@ pub(super) async fn read_statuses(world: &World, gateway: usize) {
         statuses.extend(Publish::parse(&packet, 5).map(|publish| (publish.topic, publish.payload)));
     }
     for device in devices {
-        let payload = statuses.remove(&status_topic(device.name));
+        let payload = statuses.remove(&status_topic(world, gateway, device.name));
         world.recorder.record(device.name, Event::Status { gateway, payload });
     }
 }
 
-fn status_topic(device: &str) -> String {
-    format!("status/{device}")
+fn status_topic(world: &World, gateway: usize, device: &str) -> String {
+    format!("{}status/{device}", world.cluster.topic_prefix(gateway))
 }

@@ -1,20 +1,29 @@
 //! The gateways of a run and their data directories.
 
 use std::cell::RefCell;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
+use macula::membership::MemberState;
 use macula::{Node, NodeBuilder};
 use macula_gateway::testing::{TestGateway, TestMesh};
 use macula_proto::NodeId;
+use macula_simulated_os::{Disk, Unsynced};
 use macula_transport::memory::{Faults, MemoryNetwork};
 use tempfile::TempDir;
 use tokio::io::DuplexStream;
-use tokio::time::sleep;
+use tokio::task::spawn_local;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+/// The settings of the gateways in a scope. All topics cross its boundary, so all clients expect the same messages.
+const SCOPE: [(&str, &str); 4] =
+    [("scope.enabled", "true"), ("scope.name", "home"), ("scope.export", "#"), ("scope.import", "#")];
+
 pub(crate) struct Cluster {
+    /// Whether all gateways but the first are in a scope.
+    has_scope: bool,
     mesh: TestMesh,
     sites: RefCell<Vec<Site>>,
     directory: TempDir,
@@ -32,6 +41,7 @@ struct Site {
 
 struct Running {
     gateway: TestGateway,
+    disk: Arc<Disk>,
     exited: CancellationToken,
 }
 
@@ -42,12 +52,38 @@ impl Cluster {
         mesh.network().set_faults(Faults::lan());
         let sites = RefCell::new((0..size).map(|_| Site::default()).collect());
         let directory = tempfile::tempdir().expect("a temporary directory");
-        Self { mesh, sites, directory, settings: Vec::new() }
+        Self { has_scope: false, mesh, sites, directory, settings: Vec::new() }
     }
 
     /// Sets configuration keys for all nodes.
     pub(crate) fn with_settings(self, settings: Vec<(&'static str, &'static str)>) -> Self {
         Self { settings, ..self }
+    }
+
+    pub(crate) fn with_scope(self, has_scope: bool) -> Self {
+        Self { has_scope, ..self }
+    }
+
+    pub(crate) fn is_in_scope(&self, index: usize) -> bool {
+        self.has_scope && index > 0
+    }
+
+    /// Returns the text that precedes all topics of a gateway's clients.
+    pub(crate) fn topic_prefix(&self, index: usize) -> &'static str {
+        if self.has_scope && index == 0 { "sites/home/" } else { "" }
+    }
+
+    /// Returns the running gateways that share their sessions with gateway `index`.
+    pub(crate) fn partners(&self, index: usize) -> Vec<usize> {
+        let mut others = self.running();
+        others.retain(|other| *other != index && self.is_in_scope(*other) == self.is_in_scope(index));
+        others
+    }
+
+    /// Returns whether both gateways are running, and `one` considers `other` alive.
+    pub(crate) fn sees(&self, one: usize, other: usize) -> bool {
+        let Some(((one, _), (other, _))) = self.node(one).zip(self.node(other)) else { return false };
+        one.members().iter().any(|it| it.id() == other.node_id() && it.state == MemberState::Alive)
     }
 
     /// Adds a gateway that is not running, and returns its index.
@@ -84,8 +120,11 @@ impl Cluster {
     pub(crate) fn is_whole_with(&self, plain_nodes: usize) -> bool {
         let count = self.running().len();
         let sites = self.sites.borrow();
-        sites.iter().filter_map(|site| site.running.as_ref()).all(|Running { gateway, .. }| {
-            gateway.other_gateways() + 1 == count && gateway.node().members().len() == count + plain_nodes
+        let mut running =
+            sites.iter().enumerate().filter_map(|(index, site)| Some((index, site.running.as_ref()?)));
+        running.all(|(index, Running { gateway, .. })| {
+            gateway.other_gateways() == self.partners(index).len()
+                && gateway.node().members().len() == count + plain_nodes
         })
     }
 
@@ -103,7 +142,7 @@ impl Cluster {
         Some((running.gateway.node().clone(), running.exited.clone()))
     }
 
-    /// Starts a node without a gateway, which the caller must shut down. It is always eligible as a voter.
+    /// Starts a node without a gateway. It is always eligible as a voter.
     pub(crate) async fn start_plain_node(&self, name: &str) -> Node {
         let builder = self.builder(name, self.directory.path().join(name)).set("platform.eligible", "true");
         Box::pin(self.mesh.node(builder.listen("10.0.1.1:4000"))).await
@@ -111,34 +150,53 @@ impl Cluster {
 
     /// Starts a gateway that is not running, and returns its node id.
     pub(crate) async fn start(&self, index: usize) -> NodeId {
-        let builder = self.builder(&format!("g{index}"), self.data_dir(index));
+        let disk = Disk::mount(&self.data_dir(index)).expect("the data directory should be created");
+        let mut builder = self.builder(&format!("g{index}"), self.data_dir(index));
+        if self.is_in_scope(index) {
+            builder = SCOPE.into_iter().fold(builder, |builder, (key, value)| builder.set(key, value));
+        }
         let builder = builder.listen(&format!("10.0.0.{}:4000", index + 1));
         let gateway = Box::pin(self.mesh.gateway(builder)).await;
         let id = gateway.node().node_id();
         let mut sites = self.sites.borrow_mut();
         sites[index].id = Some(id);
-        sites[index].running = Some(Running { gateway, exited: CancellationToken::new() });
+        sites[index].running = Some(Running { gateway, disk, exited: CancellationToken::new() });
         id
     }
 
     /// Stops a gateway as SIGKILL would: no peer, client or later incarnation sees the effects of its shutdown.
     pub(crate) async fn kill(&self, index: usize) {
-        wait_for_disks().await;
+        self.crash(index, Unsynced::Kept, Duration::ZERO).await;
+    }
+
+    /// Like [`kill`](Self::kill), just before the gateway's next sync or else after `delay_max`.
+    pub(crate) async fn crash(&self, index: usize, unsynced: Unsynced, delay_max: Duration) {
         let Some(running) = self.take(index) else { return };
-        running.exited.cancel();
-        self.copy_data_dir(index);
-        self.mesh.crash(running.gateway).await;
+        let end = self.ending(index, &running, unsynced);
+        running.disk.before_next_sync(end.clone());
+        if timeout(delay_max, running.exited.cancelled()).await.is_err() {
+            end();
+        }
+        spawn_local(async move {
+            running.gateway.node().shutdown().await;
+            drop(running);
+        });
     }
 
     /// Stops a gateway gracefully.
     pub(crate) async fn shut_down(&self, index: usize) {
         let Some(running) = self.take(index) else { return };
         running.gateway.node().shutdown().await;
-        // Free the address even if a task still holds the transport.
-        self.network().crash(running.gateway.node().node_id());
-        running.exited.cancel();
-        wait_for_disks().await;
-        self.copy_data_dir(index);
+        self.ending(index, &running, Unsynced::Kept)();
+    }
+
+    pub(crate) fn disk(&self, index: usize) -> Option<Arc<Disk>> {
+        Some(self.sites.borrow()[index].running.as_ref()?.disk.clone())
+    }
+
+    /// Returns the directory that a gateway is using, or will use at its next start.
+    pub(crate) fn data_dir(&self, index: usize) -> PathBuf {
+        self.directory.path().join(format!("{index}-{}", self.sites.borrow()[index].incarnation))
     }
 
     fn builder(&self, name: &str, data_dir: PathBuf) -> NodeBuilder {
@@ -147,37 +205,28 @@ impl Cluster {
     }
 
     fn take(&self, index: usize) -> Option<Running> {
-        self.sites.borrow_mut()[index].running.take()
+        let site = &mut self.sites.borrow_mut()[index];
+        site.running.take().inspect(|_| site.incarnation += 1)
     }
 
-    fn data_dir(&self, index: usize) -> PathBuf {
-        self.directory.path().join(format!("{index}-{}", self.sites.borrow()[index].incarnation))
-    }
-
-    /// Gives the next incarnation the files as they are now. No write may be in progress.
-    fn copy_data_dir(&self, index: usize) {
-        let current = self.data_dir(index);
-        self.sites.borrow_mut()[index].incarnation += 1;
-        copy_tree(&current, &self.data_dir(index)).expect("the data directory should be copied");
-    }
-}
-
-/// Waits until no write is in progress. Paused time does not advance while a blocking task is running.
-async fn wait_for_disks() {
-    sleep(Duration::from_millis(1)).await;
-}
-
-fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir(to)?;
-    fs::set_permissions(to, fs::metadata(from)?.permissions())?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_tree(&entry.path(), &target)?;
-        } else if entry.file_type()?.is_file() {
-            fs::copy(entry.path(), target)?;
+    /// Returns a function that cuts a gateway off from its peers and clients, and leaves its files to the next incarnation.
+    fn ending(
+        &self,
+        index: usize,
+        running: &Running,
+        unsynced: Unsynced,
+    ) -> impl Fn() + Clone + Send + use<> {
+        let network = self.network().clone();
+        let id = running.gateway.node().node_id();
+        let exited = running.exited.clone();
+        let disk = running.disk.clone();
+        let next = self.data_dir(index);
+        move || {
+            if !exited.is_cancelled() {
+                exited.cancel();
+                network.crash(id);
+                disk.copy_to(&next, unsynced).expect("the data directory should be copied");
+            }
         }
     }
-    Ok(())
 }

@@ -12,10 +12,9 @@ const SHOWN_PER_KIND: usize = 2;
 /// Number of events to show for a violation that concerns no message.
 const RECENT_EVENTS: usize = 30;
 
-/// Returns the faults and connections, or all events if `is_verbose`, followed by the first violations.
+/// Returns the faults, or all events if `is_verbose`, followed by the first violations.
 pub(super) fn run(history: &History, violations: &[Violation], is_verbose: bool) -> String {
-    let in_timeline =
-        |entry: &&Entry| is_verbose || entry.client == MESH || matches!(entry.event, Event::Connected { .. });
+    let in_timeline = |entry: &&Entry| is_verbose || entry.client == MESH;
     let mut lines: Vec<String> = history.entries.iter().filter(in_timeline).map(line).collect();
     let mut by_kind: BTreeMap<Kind, Vec<&Violation>> = BTreeMap::new();
     for violation in violations {
@@ -42,7 +41,7 @@ fn context<'a>(history: &'a History, violation: &Violation) -> Vec<&'a Entry> {
         entry.client == violation.client || violation.messages.iter().any(|it| it.publisher == entry.client)
     };
     let is_relevant = |entry: &&Entry| match message(entry) {
-        Some(id) => violation.messages.contains(&id),
+        Some(id) => violation.messages.contains(&id) && is_involved(entry),
         None => entry.at <= violation.at && (entry.client == MESH || is_involved(entry)),
     };
     let mut entries: Vec<&Entry> = history.entries.iter().filter(is_relevant).collect();
@@ -57,7 +56,7 @@ fn context<'a>(history: &'a History, violation: &Violation) -> Vec<&'a Entry> {
         connected.map_or(Duration::ZERO, |entry| entry.at)
     };
     let start = connected_at(violation.client).min(connected_at(entries[first].client));
-    entries.retain(|entry| entry.at >= start);
+    entries.retain(|entry| entry.at >= start || entry.client == violation.client);
     entries
 }
 
@@ -77,8 +76,9 @@ fn line(entry: &Entry) -> String {
         Event::Connecting { gateway } => format!("connects to g{gateway}"),
         Event::Connected { gateway, session } => format!("is connected to g{gateway}, session {session:?}"),
         Event::Closed(reason) => format!("is disconnected: {reason}"),
-        Event::Subscribed => "got SUBACK".to_owned(),
-        Event::Sent { message, qos } => format!("sends {message} at QoS {qos}"),
+        Event::Subscribed(topic) => format!("is subscribed to topic {topic}"),
+        Event::Unsubscribing(topic) => format!("unsubscribes from topic {topic}"),
+        Event::Sent { message, topic, qos } => format!("sends {message} at QoS {qos} on topic {topic}"),
         Event::Acknowledged(message) => format!("got the acknowledgement of {message}"),
         Event::Delivered { message, qos, packet_id } => {
             format!("got {message} at QoS {qos} as packet {packet_id}")

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::history::{Cause, Entry, Event, History, MessageId, Outage, Presence};
+use super::history::{Cause, Entry, Event, History, MessageId, Outage, Presence, Topic};
 
 #[derive(Default)]
 pub(super) struct Facts {
@@ -18,6 +18,8 @@ pub(super) struct Facts {
 
 #[derive(Default)]
 pub(super) struct Message {
+    pub(super) topic: Topic,
+    pub(super) qos: u8,
     pub(super) first_sent: Duration,
     pub(super) last_sent: Duration,
     /// The gateways to which it was sent.
@@ -30,8 +32,8 @@ pub(super) struct Message {
 pub(super) struct Subscription {
     pub(super) client: &'static str,
     pub(super) is_persistent: bool,
-    /// The time and the gateway of the first SUBACK.
-    pub(super) start: Option<(Duration, usize)>,
+    /// The time and the gateway of the first SUBACK since each topic's last UNSUBSCRIBE.
+    pub(super) starts: BTreeMap<Topic, (Duration, usize)>,
     pub(super) deliveries: Vec<Delivery>,
     /// The times at which a persistent client changed its gateway, and the new ones.
     pub(super) arrivals: Vec<(Duration, usize)>,
@@ -102,6 +104,10 @@ impl Facts {
                                 });
                             }
                             None if is_resumed => {}
+                            // A session whose replicas were out of reach is lost with its disk.
+                            None if history.outages.iter().any(|it| {
+                                it.cause == Cause::DiskLost && it.side == [current] && it.from <= at
+                            }) => {}
                             None => self.lost_sessions.push(entry.clone()),
                         }
                     }
@@ -116,15 +122,18 @@ impl Facts {
                     subscription.is_open = false;
                     subscription.closed_at = at;
                 }
-                Event::Subscribed => subscription.start = subscription.start.or(Some((at, current))),
+                Event::Subscribed(topic) => _ = subscription.starts.entry(topic).or_insert((at, current)),
+                Event::Unsubscribing(topic) => _ = subscription.starts.remove(&topic),
                 Event::Delivered { message, qos, .. } => {
                     subscription.deliveries.push(Delivery { at, message, qos });
                 }
-                Event::Sent { message, .. } => {
-                    let message = self
-                        .messages
-                        .entry(message)
-                        .or_insert_with(|| Message { first_sent: at, ..Message::default() });
+                Event::Sent { message, topic, qos } => {
+                    let message = self.messages.entry(message).or_insert_with(|| Message {
+                        topic,
+                        qos,
+                        first_sent: at,
+                        ..Message::default()
+                    });
                     message.last_sent = at;
                     message.gateways.insert(current);
                 }

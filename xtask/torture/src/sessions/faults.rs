@@ -1,188 +1,209 @@
-//! The schedule of gateway and network faults. Clients inject their own faults.
+//! Injects and repairs the planned faults, and records the outages that they cause.
 
+use std::cell::RefCell;
+use std::fs;
+use std::rc::Rc;
 use std::time::Duration;
 
-use clap::ValueEnum;
-use rand::RngExt as _;
+use macula_simulated_os::{Unsynced, step_wall_clock};
 use rand::rngs::StdRng;
-use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::World;
 use super::history::{Cause, Event, MESH, now};
+use super::plan::{PlannedFault, SessionFault};
 use crate::faults::Fault;
-use crate::report::name;
 use crate::simulated::network;
-
-/// Extra run time while some kind of fault has not taken effect yet.
-const EXTRA_TIME: Duration = Duration::from_secs(180);
 
 /// Time allowed for the gateways to find each other without faults.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Time for which an outage still counts after the mesh looks whole, while connections are reestablished.
+/// Time for which an outage still counts after the gateways see each other, while connections are reestablished.
 const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 
+/// How long a crash waits for a sync to interrupt.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+
+const CLOCK_STEP_MAX_MS: i64 = 3_600_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A kind of fault. A fault of a gateway or its links takes effect if that gateway is serving a client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(super) enum SessionFault {
-    /// One or two gateways are killed and later restarted
-    Kill,
-    /// A gateway shuts down gracefully and is later restarted
-    Restart,
-    /// One or two gateways are partitioned from the others
-    Partition,
-    /// One or two gateways can receive but not send, or the other way round
-    OneWay,
-    /// A gateway's mesh traffic is held back, while its timers and clients keep running
-    Pause,
-    /// The whole network delays, loses and reorders packets
-    Late,
-    /// A gateway joins while the clients are running
-    Join,
-    /// A client's connection drops
-    Drop,
-    /// A client moves to another gateway, and may leave its old connection open
-    Move,
+struct Injector {
+    world: Rc<World>,
+    /// The faults of the network that have begun and not ended.
+    active: RefCell<Vec<(Fault, PlannedFault)>>,
 }
 
-impl SessionFault {
-    const fn of_network(self) -> Option<Fault> {
-        match self {
-            Self::Partition => Some(Fault::Partition),
-            Self::OneWay => Some(Fault::OneWay),
-            Self::Pause => Some(Fault::Stop),
-            Self::Late => Some(Fault::Late),
-            Self::Kill | Self::Restart | Self::Join | Self::Drop | Self::Move => None,
-        }
+/// Injects all faults, and returns when they are repaired.
+pub(super) async fn inject(world: &Rc<World>, plan: Vec<PlannedFault>) {
+    let injector = Rc::new(Injector { world: world.clone(), active: RefCell::default() });
+    let mut tasks = JoinSet::new();
+    for fault in plan {
+        tasks.spawn_local(injector.clone().run(fault));
     }
-
-    /// Returns whether the fault is injected and repaired in rounds.
-    const fn is_scheduled(self) -> bool {
-        !matches!(self, Self::Join | Self::Drop | Self::Move)
-    }
+    tasks.join_all().await;
 }
 
-/// Injects rounds of one or two overlapping faults for at least `duration`, and repairs them all.
-pub(super) async fn inject(world: &World, duration: Duration, rng: &mut StdRng) {
-    let until = Instant::now() + duration;
-    let join_at = Instant::now() + duration.mul_f64(rng.random_range(0.0..0.5));
-    let is_missing = |fault: &SessionFault| !world.took_effect.borrow().contains(fault);
-    let mut deck: Vec<SessionFault> = Vec::new();
-    while Instant::now() < until
-        || (world.faults.iter().any(is_missing) && Instant::now() < until + EXTRA_TIME)
-    {
-        if world.faults.contains(&SessionFault::Join)
-            && is_missing(&SessionFault::Join)
-            && Instant::now() >= join_at
-        {
-            join(world).await;
-            observe(world, Duration::from_millis(rng.random_range(0..4_000))).await;
-        }
-        if deck.is_empty() {
-            deck.extend(world.faults.iter().copied().filter(|fault| fault.is_scheduled()));
-            deck.shuffle(rng);
-        }
-        let count = if rng.random_bool(0.3) { 2 } else { 1 };
-        let mut begun = Vec::new();
-        for fault in deck.split_off(deck.len().saturating_sub(count)) {
-            begun.push((fault, begin(world, fault, rng).await));
-            // Long faults outlast failure detection.
-            let millis = if rng.random_bool(0.4) { 12_000..35_000 } else { 50..5_000 };
-            sleep(Duration::from_millis(rng.random_range(millis))).await;
-        }
-        for (fault, victims) in begun {
-            end(world, fault, &victims).await;
-        }
-        observe(world, Duration::from_millis(rng.random_range(500..10_000))).await;
-    }
-}
-
-/// Waits until the gateways have found each other, and records a failure if they do not.
-pub(super) async fn wait_until_whole(world: &World) {
+/// Waits until `has_healed`, and records a failure if that takes too long.
+pub(super) async fn wait_until(world: &World, has_healed: impl Fn() -> bool) {
     let deadline = Instant::now() + HEAL_TIMEOUT;
-    loop {
-        observe(world, POLL_INTERVAL).await;
-        if world.cluster.is_whole() {
-            return;
-        }
+    while !has_healed() {
         if Instant::now() >= deadline {
-            world.recorder.record(MESH, Event::Failure("the gateways did not find each other".to_owned()));
+            return world
+                .recorder
+                .record(MESH, Event::Failure("the gateways did not find each other".to_owned()));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl Injector {
+    async fn run(self: Rc<Self>, fault: PlannedFault) {
+        use SessionFault::*;
+        sleep(fault.start).await;
+        match fault.kind {
+            Partition => self.disturb_network(Fault::Partition, &fault).await,
+            OneWay => self.disturb_network(Fault::OneWay, &fault).await,
+            Pause => self.disturb_network(Fault::Stop, &fault).await,
+            Late => self.disturb_network(Fault::Late, &fault).await,
+            Kill | PowerCut | Restart | Replace => self.stop_machine(&fault).await,
+            Rollback => self.roll_back(&fault).await,
+            FullDisk => self.fill_disk(&fault).await,
+            Clock => {
+                let millis =
+                    StdRng::seed_from_u64(fault.seed).random_range(-CLOCK_STEP_MAX_MS..CLOCK_STEP_MAX_MS);
+                self.begin(&fault);
+                self.note(format!("the wall clock steps by {millis} ms"));
+                step_wall_clock(millis);
+            }
+            Join => {
+                let outage = self.begin_outage(&fault, Cause::Join);
+                sleep(fault.length).await;
+                self.start_machine(&fault, outage).await;
+            }
+            Drop | Move => unreachable!("clients inject these"),
+        }
+    }
+
+    async fn disturb_network(&self, kind: Fault, fault: &PlannedFault) {
+        self.begin(fault);
+        let outage = (kind != Fault::Late)
+            .then(|| self.world.recorder.begin_outage(fault.victims.clone(), Cause::Network));
+        self.active.borrow_mut().push((kind, fault.clone()));
+        self.update_network();
+        sleep(fault.length).await;
+        self.active.borrow_mut().retain(|(_, other)| other.number != fault.number);
+        self.update_network();
+        self.note(format!("{fault} ends"));
+        if let Some(outage) = outage {
+            self.end_outage(fault, outage).await;
+        }
+    }
+
+    async fn stop_machine(&self, fault: &PlannedFault) {
+        let cluster = &self.world.cluster;
+        let victim = fault.victims[0];
+        if !cluster.running().contains(&victim) {
             return;
         }
-    }
-}
-
-/// Waits for `duration` while no fault is active, and ends the recorded outages once the mesh is whole.
-async fn observe(world: &World, duration: Duration) {
-    let until = Instant::now() + duration;
-    while Instant::now() < until {
-        sleep(POLL_INTERVAL).await;
-        if world.cluster.is_whole() && world.recorder.end_outages(now() + RECONNECT_GRACE) {
-            note(world, "is whole".to_owned());
+        let is_replaced = fault.kind == SessionFault::Replace;
+        let outage = self.begin_outage(fault, if is_replaced { Cause::DiskLost } else { Cause::Down });
+        let mut rng = StdRng::seed_from_u64(fault.seed);
+        let delay_max = if rng.random() { SYNC_TIMEOUT } else { Duration::ZERO };
+        match fault.kind {
+            SessionFault::Restart => cluster.shut_down(victim).await,
+            SessionFault::PowerCut if rng.random() => cluster.crash(victim, Unsynced::Torn, delay_max).await,
+            SessionFault::PowerCut => cluster.crash(victim, Unsynced::Lost, delay_max).await,
+            SessionFault::Kill => cluster.crash(victim, Unsynced::Kept, delay_max).await,
+            _ => cluster.kill(victim).await,
         }
-    }
-}
-
-async fn join(world: &World) {
-    let gateway = world.cluster.size() - 1;
-    world.recorder.begin_outage(vec![gateway], Cause::Join);
-    let id = world.cluster.start(gateway).await;
-    note(world, format!("g{gateway} joins as {id}"));
-    world.took_effect.borrow_mut().push(SessionFault::Join);
-}
-
-/// Injects `fault` at a gateway that has clients, if there is one, and returns the victims.
-async fn begin(world: &World, fault: SessionFault, rng: &mut StdRng) -> Vec<usize> {
-    let cluster = &world.cluster;
-    let running = cluster.running();
-    let mut busy = world.recorder.busy_gateways();
-    busy.retain(|gateway| running.contains(gateway));
-    let Some(&first) = busy.choose(rng).or(running.first()) else { return Vec::new() };
-    let mut victims = vec![first];
-    let allows_two = matches!(fault, SessionFault::Kill | SessionFault::Partition | SessionFault::OneWay);
-    if allows_two && running.len() > 2 && rng.random_bool(0.3) {
-        victims.extend(running.choose(rng).copied().filter(|second| *second != first));
-    }
-    note(world, format!("{} begins at gateways {victims:?}", name(&fault)));
-    if !busy.is_empty() {
-        world.took_effect.borrow_mut().push(fault);
-    }
-
-    if let Some(network_fault) = fault.of_network() {
-        let side = cluster.ids(|gateway| victims.contains(&gateway));
-        let others = cluster.ids(|gateway| !victims.contains(&gateway));
-        network::begin(cluster.network(), network_fault, &side, &others, rng);
-        if fault != SessionFault::Late {
-            world.recorder.begin_outage(victims.clone(), Cause::Network);
+        if is_replaced {
+            fs::remove_dir_all(cluster.data_dir(victim)).expect("the directory should be deleted");
         }
-        return victims;
+        sleep(fault.length).await;
+        self.start_machine(fault, outage).await;
     }
-    for &victim in &victims {
-        world.recorder.begin_outage(vec![victim], Cause::Down);
-        if fault == SessionFault::Kill {
+
+    async fn roll_back(&self, fault: &PlannedFault) {
+        let cluster = &self.world.cluster;
+        let victim = fault.victims[0];
+        let Some(disk) = cluster.disk(victim) else { return };
+        let image = cluster.data_dir(victim).with_extension(format!("image-{}", fault.number));
+        disk.copy_to(&image, Unsynced::Kept).expect("the directory should be copied");
+        self.note(format!("{fault} takes its image"));
+        sleep(fault.length).await;
+        if cluster.running().contains(&victim) {
+            let outage = self.begin_outage(fault, Cause::DiskLost);
             cluster.kill(victim).await;
-        } else {
-            cluster.shut_down(victim).await;
+            let current = cluster.data_dir(victim);
+            fs::remove_dir_all(&current)
+                .and_then(|()| fs::rename(image, current))
+                .expect("the image should be restored");
+            self.start_machine(fault, outage).await;
         }
     }
-    victims
-}
 
-async fn end(world: &World, fault: SessionFault, victims: &[usize]) {
-    let cluster = &world.cluster;
-    note(world, format!("{} ends at gateways {victims:?}", name(&fault)));
-    if let Some(network_fault) = fault.of_network() {
-        network::end(cluster.network(), network_fault, &cluster.ids(|gateway| victims.contains(&gateway)));
-        return;
+    async fn fill_disk(&self, fault: &PlannedFault) {
+        let Some(disk) = self.world.cluster.disk(fault.victims[0]) else { return };
+        self.begin(fault);
+        disk.set_full(true);
+        sleep(fault.length).await;
+        disk.set_full(false);
+        self.note(format!("{fault} ends"));
     }
-    for &victim in victims {
-        cluster.start(victim).await;
-    }
-}
 
-fn note(world: &World, text: String) {
-    world.recorder.record(MESH, Event::Note(text));
+    async fn start_machine(&self, fault: &PlannedFault, outage: usize) {
+        let id = self.world.cluster.start(fault.victims[0]).await;
+        // The machine may have a new id.
+        self.update_network();
+        self.note(format!("{fault} ends, and the node is {}", id.short()));
+        self.end_outage(fault, outage).await;
+    }
+
+    /// Applies exactly the active faults to the network.
+    fn update_network(&self) {
+        let cluster = &self.world.cluster;
+        for kind in [Fault::Stop, Fault::Partition, Fault::Late] {
+            network::end(cluster.network(), kind, &cluster.ids(|_| true));
+        }
+        for (kind, fault) in self.active.borrow().iter() {
+            let side = cluster.ids(|gateway| fault.victims.contains(&gateway));
+            let others = cluster.ids(|gateway| !fault.victims.contains(&gateway));
+            network::begin(cluster.network(), *kind, &side, &others, &mut StdRng::seed_from_u64(fault.seed));
+        }
+    }
+
+    /// Ends an outage once its victims and the other gateways see each other, except where another fault prevents that.
+    async fn end_outage(&self, fault: &PlannedFault, outage: usize) {
+        let cluster = &self.world.cluster;
+        let have_met =
+            |one, other| self.separates(one, other) || (cluster.sees(one, other) && cluster.sees(other, one));
+        let has_healed =
+            || fault.victims.iter().all(|victim| (0..cluster.size()).all(|other| have_met(*victim, other)));
+        wait_until(&self.world, has_healed).await;
+        self.world.recorder.end_outage(outage, now() + RECONNECT_GRACE);
+    }
+
+    fn separates(&self, one: usize, other: usize) -> bool {
+        let running = self.world.cluster.running();
+        let is_between = |(kind, fault): &(Fault, PlannedFault)| {
+            *kind != Fault::Late && fault.victims.contains(&one) != fault.victims.contains(&other)
+        };
+        !running.contains(&one) || !running.contains(&other) || self.active.borrow().iter().any(is_between)
+    }
+
+    fn begin_outage(&self, fault: &PlannedFault, cause: Cause) -> usize {
+        self.begin(fault);
+        self.world.recorder.begin_outage(fault.victims.clone(), cause)
+    }
+
+    fn begin(&self, fault: &PlannedFault) {
+        self.world.took_effect.borrow_mut().push(fault.kind);
+        self.note(format!("{fault} begins"));
+    }
+
+    fn note(&self, text: String) {
+        self.world.recorder.record(MESH, Event::Note(text));
+    }
 }

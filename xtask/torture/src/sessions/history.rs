@@ -1,9 +1,10 @@
 //! The record of a run: the clients' observations, and the outages between gateways.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,22 +12,22 @@ use tokio::time::Instant;
 /// The name under which faults and other events without a client are recorded.
 pub(super) const MESH: &str = "mesh";
 
-thread_local! {
-    /// The start of the run on this thread.
-    static START: Cell<Option<Instant>> = const { Cell::new(None) };
-}
+static START: OnceLock<Instant> = OnceLock::new();
 
 /// Returns the virtual time since the start of the run.
 pub(crate) fn now() -> Duration {
-    START.get().map_or(Duration::ZERO, |start| start.elapsed())
+    START.get().map_or(Duration::ZERO, Instant::elapsed)
 }
 
-/// Resets this thread's [`now`] to zero.
+/// Makes this moment the start of the run.
 pub(crate) fn start_clock() {
-    START.set(Some(Instant::now()));
+    START.get_or_init(Instant::now);
 }
 
-/// A numbered message. Its text form is its payload.
+/// The number of a topic.
+pub(super) type Topic = u32;
+
+/// A numbered message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct MessageId {
     pub(super) publisher: &'static str,
@@ -62,10 +63,14 @@ pub(super) enum Event {
         session: Presence,
     },
     Closed(String),
-    Subscribed,
+    /// The SUBACK for a topic arrived.
+    Subscribed(Topic),
+    /// The UNSUBSCRIBE for a topic was sent.
+    Unsubscribing(Topic),
     /// A PUBLISH was sent or resent.
     Sent {
         message: MessageId,
+        topic: Topic,
         qos: u8,
     },
     /// A successful PUBACK or PUBREC arrived.
@@ -112,6 +117,8 @@ pub(super) enum Cause {
     Join,
     /// The gateway is not running.
     Down,
+    /// The gateway is not running, and its disk is destroyed or goes back in time.
+    DiskLost,
     /// The gateways keep serving their clients.
     Network,
 }
@@ -129,6 +136,14 @@ pub(super) struct History {
 }
 
 impl History {
+    /// Returns the first time after `since` from which two gateways could reach each other for `span`.
+    pub(super) fn next_contact(&self, one: usize, other: usize, since: Duration, span: Duration) -> Duration {
+        let interrupts = |it: &&Outage| {
+            it.separates(one, other) && it.from <= since.saturating_add(span) && since < it.until
+        };
+        self.outages.iter().find(interrupts).map_or(since, |it| self.next_contact(one, other, it.until, span))
+    }
+
     /// Returns the gateway of each client that is connected at the end of the history.
     pub(super) fn connections(&self) -> BTreeMap<&'static str, usize> {
         let mut connections = BTreeMap::new();
@@ -148,7 +163,7 @@ impl History {
 pub(super) struct Recorder(Rc<RefCell<History>>);
 
 impl Recorder {
-    /// Creates an empty history, and resets this thread's [`now`] to zero.
+    /// Creates an empty history, and starts the clock.
     pub(super) fn start() -> Self {
         start_clock();
         Self(Rc::default())
@@ -158,25 +173,16 @@ impl Recorder {
         self.0.borrow_mut().entries.push(Entry { at: now(), client, event });
     }
 
-    pub(super) fn begin_outage(&self, side: Vec<usize>, cause: Cause) {
+    /// Returns the outage's index.
+    pub(super) fn begin_outage(&self, side: Vec<usize>, cause: Cause) -> usize {
         let from = if cause == Cause::Join { Duration::ZERO } else { now() };
-        self.0.borrow_mut().outages.push(Outage { side, from, until: Duration::MAX, cause });
+        let outages = &mut self.0.borrow_mut().outages;
+        outages.push(Outage { side, from, until: Duration::MAX, cause });
+        outages.len() - 1
     }
 
-    /// Ends all open outages at `until`, and returns whether there were any.
-    pub(super) fn end_outages(&self, until: Duration) -> bool {
-        let mut history = self.0.borrow_mut();
-        let mut has_ended = false;
-        for outage in history.outages.iter_mut().filter(|outage| outage.until == Duration::MAX) {
-            outage.until = until;
-            has_ended = true;
-        }
-        has_ended
-    }
-
-    /// Returns the gateway of each connected client.
-    pub(super) fn busy_gateways(&self) -> Vec<usize> {
-        self.0.borrow().connections().into_values().collect()
+    pub(super) fn end_outage(&self, index: usize, until: Duration) {
+        self.0.borrow_mut().outages[index].until = until;
     }
 
     pub(super) fn take(&self) -> History {

@@ -1,11 +1,11 @@
 //! A client's side of an MQTT session, without I/O: the QoS 1 and 2 exchanges of MQTT 5 §4.3 and §4.4.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula_gateway::testing::probe::{block, text};
 
 use super::client::PROFILES;
-use super::history::{Event, MessageId, Recorder};
+use super::history::{Event, MessageId, Recorder, Topic};
 
 pub(crate) const PUBLISH: u8 = 0x30;
 pub(crate) const PUBACK: u8 = 0x40;
@@ -14,6 +14,8 @@ const PUBREL: u8 = 0x62;
 const PUBCOMP: u8 = 0x70;
 const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
+const UNSUBSCRIBE: u8 = 0xA2;
+const UNSUBACK: u8 = 0xB0;
 const DISCONNECT: u8 = 0xE0;
 
 const DUP: u8 = 0b1000;
@@ -22,8 +24,11 @@ const RETAIN: u8 = 0b1;
 /// The lowest reason code that reports a failure.
 pub(crate) const FAILURE: u8 = 0x80;
 
-/// Number of topics over which a publisher spreads its messages.
-const TOPICS: u32 = 3;
+const CONTENT_TYPE: u8 = 0x03;
+
+/// The topic whose messages all have the same payload and packet identifier. Only their content type tells them apart, so
+/// its clients need MQTT 5. Other publishers spread their messages over the lower topics.
+pub(super) const SWITCH_TOPIC: Topic = 4;
 
 /// A packet to send.
 #[derive(Clone)]
@@ -42,6 +47,7 @@ impl Packet {
 pub(crate) struct Publish {
     pub(super) topic: String,
     pub(crate) payload: String,
+    content_type: Option<String>,
     qos: u8,
     pub(crate) packet_id: u16,
 }
@@ -57,14 +63,25 @@ impl Publish {
         let (packet_id, rest) = if qos == 0 { (0, rest) } else { split_u16(rest)? };
         let (property_bytes, rest) = if level < 5 { (0, rest) } else { split_varint(rest)? };
         let payload = String::from_utf8(rest.get(property_bytes..)?.to_vec()).ok()?;
-        Some(Self { topic: String::from_utf8(topic.to_vec()).ok()?, payload, qos, packet_id })
+        let content_type = match &rest[..property_bytes] {
+            [CONTENT_TYPE, 0, length, text @ ..] => {
+                String::from_utf8(text.get(..usize::from(*length))?.to_vec()).ok()
+            }
+            _ => None,
+        };
+        Some(Self { topic: String::from_utf8(topic.to_vec()).ok()?, payload, content_type, qos, packet_id })
     }
 
     fn message(&self) -> Option<MessageId> {
-        let (name, number) = self.payload.split_once('#')?;
-        let publisher = PROFILES.into_iter().find(|profile| profile.name == name)?.name;
-        Some(MessageId { publisher, number: number.parse().ok()? })
+        identify(self.content_type.as_ref().unwrap_or(&self.payload))
     }
+}
+
+/// Parses the text form of a message's id.
+pub(super) fn identify(text: &str) -> Option<MessageId> {
+    let (name, number) = text.split_once('#')?;
+    let publisher = PROFILES.into_iter().find(|profile| profile.name == name)?.name;
+    Some(MessageId { publisher, number: number.parse().ok()? })
 }
 
 /// An incomplete exchange for a message from this client.
@@ -73,7 +90,7 @@ struct Exchange {
     /// The PUBLISH, or the PUBREL once the PUBREC has arrived.
     packet: Packet,
     /// The numbered message, until it is acknowledged.
-    message: Option<MessageId>,
+    message: Option<(MessageId, Topic)>,
 }
 
 pub(super) struct Session {
@@ -86,11 +103,16 @@ pub(super) struct Session {
     unreleased: BTreeSet<u16>,
     last_packet_id: u16,
     last_number: u32,
-    pub(super) is_subscribed: bool,
+    /// The text that precedes all topics and filters.
+    prefix: String,
+    /// The QoS of each wanted subscription.
+    wanted: BTreeMap<Topic, u8>,
+    /// The topics whose last SUBSCRIBE or UNSUBSCRIBE is unconfirmed, with its packet identifier.
+    changing: BTreeMap<Topic, u16>,
 }
 
 impl Session {
-    pub(super) fn new(client: &'static str, level: u8, recorder: Recorder) -> Self {
+    pub(super) fn new(client: &'static str, level: u8, prefix: String, recorder: Recorder) -> Self {
         Self {
             client,
             level,
@@ -99,7 +121,9 @@ impl Session {
             unreleased: BTreeSet::new(),
             last_packet_id: 0,
             last_number: 0,
-            is_subscribed: false,
+            prefix,
+            wanted: BTreeMap::new(),
+            changing: BTreeMap::new(),
         }
     }
 
@@ -112,7 +136,7 @@ impl Session {
         if !is_present {
             self.exchanges.clear();
             self.unreleased.clear();
-            self.is_subscribed = false;
+            self.doubt_subscriptions();
         }
         let mut packets = Vec::new();
         for exchange in &self.exchanges {
@@ -120,28 +144,48 @@ impl Session {
             if packet.first != PUBREL {
                 packet.first |= DUP;
             }
-            if let Some(message) = exchange.message {
-                self.record(Event::Sent { message, qos: (packet.first >> 1) & 0b11 });
+            if let Some((message, topic)) = exchange.message {
+                self.record(Event::Sent { message, topic, qos: (packet.first >> 1) & 0b11 });
             }
             packets.push(packet);
         }
+        packets.extend(self.changing.clone().into_keys().map(|topic| self.request_change(topic)));
         packets
     }
 
-    /// Returns the SUBSCRIBE for all numbered messages.
-    pub(super) fn subscribe(&mut self, qos: u8) -> Packet {
-        let mut packet = Packet::with_id(SUBSCRIBE, self.next_packet_id());
-        packet.body.extend([block(self.level, &[]), text("data/#"), vec![qos]].concat());
+    /// Makes the next connection repeat all subscriptions.
+    pub(super) fn doubt_subscriptions(&mut self) {
+        self.changing.extend(self.wanted.keys().map(|topic| (*topic, 0)));
+    }
+
+    pub(super) fn subscribe(&mut self, topic: Topic, qos: u8) -> Packet {
+        self.wanted.insert(topic, qos);
+        self.request_change(topic)
+    }
+
+    pub(super) fn unsubscribe(&mut self, topic: Topic) -> Packet {
+        self.wanted.remove(&topic);
+        self.record(Event::Unsubscribing(topic));
+        self.request_change(topic)
+    }
+
+    fn request_change(&mut self, topic: Topic) -> Packet {
+        let packet_id = self.next_packet_id();
+        self.changing.insert(topic, packet_id);
+        let qos = self.wanted.get(&topic);
+        let mut packet = Packet::with_id(if qos.is_some() { SUBSCRIBE } else { UNSUBSCRIBE }, packet_id);
+        packet.body.extend([block(self.level, &[]), text(&format!("{}data/{topic}", self.prefix))].concat());
+        packet.body.extend(qos);
         packet
     }
 
     /// Returns the PUBLISH of the next numbered message.
-    pub(super) fn publish_next(&mut self, qos: u8) -> Packet {
+    pub(super) fn publish_next(&mut self, topic: Topic, qos: u8) -> Packet {
         self.last_number += 1;
         let message = MessageId { publisher: self.client, number: self.last_number };
-        self.record(Event::Sent { message, qos });
-        let topic = format!("data/{}", message.number % TOPICS);
-        self.publish(qos << 1, &topic, &message.to_string(), Some(message))
+        self.record(Event::Sent { message, topic, qos });
+        let payload = if topic == SWITCH_TOPIC { "toggle".to_owned() } else { message.to_string() };
+        self.publish(qos << 1, &format!("{}data/{topic}", self.prefix), &payload, Some((message, topic)))
     }
 
     /// Returns a retained PUBLISH at QoS 1.
@@ -149,15 +193,20 @@ impl Session {
         self.publish((1 << 1) | RETAIN, topic, payload, None)
     }
 
-    fn publish(&mut self, flags: u8, topic: &str, payload: &str, message: Option<MessageId>) -> Packet {
-        let packet_id = self.next_packet_id();
-        let body = [
-            text(topic),
-            packet_id.to_be_bytes().to_vec(),
-            block(self.level, &[]),
-            payload.as_bytes().to_vec(),
-        ]
-        .concat();
+    fn publish(
+        &mut self,
+        flags: u8,
+        topic: &str,
+        payload: &str,
+        message: Option<(MessageId, Topic)>,
+    ) -> Packet {
+        let (packet_id, properties) = match message {
+            Some((id, SWITCH_TOPIC)) => (1, [vec![CONTENT_TYPE], text(&id.to_string())].concat()),
+            _ => (self.next_packet_id(), Vec::new()),
+        };
+        let body =
+            [text(topic), packet_id.to_be_bytes().to_vec(), block(self.level, &properties), payload.into()]
+                .concat();
         let packet = Packet { first: PUBLISH | flags, body };
         self.exchanges.push(Exchange { packet_id, packet: packet.clone(), message });
         packet
@@ -182,9 +231,12 @@ impl Session {
             }
             PUBCOMP => self.exchanges.retain(|exchange| exchange.packet_id != packet_id),
             SUBACK if rest.last().is_some_and(|reason| *reason < FAILURE) => {
-                self.is_subscribed = true;
-                self.record(Event::Subscribed);
+                if let Some(topic) = self.confirm_change(packet_id) {
+                    self.record(Event::Subscribed(topic));
+                }
             }
+            SUBACK => self.record(Event::Note(format!("subscription {packet_id} was refused"))),
+            UNSUBACK => _ = self.confirm_change(packet_id),
             _ => self.record(Event::Failure(format!("unexpected packet {}", packet.escape_ascii()))),
         }
         None
@@ -206,7 +258,7 @@ impl Session {
         let message = self.exchanges[index].message.take();
         if reason >= FAILURE {
             self.record(Event::Note(format!("packet {packet_id} was refused with {reason:#04x}")));
-        } else if let Some(message) = message {
+        } else if let Some((message, _)) = message {
             self.record(Event::Acknowledged(message));
         }
         if first == PUBACK || reason >= FAILURE {
@@ -216,6 +268,10 @@ impl Session {
         let release = Packet::with_id(PUBREL, packet_id);
         self.exchanges[index].packet = release.clone();
         Some(release)
+    }
+
+    fn confirm_change(&mut self, packet_id: u16) -> Option<Topic> {
+        self.changing.extract_if(.., |_, id| *id == packet_id).next().map(|(topic, _)| topic)
     }
 
     fn next_packet_id(&mut self) -> u16 {

@@ -1,0 +1,184 @@
+//! Directories that can fill up and lose power.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::fd::RawFd;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::SystemTime;
+
+use parking_lot::Mutex;
+
+/// The unit that a disk writes atomically.
+const SECTOR_BYTES: usize = 512;
+
+static DISKS: Mutex<Vec<Weak<Disk>>> = Mutex::new(Vec::new());
+
+/// A directory whose unsynced writes are tracked. Creating, renaming, resizing and deleting a file are durable at once.
+pub struct Disk {
+    root: PathBuf,
+    is_full: AtomicBool,
+    /// The files with unsynced writes, by inode.
+    dirty: Mutex<BTreeMap<u64, SyncedContent>>,
+    before_next_sync: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+}
+
+/// The fate of unsynced writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unsynced {
+    /// They survive, as when a process is killed.
+    Kept,
+    /// None of them survives.
+    Lost,
+    /// Each sector, and the growth of each file, survives or not at random.
+    Torn,
+}
+
+struct SyncedContent {
+    /// Also prevents the reuse of the inode.
+    file: File,
+    length: u64,
+    /// The previous content of each sector that has changed, by offset.
+    sectors: BTreeMap<u64, [u8; SECTOR_BYTES]>,
+}
+
+impl Disk {
+    /// Starts tracking a directory, and creates it if necessary.
+    pub fn mount(root: &Path) -> io::Result<Arc<Self>> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(root)?;
+        let disk = Arc::new(Self {
+            root: root.canonicalize()?,
+            is_full: AtomicBool::new(false),
+            dirty: Mutex::default(),
+            before_next_sync: Mutex::default(),
+        });
+        DISKS.lock().push(Arc::downgrade(&disk));
+        Ok(disk)
+    }
+
+    /// Sets whether all writes fail with `ENOSPC`.
+    pub fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Relaxed);
+    }
+
+    /// Calls `action` at the start of the next sync, which is when a power cut loses the most.
+    pub fn before_next_sync(&self, action: impl FnOnce() + Send + 'static) {
+        *self.before_next_sync.lock() = Some(Box::new(action));
+    }
+
+    /// Creates the directory `target` with the files as a crash at this moment would leave them.
+    pub fn copy_to(&self, target: &Path, unsynced: Unsynced) -> io::Result<()> {
+        self.copy_directory(&self.root, target, unsynced)
+    }
+
+    pub(crate) fn of(fd: RawFd) -> Option<Arc<Self>> {
+        let disks: Vec<_> = DISKS.lock().iter().filter_map(Weak::upgrade).collect();
+        if disks.is_empty() {
+            return None;
+        }
+        let path = fs::read_link(link_to(fd)).ok()?;
+        disks.into_iter().find(|disk| path.starts_with(&disk.root))
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Relaxed)
+    }
+
+    pub(crate) fn before_write(&self, fd: RawFd, range: Range<u64>) -> io::Result<()> {
+        let metadata = fs::metadata(link_to(fd))?;
+        let mut dirty = self.dirty.lock();
+        let synced = match dirty.entry(metadata.ino()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let file = File::open(link_to(fd))?;
+                entry.insert(SyncedContent { file, length: metadata.len(), sectors: BTreeMap::new() })
+            }
+        };
+        let start = range.start - range.start % SECTOR_BYTES as u64;
+        let mut sectors = vec![[0; SECTOR_BYTES]; ((range.end - start) as usize).div_ceil(SECTOR_BYTES)];
+        // The part beyond the end of the file stays zero.
+        synced.file.read_at(sectors.as_flattened_mut(), start)?;
+        for (offset, sector) in (start..).step_by(SECTOR_BYTES).zip(sectors) {
+            synced.sectors.entry(offset).or_insert(sector);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn sync(&self, fd: RawFd) -> io::Result<()> {
+        let action = self.before_next_sync.lock().take();
+        action.into_iter().for_each(|action| action());
+        self.dirty.lock().remove(&fs::metadata(link_to(fd))?.ino());
+        Ok(())
+    }
+
+    fn copy_directory(&self, from: &Path, to: &Path, unsynced: Unsynced) -> io::Result<()> {
+        fs::DirBuilder::new().mode(0o700).create(to)?;
+        let mut entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
+        entries.sort_by_key(fs::DirEntry::file_name);
+        for entry in entries {
+            let target = to.join(entry.file_name());
+            let metadata = entry.metadata()?;
+            if metadata.is_dir() {
+                self.copy_directory(&entry.path(), &target, unsynced)?;
+            } else if metadata.is_file() {
+                fs::copy(entry.path(), &target)?;
+                let copy = File::options().write(true).open(target)?;
+                if let Some(synced) = self.dirty.lock().get(&metadata.ino()) {
+                    synced.revert(&copy, unsynced)?;
+                }
+                // The kernel has used the real time.
+                copy.set_modified(SystemTime::now())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SyncedContent {
+    fn revert(&self, copy: &File, unsynced: Unsynced) -> io::Result<()> {
+        let is_lost = || unsynced == Unsynced::Lost || (unsynced == Unsynced::Torn && rand::random());
+        let length = copy.metadata()?.len();
+        for (offset, sector) in self.sectors.iter().filter(|_| is_lost()) {
+            copy.write_all_at(sector, *offset)?;
+        }
+        copy.set_len(if is_lost() { length.min(self.length) } else { length })
+    }
+}
+
+fn link_to(fd: RawFd) -> String {
+    format!("/proc/self/fd/{fd}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn only_synced_writes_are_sure_to_survive() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Disk::mount(&directory.path().join("disk")).unwrap();
+        let mut file = File::create(disk.root.join("file")).unwrap();
+        file.write_all(&[1; 50_000]).unwrap();
+        file.sync_data().unwrap();
+        file.write_all_at(&[2; 49_990], 10).unwrap();
+        file.write_all(&[3; 100]).unwrap();
+        let [kept, lost, torn] = [Unsynced::Kept, Unsynced::Lost, Unsynced::Torn].map(|unsynced| {
+            let copy = directory.path().join(format!("{unsynced:?}"));
+            disk.copy_to(&copy, unsynced).unwrap();
+            fs::read(copy.join("file")).unwrap()
+        });
+        assert_eq!(kept, [&[1; 10][..], &[2; 49_990], &[3; 100]].concat());
+        assert_eq!(lost, [1; 50_000]);
+        assert!(torn[..10] == [1; 10] && torn[10..].contains(&1) && torn.contains(&2));
+
+        disk.set_full(true);
+        assert_eq!(file.write(&[4]).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    }
+}

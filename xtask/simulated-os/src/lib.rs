@@ -1,0 +1,21 @@
+//! Makes a process that runs whole nodes repeatable, without changes to their code. It needs Linux with glibc.
+//!
+//! | Source of variation | Replacement |
+//! |---|---|
+//! | Keys, ids, jitter, and the order of hash maps and `select!` | `getrandom` returns numbers from the seed |
+//! | Timers | tokio's paused clock |
+//! | The wall clock | A fixed date, which advances with that clock |
+//! | Blocking tasks | They run in order, while all other tasks are waiting |
+//! | Disks | Real files, whose unsynced writes a [`Disk`] tracks |
+//!
+//! [`std::time::Instant`], memory addresses, free disk space and threads that the program starts itself remain real.
+
+mod disk;
+mod environment;
+#[allow(unsafe_code)]
+mod overrides;
+mod runtime;
+
+pub use disk::{Disk, Unsynced};
+pub use environment::step_wall_clock;
+pub use runtime::run;
