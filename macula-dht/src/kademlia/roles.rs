@@ -40,6 +40,8 @@ pub(super) struct Roles {
     last_public: Option<NodeId>,
     /// Time at which this node, being a client, lost its last server. `None` once there is one again.
     serverless_since: Option<Timestamp>,
+    /// Whether a private member has named this node as its relay, so that it needs no probation.
+    pub(super) is_relay: bool,
 }
 
 /// The part of a member's [`NetworkInfo`] that determines its role.
@@ -110,7 +112,8 @@ impl Roles {
         let mut legacy = 0;
         for (id, (_, position)) in &self.members {
             match *position {
-                Position::Local { probation_ends } if now < probation_ends => {}
+                Position::Local { probation_ends }
+                    if now < probation_ends && !(self.is_relay && id == me) => {}
                 Position::Public | Position::Local { .. } => {
                     assignment.servers.insert(*id);
                 }

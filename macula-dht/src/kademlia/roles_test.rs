@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{NetworkInfo, NodeId};
+use macula_proto::{IdPrefix, NetworkInfo, NodeId};
 
 use super::mesh_test::{SimulatedMesh, key};
 use super::node::ConnectedPeer;
@@ -348,4 +348,15 @@ fn client_stops_polling_a_server_that_it_has_wrongly_declared_dead() {
     let before = mesh.requests;
     mesh.run_for(Duration::from_hours(1));
     assert!(mesh.requests - before < 40, "{} requests", mesh.requests - before);
+}
+
+#[test]
+fn restarted_relay_keeps_its_clients_out_of_its_table_at_once() {
+    let mut mesh = SimulatedMesh::joined(1, 4);
+    let ids = mesh.ids.clone();
+    let via = format!("private via={:016x}", IdPrefix::from(ids[0]).0);
+    publish(&mut mesh, ids[0], Some("local relay"), None);
+    ids[1..].iter().for_each(|id| publish(&mut mesh, *id, Some(&via), None));
+    mesh.run_for(Duration::from_millis(100));
+    assert!(contacts(&mesh, ids[0]).is_empty());
 }

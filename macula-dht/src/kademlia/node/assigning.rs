@@ -22,6 +22,8 @@ impl Node {
         network: Option<&NetworkInfo>,
         out: &mut Vec<Effect>,
     ) {
+        self.roles.is_relay |=
+            network.is_some_and(|it| it.is_private() && it.relays.contains(&self.local.id.into()));
         if !self.roles.insert(now.at, contact.clone(), network) {
             return;
         }
