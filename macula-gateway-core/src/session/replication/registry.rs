@@ -16,6 +16,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use macula::network::Reachability;
 use macula::{Call, HandlerError, NodeId, Reply};
+use macula_proto::Capabilities;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -236,6 +237,14 @@ impl Replication {
         let Ok(Request::Holding(names)) = Request::read(&call.payload) else {
             return Err(HandlerError::new("this node has no listener for clients").code(NO_GATEWAY));
         };
+        // Gateways that predate this capability only use the registries of gateways, so their lists are not awaited.
+        for peer in self.0.node.operator().peers() {
+            if !peer.capabilities.contains(Capabilities::SHARD_SURVEYS)
+                && self.0.gateways.borrow().contains(&peer.id)
+            {
+                self.0.registries.own.lock().record(peer.id, &Names::TooMany, self.uptime());
+            }
+        }
         Ok(Reply::new(serde_json::to_vec(&self.on_names(call.caller, &names)).unwrap_or_default()))
     }
 
