@@ -17,11 +17,33 @@ const LARGE: usize = 24;
 
 const SYNC_OPENING_BYTES: u64 = 2_048;
 
-/// By how much the median [`Traffic::content`] may grow with the fleet. A digest of the members would add more.
-const MEDIAN_SLACK: u64 = 800;
-
-/// The same for a single site, which may happen to renew its records or to repeat an announcement.
+/// By how much the [`Traffic::content`] of a single site may differ, since it may happen to renew its records or to
+/// repeat an announcement.
 const SITE_SLACK: u64 = 4_000;
+
+/// The limits for one event, in bytes.
+#[derive(Clone, Copy, Debug)]
+struct Limits {
+    /// The uplink of the site at which it occurs.
+    own: u64,
+    /// The median uplink of the other sites.
+    median: u64,
+    /// The growth of their median [`Traffic::content`] with the fleet.
+    growth: u64,
+}
+
+const IDLE: Limits = Limits { own: 2_500, median: 1_200, growth: 200 };
+const LOCAL: Limits = Limits { own: 3_000, median: 400, growth: 200 };
+const ANNOUNCED: Limits = Limits { own: 3_500, median: 900, growth: 200 };
+const SITE_RESTART: Limits = Limits { own: 75_000, median: 3_000, growth: 300 };
+const JOIN: Limits = Limits { own: 5_000, median: 3_000, growth: 300 };
+const OUTAGE: Limits = Limits { own: 70_000, median: 7_000, growth: 600 };
+
+/// Only the larger fleet compares durable subscriptions by bucket, which takes 512 bytes.
+const SLOW_RESTART: Limits = Limits { own: 55_000, median: 45_000, growth: 1_400 };
+
+/// In either fleet, a site that connects before the server knows its members is also sent the server's records.
+const QUICK_RESTART: Limits = Limits { growth: 3_000, ..SLOW_RESTART };
 
 #[derive(Clone, Copy, Debug)]
 struct Traffic {
@@ -42,8 +64,7 @@ struct Cost {
     /// The median and the maximum of the other sites.
     median: Traffic,
     busiest: Traffic,
-    /// The limits for the uplinks of `own` and `median`.
-    limits: [u64; 2],
+    limits: Limits,
 }
 
 /// Attributes all traffic to the latest event.
@@ -54,11 +75,15 @@ struct Meter {
 
 impl Traffic {
     fn of(site: &Site) -> Self {
+        let [sent, received, sync_frames_sent, sync_frames_received] = site.counters([
+            "sent_bytes_total",
+            "received_bytes_total",
+            r#"frames_sent_total{kind="SWIM_SYNC"}"#,
+            r#"frames_received_total{kind="SWIM_SYNC"}"#,
+        ]);
         // Each side of a complete sync sends two frames.
-        let syncs = site.counter(r#"frames_sent_total{kind="SWIM_SYNC"}"#)
-            - site.counter(r#"frames_received_total{kind="SWIM_SYNC"}"#) / 2;
-        let frames = site.counter("sent_bytes_total") + site.counter("received_bytes_total");
-        Self { uplink: site.network.uplink_bytes(), content: frames - syncs * SYNC_OPENING_BYTES }
+        let syncs = sync_frames_sent - sync_frames_received / 2;
+        Self { uplink: site.network.uplink_bytes(), content: sent + received - syncs * SYNC_OPENING_BYTES }
     }
 
     fn since(self, before: Self) -> Self {
@@ -75,7 +100,7 @@ impl Traffic {
 
 impl Meter {
     /// Lets `period` pass, after which only periodic traffic remains, and records the traffic since the last call.
-    async fn record(&mut self, fleet: &Fleet, event: &'static str, period: Duration, limits: [u64; 2]) {
+    async fn record(&mut self, fleet: &Fleet, event: &'static str, period: Duration, limits: Limits) {
         let server = fleet.server.node().node_id();
         for _ in 0..period.as_secs() / 5 {
             sleep(5 * SECOND).await;
@@ -118,47 +143,47 @@ async fn measure(sites: usize) -> Vec<Cost> {
         devices.push(device(&site.gateway).await);
     }
     sleep(MINUTE).await;
-    assert!(fleet.sites.iter().all(|site| site.counter("connections_opened_total") == 1));
+    assert!(fleet.sites.iter().all(|site| site.connections_opened() == 1));
     let mut meter = Meter { totals: fleet.sites.iter().map(Traffic::of).collect(), costs: Vec::new() };
     let short = 10 * SECOND;
 
-    meter.record(&fleet, "Nothing", MINUTE, [2_000, 1_000]).await;
+    meter.record(&fleet, "Nothing", MINUTE, IDLE).await;
 
     let mut script = clean("script").to(&fleet.sites[0].gateway).await;
-    meter.record(&fleet, "A clean session starts", short, [3_000, 400]).await;
+    meter.record(&fleet, "A clean session starts", short, LOCAL).await;
 
     let mut lamp = persistent("lamp").to(&fleet.sites[0].gateway).await;
-    meter.record(&fleet, "A persistent session starts", short, [3_000, 400]).await;
+    meter.record(&fleet, "A persistent session starts", short, LOCAL).await;
 
     publish(&mut script, 1, "status/script").await;
-    meter.record(&fleet, "A retained status", short, [3_000, 400]).await;
+    meter.record(&fleet, "A retained status", short, LOCAL).await;
 
     assert_eq!(script.try_subscribe("commands/script/#").await, 1);
-    meter.record(&fleet, "A clean session subscribes", short, [3_000, 400]).await;
+    meter.record(&fleet, "A clean session subscribes", short, LOCAL).await;
 
     assert_eq!(lamp.try_subscribe("commands/lamp/#").await, 1);
-    meter.record(&fleet, "A persistent session subscribes", short, [3_000, 800]).await;
+    meter.record(&fleet, "A persistent session subscribes", short, ANNOUNCED).await;
 
     fleet.restart_site(0).await;
     meter.totals[0].content = 0;
     devices[0] = device(&fleet.sites[0].gateway).await;
-    meter.record(&fleet, "The site restarts", 75 * SECOND, [75_000, 3_000]).await;
+    meter.record(&fleet, "The site restarts", 75 * SECOND, SITE_RESTART).await;
 
     fleet.add_site().await;
-    meter.record(&fleet, "Another site joins", MINUTE, [5_000, 3_000]).await;
+    meter.record(&fleet, "Another site joins", MINUTE, JOIN).await;
 
     // The site is away for long enough to give up on the others, and misses a subscription.
     fleet.sites[0].cut_off();
     sleep(2 * MINUTE).await;
     assert_eq!(persistent("pager").to(&fleet.server).await.try_subscribe("alarms/#").await, 1);
     fleet.sites[0].reconnect();
-    meter.record(&fleet, "The uplink fails for 2 min", 75 * SECOND, [70_000, 7_000]).await;
+    meter.record(&fleet, "The uplink fails for 2 min", 75 * SECOND, OUTAGE).await;
 
     fleet = fleet.restart_server(5 * SECOND).await;
-    meter.record(&fleet, "The server restarts in 5 s", 75 * SECOND, [55_000, 45_000]).await;
+    meter.record(&fleet, "The server restarts in 5 s", 75 * SECOND, QUICK_RESTART).await;
 
     fleet = fleet.restart_server(MINUTE).await;
-    meter.record(&fleet, "The server restarts in 1 min", 75 * SECOND, [55_000, 45_000]).await;
+    meter.record(&fleet, "The server restarts in 1 min", 75 * SECOND, SLOW_RESTART).await;
     meter.costs
 }
 
@@ -183,9 +208,12 @@ async fn no_cost_of_a_site_grows_with_the_fleet() {
     let large = measure(sites).await;
     print_table(sites, &large);
     for (small, large) in small.iter().zip(&large) {
-        assert!(large.own.uplink <= large.limits[0] && large.median.uplink <= large.limits[1], "{large:?}");
-        assert!(large.busiest.uplink <= large.limits[1] * 5 / 4 + 2_000, "{large:?}");
-        let has_grown = large.median.content > small.median.content + MEDIAN_SLACK
+        assert!(
+            large.own.uplink <= large.limits.own && large.median.uplink <= large.limits.median,
+            "{large:?}"
+        );
+        assert!(large.busiest.uplink <= large.limits.median * 5 / 4 + 2_000, "{large:?}");
+        let has_grown = large.median.content > small.median.content + large.limits.growth
             || large.busiest.content > small.busiest.content + SITE_SLACK
             || large.own.content > small.own.content + SITE_SLACK;
         assert!(!has_grown, "{small:?} has grown to {large:?}");

@@ -89,11 +89,16 @@ impl Fleet {
 }
 
 impl Site {
-    /// Returns the value of one of the transport's counters.
-    pub(super) fn counter(&self, name: &str) -> u64 {
-        let prefix = format!("macula_transport_{name} ");
+    /// Returns the values of some of the transport's counters.
+    pub(super) fn counters<const N: usize>(&self, names: [&str; N]) -> [u64; N] {
         let metrics = self.gateway.node().operator().metrics();
-        metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap()
+        let value =
+            |prefix: String| metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
+        names.map(|name| value(format!("macula_transport_{name} ")).unwrap())
+    }
+
+    pub(super) fn connections_opened(&self) -> u64 {
+        self.counters(["connections_opened_total"])[0]
     }
 
     pub(super) fn cut_off(&self) {
@@ -249,7 +254,7 @@ async fn a_server_without_listeners_keeps_the_registry() {
     fleet.server.open_listener();
     assert!(persistent("van").to(&fleet.server).await.has_session());
     sleep(MINUTE).await;
-    assert_eq!(fleet.sites[2].counter("connections_opened_total"), 2, "one for each run of the server");
+    assert_eq!(fleet.sites[2].connections_opened(), 2, "one for each run of the server");
 }
 
 #[tokio::test(start_paused = true)]
