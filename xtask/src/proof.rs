@@ -5,6 +5,7 @@
 //!           ├─► partition, loss, slow ──────► mesh             a relay partitions, drops and delays packets
 //!           ├─► backlogs                                       `cargo xtask torture backlogs`
 //!           ├─► load ───────────────────────► rig              `macula_ctl bench` and the simulator
+//!           ├─► fleet                                          the cost of events among many private sites
 //!           ├─► full_size                                      the tests, with more seeds and nodes
 //!           └─► growth ─► jobs, drawing ────► mesh, usage      resource usage at ten times the size
 //! ```
@@ -14,6 +15,7 @@
 
 mod application;
 mod crashes;
+mod fleet;
 mod full_size;
 mod growth;
 mod load;
@@ -49,6 +51,9 @@ pub(crate) struct Options {
     /// With `growth`: write the chart to this file [default: target/proof/growth.svg]
     #[arg(long, value_name = "FILE")]
     drawing: Option<PathBuf>,
+    /// With `fleet`: the number of sites
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u16).range(2..))]
+    sites: u16,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -71,6 +76,8 @@ enum Scenario {
     Hops,
     /// 1,000 members (simulated)
     Members,
+    /// A site's traffic does not grow with the number of sites (in-memory network)
+    Fleet,
     /// CPU time and memory grow in proportion to the workload
     Growth,
     /// The Rust tests pass with their full numbers of seeds and nodes
@@ -119,6 +126,7 @@ impl Scenario {
             Self::Calls => load::calls(rig),
             Self::Hops => load::hops(rig),
             Self::Members => load::members(rig),
+            Self::Fleet => fleet::run(root, options.sites).map(|()| Vec::new()),
             Self::Tests => full_size::run(root).map(|()| Vec::new()),
             Self::Growth => {
                 let file = options.drawing.clone().unwrap_or_else(|| target(root).join("proof/growth.svg"));
