@@ -11,6 +11,9 @@
 //! reuse packet identifiers immediately, often for the same content, so the id includes how many times the
 //! identifier has been released. Both gateways know that count, because PUBCOMP is only sent once the count is on
 //! disk and replicated.
+//!
+//! A gateway that is cut off counts on without its replicas. The client's next gateway therefore uses the inherited ids
+//! only for retransmissions, and [switches](Exchanges::branch) to ids of its own with the first new message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +34,8 @@ struct Stage {
     is_published: bool,
     /// Whether the current connection has sent the message.
     is_current: bool,
+    /// The value of [`Ends::session`] in the message's id.
+    session: u64,
 }
 
 /// The identity of one QoS 2 message from a client.
@@ -57,6 +62,9 @@ pub struct Ends {
     /// A random number that distinguishes the session from earlier ones of the same name.
     #[serde(default)]
     session: u64,
+    /// The number that replaces `session` from the next new message on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next_session: Option<u64>,
     /// Release counts, each applying from its key up to the next key. Identifiers below the first key have count 0.
     #[serde(default)]
     runs: BTreeMap<u16, u32>,
@@ -78,7 +86,20 @@ impl Exchange {
 impl Exchanges {
     /// Creates the state for a new session. `session` must be random.
     pub(super) fn new(session: u64) -> Self {
-        Self { under_way: BTreeMap::new(), ends: Ends { session, runs: BTreeMap::new() } }
+        Self { under_way: BTreeMap::new(), ends: Ends { session, ..Ends::default() } }
+    }
+
+    /// Records that another gateway may have used the next ids. `session` must be random.
+    pub(super) fn branch(&mut self, session: u64) {
+        self.ends.next_session = Some(session.max(1));
+    }
+
+    /// Switches to the ids of a [branch](Self::branch) if this PUBLISH is a new message, and returns whether it has. A client
+    /// sends all its retransmissions first (MQTT 5 §4.6).
+    pub(super) fn switch_ids(&mut self, packet: u16, dup: bool) -> bool {
+        let next = self.ends.next_session.take_if(|_| !dup && !self.under_way.contains_key(&packet));
+        self.ends.session = next.unwrap_or(self.ends.session);
+        next.is_some()
     }
 
     /// Records that a new connection has attached.
@@ -95,8 +116,13 @@ impl Exchanges {
             Some(Stage { is_published, .. }) => is_published && dup,
             None => false,
         };
-        self.under_way.insert(packet, Stage { is_published, is_current: true });
-        if is_published { Begun::Known } else { Begun::Publish(self.ends.next(packet)) }
+        let session = found.map_or(self.ends.session, |stage| stage.session);
+        self.under_way.insert(packet, Stage { is_published, is_current: true, session });
+        if is_published {
+            Begun::Known
+        } else {
+            Begun::Publish(Exchange { session, ..self.ends.next(packet) })
+        }
     }
 
     /// Marks a message as published. Returns its packet identifier, unless it was already marked or the identifier has
@@ -118,7 +144,8 @@ impl Exchanges {
 
     /// Applies the owner's note that the message with this packet identifier was published.
     pub(super) fn apply_published(&mut self, packet: u16) {
-        self.under_way.insert(packet, Stage { is_published: true, is_current: false });
+        self.under_way
+            .insert(packet, Stage { is_published: true, is_current: false, session: self.ends.session });
     }
 
     /// Applies the owner's note that a packet identifier was released.
@@ -141,9 +168,9 @@ impl Exchanges {
 
     /// Restores the state from disk or from another gateway.
     pub(super) fn restore(&mut self, seen: impl IntoIterator<Item = u16>, ends: &Ends) {
-        let stage = Stage { is_published: true, is_current: false };
-        self.under_way = seen.into_iter().map(|packet| (packet, stage)).collect();
         self.merge_ends(ends);
+        self.under_way.clear();
+        seen.into_iter().for_each(|packet| self.apply_published(packet));
     }
 
     /// Merges release counts. Within one session they only grow, so the highest is the latest.
@@ -250,6 +277,26 @@ mod tests {
         let Begun::Publish(third) = exchanges.begin(1, false) else { panic!("expected a new message") };
         assert_eq!(exchanges.published(&second), None, "the identifier has been reused");
         assert_ne!(third.id(7), second.id(7));
+    }
+
+    #[test]
+    fn an_outdated_replica_gives_new_messages_unused_ids() {
+        let mut old = Exchanges::new(7);
+        let mut new = Exchanges::new(7);
+        let unanswered = id(old.begin(2, false));
+        new.branch(8);
+        assert!(!new.switch_ids(2, true));
+        assert_eq!(id(new.begin(2, true)), unanswered);
+        let mut ids = BTreeSet::new();
+        for gateway in [&mut old, &mut new] {
+            for _ in 0..3 {
+                gateway.switch_ids(1, false);
+                assert!(ids.insert(id(gateway.begin(1, false))));
+                gateway.end(1);
+            }
+        }
+        new.attach();
+        assert_eq!(id(new.begin(2, true)), unanswered);
     }
 
     #[test]

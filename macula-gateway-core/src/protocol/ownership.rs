@@ -90,10 +90,26 @@ pub struct Claim {
     /// The other gateway to which the client last connected, if it is known.
     #[serde(skip)]
     pub home: Option<NodeId>,
+    /// The number of times that the client has changed its subscriptions. Zero from older releases.
+    #[serde(skip)]
+    pub revision: u64,
     /// The epoch of the client's last clean start, which ends all earlier sessions.
     pub clean_start: Option<Epoch>,
     /// Whether the owner started the session without knowing about an earlier one.
     pub is_original: bool,
+}
+
+impl Claim {
+    /// Returns a key that is higher the more recently the gateway has heard of the client. Taking a session over without
+    /// its client raises the epoch, but not this key.
+    pub fn freshness(&self) -> (Epoch, u64) {
+        (Epoch { stamp: self.inherited_from.unwrap_or(self.epoch.stamp), ..self.epoch }, self.revision)
+    }
+
+    /// Returns whether the claim comes from the client's own connection, provided that the gateway is no replica.
+    pub fn is_first_hand(&self) -> bool {
+        self.inherited_from.is_none() && self.home.is_none() && self.epoch != Epoch::default()
+    }
 }
 
 /// A gateway's duty towards the sessions of another gateway.
@@ -223,11 +239,17 @@ impl Ownership {
     pub fn acquire(&mut self, latest: Epoch) {
         self.role = Role::Owner;
         self.claim.epoch = Epoch { stamp: latest.stamp.saturating_add(1), ..latest };
+        self.claim.inherited_from = None;
         self.is_partial = false;
         self.is_predecessor = false;
         self.uncertain_since = None;
         self.rival_reports = 0;
         self.resigned = None;
+    }
+
+    /// Sets the [revision](Claim::revision) of the subscriptions.
+    pub const fn set_revision(&mut self, revision: u64) {
+        self.claim.revision = revision;
     }
 
     /// Records a connection of the client.
@@ -272,6 +294,17 @@ impl Ownership {
                 self.claim.epoch.stamp = own.epoch.stamp.max(record.epoch.stamp.saturating_add(1));
                 return Decision::Nothing;
             }
+            // The sender took the session over while this gateway was away, and lacks what the client did here during an
+            // outage. The next query finds no rival.
+            Role::Unconfirmed { was_replica: false, .. }
+                if own.is_first_hand()
+                    && record.inherited_from.is_some()
+                    && own.freshness() >= record.freshness() =>
+            {
+                self.claim.epoch.stamp = record.epoch.stamp.saturating_add(1);
+                let has_same_will = record.inherited_from == Some(own.epoch.stamp);
+                return if has_same_will { Decision::DiscardWill } else { Decision::Nothing };
+            }
             _ => {}
         }
         let leftover = match self.role {
@@ -282,7 +315,13 @@ impl Ownership {
         };
         let decision = self.follow(from, leftover, now);
         let home = if record.inherited_from.is_some() { record.home.or(own.home) } else { Some(from) };
-        self.claim = Claim { epoch: record.epoch, inherited_from: record.inherited_from, home, ..own };
+        self.claim = Claim {
+            epoch: record.epoch,
+            inherited_from: record.inherited_from,
+            home,
+            revision: record.revision,
+            ..own
+        };
         decision
     }
 
@@ -337,8 +376,9 @@ impl Ownership {
             }
             Duty::None => {}
             Duty::Succeed => {
-                self.claim.inherited_from = Some(self.connection_epoch().stamp);
+                let connection = self.connection_epoch();
                 self.acquire(self.claim.epoch);
+                self.claim.inherited_from = Some(connection.stamp);
                 self.own_without_client(now);
                 return Decision::TakeOver;
             }
@@ -418,7 +458,7 @@ impl Ownership {
 
     /// Returns the epoch of the client's last connection.
     fn connection_epoch(&self) -> Epoch {
-        Epoch { stamp: self.claim.inherited_from.unwrap_or(self.claim.epoch.stamp), ..self.claim.epoch }
+        self.claim.freshness().0
     }
 }
 
@@ -439,6 +479,17 @@ mod tests {
             assert_eq!(ownership.on_answers(true, Duration::ZERO), Decision::Nothing);
         }
         assert_eq!(ownership.on_record(RIVAL, claim(6, 0), Duration::ZERO), Decision::Follow(Leftover::Keep));
+    }
+
+    #[test]
+    fn a_restored_session_yields_to_its_replica_only_if_that_knows_more() {
+        for (connection, revision, yields) in [(5, 1, false), (5, 2, false), (5, 3, true), (7, 0, true)] {
+            let mut restored = Ownership::unconfirmed(Claim { revision: 2, ..claim(5, 0) }, false, false);
+            let replica = Claim { inherited_from: Some(connection), revision, ..claim(connection + 1, 0) };
+            let decision = restored.on_record(RIVAL, replica, Duration::ZERO);
+            assert_eq!(matches!(decision, Decision::Follow(_)), yields);
+            assert_eq!(restored.query(Duration::ZERO) > Some(replica.epoch.stamp), !yields);
+        }
     }
 
     #[test]

@@ -303,6 +303,17 @@ impl Attached {
         self.state().map(|mut state| state.exchanges.begin(packet, dup))
     }
 
+    /// Precedes [`begin`](Self::begin), and returns whether the client's messages get new ids from now on. The message then
+    /// has to wait until that is [`persisted`](Self::persisted), so that its retransmission has the same id on any gateway.
+    pub fn switch_ids(&self, packet: u16, dup: bool) -> bool {
+        let Some(mut state) = self.state() else { return false };
+        let has_switched = state.exchanges.switch_ids(packet, dup);
+        if has_switched {
+            state.changed();
+        }
+        has_switched
+    }
+
     /// Records that a message was published, so that it need not be republished even if this gateway fails.
     pub fn published(&self, exchange: &Exchange) {
         self.session.published(exchange);

@@ -27,11 +27,15 @@ pub(super) struct Combined {
     pub(super) completed: SpanSet,
 }
 
-/// Sorts snapshots with the most authoritative first: by latest epoch, then current before stale, then owner before
-/// replica.
+/// Sorts snapshots with the most authoritative first: the freshest, then that of the client's own gateway, then by latest
+/// epoch, current before stale, and owner before replica.
 pub(super) fn sort(snapshots: &mut [Snapshot]) {
     snapshots.sort_by_key(|Snapshot { record, may_be_stale, .. }| {
-        (Reverse(record.epoch()), *may_be_stale, record.is_copy)
+        (
+            Reverse((record.claim().freshness(), record.is_first_hand(), record.epoch())),
+            *may_be_stale,
+            record.is_copy,
+        )
     });
 }
 

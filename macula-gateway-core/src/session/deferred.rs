@@ -177,7 +177,7 @@ impl Sessions {
             state.queue_missing(&wanted, &found);
         }
         for Held { incoming, message } in held {
-            state.take(incoming, &message);
+            state.enqueue(incoming, &message);
         }
         state.wake();
     }

@@ -48,20 +48,25 @@ impl SessionState {
     /// Makes this gateway the owner, and merges its own state with the snapshots in `found`.
     pub(super) fn acquire(&mut self, found: Vec<Snapshot>) -> Changes {
         let mut all = found;
-        all.push(self.snapshot());
+        let own = self.snapshot();
+        let own_view = (own.record.clone(), own.may_be_stale);
+        all.push(own);
         sort(&mut all);
         let Snapshot { record, may_be_stale, seen, .. } = &all[0];
-        let own =
-            (self.ownership.claim().epoch.stamp, self.ownership.is_unconfirmed(), self.ownership.is_copy());
+        let is_own = (record.clone(), *may_be_stale) == own_view;
         let mut changes = Changes::default();
-        if (record.stamp, *may_be_stale, record.is_copy) != own {
+        if !is_own {
+            self.ownership.set_revision(record.revision);
             changes = self.subscribe_as(record.subscriptions());
             self.expires_after = Duration::from_secs(record.expires_after_secs);
         }
         // The first snapshot is the most recent, so apply it last.
         all.iter().rev().for_each(|snapshot| self.exchanges.merge_ends(&snapshot.record.exchanges));
         self.exchanges.restore(seen.iter().copied(), &record.exchanges);
-        self.ownership.acquire(record.epoch());
+        if !(is_own && record.is_first_hand()) {
+            self.exchanges.branch(rand::random());
+        }
+        self.ownership.acquire(all.iter().map(|it| it.record.epoch()).fold(record.epoch(), Ord::max));
         for former in all.iter().filter(|it| !it.record.is_copy && it.record.stamp != record.stamp) {
             self.release_later(unreleased(former.queue.iter().map(|saved| &saved.delivery)));
         }

@@ -84,7 +84,8 @@ impl Sessions {
     pub(crate) fn apply_note(&self, from: NodeId, note: Note) {
         match note {
             Note::Session(record) => self.on_record(from, &record),
-            Note::Subscription { of, subscription, has_ended } => {
+            Note::Subscription { of, subscription, has_ended, revision } => {
+                self.change_replica(from, &of, |state| state.set_revision(revision));
                 if let Some((session, wanted)) = self.known(&of.name()).zip(subscription.read()) {
                     self.replicate_subscription(from, session, wanted, has_ended);
                 }
@@ -140,6 +141,10 @@ impl Sessions {
         let was_at_home = state.is_at_home();
         let was_owner = !state.ownership.is_copy() && state.is_persistent();
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
+        if decision == Decision::DiscardWill && record.will.is_some() {
+            // The sender has yet to publish it, and is about to yield.
+            return;
+        }
         let Decision::Follow(leftover) = decision else { return self.carry_out(&session, state, decision) };
         self.replication().report_unreleased(from, &session.name, unreleased);
         state.become_replica(leftover);

@@ -436,6 +436,9 @@ impl Session {
     /// Returns whether a message of `bytes` does not fit now, but is expected to soon.
     pub(crate) fn is_congested(&self, bytes: usize) -> bool {
         let state = self.state.lock();
+        if state.is_persistent() && !state.can_hold() {
+            return true;
+        }
         if !state.spill.is_in_use() && state.queue.has_room(bytes) {
             return false;
         }

@@ -25,18 +25,28 @@ const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
 pub(super) struct Starts {
     begun: Vec<Start>,
     last: u64,
+    waiting: Vec<Waiting>,
     delivered: Vec<DeliveredValues>,
 }
 
 /// The identifier of one lookup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub(super) struct StartId(u64);
 
 #[derive(Debug)]
 struct Start {
     id: StartId,
     pattern: Pattern,
-    held: Vec<Held>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    held: Held,
+    /// The latest lookup at its arrival. It never waits for a later one, because the gateway's durable subscription
+    /// deletes its own copy when the earlier ones have ended.
+    latest: StartId,
+    /// Whether it also waits for the lookups of other topics, to keep its place among the messages.
+    keeps_order: bool,
 }
 
 /// A message that is held until a lookup ends.
@@ -57,7 +67,8 @@ struct DeliveredValues {
 }
 
 impl Empty for Starts {
-    const EMPTY: &'static Self = &Self { begun: Vec::new(), last: 0, delivered: Vec::new() };
+    const EMPTY: &'static Self =
+        &Self { begun: Vec::new(), last: 0, waiting: Vec::new(), delivered: Vec::new() };
 }
 
 impl Starts {
@@ -65,7 +76,7 @@ impl Starts {
     pub(super) fn begin(&mut self, pattern: Pattern) -> StartId {
         self.last += 1;
         let id = StartId(self.last);
-        self.begun.push(Start { id, pattern, held: Vec::new() });
+        self.begun.push(Start { id, pattern });
         id
     }
 
@@ -84,13 +95,14 @@ impl Starts {
         self.begun.iter().any(|start| start.pattern.matches(topic))
     }
 
-    /// Holds a message. Returns `false` if `held_max` are already held.
-    pub(super) fn hold(&mut self, held: Held, held_max: usize) -> bool {
-        let topic = &held.message.topic;
-        let at = self.begun.iter().position(|start| start.pattern.matches(topic));
-        let start = self.begun.get_mut(at.unwrap_or(0));
-        let start = start.filter(|start| start.held.len() < held_max);
-        start.map(|start| start.held.push(held)).is_some()
+    /// Returns the number of held messages.
+    pub(super) const fn held(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Holds a message until the current lookups of its topic have ended, or all current ones if it `keeps_order`.
+    pub(super) fn hold(&mut self, held: Held, keeps_order: bool) {
+        self.waiting.push(Waiting { held, latest: StartId(self.last), keeps_order });
     }
 
     /// Returns whether a delivered retained value makes this message a duplicate.
@@ -102,21 +114,33 @@ impl Starts {
         self.delivered.iter().any(|delivered| delivered.covers(message))
     }
 
-    /// Ends a lookup with its `values`, sorted by topic. Returns the indices of those to deliver, and the held
-    /// messages.
+    /// Ends a lookup with its `values`, sorted by topic. Returns the indices of those to deliver, and the messages
+    /// that are no longer held.
     pub(super) fn end(&mut self, id: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Held>) {
         let Some(at) = self.begun.iter().position(|start| start.id == id) else { return Default::default() };
-        let held = self.begun.remove(at).held;
+        self.begun.remove(at);
         if self.begun.is_empty() {
             self.begun.shrink_to_fit();
         }
-        let is_brought = |value: &Message| held.iter().any(|held| brings(&held.message, value));
+        let is_brought = |value: &Message| {
+            self.waiting.iter().any(|it| id <= it.latest && brings(&it.held.message, value))
+        };
         let (left_out, given): (Vec<usize>, Vec<usize>) =
-            (0..values.len()).partition(|at| !held.is_empty() && is_brought(&values[*at]));
+            (0..values.len()).partition(|at| is_brought(&values[*at]));
         if !given.is_empty() {
             self.delivered.push(DeliveredValues { at: Instant::now(), values: values.clone(), left_out });
         }
-        (given, held)
+        let (waiting, released): (Vec<_>, Vec<_>) = std::mem::take(&mut self.waiting)
+            .into_iter()
+            .partition(|it| self.begun.iter().any(|start| it.waits_for(start)));
+        self.waiting = waiting;
+        (given, released.into_iter().map(|it| it.held).collect())
+    }
+}
+
+impl Waiting {
+    fn waits_for(&self, start: &Start) -> bool {
+        start.id <= self.latest && (self.keeps_order || start.pattern.matches(&self.held.message.topic))
     }
 }
 

@@ -299,7 +299,7 @@ impl Session {
         }
         state.defer(&wanted.pattern, &found.deferred);
         for Held { incoming, message } in held {
-            state.take(incoming, &message);
+            state.enqueue(incoming, &message);
         }
         state.wake();
     }
@@ -382,7 +382,7 @@ impl SessionState {
     pub(super) fn head(&self) -> SavedSession {
         let away_since =
             self.attachment.is_none().then(|| unix_millis().saturating_sub(millis(self.since.elapsed())));
-        let Claim { epoch, inherited_from, home, clean_start, .. } = self.ownership.claim();
+        let Claim { epoch, inherited_from, home, clean_start, revision, .. } = self.ownership.claim();
         SavedSession {
             user: self.name.user.to_string(),
             id: self.name.id.to_string(),
@@ -390,6 +390,7 @@ impl SessionState {
             stamp: epoch.stamp,
             fraction: epoch.fraction,
             inherited_from,
+            revision,
             home: home.map(|id| id.to_string()),
             is_original: self.is_original(),
             has_predecessor: self.queue.history.as_ref().is_some_and(|history| history.has_predecessor),
@@ -448,16 +449,20 @@ impl SessionState {
         // During a lookup, hold every message with an outbox position. Completing one also completes all
         // earlier messages from its source, so it must not overtake them.
         let keeps_order =
-            self.starts.is_waiting() && incoming.message.position.is_some() && self.is_persistent();
-        if keeps_order || self.starts.holds(&message.topic) {
-            let quality = incoming.quality;
-            let held = Held { incoming, message: message.clone() };
-            if !self.starts.hold(held, self.queue.limits.messages) {
-                self.refuse(quality, message);
-            }
-        } else if !self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
+            (self.starts.is_waiting() && incoming.message.position.is_some() && self.is_persistent())
+                || (self.starts.held() > 0 && incoming.quality > QoS::AtMostOnce);
+        if !keeps_order && !self.starts.holds(&message.topic) {
             self.enqueue(incoming, message);
+        } else if self.can_hold() {
+            self.starts.hold(Held { incoming, message: message.clone() }, keeps_order);
+        } else {
+            self.refuse(incoming.quality, message);
         }
+    }
+
+    /// Returns whether another message can wait for a lookup of retained values.
+    pub(super) fn can_hold(&self) -> bool {
+        self.starts.held() < self.queue.limits.messages
     }
 
     /// [Ends](Starts::end) a lookup of retained values, and frees the record of lookups if nothing remains in it.
@@ -483,7 +488,10 @@ impl SessionState {
         }
     }
 
-    fn enqueue(&mut self, incoming: Incoming, message: &Message) {
+    pub(super) fn enqueue(&mut self, incoming: Incoming, message: &Message) {
+        if self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
+            return;
+        }
         if let Some(deferred) = self.deferred.allocated() {
             deferred.supersede(&message.topic);
         }

@@ -71,14 +71,24 @@ impl SessionState {
     }
 
     /// Notifies the replicas that a subscription was added or removed.
-    pub(super) fn notify_subscription(&self, wanted: &Subscription, has_ended: bool) {
+    pub(super) fn notify_subscription(&mut self, wanted: &Subscription, has_ended: bool) {
         if self.needs_replication() {
+            let revision = self.ownership.claim().revision.saturating_add(1);
+            self.set_revision(revision);
             let of = || Of::from(&self.name);
             self.replication.notify(|| Note::Subscription {
                 of: of(),
                 subscription: wanted.into(),
                 has_ended,
+                revision,
             });
+        }
+    }
+
+    pub(super) fn set_revision(&mut self, revision: u64) {
+        self.ownership.set_revision(revision);
+        if self.stored.writer.is_some() {
+            self.stored.changed();
         }
     }
 

@@ -30,6 +30,9 @@ pub struct SavedSession {
     /// The stamp of the last connection, if the sender took the session over without its client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inherited_from: Option<u64>,
+    /// See [`Claim::revision`].
+    #[serde(default)]
+    pub(crate) revision: u64,
     /// The id in [`Claim::home`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) home: Option<String>,
@@ -134,9 +137,14 @@ impl SavedSession {
     }
 
     pub fn claim(&self) -> Claim {
-        let Self { inherited_from, clean_start, is_original, .. } = *self;
+        let Self { inherited_from, clean_start, is_original, revision, .. } = *self;
         let home = self.home.as_deref().and_then(|id| id.parse().ok());
-        Claim { epoch: self.epoch(), inherited_from, home, clean_start, is_original }
+        Claim { epoch: self.epoch(), inherited_from, home, revision, clean_start, is_original }
+    }
+
+    /// Returns whether the client last connected to the gateway that has made this record, as far as that knows.
+    pub(crate) fn is_first_hand(&self) -> bool {
+        !self.is_copy && self.claim().is_first_hand()
     }
 
     /// Returns the session's subscriptions, skipping invalid ones, which a later version may have written.

@@ -257,6 +257,11 @@ impl ClientConnection {
         match request {
             Request::Publish(publishing) => {
                 let is_clearing = publishing.is_clearing();
+                if publishing.qos == QoS::ExactlyOnce
+                    && self.attached.switch_ids(publishing.packet_id, publishing.dup)
+                {
+                    Box::pin(self.attached.persisted()).await;
+                }
                 self.publish(*publishing);
                 if is_clearing {
                     // Wait for this message, so that later ones cannot overtake it. It only enters the outbox

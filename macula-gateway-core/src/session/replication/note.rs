@@ -23,7 +23,14 @@ pub(crate) enum Note {
     /// The session's current state, without its messages.
     Session(SavedSession),
     /// A subscription was added, changed or removed.
-    Subscription { of: Of, subscription: SavedSubscription, has_ended: bool },
+    Subscription {
+        of: Of,
+        subscription: SavedSubscription,
+        has_ended: bool,
+        /// The resulting [revision](crate::protocol::Claim::revision).
+        #[serde(default)]
+        revision: u64,
+    },
     /// The session has ended. Newer sessions of the same name are unaffected.
     Ended {
         of: Of,
@@ -113,7 +120,12 @@ impl Note {
         let mut notes = vec![Self::Session(head)];
         // A session that ends with its connection is only replicated for its will.
         if record.expires_after_secs > 0 {
-            let added = |subscription| Self::Subscription { of: of.clone(), subscription, has_ended: false };
+            let added = |subscription| Self::Subscription {
+                of: of.clone(),
+                subscription,
+                has_ended: false,
+                revision: record.revision,
+            };
             notes.extend(rest.into_iter().map(added));
         }
         notes

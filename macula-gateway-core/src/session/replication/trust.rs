@@ -167,7 +167,7 @@ impl NoteFilter {
                 self.withheld.insert(record.name());
                 false
             }
-            Note::Subscription { of, subscription, has_ended } => {
+            Note::Subscription { of, subscription, has_ended, .. } => {
                 if !has_ended && !self.gateway.may_have_subscription(of, subscription) {
                     self.withheld.insert(of.name());
                 }
@@ -228,7 +228,7 @@ mod tests {
             let mut session = session(pattern, None);
             let of = Of::from(&session.name());
             let subscription = session.subscriptions.remove(0);
-            Note::Subscription { of, subscription, has_ended: false }
+            Note::Subscription { of, subscription, has_ended: false, revision: 0 }
         };
         assert!(others.allows(&one_more("home.door")));
         assert!(!others.allows(&one_more("garage.door")));

@@ -118,7 +118,9 @@ impl Client {
         match profile.role {
             Role::Worker => _ = session.subscribe(0, 1),
             Role::Subscriber { qos, .. } => {
-                for topic in [0].into_iter().chain((level == 5).then_some(SWITCH_TOPIC)) {
+                let topics =
+                    if world.faults.contains(&SessionFault::Subscribe) { 0..1 } else { 0..SWITCH_TOPIC };
+                for topic in topics.chain((level == 5).then_some(SWITCH_TOPIC)) {
                     session.subscribe(topic, qos);
                 }
             }
@@ -283,6 +285,7 @@ impl Client {
         if self.world.phase.get() == Phase::Drain {
             return Vec::new();
         }
+        let may_change = self.may_inject(SessionFault::Subscribe);
         let Self { session, rng, .. } = self;
         match self.profile.role {
             Role::Publisher => {
@@ -292,7 +295,7 @@ impl Client {
                     .collect()
             }
             Role::Switch if session.in_flight() == 0 => vec![session.publish_next(SWITCH_TOPIC, 2)],
-            Role::Subscriber { qos, .. } if self.world.phase.get() == Phase::Faults => {
+            Role::Subscriber { qos, .. } if may_change => {
                 let topic = rng.random_range(1..SWITCH_TOPIC);
                 match rng.random_range(0..20) {
                     0 => vec![session.unsubscribe(topic)],

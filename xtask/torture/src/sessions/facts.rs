@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use super::history::{Cause, Entry, Event, History, MessageId, Outage, Presence, Topic};
 
+/// Time that a replica needs to catch up after an outage.
+const CATCH_UP_TIME: Duration = Duration::from_secs(10);
+
 #[derive(Default)]
 pub(super) struct Facts {
     pub(super) messages: BTreeMap<MessageId, Message>,
@@ -91,8 +94,10 @@ impl Facts {
                         subscription.arrivals.extend((gateway != current).then_some((at, gateway)));
                         let is_resumed = session == Presence::Present;
                         let outages = separations(history, &owners, gateway, connecting_at, at);
-                        let is_failover =
-                            is_resumed && outages.iter().all(|outage| outage.cause == Cause::Down);
+                        let is_failover = is_resumed
+                            && outages
+                                .iter()
+                                .all(|outage| leaves_current_replica(history, outage, gateway, at));
                         match outages.iter().map(|outage| outage.until).max() {
                             Some(healed_at) => {
                                 self.moves.push(SeparatedMove {
@@ -161,4 +166,11 @@ fn separations<'a>(
         .filter(|outage| outage.cause != Cause::Join && outage.from <= until && from <= outage.until)
         .filter(|outage| owners.iter().any(|owner| outage.separates(*owner, gateway)))
         .collect()
+}
+
+/// Returns whether `outage` is a gateway's failure, and nothing else has disturbed its replica on `gateway` before `until`.
+fn leaves_current_replica(history: &History, outage: &Outage, gateway: usize, until: Duration) -> bool {
+    let since = outage.from.saturating_sub(CATCH_UP_TIME);
+    let overlapping = separations(history, &outage.side, gateway, since, until);
+    outage.cause == Cause::Down && outage.side != [gateway] && overlapping.len() == 1
 }

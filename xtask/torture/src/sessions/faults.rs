@@ -82,7 +82,7 @@ impl Injector {
                 sleep(fault.length).await;
                 self.start_machine(&fault, outage).await;
             }
-            Drop | Move => unreachable!("clients inject these"),
+            Drop | Move | Subscribe => unreachable!("clients inject these"),
         }
     }
 

@@ -41,6 +41,8 @@ pub(super) enum SessionFault {
     Drop,
     /// A client moves to another gateway, and may leave its old connection open
     Move,
+    /// A client subscribes or unsubscribes
+    Subscribe,
 }
 
 /// One fault of a gateway or of the network. Clients inject their own.
@@ -63,8 +65,9 @@ pub(super) fn new(
     duration: Duration,
     rng: &mut StdRng,
 ) -> Vec<PlannedFault> {
-    use SessionFault::{Drop, Join, Move, OneWay, Partition};
-    let repeated: Vec<_> = kinds.iter().copied().filter(|kind| !matches!(kind, Join | Drop | Move)).collect();
+    use SessionFault::{Drop, Join, Move, OneWay, Partition, Subscribe};
+    let repeated: Vec<_> =
+        kinds.iter().copied().filter(|kind| !matches!(kind, Join | Drop | Move | Subscribe)).collect();
     let mut plan = Vec::new();
     if kinds.contains(&Join) && gateways > 2 {
         let length = duration.mul_f64(rng.random_range(0.0..0.5));
