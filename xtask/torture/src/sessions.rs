@@ -204,7 +204,8 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
         recorder.record(MESH, Event::Failure("the run hung".to_owned()));
     }
 
-    let history = recorder.take();
+    let mut history = recorder.take();
+    history.without_replicas = (0..gateways).filter(|it| world.cluster.partners(*it).is_empty()).collect();
     let (mut report, violations) = check::all(&history);
     let took_effect = world.took_effect.take();
     took_effect.iter().for_each(|fault| report.count(&format!("fault `{}`", name(fault)), 1));

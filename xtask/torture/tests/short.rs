@@ -36,3 +36,13 @@ fn mqtt_sessions_keep_their_guarantees_under_all_faults() {
     // A panic in a gateway's task does not end the process.
     assert!(run.status.success() && !printed(&run).contains("panicked"), "{}", printed(&run));
 }
+
+#[test]
+fn a_seed_determines_the_whole_history() {
+    let run = |seeds| {
+        printed(&torture(&["sessions", "--seeds", seeds, "--seconds=20", "--verbose", "--no-shrink"]))
+    };
+    let first = run("1..2");
+    assert!(first.matches(" as packet ").count() > 100, "{first}");
+    assert_eq!(first, run("1..2"));
+}

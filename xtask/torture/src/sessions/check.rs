@@ -2,7 +2,7 @@
 //!
 //! The guarantees have three limits, and the anomalies that they allow are counted separately:
 //!
-//! 1. A message that is only in one outbox is lost with that disk.
+//! 1. A message that is only in one outbox is lost with that disk, and so is a session without a current replica.
 //! 2. A gateway stores messages only for the subscriptions that it knows. While it is cut off, it does not learn that a
 //!    session has moved to a gateway without a replica. Its messages then arrive through the replicas, and may be late.
 //! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the

@@ -41,7 +41,7 @@ fn history(session: Presence, rest: &[Vec<Step>]) -> History {
     ];
     let steps = start.iter().chain(rest).flatten().cloned().zip(0..);
     let entries = steps.map(|((client, event), secs)| Entry { at: Duration::from_secs(secs), client, event });
-    History { entries: entries.collect(), outages: Vec::new() }
+    History { entries: entries.collect(), ..History::default() }
 }
 
 fn persistent(rest: &[Vec<Step>]) -> History {
@@ -108,6 +108,23 @@ fn loss_is_allowed_only_if_the_subscription_was_made_during_the_outage() {
     assert!(kinds(&isolated(lossy(), 0, 0)).is_empty());
     assert_eq!(kinds(&isolated(lossy(), 0, 4)), [Kind::Lost]);
     assert_eq!(kinds(&isolated(lossy(), 2, 0)), [Kind::Lost]);
+}
+
+#[test]
+fn a_destroyed_disk_excuses_only_the_messages_that_could_not_leave_it() {
+    let destroyed = |mut history: History| {
+        let from = Duration::from_secs(30);
+        history.outages.push(Outage { side: vec![0], from, until: 2 * from, cause: Cause::DiskLost });
+        kinds(&history)
+    };
+    assert_eq!(destroyed(persistent(&[deliver(&[1, 2])])), [Kind::Lost]);
+    assert!(destroyed(isolated(persistent(&[deliver(&[1, 2])]), 0, 4)).is_empty());
+}
+
+#[test]
+fn only_the_topic_that_a_client_leaves_is_no_longer_owed() {
+    let leaving = |topic| kinds(&persistent(&[deliver(&[1, 2]), vec![("sub", Event::Unsubscribing(topic))]]));
+    assert_eq!((leaving(0), leaving(1)), (vec![], vec![Kind::Lost]));
 }
 
 #[test]

@@ -75,7 +75,7 @@ impl Facts {
     fn add_client(&mut self, history: &History, client: &'static str) {
         let mut subscription = Subscription { client, ..Subscription::default() };
         let mut current = 0;
-        let mut has_connected = false;
+        let mut last_connected_at = None;
         let mut connecting_at = Duration::ZERO;
         // The gateways that may own the session: that of the last connection, and those tried since.
         let mut owners = Vec::new();
@@ -90,7 +90,19 @@ impl Facts {
                     if session == Presence::Clean {
                         self.subscriptions.push(subscription);
                         subscription = Subscription { client, ..Subscription::default() };
-                    } else if has_connected {
+                    } else if let Some(loss) =
+                        last_connected_at.and_then(|since| lost_only_copy(history, current, since, at))
+                    {
+                        // The client starts afresh, from whatever its gateway finds.
+                        subscription.starts.clear();
+                        self.moves.push(SeparatedMove {
+                            client,
+                            at,
+                            healed_at: loss.until,
+                            is_resumed: false,
+                            is_failover: false,
+                        });
+                    } else if last_connected_at.is_some() {
                         subscription.arrivals.extend((gateway != current).then_some((at, gateway)));
                         let is_resumed = session == Presence::Present;
                         let outages = separations(history, &owners, gateway, connecting_at, at);
@@ -109,16 +121,12 @@ impl Facts {
                                 });
                             }
                             None if is_resumed => {}
-                            // A session whose replicas were out of reach is lost with its disk.
-                            None if history.outages.iter().any(|it| {
-                                it.cause == Cause::DiskLost && it.side == [current] && it.from <= at
-                            }) => {}
                             None => self.lost_sessions.push(entry.clone()),
                         }
                     }
                     subscription.is_persistent = session != Presence::Clean;
                     subscription.is_open = true;
-                    has_connected = true;
+                    last_connected_at = Some(at);
                     current = gateway;
                     self.gateways.insert(gateway);
                     owners = vec![gateway];
@@ -173,4 +181,17 @@ fn leaves_current_replica(history: &History, outage: &Outage, gateway: usize, un
     let since = outage.from.saturating_sub(CATCH_UP_TIME);
     let overlapping = separations(history, &outage.side, gateway, since, until);
     outage.cause == Cause::Down && outage.side != [gateway] && overlapping.len() == 1
+}
+
+/// Returns a loss of the disk of `gateway` between the two times, unless all other gateways were at hand as replicas.
+fn lost_only_copy(history: &History, gateway: usize, from: Duration, until: Duration) -> Option<&Outage> {
+    let is_loss = |it: &&Outage| {
+        it.cause == Cause::DiskLost && it.side == [gateway] && (from..=until).contains(&it.from)
+    };
+    let loss = history.outages.iter().find(is_loss)?;
+    let overlapping = history
+        .outages
+        .iter()
+        .filter(|it| it.from <= until && loss.from.saturating_sub(CATCH_UP_TIME) <= it.until);
+    (overlapping.count() > 1 || history.without_replicas.contains(&gateway)).then_some(loss)
 }

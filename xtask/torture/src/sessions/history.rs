@@ -133,6 +133,8 @@ impl Outage {
 pub(super) struct History {
     pub(super) entries: Vec<Entry>,
     pub(super) outages: Vec<Outage>,
+    /// The gateways that are alone in their scope, or outside it.
+    pub(super) without_replicas: Vec<usize>,
 }
 
 impl History {
