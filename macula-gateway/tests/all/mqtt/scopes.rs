@@ -358,7 +358,7 @@ async fn switching_the_scope_on_keeps_sessions_queues_and_retained_values() {
 
     stop(van, &lan).await;
     let van = start(world.scoped(&lan, "van").set("scope.export", "z/+,home/#")).await;
-    assert_eq!(retained(&server, "sites/van/home/#").await, [format!("sites/van/{picture}")]);
+    assert_eq!(retained(&server, "sites/van/+/camera").await, [format!("sites/van/{picture}")]);
     stop(van, &lan).await;
     let van = start(world.scoped(&lan, "van").set("scope.name", "lorry")).await;
     assert_eq!(retained(&van, "#").await, [&picture, "z/lamp 1", "z/plug/set on"]);
