@@ -101,6 +101,10 @@ impl Machine {
         add_hashes(*self.roster.buckets(), self.restorable())
     }
 
+    pub(crate) fn is_or_was_private(&self, id: &NodeId) -> bool {
+        self.is_private(id) || self.dormant.get(id).is_some_and(|it| it.is_private())
+    }
+
     fn restorable(&self) -> impl Iterator<Item = &Arc<Statement>> {
         let presumed = self.tiers.presumed_dead.iter().filter_map(|id| self.roster.get(id));
         let dormant = self.dormant.values().filter(|it| self.roster.get(&it.id()).is_none());

@@ -32,8 +32,11 @@ const SEEDS_MAX: usize = 16;
 /// of this node.
 const SYNCS_PER_PEER_MAX: usize = 2;
 
-/// An inbound sync waits for at most this fraction of the stream timeout until another one has filled the member list.
+/// An inbound sync waits for at most this fraction of the stream timeout until another one has filled the member list,
+/// and a private member's for as long again to be admitted.
 const FILLING_WAIT_DIVISOR: u32 = 4;
+
+const ADMISSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Maximum number of sync attempts with a seed that is reachable but overloaded.
 const JOIN_ATTEMPTS: u32 = 4;
@@ -320,12 +323,22 @@ impl<T: Transport> Swim<T> {
     /// Serves an inbound stream whose first frame belongs to this layer. Returns when the stream is finished.
     pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
         self.note_contact();
-        let Some(_permit) = self.shared.answering.begin(from) else {
+        let timeout = self.shared.config.stream_timeout;
+        // All sites return to a restarted hub at once. They wait, since each retry would cross an uplink.
+        let may_wait = self.shared.machine.lock().is_or_was_private(&from);
+        let admission = async {
+            loop {
+                match self.shared.answering.begin(from) {
+                    None if may_wait => tokio::time::sleep(ADMISSION_POLL_INTERVAL).await,
+                    permit => return permit,
+                }
+            }
+        };
+        let Ok(Some(_permit)) = tokio::time::timeout(timeout / FILLING_WAIT_DIVISOR, admission).await else {
             self.shared.metrics.refuse(Refused::Overloaded);
             tx.reset(ResetCode::OVERLOADED);
             return;
         };
-        let timeout = self.shared.config.stream_timeout;
         // After a restart, one peer supplies the member list while the others wait, or each would send all of it.
         let turn = tokio::time::timeout(timeout / FILLING_WAIT_DIVISOR, self.shared.filling.lock()).await;
         let _turn = turn.ok().filter(|_| self.shared.machine.lock().members_len() == 1);
