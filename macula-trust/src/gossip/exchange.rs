@@ -8,6 +8,8 @@
 //!     NOTICE_DIGEST … ────────────▶                     hashes that the initiator lacks
 //!                   ◀────────────── NOTICE …
 //! ```
+//!
+//! If the responder recently had the initiator's XOR, it sends the later notices and then answers as for a match.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -322,8 +324,11 @@ impl<T: Transport> CertificateGossip<T> {
             let table = self.store.shared.table.read();
             (table.sum(), table.hashes())
         };
-        if asked.sum == sum {
-            send_digest(tx, sum, &[]).await?;
+        let missed =
+            if asked.sum == sum { Vec::new() } else { self.store.shared.table.read().added_since(asked.sum) };
+        if asked.sum == sum || !missed.is_empty() {
+            self.send(tx, &missed).await?;
+            send_digest(tx, asked.sum, &[]).await?;
             return Ok(tx.finish()?);
         }
         send_digest(tx, sum, &hashes).await?;

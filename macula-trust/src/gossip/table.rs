@@ -4,7 +4,7 @@
 //! notice is rejected if it arrives after its signer was retired or declared compromised. Nothing is dropped
 //! because of its age, since the clock may be wrong.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use macula_proto::{NodeId, UnixMillis};
@@ -20,6 +20,9 @@ use super::statement::{Fingerprint, SignedStatement, Statement, Subject};
 use crate::NodeStatus;
 use crate::certificates::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
+
+/// Number of additions that a returning peer can have missed without having to compare all hashes.
+const ADDITIONS_MAX: usize = 256;
 
 /// Maximum number of certificates. At the limit, the certificate that expires first is evicted.
 const CERTIFICATES_MAX: usize = 16_384;
@@ -70,6 +73,8 @@ pub(crate) struct Table {
     notices: BTreeMap<NoticeHash, Notice>,
     /// All hashes, combined with XOR.
     sum: u64,
+    /// The latest additions, each with the sum that preceded it.
+    additions: VecDeque<(u64, NoticeHash)>,
     certificates: BTreeMap<NodeId, StoredCertificate>,
     /// Each authority's latest statement on each subject.
     statements: BTreeMap<(Subject, NodeId), StoredStatement>,
@@ -129,6 +134,7 @@ impl Table {
             active: None,
             notices: BTreeMap::new(),
             sum: 0,
+            additions: VecDeque::new(),
             certificates: BTreeMap::new(),
             statements: BTreeMap::new(),
             revoked: BTreeMap::new(),
@@ -326,6 +332,13 @@ impl Table {
     /// Returns the XOR of all notice hashes, which is the same for equal tables.
     pub(crate) const fn sum(&self) -> u64 {
         self.sum
+    }
+
+    /// Returns the notices that were added since the table had `sum`, or none if that was not recently.
+    pub(crate) fn added_since(&self, sum: u64) -> Vec<Notice> {
+        let later = self.additions.iter().skip_while(|(before, _)| *before != sum);
+        let hashes: BTreeSet<NoticeHash> = later.map(|(_, hash)| *hash).collect();
+        self.in_order().filter(|notice| hashes.contains(&notice.hash())).cloned().collect()
     }
 
     pub(crate) fn hashes(&self) -> Vec<NoticeHash> {
@@ -567,6 +580,10 @@ impl Table {
     }
 
     fn store_notice(&mut self, notice: &Notice) {
+        if self.additions.len() == ADDITIONS_MAX {
+            self.additions.pop_front();
+        }
+        self.additions.push_back((self.sum, notice.hash()));
         self.sum ^= notice.hash().0;
         self.notices.insert(notice.hash(), notice.clone());
         self.changes.notices += 1;

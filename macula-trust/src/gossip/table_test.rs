@@ -306,3 +306,25 @@ proptest! {
         prop_assert_eq!(third.hashes(), one.hashes());
     }
 }
+
+#[test]
+fn a_recent_sum_identifies_the_notices_that_a_peer_has_missed() {
+    let authority = Authority::generate("home");
+    let [mut server, mut site] = [table(&authority), table(&authority)];
+    for node in 1..10 {
+        let notice = certificate(&authority, node, 0, &realm("a"));
+        server.accept(NOW, &notice).unwrap();
+        site.accept(NOW, &notice).unwrap();
+    }
+    for renewal in [1, 2] {
+        server.accept(NOW, &certificate(&authority, 1, renewal, &realm("a"))).unwrap();
+    }
+    server.accept(NOW, &revoked(&authority, 5, 2)).unwrap();
+    let missed = server.added_since(site.sum());
+    assert_eq!(missed.len(), 2);
+    missed.iter().for_each(|notice| assert_eq!(site.accept(NOW, notice), Ok(true)));
+    assert_eq!(site.sum(), server.sum());
+
+    site.accept(NOW, &revoked(&authority, 6, 3)).unwrap();
+    assert!(server.added_since(site.sum()).is_empty(), "only a full comparison finds the site's notice");
+}
