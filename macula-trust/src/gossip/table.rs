@@ -21,8 +21,8 @@ use crate::NodeStatus;
 use crate::certificates::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
 
-/// Number of additions that a returning peer can have missed without having to compare all hashes.
-const ADDITIONS_MAX: usize = 256;
+/// Number of changes that a returning peer can have missed without having to compare all hashes.
+const HISTORY_MAX: usize = 1_024;
 
 /// Maximum number of certificates. At the limit, the certificate that expires first is evicted.
 const CERTIFICATES_MAX: usize = 16_384;
@@ -73,8 +73,8 @@ pub(crate) struct Table {
     notices: BTreeMap<NoticeHash, Notice>,
     /// All hashes, combined with XOR.
     sum: u64,
-    /// The latest additions, each with the sum that preceded it.
-    additions: VecDeque<(u64, NoticeHash)>,
+    /// The latest additions and removals, each with the sum that preceded it.
+    history: VecDeque<(u64, NoticeHash)>,
     certificates: BTreeMap<NodeId, StoredCertificate>,
     /// Each authority's latest statement on each subject.
     statements: BTreeMap<(Subject, NodeId), StoredStatement>,
@@ -134,7 +134,7 @@ impl Table {
             active: None,
             notices: BTreeMap::new(),
             sum: 0,
-            additions: VecDeque::new(),
+            history: VecDeque::new(),
             certificates: BTreeMap::new(),
             statements: BTreeMap::new(),
             revoked: BTreeMap::new(),
@@ -336,7 +336,7 @@ impl Table {
 
     /// Returns the notices that were added since the table had `sum`, or none if that was not recently.
     pub(crate) fn added_since(&self, sum: u64) -> Vec<Notice> {
-        let later = self.additions.iter().skip_while(|(before, _)| *before != sum);
+        let later = self.history.iter().skip_while(|(before, _)| *before != sum);
         let hashes: BTreeSet<NoticeHash> = later.map(|(_, hash)| *hash).collect();
         self.in_order().filter(|notice| hashes.contains(&notice.hash())).cloned().collect()
     }
@@ -580,19 +580,23 @@ impl Table {
     }
 
     fn store_notice(&mut self, notice: &Notice) {
-        if self.additions.len() == ADDITIONS_MAX {
-            self.additions.pop_front();
-        }
-        self.additions.push_back((self.sum, notice.hash()));
-        self.sum ^= notice.hash().0;
+        self.update_sum(notice.hash());
         self.notices.insert(notice.hash(), notice.clone());
         self.changes.notices += 1;
     }
 
     fn drop_notice(&mut self, hash: NoticeHash) {
         if self.notices.remove(&hash).is_some() {
-            self.sum ^= hash.0;
+            self.update_sum(hash);
         }
+    }
+
+    fn update_sum(&mut self, hash: NoticeHash) {
+        if self.history.len() == HISTORY_MAX {
+            self.history.pop_front();
+        }
+        self.history.push_back((self.sum, hash));
+        self.sum ^= hash.0;
     }
 
     fn note_status(&mut self, id: &NodeId, before: &NodeStatus) {
