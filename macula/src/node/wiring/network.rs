@@ -1,12 +1,14 @@
 //! Connects the transport's addresses, relays and reachability to the configuration and the membership.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula_discovery::{Advertiser, Seed};
 use macula_membership::{Member, Membership as _};
 use macula_proto::{NETWORK_TAG, NetworkInfo};
 use macula_transport::{HangUp as _, QuicTransport, RelayConfig};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
@@ -14,6 +16,10 @@ use crate::node::core::{Core, task};
 use crate::node::wiring::anchors::{HOSTS_TAG, hosts_tag};
 use crate::node::wiring::tags;
 use crate::supervisor::{SpawnError, Supervisor};
+
+/// How long a running node must depend on its relay before it tells the mesh. When the only server restarts, many sites
+/// use their tunnels for a moment, and each would announce that twice to all others.
+const RELAYED_DELAY: Duration = Duration::from_secs(15);
 
 /// Returns the transport's settings for relaying.
 pub(crate) fn relay_config(config: &Config) -> RelayConfig {
@@ -94,13 +100,15 @@ async fn publish(
     let mut unresponsive = quic.watch_unresponsive();
     let mut published = NetworkInfo::default();
     let mut has_relays = false;
+    let mut relayed = RelayedDelay::new(Instant::now());
     network.mark_changed();
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
             Ok(()) = network.changed() => {
-                let current = network.borrow_and_update().clone();
+                let mut current = network.borrow_and_update().clone();
+                current.is_relayed = relayed.apply(current.is_relayed, published.is_relayed, Instant::now());
                 if !has_relays && !current.relays.is_empty() {
                     // Dials to other sites have failed for lack of a relay.
                     core.membership.members().iter().for_each(|member| core.transport.is_back(&member.id()));
@@ -109,6 +117,7 @@ async fn publish(
                 published = with_last_relays(current, published);
                 tags::set_reserved(&core, NETWORK_TAG, Some(published.to_string()));
             }
+            () = sleep_until(relayed.due.unwrap_or_else(Instant::now)), if relayed.due.is_some() => network.mark_changed(),
             Ok(()) = hosts.changed() => {
                 let value = hosts_tag(&hosts.borrow_and_update());
                 tags::set_reserved(&core, HOSTS_TAG, value);
@@ -120,6 +129,25 @@ async fn publish(
                 }
             }
         }
+    }
+}
+
+/// Applies [`RELAYED_DELAY`], except to the first findings after a start.
+struct RelayedDelay {
+    started: Instant,
+    due: Option<Instant>,
+}
+
+impl RelayedDelay {
+    const fn new(started: Instant) -> Self {
+        Self { started, due: None }
+    }
+
+    /// Returns the value to publish.
+    fn apply(&mut self, is_relayed: bool, is_published: bool, now: Instant) -> bool {
+        let is_change = is_relayed && !is_published && now >= self.started + RELAYED_DELAY;
+        self.due = Some(self.due.unwrap_or(now + RELAYED_DELAY)).filter(|due| is_change && now < *due);
+        is_relayed && self.due.is_none()
     }
 }
 
@@ -135,6 +163,20 @@ fn with_last_relays(mut current: NetworkInfo, published: NetworkInfo) -> Network
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_brief_dependence_on_the_relay_is_not_published() {
+        let start = Instant::now();
+        let mut delay = RelayedDelay::new(start);
+        let mut is_published = false;
+        let findings =
+            [(1, true), (2, false), (60, true), (61, false), (80, true), (90, true), (95, true), (96, true)];
+        let published = findings.map(|(secs, is_relayed)| {
+            is_published = delay.apply(is_relayed, is_published, start + Duration::from_secs(secs));
+            is_published
+        });
+        assert_eq!(published, [true, false, false, false, false, false, true, true]);
+    }
 
     #[test]
     fn lost_relays_stay_published_until_they_are_replaced_or_not_needed() {

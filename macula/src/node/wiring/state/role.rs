@@ -265,7 +265,11 @@ impl ReplicaRole {
 
     fn own_network(&self) -> NetworkInfo {
         let quic = self.peers.transport.as_quic();
-        quic.map(|quic| NetworkInfo::clone(&quic.watch_network().borrow())).unwrap_or_default()
+        let mut network =
+            quic.map(|quic| NetworkInfo::clone(&quic.watch_network().borrow())).unwrap_or_default();
+        // The tag ignores a brief dependence on the relay.
+        network.is_relayed &= self.peers.membership.local().network().is_some_and(|it| it.is_relayed);
+        network
     }
 
     fn others<'a>(&self, members: &'a [Member]) -> impl Iterator<Item = &'a Member> + use<'a> {
