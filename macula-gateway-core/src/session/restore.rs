@@ -229,7 +229,9 @@ impl Sessions {
             }
         };
         let mut state = session.state.lock();
-        match state.subscriptions.get_mut(&wanted.place()) {
+        // A gateway that has lost the session meanwhile would take the group's messages for a client that is elsewhere.
+        let is_wanted = wanted.group.is_none() || state.ownership.is_owner();
+        match state.subscriptions.get_mut(&wanted.place()).filter(|_| is_wanted) {
             Some(subscribed) if Arc::ptr_eq(&subscribed.wanted, &wanted) => {
                 subscribed.interest = Some(interest);
             }
