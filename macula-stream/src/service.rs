@@ -209,7 +209,7 @@ impl<T: Transport> Durable<T> {
                 match self.shared.define(&realm, Destination { definition, ..stored }) {
                     Ok((_, latest)) => announcement = latest.or(announcement),
                     Err(error) => {
-                        tracing::warn!(name, %error, "could not adapt a durable subscription to the scope")
+                        tracing::warn!(name, %error, "could not adapt a durable subscription to the scope");
                     }
                 }
             }

@@ -161,6 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "this is the call that is intercepted")]
     fn only_synced_writes_are_sure_to_survive() {
         let directory = tempfile::tempdir().unwrap();
         let disk = Disk::mount(&directory.path().join("disk")).unwrap();

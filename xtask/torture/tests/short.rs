@@ -38,6 +38,18 @@ fn mqtt_sessions_keep_their_guarantees_under_all_faults() {
 }
 
 #[test]
+fn clients_that_stay_lose_nothing_to_power_cuts_during_outages() {
+    let run = torture(&[
+        "sessions",
+        "--seeds=1..9",
+        "--seconds=30",
+        "--jobs=2",
+        "--faults=power-cut,partition,drop",
+    ]);
+    assert!(run.status.success(), "{}", printed(&run));
+}
+
+#[test]
 fn a_seed_determines_the_whole_history() {
     let run = |seeds| {
         printed(&torture(&["sessions", "--seeds", seeds, "--seconds=20", "--verbose", "--no-shrink"]))

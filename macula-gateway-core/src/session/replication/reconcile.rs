@@ -109,7 +109,9 @@ impl Replication {
             for (topic, age_ms) in std::mem::take(&mut unreported) {
                 match node.operator().proxy().is_subscriber(due.gateway, topic.clone()).await {
                     Ok(Some(true)) => {
-                        topics.keys.push((topic.to_string(), age_ms.saturating_add(delay.as_millis() as u64)))
+                        topics
+                            .keys
+                            .push((topic.to_string(), age_ms.saturating_add(delay.as_millis() as u64)));
                     }
                     Ok(Some(false)) => unreported.push((topic, age_ms)),
                     _ => return Processed::Nothing,

@@ -170,7 +170,7 @@ impl ScopeMember {
         let transport = core.transport.clone();
         let greeting = self.tag.clone().into();
         AbortOnDropHandle::new(tokio::spawn(boxed(async move {
-            directory.follow(&transport, peer, greeting).await
+            directory.follow(&transport, peer, greeting).await;
         })))
     }
 

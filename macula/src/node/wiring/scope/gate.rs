@@ -33,7 +33,7 @@ impl ScopeGate {
             Action::Publish(topic) if !scope.may_enter(access.realm, topic) => obstacle = Some(NOT_IMPORTED),
             // The rights of users refer to local names.
             Action::SubscribeAs { pattern, .. } => {
-                *pattern = scope.local_stored_name(pattern).unwrap_or(pattern)
+                *pattern = scope.local_stored_name(pattern).unwrap_or(pattern);
             }
             _ => {}
         }
