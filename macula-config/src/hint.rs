@@ -3,7 +3,7 @@
 /// Returns the candidate that is most similar to `given`, if it is close enough to suggest.
 ///
 /// A dotted name also matches if its last segment is that of exactly one candidate, which catches a key in
-/// the wrong section.
+/// the wrong section. For a key without a section, `node` takes precedence.
 pub(crate) fn nearest<'a>(given: &str, candidates: impl Iterator<Item = &'a str> + Clone) -> Option<&'a str> {
     let close = candidates
         .clone()
@@ -13,7 +13,8 @@ pub(crate) fn nearest<'a>(given: &str, candidates: impl Iterator<Item = &'a str>
     let leaf = |key: &str| key.rsplit('.').next().map(String::from);
     close.map(|(_, candidate)| candidate).or_else(|| {
         let mut same_leaf = candidates.filter(|candidate| leaf(candidate) == leaf(given));
-        same_leaf.next().filter(|_| same_leaf.next().is_none())
+        let of_node = same_leaf.clone().find(|candidate| candidate.strip_prefix("node.") == Some(given));
+        of_node.or_else(|| same_leaf.next().filter(|_| same_leaf.next().is_none()))
     })
 }
 

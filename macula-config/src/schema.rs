@@ -712,7 +712,7 @@ schema! {
         /// have the same `name`. The rest of the mesh sees only the topics that are exported or shared.
         enabled: bool = Kind::Flag, Some("false"), STARTUP;
 
-        /// Name of the scope. If unset, it is the name that `macula_ctl invite --scope` has put into the node's
+        /// Name of the scope. If unset, it is the name that `invite --scope` has put into the node's
         /// certificate, or else `node.name`.
         name: Option<String> = Kind::Text(rule::NODE_NAME), None, STARTUP;
 
