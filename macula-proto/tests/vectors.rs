@@ -290,6 +290,20 @@ fn frames_of_the_directory() {
         &[
             body("record-body", "A record at the key of topic home.kitchen, announced by seed 01.", record()),
             frame(
+                "mirror",
+                "Asks for the records of the scope van.",
+                FrameKind::DHT_MIRROR,
+                (),
+                b"d 5f3a09c1 sites.van",
+            ),
+            frame(
+                "mirrored",
+                "Withdraws the record whose key is 32 times 07.",
+                FrameKind::DHT_MIRRORED,
+                (),
+                &[7; 32],
+            ),
+            frame(
                 "find",
                 "The records at that key, and a watch of a minute.",
                 FrameKind::DHT_FIND,
