@@ -137,7 +137,7 @@ impl Sessions {
         let session = self.known_or_new(&record.name());
         let mut state = session.state.lock();
         let has_moved = state.ownership.follows() != Some(from);
-        let unreleased = state.unreleased();
+        let unreleased = state.unreleased(from);
         let was_at_home = state.is_at_home();
         let was_owner = !state.ownership.is_copy() && state.is_persistent();
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());

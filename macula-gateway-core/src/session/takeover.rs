@@ -158,7 +158,7 @@ impl Sessions {
         let Some(session) = self.known(name) else { return };
         let mut state = session.state.lock();
         let is_persistent = state.is_persistent();
-        let unreleased = state.unreleased();
+        let unreleased = state.unreleased(from);
         let was_at_home = state.is_at_home();
         let was_owner = !state.ownership.is_copy();
         let decision = state.ownership.on_claim(from, claim, is_persistent, self.replication().uptime());

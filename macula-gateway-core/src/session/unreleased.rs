@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use macula::NodeId;
 use macula_mqtt::QoS;
 
 use super::sessions::Sessions;
@@ -33,9 +34,11 @@ impl SessionState {
         self.queue.skip_to(last.saturating_add(rand::random_range(DISTANCE)));
     }
 
-    /// Returns the identifiers of the QoS 2 exchanges that this gateway may have begun with the client.
-    pub(super) fn unreleased(&self) -> Vec<u16> {
-        if self.ownership.is_copy() {
+    /// Returns the identifiers of the QoS 2 exchanges that may have begun with the client, unknown to the gateway `successor`.
+    pub(super) fn unreleased(&self, successor: NodeId) -> Vec<u16> {
+        let claim = self.ownership.claim();
+        let has_stood_in = claim.inherited_from.is_some() && claim.home == Some(successor);
+        if self.ownership.is_copy() || has_stood_in {
             return Vec::new();
         }
         unreleased(self.queue.to_confirm().map(|(delivery, _)| delivery))
