@@ -192,7 +192,7 @@ impl Proxy<'_> {
     /// [`Message::is_last_value`](crate::Message::is_last_value).
     ///
     /// # Errors
-    /// [`Error::Publish`](crate::Error::Publish) if the message exceeds a limit or this node may not publish it.
+    /// [`Error::Publish`] if the message exceeds a limit or this node may not publish it.
     pub fn publish_to_group(self, message: Publish, group: Group, within: Duration) -> Answer<bool> {
         let pubsub = self.node.inner.core.pubsub.clone();
         let Publish { realm, topic, payload, is_retained, .. } = message;
