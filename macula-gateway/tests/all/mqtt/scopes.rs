@@ -390,7 +390,7 @@ async fn switching_the_scope_on_is_completed_after_an_outage() {
 async fn trace_names_the_setting_that_stops_a_message() {
     let (world, server) = World::start().await;
     let van = settled(world.scoped(&world.lan(1), "van")).await;
-    let _archive = subscriber(&server, persistent("archive"), "sites/+/home/#").await;
+    let _archive = subscriber(&server, persistent("archive"), "sites/+/+/door").await;
     for (gateway, topic, setting) in [
         (&van, "sites.van.home.door", "scope.export"),
         (&van, "home.door", "scope.export"),
