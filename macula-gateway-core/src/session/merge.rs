@@ -49,11 +49,11 @@ impl SessionState {
     pub(super) fn acquire(&mut self, found: Vec<Snapshot>) -> Changes {
         let mut all = found;
         let own = self.snapshot();
-        let own_view = (own.record.clone(), own.may_be_stale);
+        let own_record = own.record.clone();
         all.push(own);
         sort(&mut all);
         let Snapshot { record, may_be_stale, seen, .. } = &all[0];
-        let is_own = (record.clone(), *may_be_stale) == own_view;
+        let is_own = *record == own_record && *may_be_stale == self.ownership.is_unconfirmed();
         let mut changes = Changes::default();
         if !is_own {
             self.ownership.set_revision(record.revision);

@@ -1,6 +1,6 @@
 //! Returns sessions to a site that has become a scope.
 //!
-//! A server takes over the sessions of a site that restarts, and keeps those of offline clients. Once the site is a
+//! A server takes over the sessions of a site that is away, and older releases do not take them back. Once the site is a
 //! scope, it no longer asks the server when such a client connects. The server therefore offers each session, and keeps
 //! it until the site has taken it or has no use for it.
 
