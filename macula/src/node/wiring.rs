@@ -10,7 +10,7 @@ pub(crate) mod discovery;
 pub(crate) mod durable;
 pub(crate) mod enrolment;
 pub(crate) mod gossip;
-#[cfg_attr(not(feature = "coordination"), path = "no_groups.rs")]
+#[cfg_attr(not(feature = "coordination"), path = "wiring/no_groups.rs")]
 pub(crate) mod groups;
 pub(crate) mod multicast;
 pub(crate) mod network;
