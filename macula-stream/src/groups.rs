@@ -154,7 +154,7 @@ impl Shared {
         message: Outgoing<'_>,
         groups: &[Group],
     ) -> Result<Option<u64>, DurableError> {
-        let encoded = message.encode();
+        let encoded = bytes::Bytes::from(message.encode(0));
         let expiry = *self.default_expiry.lock();
         let mut ledger = self.store.ledger();
         if self.store.is_closed() {

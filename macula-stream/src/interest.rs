@@ -28,7 +28,7 @@ pub(crate) use self::announcement::Amendment;
 pub(crate) use self::announcement::Announcement;
 pub(crate) use self::discard::Reach;
 pub(crate) use self::gossip::Gossip;
-pub(crate) use self::matcher::Matcher;
+pub(crate) use self::matcher::{Matcher, Matches};
 pub(crate) use self::namesakes::Namesakes;
 pub(crate) use self::registry::find_subscription;
 pub(crate) use self::table::Table;

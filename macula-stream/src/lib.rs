@@ -56,6 +56,7 @@ mod metrics;
 mod names;
 mod position;
 mod publish;
+mod series;
 mod service;
 mod spans;
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "tests use its in-memory disk"))]
@@ -73,6 +74,7 @@ pub use metrics::{DropReason, DurableMetrics};
 pub use names::{CAPTURE_PREFIX, GATEWAY_SUBSCRIPTION, LINK_PREFIX};
 pub use position::{DurableCopy, OutboxPosition};
 pub use publish::{Placement, Recorded};
+pub use series::Series;
 pub use service::{Durable, Environment};
 pub use spans::{Span, SpanSet, SpanTracker};
 #[cfg(feature = "testing")]

@@ -37,10 +37,13 @@ pub(crate) struct Content {
     pub(crate) payload: Payload,
     pub(crate) is_retained: bool,
     pub(crate) is_acknowledged: bool,
+    /// The encoded list of [`Series`](crate::Series).
+    pub(crate) series: Bytes,
 }
 
 impl Outgoing<'_> {
-    pub(crate) fn encode(&self) -> Bytes {
+    /// Encodes the message. It ends with `series_bytes` zeros, which the caller replaces with the list of its series.
+    pub(crate) fn encode(&self, series_bytes: usize) -> Vec<u8> {
         let message = wire::DurableMessage {
             topic: self.topic.to_string(),
             content_type: self.payload.content_type.to_string(),
@@ -48,8 +51,9 @@ impl Outgoing<'_> {
             payload: self.payload.bytes.clone(),
             is_retained: self.is_retained,
             is_acknowledged: self.is_acknowledged,
+            series: vec![0; series_bytes].into(),
         };
-        message.encode_to_vec().into()
+        message.encode_to_vec()
     }
 }
 
@@ -68,6 +72,7 @@ impl Content {
             payload,
             is_retained: message.is_retained,
             is_acknowledged: message.is_acknowledged,
+            series: message.series,
         })
     }
 }

@@ -6,6 +6,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use macula_proto::NodeId;
 use macula_pubsub::Message;
 
+use crate::Series;
+use crate::series::{SERIES_BYTES, SERIES_MAX};
 use crate::store::Origin;
 
 /// Maximum number of proxies that one position lists.
@@ -59,14 +61,20 @@ impl OutboxPosition {
     /// Returns the position of `message` for `proxy`. Every durable delivery has one, and a live message has one
     /// if it is queued for any proxy.
     pub fn of(message: &Message, proxy: &NodeId) -> Option<Self> {
-        Self::decode(&message.outbox_position, proxy)
+        Self::decode(split_series(&message.outbox_position).0, proxy)
+    }
+
+    /// Returns the series of a message, starting with that of its topic. Older publishers list none.
+    pub fn series_of(message: &Message) -> impl Iterator<Item = Series> {
+        Series::decode(split_series(&message.outbox_position).1)
     }
 
     /// Returns the number of the order for which the publisher has sent an [adopted](DurableCopy::is_adopted) copy.
     ///
     /// The copies of one order include all messages for the patterns that the proxy had when it issued that order.
     pub fn adoption_of(message: &Message) -> u64 {
-        message.outbox_position.get(RECEIVED_BYTES..).and_then(|mut it| it.try_get_u64().ok()).unwrap_or(0)
+        let (position, _) = split_series(&message.outbox_position);
+        position.get(RECEIVED_BYTES..).and_then(|mut it| it.try_get_u64().ok()).unwrap_or(0)
     }
 
     fn decode(mut encoded: &[u8], proxy: &NodeId) -> Option<Self> {
@@ -84,7 +92,7 @@ impl OutboxPosition {
 }
 
 /// Encodes a position with the message's ordinal for each proxy.
-pub(crate) fn encode(run: u64, sequence: u64, ordinals: &[(NodeId, u64)]) -> Bytes {
+pub(crate) fn encode(run: u64, sequence: u64, ordinals: &[(NodeId, u64)]) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(17 + 16 * ordinals.len().min(PROXIES_MAX));
     encoded.put_u64(run);
     encoded.put_u64(sequence);
@@ -93,11 +101,11 @@ pub(crate) fn encode(run: u64, sequence: u64, ordinals: &[(NodeId, u64)]) -> Byt
         encoded.put_slice(prefix(proxy));
         encoded.put_u64(*ordinal);
     }
-    encoded.into()
+    encoded
 }
 
 /// Encodes the position of an entry that `proxy` has received. The number of its adoption, if any, follows the list.
-pub(crate) fn encode_received(origin: &Origin, proxy: NodeId) -> Bytes {
+pub(crate) fn encode_received(origin: &Origin, proxy: NodeId) -> Vec<u8> {
     let ordinal = match origin.predecessor {
         _ if !origin.is_shared => origin.ordinal,
         Origin::INHERITED => REPEATED_ORDINAL,
@@ -106,7 +114,25 @@ pub(crate) fn encode_received(origin: &Origin, proxy: NodeId) -> Bytes {
     let encoded = encode(origin.run, origin.sequence, &[(proxy, ordinal)]);
     match origin.adoption {
         0 => encoded,
-        adoption => [&encoded[..], &adoption.to_be_bytes()].concat().into(),
+        adoption => [&encoded[..], &adoption.to_be_bytes()].concat(),
+    }
+}
+
+/// Appends an encoded list of series to an encoded position.
+pub(crate) fn with_series(mut position: Vec<u8>, series: &[u8]) -> Bytes {
+    let length = (series.len() / SERIES_BYTES).min(SERIES_MAX) * SERIES_BYTES;
+    if length > 0 {
+        position.put_slice(&series[..length]);
+        position.put_u8(length as u8);
+    }
+    position.into()
+}
+
+/// Reverses [`with_series`]. A position without series has an odd length.
+fn split_series(encoded: &[u8]) -> (&[u8], &[u8]) {
+    match encoded.split_last().filter(|_| encoded.len().is_multiple_of(2)) {
+        Some((length, rest)) => rest.split_at(rest.len().saturating_sub(usize::from(*length))),
+        None => (encoded, &[]),
     }
 }
 
@@ -120,6 +146,19 @@ mod tests {
 
     fn node(number: u8) -> NodeId {
         NodeId::try_from(&[number; 32][..]).unwrap()
+    }
+
+    #[test]
+    fn older_releases_ignore_the_series() {
+        let plain = encode(7, 9, &[(node(1), 10)]);
+        for count in 0..=SERIES_MAX {
+            let series = vec![5; count * SERIES_BYTES];
+            let encoded = with_series(plain.clone(), &series);
+            assert_eq!(split_series(&encoded), (&plain[..], &series[..]));
+            for proxy in [node(1), node(2)] {
+                assert_eq!(OutboxPosition::decode(&encoded, &proxy), OutboxPosition::decode(&plain, &proxy));
+            }
+        }
     }
 
     #[test]

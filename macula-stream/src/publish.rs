@@ -10,6 +10,8 @@ use bytes::Bytes;
 use macula_proto::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::interest::Matches;
+use crate::series::SERIES_BYTES;
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal, hash_id};
 use crate::{DurableError, Exemption, Outgoing, position};
@@ -55,7 +57,7 @@ impl Shared {
             self.check_group_backlogs(message.realm, message.topic)?;
         }
         self.update_proxy_liveness();
-        let mut readers = self.matcher.readers(&message, self.me, &*self.gate);
+        let Matches { mut readers, series_ids } = self.matcher.readers(&message, self.me, &*self.gate);
         if readers.is_empty() {
             return Ok(None);
         }
@@ -66,7 +68,7 @@ impl Shared {
                 return Ok(None);
             }
         }
-        let encoded = message.encode();
+        let mut encoded = message.encode(series_ids.len() * SERIES_BYTES);
         let id_hash = hash_id(message.topic, message.payload);
         let mut ledger = self.store.ledger();
         if self.store.is_closed() {
@@ -96,7 +98,14 @@ impl Shared {
             _ => true,
         });
         let is_repeated = readers.len() < matched;
-        let entry = ledger.publish(&readers, encoded, id_hash, self.clock.unix());
+        let mut tracker = self.series.lock();
+        let series = tracker.list(&series_ids, ledger.next_index());
+        encoded[bytes - series.len()..].copy_from_slice(&series);
+        let entry = ledger.publish(&readers, encoded.into(), id_hash, self.clock.unix());
+        if let Some(entry) = &entry {
+            tracker.advance(&series_ids, entry.index);
+        }
+        drop(tracker);
 
         let mut owners = Vec::new();
         let mut ordinals = Vec::new();
@@ -127,7 +136,9 @@ impl Shared {
         owners.sort_unstable();
         owners.dedup();
         let position = match entry.as_ref().filter(|_| !ordinals.is_empty()) {
-            Some(entry) => position::encode(entry.run, entry.index, &ordinals),
+            Some(entry) => {
+                position::with_series(position::encode(entry.run, entry.index, &ordinals), &series)
+            }
             None => Bytes::new(),
         };
         let peers = owners.len();

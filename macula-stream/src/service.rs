@@ -22,6 +22,7 @@ use crate::boundary::Boundary;
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_sums};
+use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
 use crate::{
     Backlog, DropReason, DurableConfig, DurableError, DurableMetrics, DurableSubscription,
@@ -74,6 +75,8 @@ pub(crate) struct Shared {
     pub(crate) matcher: Matcher,
     /// Index of the last message that this node has queued for its own proxy. Changed while the ledger is locked.
     pub(crate) last_for_own_proxy: AtomicU64,
+    /// Locked after the ledger.
+    pub(crate) series: Mutex<SeriesTracker>,
     /// See [`Durable::set_proxy_restored`].
     pub(crate) is_proxy_restored: AtomicBool,
     pub(crate) group_backlogs: GroupBacklogs,
@@ -126,6 +129,7 @@ impl<T: Transport> Durable<T> {
             store,
             matcher: Matcher::new(Boundary(config.scope)),
             last_for_own_proxy,
+            series: Mutex::default(),
             is_proxy_restored: AtomicBool::new(false),
             group_backlogs,
             mark_timeouts: MarkTimeouts::default(),

@@ -50,8 +50,10 @@ impl<S: Copy + Ord, const SOURCES_MAX: usize, const SPANS_MAX: usize> SpanSet<S,
     /// Adds a span, and returns the source that was evicted for it, if any.
     pub fn insert(&mut self, mut span: Span<S>) -> Option<S> {
         self.changes += 1;
-        let Source { spans, changed } =
-            self.sources.entry(span.source).or_insert(Source { spans: Vec::new(), changed: 0 });
+        let Source { spans, changed } = self
+            .sources
+            .entry(span.source)
+            .or_insert_with(|| Source { spans: Vec::with_capacity(1), changed: 0 });
         *changed = self.changes;
         let start = spans.partition_point(|other| other.last.saturating_add(1) < span.first);
         let end = spans.partition_point(|other| other.first <= span.last.saturating_add(1)).max(start);
@@ -142,13 +144,15 @@ impl<S: Copy + Ord, const SOURCES_MAX: usize, const SPANS_MAX: usize> Extend<Spa
     }
 }
 
-impl Serialize for SpanSet {
+impl<const SOURCES_MAX: usize, const SPANS_MAX: usize> Serialize for SpanSet<u64, SOURCES_MAX, SPANS_MAX> {
     fn serialize<W: Serializer>(&self, serializer: W) -> Result<W::Ok, W::Error> {
         self.iter().collect::<Vec<_>>().serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for SpanSet {
+impl<'de, const SOURCES_MAX: usize, const SPANS_MAX: usize> Deserialize<'de>
+    for SpanSet<u64, SOURCES_MAX, SPANS_MAX>
+{
     fn deserialize<R: Deserializer<'de>>(deserializer: R) -> Result<Self, R::Error> {
         let mut set = Self::default();
         set.extend(Vec::<Span>::deserialize(deserializer)?);

@@ -256,7 +256,7 @@ impl DurableSubscription {
             epoch,
             sequence: entry.offset(self.acknowledgements.reader)?.ordinal,
             pattern: matching.unwrap_or(&self.pattern).clone(),
-            outbox_position,
+            outbox_position: position::with_series(outbox_position, &content.series),
             is_last_value: content.is_retained,
             is_awaited: content.is_acknowledged,
         };

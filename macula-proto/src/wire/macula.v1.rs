@@ -420,6 +420,7 @@ pub struct Publish {
     pub number: u32,
     /// Set if the publisher's outbox holds the message for gateways. Big-endian: DurableEntry.run (8 bytes) and
     /// .sequence (8), 1 if the list is truncated (1), then for up to 16 gateways an id prefix (8) and .ordinal (8).
+    /// DurableMessage.series and its length in bytes (1) may follow, which makes the total length even.
     #[prost(bytes = "bytes", tag = "17")]
     pub outbox_position: ::prost::bytes::Bytes,
 }
@@ -3020,6 +3021,12 @@ pub struct DurableMessage {
     /// its publisher waited for an acknowledgement
     #[prost(bool, tag = "6")]
     pub is_acknowledged: bool,
+    /// Set if the message is stored for a gateway. It lists up to 8 series to which the message belongs: that of its topic,
+    /// and then those of the gateways' wildcard patterns that match it. Each has, in big-endian order, the CRC-32 of the
+    /// topic or pattern (4 bytes), and the difference from the DurableEntry.sequence of the previous message that this
+    /// run of the publisher has listed in the series (4), or 0 if that is unknown.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub series: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

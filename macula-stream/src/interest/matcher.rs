@@ -11,11 +11,12 @@ use macula_proto::{Gate, Name, NodeId, Permit, Realm};
 use macula_pubsub::{Filter, Group, Pattern, Trie};
 use parking_lot::RwLock;
 
-use crate::Outgoing;
 use crate::access::{Scope, Subscriber};
 use crate::boundary::Boundary;
 use crate::groups::backlog_name;
+use crate::series::SERIES_MAX;
 use crate::store::{Ledger, Reader, ReaderId};
+use crate::{Outgoing, Series};
 
 /// Number of slots in the negative cache of unmatched topics.
 const MISSES: usize = 4_096;
@@ -36,6 +37,14 @@ pub(crate) struct Matcher {
     misses: OnceLock<Box<[AtomicU64]>>,
 }
 
+/// The destinations of a message.
+pub(crate) struct Matches {
+    /// In sorted order.
+    pub(crate) readers: Vec<ReaderId>,
+    /// The ids of the message's [`Series`], or none if no reader is a proxy.
+    pub(crate) series_ids: Vec<u32>,
+}
+
 type Tries = BTreeMap<Realm, Trie<TargetKey, Target>>;
 
 /// A subscription's reader, and the queue group if the pattern belongs to one that the subscription announces.
@@ -49,6 +58,8 @@ struct Target {
     filter: Option<Filter>,
     is_acknowledged_only: bool,
     is_proxy: bool,
+    /// Set for a proxy's wildcard pattern.
+    series_id: Option<u32>,
     /// Whether the pattern applies only to publishers in the owner's scope.
     is_internal: bool,
     user: String,
@@ -124,11 +135,12 @@ impl Matcher {
         is_matched
     }
 
-    /// Returns the readers whose subscriptions match `message` and are authorised to receive it, in sorted order.
+    /// Returns the readers whose subscriptions match `message` and are authorised to receive it.
     ///
     /// Once this node's own proxy is live, it is included only together with another one. It then needs the outbox
     /// order to compare its sessions with their replicas.
-    pub(crate) fn readers(&self, message: &Outgoing<'_>, me: NodeId, gate: &dyn Gate) -> Vec<ReaderId> {
+    pub(crate) fn readers(&self, message: &Outgoing<'_>, me: NodeId, gate: &dyn Gate) -> Matches {
+        let mut series_ids = Vec::new();
         let mut readers = Vec::new();
         let mut own_proxy = None;
         let mut has_other_proxy = false;
@@ -140,6 +152,7 @@ impl Matcher {
                     && target.is_allowed(message.realm, message.topic, me, gate)
                     && target.filter.as_ref().is_none_or(|filter| filter.accepts(message.payload))
                 {
+                    series_ids.extend(target.series_id);
                     if target.is_proxy && target.owner.is_none() {
                         own_proxy = Some(*id);
                     } else {
@@ -149,10 +162,18 @@ impl Matcher {
                 }
             });
         }
-        readers.extend(own_proxy.filter(|_| has_other_proxy || !self.is_proxy_live.load(Acquire)));
+        let own_proxy = own_proxy.filter(|_| has_other_proxy || !self.is_proxy_live.load(Acquire));
+        readers.extend(own_proxy);
         readers.sort_unstable();
         readers.dedup();
-        readers
+        if !has_other_proxy && own_proxy.is_none() {
+            return Matches { readers, series_ids: Vec::new() };
+        }
+        series_ids.sort_unstable();
+        series_ids.dedup();
+        series_ids.insert(0, Series::id_of(message.topic.as_str()));
+        series_ids.truncate(SERIES_MAX);
+        Matches { readers, series_ids }
     }
 
     /// Returns the queue groups that match `topic`, each with the reader of a proxy that has announced it. With a
@@ -214,6 +235,7 @@ fn index<'a>(
                 filter: filter.clone(),
                 is_acknowledged_only: is_proxy || definition.is_acknowledged_only,
                 is_proxy,
+                series_id: (is_proxy && !pattern.is_exact()).then(|| Series::id_of(pattern.as_str())),
                 is_internal,
                 user: destination.user.clone(),
                 permit: Permit::default(),

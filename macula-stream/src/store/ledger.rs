@@ -271,6 +271,11 @@ impl Ledger {
         readers
     }
 
+    /// Returns the index that the next entry gets.
+    pub(crate) const fn next_index(&self) -> u64 {
+        self.state.last_index + 1
+    }
+
     /// Returns the position of a reader's next entry, which follows a gap of `gap` messages.
     fn next_tag(&self, id: ReaderId, gap: u64, message: &Bytes) -> Tag {
         let reader = &self.state.readers[&id];

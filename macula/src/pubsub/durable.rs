@@ -8,7 +8,8 @@ pub use macula_pubsub::DurableOptions;
 use macula_pubsub::Pattern;
 pub use macula_stream::{
     Backlog, Delivery, DropReason, DurableCopy, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap,
-    LINK_PREFIX, Loss, OutboxPosition, Parked, SUBSCRIPTIONS_MAX, Span, SpanSet, SpanTracker, WhenFull,
+    LINK_PREFIX, Loss, OutboxPosition, Parked, SUBSCRIPTIONS_MAX, Series, Span, SpanSet, SpanTracker,
+    WhenFull,
 };
 
 #[cfg(doc)]
