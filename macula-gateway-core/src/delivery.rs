@@ -128,6 +128,11 @@ pub struct Delivery {
 }
 
 impl Delivery {
+    /// Returns whether this may be a value with which a subscription begins.
+    pub(crate) fn is_retained_value(&self) -> bool {
+        self.retain && self.message.outbox_position().is_none()
+    }
+
     /// Returns the MQTT packet identifier, which stays the same on redelivery.
     pub const fn packet(&self) -> u16 {
         packet_of(self.number)

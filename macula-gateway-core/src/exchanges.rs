@@ -170,7 +170,12 @@ impl Exchanges {
     pub(super) fn restore(&mut self, seen: impl IntoIterator<Item = u16>, ends: &Ends) {
         self.merge_ends(ends);
         self.under_way.clear();
-        seen.into_iter().for_each(|packet| self.apply_published(packet));
+        for packet in seen {
+            // A snapshot may predate the note that the identifier was released.
+            if ends.session == 0 || ends.of(packet) == self.ends.of(packet) {
+                self.apply_published(packet);
+            }
+        }
     }
 
     /// Merges release counts. Within one session they only grow, so the highest is the latest.

@@ -5,15 +5,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use macula::pubsub::durable::Span;
-use macula::pubsub::durable::{DurableCopy, OutboxPosition};
+use macula::pubsub::durable::{OutboxPosition, Series, Span};
 use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload};
 use macula::{Message, Name, NodeId};
 use macula_http::retained::{QUALITY_HEADER, is_clearing};
 use macula_mqtt::QoS;
 
 use crate::hash::hash;
-use crate::lane::Lane;
 use crate::quota::{Account, Charge};
 
 /// Internal header that lists the nodes at which a message has crossed a link, to prevent loops.
@@ -36,7 +34,6 @@ pub struct Routed {
     pub topic: Name,
     pub payload: Payload,
     pub origin: Origin,
-    /// The message's position in its publisher's outbox. Only set if it arrived in outbox order.
     pub position: Option<Position>,
     /// The shared subscription through which the message was received, if any.
     pub share: Option<Arc<Share>>,
@@ -67,37 +64,34 @@ pub struct Share {
     pub local: Weak<dyn Any + Send + Sync>,
 }
 
-/// A message's position in its publisher's outbox, which is the same for all gateways.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+/// A message's position in its publisher's outbox, which is the same on all gateways.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Position {
-    /// Hash of the publisher's id and its outbox incarnation.
+    /// Hash of the publisher's id and run.
     pub source: u64,
     pub number: u64,
-    /// Whether this node is the publisher.
-    #[serde(skip)]
-    pub is_local: bool,
-    /// Whether the message has arrived as its live copy.
-    #[serde(skip)]
-    pub is_live: bool,
+    /// The series of the message, starting with that of its topic.
+    pub series: Box<[Series]>,
+    /// Whether a session has assigned the position instead, because the message passed through no outbox.
+    pub is_assigned: bool,
 }
 
 impl Position {
-    pub(crate) fn in_lane(self, lane: Lane) -> Self {
-        let Span { source, last: number, .. } = lane.convert(self);
-        Self { source, number, ..self }
+    pub(crate) fn new(publisher: &NodeId, position: OutboxPosition, series: Box<[Series]>) -> Self {
+        let source = hash(&[publisher.as_bytes(), &position.run.to_le_bytes()]);
+        Self { source, number: position.sequence, series, is_assigned: false }
     }
-}
 
-/// The way in which a message with an outbox position has reached the gateway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Arrival {
-    Live,
-    Stored(Lane),
-}
+    /// Returns the span of this position alone.
+    pub(crate) const fn span(&self) -> Span {
+        Span::at(self.source, self.number)
+    }
 
-impl From<Position> for Span {
-    fn from(position: Position) -> Self {
-        Self::at(position.source, position.number)
+    /// Returns the positions of one series that the message accounts for. Spans are stored, so their sources must not
+    /// change.
+    pub(crate) fn span_in(&self, series: Series) -> Span {
+        let offset = (u64::from(series.id) + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        series.span(self.source.wrapping_add(offset), self.number)
     }
 }
 
@@ -155,21 +149,15 @@ impl Routed {
     }
 
     /// Identifies the message by its position, which its live and durable copies have in common.
-    pub(crate) fn at(mut self, position: OutboxPosition, arrival: Arrival, me: &NodeId) -> Self {
-        let publisher = &self.origin.publisher;
-        let source = hash(&[publisher.as_bytes(), &position.run.to_le_bytes()]);
-        let is_local = publisher == me;
-        let _ = self.key.set(hash(&[&source.to_le_bytes(), &position.sequence.to_le_bytes()]));
-        // Omit the position if the message was not queued for this gateway, since it may have overtaken a backlog.
-        if position.copy != DurableCopy::None {
-            let is_live = arrival == Arrival::Live;
-            let direct = Position { source, number: position.sequence, is_local, is_live };
-            self.position = Some(match arrival {
-                Arrival::Live => direct,
-                Arrival::Stored(lane) => direct.in_lane(lane),
-            });
-        }
+    pub(crate) fn at(mut self, position: Position) -> Self {
+        let _ = self.key.set(hash(&[&position.source.to_le_bytes(), &position.number.to_le_bytes()]));
+        self.position = Some(position);
         self
+    }
+
+    /// Returns the position if it is one in the publisher's outbox.
+    pub(crate) fn outbox_position(&self) -> Option<&Position> {
+        self.position.as_ref().filter(|position| !position.is_assigned)
     }
 
     /// Gives a shared subscription's copy a distinct key, since a session may also receive the message
@@ -179,9 +167,10 @@ impl Routed {
         self
     }
 
-    /// Returns a copy without an outbox position, which is deduplicated by key alone.
-    pub(crate) fn without_position(&self) -> Self {
-        Self::new(self.topic.clone(), self.payload.clone(), self.origin).with_key(self.key())
+    /// Returns a copy with the same key and another position.
+    pub(crate) fn with_position(&self, position: Position) -> Self {
+        let copy = Self::new(self.topic.clone(), self.payload.clone(), self.origin).with_key(self.key());
+        Self { position: Some(position), share: self.share.clone(), ..copy }
     }
 
     /// Sets the key of a message that was restored from storage.

@@ -1,15 +1,21 @@
-//! The sans-IO state machines with which gateways agree on the owner of a session. They also run in the simulator.
+//! The sans-IO state machines with which gateways agree on a session's owner, subscriptions and messages.
 //!
 //! All times are durations since the gateway started.
 
+mod backlog;
 mod epoch;
 mod holders;
 mod lapses;
 mod ledger;
+mod order;
 mod ownership;
+mod revisions;
 
+pub(crate) use backlog::{Completed, DONE_MAX, Done, Holdings, SessionBacklog, Shortfall, remove_covered};
 pub use epoch::{Epoch, EpochClock};
 pub(crate) use holders::{Holders, NAMES_MAX, NameHash, Names};
 pub use lapses::{Due, Excerpt, Lapses, Processed};
 pub(crate) use ledger::Unreported;
+pub(crate) use order::{OrderKey, merge_order, merged};
 pub use ownership::{Claim, Decision, Duty, Leftover, Ownership};
+pub(crate) use revisions::{Revision, Revisions};

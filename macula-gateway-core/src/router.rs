@@ -40,6 +40,7 @@ use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use audience::Recipient;
+pub(crate) use cursors::Arrival;
 pub(crate) use groups::{GROUPS_BYTES_MAX, group_key, redeliver};
 pub(crate) use retained::RetainedValues;
 pub(crate) use subscriber::Subscriber;
@@ -51,8 +52,8 @@ use self::known_values::{KnownValues, Subscribers};
 use self::retained::LookUps;
 use self::similar::SimilarPatterns;
 use crate::delivery::{SessionId, Subscription};
-use crate::lane::Lane;
-use crate::message::{Arrival, Routed, has_retain_flag};
+use crate::legacy::TopicSeries;
+use crate::message::{Position, Routed, has_retain_flag};
 use crate::namespace::Namespace;
 
 /// Number of messages routed before yielding to the connections.
@@ -94,6 +95,7 @@ pub(crate) struct Router {
     pub(crate) has_missed: AtomicBool,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
+    legacy_series: Mutex<TopicSeries>,
     /// Whether a gateway of an older release is in the mesh.
     pub(crate) has_older: Arc<AtomicBool>,
 }
@@ -126,6 +128,7 @@ impl Router {
             known_values: Mutex::new(KnownValues::new()),
             has_missed: AtomicBool::new(false),
             cursors: Mutex::default(),
+            legacy_series: Mutex::default(),
             has_older: Arc::default(),
             namespace: Namespace::of(&node),
             node,
@@ -172,7 +175,7 @@ impl Router {
         let Some(position) = position.filter(|position| position.copy != DurableCopy::None) else {
             let position = position.filter(|_| !self.has_older.load(Relaxed));
             self.record(message, Subscribers::All);
-            return self.queue(message, position, Arrival::Live, audience.iter());
+            return queue(message, position.map(|it| self.position(message, it, false)), audience.iter());
         };
         let mut cursors = self.cursors.lock();
         let is_next =
@@ -184,10 +187,9 @@ impl Router {
             cursors.advance(message.publisher, OutboxPosition { copy, ..position });
         }
         self.record(message, if is_next { Subscribers::All } else { Subscribers::Live });
-        self.queue(
+        queue(
             message,
-            Some(position),
-            Arrival::Live,
+            Some(self.position(message, position, is_next)),
             audience.iter().filter(|recipient| is_next || !recipient.is_durable()),
         );
     }
@@ -204,22 +206,20 @@ impl Router {
                 continue;
             }
             let mut cursors = self.cursors.lock();
-            let Some(lane) = cursors.take_durable(message.publisher, position) else { return };
+            let Some(arrival) = cursors.take_durable(message.publisher, position) else { return };
             let adoption = OutboxPosition::adoption_of(message);
             let is_recipient = |it: &&Recipient| {
-                it.is_durable() && (lane == Lane::Direct || it.session.takes_adopted(lane, adoption))
+                it.is_durable()
+                    && (arrival == Arrival::Direct
+                        || it.session.takes_adopted(&message.topic, arrival, adoption))
             };
-            if lane != Lane::Repeated || audience.iter().any(|it| is_recipient(&it)) {
+            if arrival != Arrival::Repeated || audience.iter().any(|it| is_recipient(&it)) {
                 if message.publisher != self.node.node_id() {
                     self.known_values.lock().backlog_arrived();
                 }
                 self.record(message, Subscribers::Durable);
-                self.queue(
-                    message,
-                    Some(position),
-                    Arrival::Stored(lane),
-                    audience.iter().filter(is_recipient),
-                );
+                let position = self.position(message, position, arrival == Arrival::Direct);
+                queue(message, Some(position), audience.iter().filter(is_recipient));
             }
             return;
         }
@@ -230,6 +230,11 @@ impl Router {
         *self.cursors.lock() = Cursors::default();
     }
 
+    /// Records that publishers may have withheld messages from this gateway.
+    pub(crate) fn interrupt_series(&self) {
+        *self.legacy_series.lock() = TopicSeries::default();
+    }
+
     /// Records a message that is about to be queued, if it sets or clears a retained value.
     fn record(&self, message: &Message, subscribers: Subscribers) {
         if has_retain_flag(message) {
@@ -237,25 +242,14 @@ impl Router {
         }
     }
 
-    fn queue<'a>(
-        &self,
-        message: &Message,
-        position: Option<OutboxPosition>,
-        arrival: Arrival,
-        recipients: impl Iterator<Item = &'a Recipient>,
-    ) {
-        let mut recipients = recipients.peekable();
-        if recipients.peek().is_none() {
-            return;
+    /// Converts the position of a message. `is_next` means that it follows the publisher's previous one for this gateway.
+    fn position(&self, message: &Message, position: OutboxPosition, is_next: bool) -> Position {
+        let mut position =
+            Position::new(&message.publisher, position, OutboxPosition::series_of(message).collect());
+        if is_next {
+            self.legacy_series.lock().complete(&mut position, &message.topic);
         }
-        let (routed, quality) = Routed::of(message);
-        let routed = Arc::new(match position {
-            Some(position) => routed.at(position, arrival, &self.node.node_id()),
-            None => routed,
-        });
-        for recipient in recipients {
-            recipient.session.push(recipient, recipient.incoming(&routed, quality, message), message);
-        }
+        position
     }
 
     /// Subscribes a session, replacing its earlier subscription to the same pattern. Returns once the mesh
@@ -362,6 +356,21 @@ impl Router {
     pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<RetainedValues>, Error> {
         let look_up = || self.namespace.retained(&self.node, &self.feed, pattern);
         self.look_ups.find(pattern, &self.known_values, look_up).await
+    }
+}
+
+fn queue<'a>(message: &Message, position: Option<Position>, recipients: impl Iterator<Item = &'a Recipient>) {
+    let mut recipients = recipients.peekable();
+    if recipients.peek().is_none() {
+        return;
+    }
+    let (routed, quality) = Routed::of(message);
+    let routed = Arc::new(match position {
+        Some(position) => routed.at(position),
+        None => routed,
+    });
+    for recipient in recipients {
+        recipient.session.push(recipient, recipient.incoming(&routed, quality, message), message);
     }
 }
 

@@ -48,11 +48,9 @@
 
 mod adoption;
 mod attached;
-mod combine;
 mod cover;
 mod deferred;
 mod details;
-mod history;
 mod inbox;
 mod merge;
 mod moves;
@@ -70,14 +68,14 @@ mod roles;
 mod sequences;
 mod sessions;
 mod shared;
-mod shortfall;
 mod spill;
-mod spill_copy;
 mod start;
 mod state;
 mod stored;
 mod subscriptions;
+mod synchronize;
 mod takeover;
+mod transfer;
 mod unreleased;
 mod warnings;
 mod wills;

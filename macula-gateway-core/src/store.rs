@@ -13,22 +13,18 @@ mod writer;
 
 use std::path::Path;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use macula::Message;
 use macula::pubsub::durable::Span;
 
-use crate::delivery::{Delivery, Place, SessionId, Subscription};
+use crate::delivery::{Delivery, Place, SessionId};
+use crate::protocol::{DONE_MAX, Done};
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
-pub(crate) use tables::Done;
 pub(crate) use tables::{
     LoadedSession, SavedDelivery, read_message, read_queued, write_message, write_queued,
 };
 use writer::{Queued, Shared, Urgency};
-
-/// Number of completed messages that are remembered per session, to suppress duplicates.
-pub(crate) const DONE_MAX: u64 = 1_024;
 
 /// Name of the file in the data directory.
 const FILE: &str = "gateway.redb";
@@ -92,11 +88,6 @@ impl Store {
         }
     }
 
-    /// Returns the time since the store in `data_dir` was last modified.
-    pub(crate) fn age(data_dir: &Path) -> Option<Duration> {
-        crate::clock::now().duration_since(data_dir.join(FILE).metadata().ok()?.modified().ok()?).ok()
-    }
-
     /// Returns whether `data_dir` contains an existing store.
     pub(crate) fn is_in(data_dir: &Path) -> bool {
         data_dir.join(FILE).exists()
@@ -153,8 +144,8 @@ impl SessionWriter {
     }
 
     /// Stores a new or changed subscription.
-    pub(crate) fn subscribed(&self, wanted: &Arc<Subscription>) {
-        self.subscription(wanted.place(), Some(wanted.clone()));
+    pub(crate) fn subscribed(&self, place: Place, wanted: SavedSubscription) {
+        self.subscription(place, Some(wanted));
     }
 
     /// Deletes a subscription.
@@ -162,7 +153,7 @@ impl SessionWriter {
         self.subscription(place.clone(), None);
     }
 
-    fn subscription(&self, place: Place, wanted: Option<Arc<Subscription>>) {
+    fn subscription(&self, place: Place, wanted: Option<SavedSubscription>) {
         self.shared
             .change(|pending| pending.subscriptions.entry(self.session).or_default().insert(place, wanted));
     }
@@ -175,26 +166,46 @@ impl SessionWriter {
         self.shared.change_with(urgency, |pending| pending.queues.insert(place, Some(queued)));
     }
 
-    /// Stores a delivery that was moved here from another queue.
+    /// Stores a delivery that has changed, or has come from another queue.
     pub(crate) fn moved(&self, saved: SavedDelivery) {
         let SavedDelivery { delivery, is_received } = saved;
         let place = (self.session, delivery.number);
-        let queued = Queued { delivery, is_received, may_be_stored: true, promised: None, then: None };
-        self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
+        self.shared.change(|pending| {
+            let earlier = pending.queues.remove(&place).flatten();
+            let (promised, then) =
+                earlier.map(|earlier| (earlier.promised, earlier.then)).unwrap_or_default();
+            pending
+                .queues
+                .insert(place, Some(Queued { delivery, is_received, may_be_stored: true, promised, then }))
+        });
+    }
+
+    /// Deletes a delivery whose message has just been stored in another place. Its publisher waits for that write instead.
+    pub(crate) fn superseded(&self, number: u64) {
+        self.shared.change(|pending| {
+            let promised = pending.take((self.session, number)).and_then(|queued| queued.promised);
+            pending.promised.extend(promised);
+        });
     }
 
     /// Adds an entry to the session's spill.
     pub(crate) fn spill(&self, offset: SpillOffset, entry: SpillEntry, receipt: Receipt) {
         let (urgency, promised) = receipt.into_parts();
         self.shared.change_with(urgency, |pending| {
-            pending.spills.entry(self.session).or_default().appended.push((offset, entry));
+            pending.spills.entry(self.session).or_default().appended.insert(offset, entry);
             pending.promised.extend(promised);
         });
     }
 
     /// Deletes the spill's entries before `offset`.
     pub(crate) fn consume_spill(&self, offset: SpillOffset) {
-        self.shared.change(|pending| pending.spills.entry(self.session).or_default().consumed = offset);
+        self.shared.change(|pending| pending.spills.entry(self.session).or_default().consume(offset));
+    }
+
+    /// Brings the spill's entries into their [merged order](crate::protocol::merge_order).
+    pub(crate) fn sort_spill(&self, template: Vec<u64>) {
+        self.shared
+            .change(|pending| pending.spills.entry(self.session).or_default().templates.push(template));
     }
 
     /// Passes the spill's first entries to [`StoredSession::unspill`], also while the disk is full.

@@ -22,13 +22,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Epoch;
 
-/// Time allowed for a session to reach its new replicas before the old ones discard it.
+/// Time allowed for a session to reach its new replicas before the old ones retire.
 const HANDOVER_GRACE: Duration = Duration::from_secs(30);
 
 /// How long an uncertain owner keeps checking whether the client has moved elsewhere.
 const QUERY_PERIOD: Duration = Duration::from_secs(60);
 
-/// Number of consecutive queries that must find another owner before a session is discarded without that owner's
+/// Number of consecutive queries that must find another owner before a session follows it without its
 /// record. Older releases send it only to their replicas. The others send it after each query, but it may be delayed,
 /// or addressed to this gateway's previous process.
 const RIVAL_REPORTS_MAX: u32 = 30;
@@ -40,8 +40,6 @@ pub struct Ownership {
     claim: Claim,
     /// Whether other gateways may have messages that this one lacks.
     is_partial: bool,
-    /// Whether the owner started a new session without knowing about this one.
-    is_predecessor: bool,
     /// Whether the session has been sent to other gateways.
     is_replicated: bool,
     /// When the client last connected to this gateway.
@@ -72,11 +70,7 @@ enum Role {
         unwanted_since: Option<Duration>,
     },
     /// Restored from disk, so another gateway may have resumed the session since.
-    Unconfirmed {
-        was_replica: bool,
-        /// Whether the gateway was down only briefly.
-        is_recent: bool,
-    },
+    Unconfirmed { was_replica: bool },
 }
 
 /// The basis on which a gateway owns a session.
@@ -95,7 +89,7 @@ pub struct Claim {
     pub revision: u64,
     /// The epoch of the client's last clean start, which ends all earlier sessions.
     pub clean_start: Option<Epoch>,
-    /// Whether the owner started the session without knowing about an earlier one.
+    /// Whether the owner has started the session, and has never given it up.
     pub is_original: bool,
 }
 
@@ -147,6 +141,8 @@ pub enum Decision {
     Follow(Leftover),
     /// Act as the owner, and start the will and expiry timer.
     TakeOver,
+    /// Delete the session once its owner has confirmed that it needs nothing from this copy.
+    Retire,
     /// Delete the session without publishing its will.
     End,
 }
@@ -157,20 +153,14 @@ pub enum Leftover {
     Keep,
     /// They precede a clean start.
     Discard,
-    /// The client has probably completed those that were restored from disk.
-    DiscardRestored,
-    /// The owner has not received them and never will, so it needs all of them.
-    Forward,
 }
 
 impl Ownership {
     /// Creates the state of a session that was restored from disk, or that is about to be received.
-    pub fn unconfirmed(claim: Claim, was_replica: bool, is_recent: bool) -> Self {
-        let claim = Claim { clean_start: None, is_original: false, ..claim };
-        Self { role: Role::Unconfirmed { was_replica, is_recent }, claim, ..Self::default() }
+    pub fn unconfirmed(claim: Claim, was_replica: bool) -> Self {
+        Self { role: Role::Unconfirmed { was_replica }, claim, ..Self::default() }
     }
 
-    /// Returns the current claim. [`Claim::is_original`] is left for the caller to set.
     pub const fn claim(&self) -> Claim {
         self.claim
     }
@@ -193,7 +183,7 @@ impl Ownership {
 
     /// Returns whether this gateway is a replica, or was one before it restarted.
     pub const fn is_copy(&self) -> bool {
-        matches!(self.role, Role::Replica { .. } | Role::Unconfirmed { was_replica: true, .. })
+        matches!(self.role, Role::Replica { .. } | Role::Unconfirmed { was_replica: true })
     }
 
     /// Returns whether other gateways may have messages that this one lacks.
@@ -215,9 +205,19 @@ impl Ownership {
         self.follows().is_some() && !self.is_partial
     }
 
-    /// Returns whether this gateway's messages are [forwarded](Leftover::Forward).
-    pub const fn is_predecessor(&self) -> bool {
-        self.is_predecessor
+    /// Returns whether this is a replica that its owner has not chosen.
+    pub const fn is_unwanted(&self) -> bool {
+        matches!(self.role, Role::Replica { unwanted_since: Some(_), .. })
+    }
+
+    /// Sets [`Claim::is_original`].
+    pub const fn set_original(&mut self, is_original: bool) {
+        self.claim.is_original = is_original;
+    }
+
+    /// Records a clean start that another gateway has accepted.
+    pub fn inherit_clean_start(&mut self, epoch: Option<Epoch>) {
+        self.claim.clean_start = self.claim.clean_start.max(epoch);
     }
 
     /// Returns whether replicas have to be notified of changes, including the session's end.
@@ -241,7 +241,6 @@ impl Ownership {
         self.claim.epoch = Epoch { stamp: latest.stamp.saturating_add(1), ..latest };
         self.claim.inherited_from = None;
         self.is_partial = false;
-        self.is_predecessor = false;
         self.uncertain_since = None;
         self.rival_reports = 0;
         self.resigned = None;
@@ -289,14 +288,14 @@ impl Ownership {
                 return if is_mistaken { Decision::Correct(from) } else { Decision::Nothing };
             }
             Role::Replica { .. } if own.epoch > record.epoch => return Decision::Nothing,
-            Role::Unconfirmed { was_replica: false, .. } if own.epoch > record.epoch => {
+            Role::Unconfirmed { was_replica: false } if own.epoch > record.epoch => {
                 // Queries compare only stamps, so the sender would remain a rival if they were equal.
                 self.claim.epoch.stamp = own.epoch.stamp.max(record.epoch.stamp.saturating_add(1));
                 return Decision::Nothing;
             }
             // The sender took the session over while this gateway was away, and lacks what the client did here during an
             // outage. The next query finds no rival.
-            Role::Unconfirmed { was_replica: false, .. }
+            Role::Unconfirmed { was_replica: false }
                 if own.is_first_hand()
                     && record.inherited_from.is_some()
                     && own.freshness() >= record.freshness() =>
@@ -307,12 +306,8 @@ impl Ownership {
             }
             _ => {}
         }
-        let leftover = match self.role {
-            _ if record.clean_start.is_some_and(|epoch| epoch >= own.epoch) => Leftover::Discard,
-            _ if record.is_original && self.has_served_client() => Leftover::Forward,
-            Role::Unconfirmed { is_recent: false, .. } => Leftover::DiscardRestored,
-            _ => Leftover::Keep,
-        };
+        let has_ended = record.clean_start.is_some_and(|epoch| epoch >= own.epoch);
+        let leftover = if has_ended { Leftover::Discard } else { Leftover::Keep };
         let decision = self.follow(from, leftover, now);
         let home = if record.inherited_from.is_some() { record.home.or(own.home) } else { Some(from) };
         self.claim = Claim {
@@ -320,7 +315,8 @@ impl Ownership {
             inherited_from: record.inherited_from,
             home,
             revision: record.revision,
-            ..own
+            clean_start: own.clean_start.max(record.clean_start),
+            is_original: false,
         };
         decision
     }
@@ -341,8 +337,7 @@ impl Ownership {
         if self.follows().is_some() {
             return Decision::DiscardWill;
         }
-        let is_unknown = claim.is_original && self.has_served_client();
-        let decision = self.follow(from, if is_unknown { Leftover::Forward } else { Leftover::Keep }, now);
+        let decision = self.follow(from, Leftover::Keep, now);
         self.claim = Claim { epoch: claim.epoch, inherited_from: None, home: Some(from), ..self.claim };
         decision
     }
@@ -354,7 +349,11 @@ impl Ownership {
 
     /// Handles a former owner's release of its replicas up to `epoch`.
     pub fn on_released(&self, from: NodeId, epoch: Epoch) -> Decision {
-        if self.follows() == Some(from) { self.on_ended(epoch) } else { Decision::Nothing }
+        if self.follows() == Some(from) && self.claim.epoch <= epoch {
+            Decision::Retire
+        } else {
+            Decision::Nothing
+        }
     }
 
     /// Handles the periodic review of the gateways. `duty` returns this gateway's duty towards an owner, and
@@ -372,7 +371,7 @@ impl Ownership {
         match duty(owner) {
             Duty::Replicate => *unwanted_since = None,
             Duty::None if now.saturating_sub(*unwanted_since.get_or_insert(now)) > HANDOVER_GRACE => {
-                return Decision::End;
+                return Decision::Retire;
             }
             Duty::None => {}
             Duty::Succeed => {
@@ -388,7 +387,7 @@ impl Ownership {
 
     /// Stops following a gateway that may no longer be the owner, and [queries](Self::query) all of them instead.
     pub fn reconsider(&mut self) {
-        self.role = Role::Unconfirmed { was_replica: false, is_recent: true };
+        self.role = Role::Unconfirmed { was_replica: false };
         // Two owners with the same epoch would never yield.
         self.claim.epoch.stamp = self.claim.epoch.stamp.saturating_sub(1);
         self.rival_reports = 0;
@@ -421,12 +420,12 @@ impl Ownership {
     }
 
     /// Handles the answers to a [query](Self::query). Another owner also sends its record, which settles the conflict.
-    pub fn on_answers(&mut self, has_rival: bool, now: Duration) -> Decision {
-        let Role::Unconfirmed { was_replica, .. } = self.role else { return Decision::Nothing };
-        self.rival_reports = if has_rival { self.rival_reports + 1 } else { 0 };
-        match has_rival {
-            true if self.rival_reports >= RIVAL_REPORTS_MAX => Decision::End,
-            false if !was_replica => {
+    pub fn on_answers(&mut self, rival: Option<NodeId>, now: Duration) -> Decision {
+        let Role::Unconfirmed { was_replica } = self.role else { return Decision::Nothing };
+        self.rival_reports = if rival.is_some() { self.rival_reports + 1 } else { 0 };
+        match rival {
+            Some(owner) if self.rival_reports >= RIVAL_REPORTS_MAX => self.follow(owner, Leftover::Keep, now),
+            None if !was_replica => {
                 self.role = Role::Owner;
                 self.own_without_client(now);
                 Decision::Replicate
@@ -447,13 +446,8 @@ impl Ownership {
         if self.follows() != Some(owner) {
             self.role = Role::Replica { owner, unwanted_since: None };
         }
-        self.is_predecessor |= leftover == Leftover::Forward;
+        self.claim.is_original = false;
         Decision::Follow(leftover)
-    }
-
-    /// Returns whether the client last used this gateway, as far as it knows.
-    fn has_served_client(&self) -> bool {
-        !self.is_copy() && self.claim.inherited_from.is_none() && self.claim.epoch != Epoch::default()
     }
 
     /// Returns the epoch of the client's last connection.
@@ -474,9 +468,9 @@ mod tests {
 
     #[test]
     fn a_restored_session_waits_for_the_record_of_its_rival() {
-        let mut ownership = Ownership::unconfirmed(claim(5, 0), false, true);
+        let mut ownership = Ownership::unconfirmed(claim(5, 0), false);
         for _ in 0..10 {
-            assert_eq!(ownership.on_answers(true, Duration::ZERO), Decision::Nothing);
+            assert_eq!(ownership.on_answers(Some(RIVAL), Duration::ZERO), Decision::Nothing);
         }
         assert_eq!(ownership.on_record(RIVAL, claim(6, 0), Duration::ZERO), Decision::Follow(Leftover::Keep));
     }
@@ -484,7 +478,7 @@ mod tests {
     #[test]
     fn a_restored_session_yields_to_its_replica_only_if_that_knows_more() {
         for (connection, revision, yields) in [(5, 1, false), (5, 2, false), (5, 3, true), (7, 0, true)] {
-            let mut restored = Ownership::unconfirmed(Claim { revision: 2, ..claim(5, 0) }, false, false);
+            let mut restored = Ownership::unconfirmed(Claim { revision: 2, ..claim(5, 0) }, false);
             let replica = Claim { inherited_from: Some(connection), revision, ..claim(connection + 1, 0) };
             let decision = restored.on_record(RIVAL, replica, Duration::ZERO);
             assert_eq!(matches!(decision, Decision::Follow(_)), yields);
@@ -493,17 +487,17 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_session_ends_if_an_older_release_owns_it() {
-        let mut ownership = Ownership::unconfirmed(claim(5, 0), false, true);
-        let end = (1..100).find(|_| ownership.on_answers(true, Duration::ZERO) == Decision::End);
-        assert_eq!(end, Some(RIVAL_REPORTS_MAX));
+    fn a_restored_session_follows_an_older_release_without_its_record() {
+        let mut ownership = Ownership::unconfirmed(claim(5, 0), false);
+        let end = (1..100).find(|_| ownership.on_answers(Some(RIVAL), Duration::ZERO) != Decision::Nothing);
+        assert_eq!((end, ownership.follows()), (Some(RIVAL_REPORTS_MAX), Some(RIVAL)));
     }
 
     #[test]
     fn an_earlier_connection_in_the_same_millisecond_is_no_rival() {
         let mut rival = Ownership::default();
         rival.connected(claim(5, 1).epoch, None, Duration::ZERO);
-        let mut restored = Ownership::unconfirmed(claim(5, 2), false, true);
+        let mut restored = Ownership::unconfirmed(claim(5, 2), false);
         assert_eq!(restored.on_record(RIVAL, rival.claim(), Duration::ZERO), Decision::Nothing);
         assert!(!rival.owns_since(restored.query(Duration::ZERO).unwrap()));
     }

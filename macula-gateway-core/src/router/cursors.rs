@@ -8,10 +8,19 @@ use std::collections::HashMap;
 use macula::NodeId;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 
-use crate::lane::Lane;
-
 /// Maximum number of publishers. Exceeding it resets all cursors, after which the sessions detect duplicates.
 const PUBLISHERS_MAX: usize = 65_536;
+
+/// The way in which a durable copy has reached the gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Arrival {
+    /// It was stored for this gateway, and is routed for the first time.
+    Direct,
+    /// It is part of an adopted backlog, and this gateway has routed it before.
+    Repeated,
+    /// It was stored for an adopted gateway only.
+    Inherited,
+}
 
 /// The last message of each publisher that was routed to persistent sessions.
 #[derive(Debug, Default)]
@@ -38,8 +47,8 @@ impl Cursors {
             .is_some_and(|last| last.run == position.run && last.sequence >= position.sequence)
     }
 
-    /// Records a durable copy, and returns its lane unless it is a plain duplicate.
-    pub(super) fn take_durable(&mut self, publisher: NodeId, position: OutboxPosition) -> Option<Lane> {
+    /// Records a durable copy, and returns how it has arrived, unless it is a plain duplicate.
+    pub(super) fn take_durable(&mut self, publisher: NodeId, position: OutboxPosition) -> Option<Arrival> {
         let is_next = position.copy != DurableCopy::REPEATED && !self.has_passed(&publisher, position);
         if position.copy.is_adopted() {
             // More of that backlog may follow, which no live copy must overtake.
@@ -50,9 +59,9 @@ impl Cursors {
             self.advance(publisher, position);
         }
         match position.copy {
-            DurableCopy::INHERITED => Some(Lane::Inherited),
-            _ if is_next => Some(Lane::Direct),
-            copy => copy.is_adopted().then_some(Lane::Repeated),
+            DurableCopy::INHERITED => Some(Arrival::Inherited),
+            _ if is_next => Some(Arrival::Direct),
+            copy => copy.is_adopted().then_some(Arrival::Repeated),
         }
     }
 
@@ -88,19 +97,25 @@ mod tests {
         let first = position(20, DurableCopy::Queued(1));
         let second = position(21, DurableCopy::Queued(2));
         let mut cursors = Cursors::default();
-        assert_eq!(cursors.take_durable(publisher, position(4, DurableCopy::REPEATED)), Some(Lane::Repeated));
+        assert_eq!(
+            cursors.take_durable(publisher, position(4, DurableCopy::REPEATED)),
+            Some(Arrival::Repeated)
+        );
         assert_eq!(
             cursors.take_durable(publisher, position(5, DurableCopy::INHERITED)),
-            Some(Lane::Inherited)
+            Some(Arrival::Inherited)
         );
         assert!(!cursors.is_next(&publisher, first));
-        assert_eq!(cursors.take_durable(publisher, first), Some(Lane::Direct));
+        assert_eq!(cursors.take_durable(publisher, first), Some(Arrival::Direct));
         assert!(cursors.is_next(&publisher, second));
         assert_eq!(
             cursors.take_durable(publisher, position(6, DurableCopy::INHERITED)),
-            Some(Lane::Inherited)
+            Some(Arrival::Inherited)
         );
-        assert_eq!(cursors.take_durable(publisher, position(20, DurableCopy::SHARED)), Some(Lane::Repeated));
+        assert_eq!(
+            cursors.take_durable(publisher, position(20, DurableCopy::SHARED)),
+            Some(Arrival::Repeated)
+        );
         assert!(!cursors.is_next(&publisher, second));
     }
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::known_values::{KnownValues, Subscribers};
 use super::{Recipient, Router};
-use crate::message::{Arrival, Origin, Routed};
+use crate::message::{Origin, Routed};
 
 /// Time allowed for the live message of a stored value to arrive. Its publisher first waits up to 2 s for the replicas.
 const LIVE_MESSAGE_DELAY: Duration = Duration::from_secs(3);
@@ -93,7 +93,7 @@ impl Router {
             known_values.delivered(&topic, value.as_ref(), subscribers);
         }
         match value {
-            Some(value) => self.queue(&value, None, Arrival::Live, recipients.iter()),
+            Some(value) => super::queue(&value, None, recipients.iter()),
             None => self.queue_clearing(topic, &recipients),
         }
     }

@@ -8,9 +8,8 @@ use macula::pubsub::Pattern;
 use macula::{Message, Name};
 use tokio::time::Instant;
 
-use super::Recipient;
+use super::{Arrival, Recipient};
 use crate::delivery::{Incoming, SessionId, Subscription};
-use crate::lane::Lane;
 
 /// A session to which the router passes messages.
 pub trait Subscriber: Any + Send + Sync {
@@ -21,7 +20,7 @@ pub trait Subscriber: Any + Send + Sync {
     fn is_persistent(&self) -> bool;
 
     /// Returns whether the session takes a copy from an adopted backlog, which was sent for the order `adoption`.
-    fn takes_adopted(&self, lane: Lane, adoption: u64) -> bool;
+    fn takes_adopted(&self, topic: &Name, arrival: Arrival, adoption: u64) -> bool;
 
     /// Returns whether a client is attached.
     fn is_connected(&self) -> bool;

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::sessions::Sessions;
 use super::state::{Attachment, Session, SessionState};
-use super::subscriptions::Subscribed;
+use super::subscriptions::{Provenance, Subscribed};
 use super::{Promise, SubscribeError, Withdrawn};
 use crate::delivery::{Delivery, Place, RetainedWanted, Subscription};
 use crate::exchanges::{Begun, Exchange};
@@ -178,8 +178,9 @@ impl Attached {
             }),
             false => wanted.clone(),
         };
-        let subscribed = Subscribed::new(recorded.clone(), Some(interest));
-        let is_new = state.subscribe(subscribed).is_none();
+        let revision = state.issue_revision();
+        let subscribed = Subscribed::new(recorded.clone(), revision, Provenance::Client);
+        let is_new = state.subscribe(Subscribed { interest: Some(interest), ..subscribed }).is_none();
         state.notify_subscription(&recorded, false);
         let wants_retained = match wanted.retained {
             RetainedWanted::No | RetainedWanted::Unfinished => false,

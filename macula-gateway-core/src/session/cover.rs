@@ -7,7 +7,7 @@ use macula::pubsub::{Group, Pattern};
 use crate::router::GROUPS_BYTES_MAX;
 
 /// Number of patterns above which similar ones are merged.
-const PATTERNS_MAX: usize = 128;
+pub(super) const PATTERNS_MAX: usize = 128;
 
 /// Upper bound on the encoded size of a queue group, without its name and pattern.
 const GROUP_OVERHEAD_BYTES: usize = 8;

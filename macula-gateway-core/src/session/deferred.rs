@@ -90,7 +90,7 @@ impl SessionState {
         let wanted = Arc::new(Subscription { retained, ..Subscription::clone(&subscribed.wanted) });
         subscribed.wanted = wanted.clone();
         if let Some(writer) = &self.stored.writer {
-            writer.subscribed(&wanted);
+            writer.subscribed(wanted.place(), subscribed.saved());
         }
         self.notify_subscription(&wanted, false);
     }
@@ -113,7 +113,7 @@ impl SessionState {
     fn queue_missing(&mut self, wanted: &Subscription, found: &RetainedValues) {
         let queued: BTreeSet<&Name> =
             self.queue.to_confirm().map(|(delivery, _)| &delivery.message.topic).collect();
-        let is_missing = |value: &Routed| !queued.contains(&value.topic) && !self.queue.has_had(value.key());
+        let is_missing = |value: &Routed| !queued.contains(&value.topic) && !self.queue.has_had(value);
         let mut values = found.values.clone();
         values.retain(|(value, _)| is_missing(value.as_ref()));
         let mut deferred = found.deferred.clone();

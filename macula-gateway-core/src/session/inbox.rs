@@ -6,8 +6,8 @@
 //! The subscription also announces the sessions' shared subscriptions. Their messages do not pass through it:
 //! publishers store those that no member acknowledges, and retry the live delivery.
 //!
-//! Replicas learn which messages are completed from ranges of outbox positions, which needs each publisher's
-//! order. A gateway's own messages therefore also take this path if another gateway gets them, and while it
+//! The copies of a session identify a message by its outbox position.
+//! A gateway's own messages therefore also take this path if another gateway gets them, and while it
 //! restores its sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 
-use super::cover::{cover, fit_groups, group_bytes, includes};
+use super::cover::{PATTERNS_MAX, cover, fit_groups, group_bytes, includes};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use crate::delivery::Subscription;
@@ -143,6 +143,12 @@ impl Inbox {
         self.announced.borrow().is_disabled
     }
 
+    /// Returns whether publishers store all QoS 1 and 2 messages for this gateway's sessions.
+    pub(super) fn is_complete(&self) -> bool {
+        let announced = self.announced.borrow();
+        !announced.is_disabled && announced.problem.is_none()
+    }
+
     /// Returns how many of the subscription's messages wait for nothing but their deferred write.
     pub(super) fn deferred(&self) -> u64 {
         self.deferred.load(Relaxed)
@@ -252,10 +258,13 @@ impl Sessions {
             }
             if may_miss_plain {
                 // Sessions can no longer assume that they have every message, since some may reach only the replicas.
-                self.all().iter().for_each(|session| session.state.lock().set_original(false));
+                self.all().iter().for_each(|session| session.state.lock().ownership.set_original(false));
             }
             last_problem = problem;
             inbox.announced.send_modify(|announced| {
+                if !announced.patterns.is_subset(&patterns) {
+                    self.router().interrupt_series();
+                }
                 announced.patterns = patterns;
                 announced.groups = groups;
                 announced.lacks_groups = lacks_groups;
@@ -328,10 +337,13 @@ impl Sessions {
             stored != StoredTopics::Nothing
         });
         let is_allowed = |pattern: &Pattern| self.stored_topics(pattern) == StoredTopics::All;
-        // Keep wider patterns while they are used, so that the list changes rarely.
+        // Keep wider patterns while they are used, so that the list changes rarely. While there is room, each wildcard
+        // pattern is listed as well, because its series makes the completed spans of its sessions compact.
+        let has_room = patterns.iter().filter(|pattern| !pattern.is_exact()).count() <= PATTERNS_MAX / 2;
         let announced = self.inbox().announced.borrow().patterns.clone();
         for wider in announced.into_iter().filter(|pattern| !pattern.is_exact() && is_allowed(pattern)) {
-            if patterns.extract_if(.., |pattern| includes(&wider, pattern)).count() > 0 {
+            let is_replaced = |it: &Pattern| (it.is_exact() || !has_room) && includes(&wider, it);
+            if patterns.extract_if(.., is_replaced).count() > 0 {
                 patterns.insert(wider);
             }
         }

@@ -1,23 +1,23 @@
 //! Converts between a session's queue and the snapshots that gateways exchange.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use macula_mqtt::QoS;
+use macula::pubsub::durable::DropReason;
 
-use super::combine::{Combined, combine, remove_doubtful_positions, sort};
 use super::replication::Snapshot;
 use super::state::SessionState;
-use super::subscriptions::Changes;
+use super::subscriptions::{Changes, Provenance};
 use super::unreleased::unreleased;
-use crate::delivery::Delivery;
-use crate::lane;
-use crate::store::{DONE_MAX, SavedDelivery};
+use crate::delivery::{Delivery, packet_of};
+use crate::protocol::{Holdings, SessionBacklog, Shortfall, merged};
+use crate::store::SavedDelivery;
 
 impl SessionState {
     /// Returns a snapshot without subscriptions. Deliveries carry the numbers that the client may have seen.
-    pub(super) fn snapshot(&self) -> Snapshot {
+    pub(super) fn snapshot(&mut self) -> Snapshot {
+        self.identify_queue();
         let saved = |(delivery, is_received): (&Delivery, bool)| {
             let mut saved = SavedDelivery { delivery: delivery.clone(), is_received };
             if let Some(replica) = &self.replica {
@@ -28,178 +28,256 @@ impl SessionState {
             }
             saved
         };
-        let history = self.queue.history.as_deref();
+        let backlog = self.queue.backlog();
         Snapshot {
-            queued: history.map(|history| history.queued.clone()).unwrap_or_default(),
-            completed: history.map(|history| history.completed.clone()).unwrap_or_default(),
             record: self.head(),
             may_be_stale: self.ownership.is_unconfirmed(),
             is_partial: self.ownership.is_partial(),
             queue: self.queue.to_confirm().map(saved).collect(),
-            seen: self.exchanges.seen().collect(),
-            done: self.queue.done().collect(),
             spilled: self.spill.messages(),
             page_start: Some(self.spill.start()),
-            shortfall: self.replica.as_ref().map(|replica| replica.shortfall.clone()).unwrap_or_default(),
-            outbox_marks: Vec::new(),
+            seen: self.exchanges.seen().collect(),
+            done: backlog.into_iter().flat_map(SessionBacklog::done).collect(),
+            completed: backlog.map(|backlog| backlog.completed().clone()).unwrap_or_default(),
+            ..Snapshot::default()
         }
     }
 
-    /// Makes this gateway the owner, and merges its own state with the snapshots in `found`.
-    pub(super) fn acquire(&mut self, found: Vec<Snapshot>) -> Changes {
-        let mut all = found;
-        let own = self.snapshot();
-        let own_record = own.record.clone();
-        all.push(own);
-        sort(&mut all);
-        let Snapshot { record, may_be_stale, seen, .. } = &all[0];
-        let is_own = *record == own_record && *may_be_stale == self.ownership.is_unconfirmed();
-        let mut changes = Changes::default();
+    /// Gives each queued message a position, by which other gateways can refer to it.
+    pub(super) fn identify_queue(&mut self) {
+        let changed = self.queue.identify();
+        if let Some(writer) = &self.stored.writer {
+            changed.into_iter().for_each(|saved| writer.moved(saved));
+        }
+    }
+
+    /// Returns the spans that this gateway does not need from any other.
+    pub(super) fn accounted(&self) -> Holdings {
+        self.queue.backlog().map(|backlog| backlog.accounted(self.queue.messages())).unwrap_or_default()
+    }
+
+    /// Deletes the messages that another gateway knows to be completed.
+    pub(super) fn merge_completed(&mut self, other: &Snapshot) {
+        self.complete(other.completed.iter());
+        self.queue.remember().merge_done(&other.done);
+        let removed = self.remove_queued(is_completed);
+        removed.iter().for_each(|delivery| self.complete_message(&delivery.message));
+    }
+
+    /// Deletes the QoS 1 and 2 deliveries that `is_unwanted` selects, except those in flight, and returns them.
+    pub(super) fn remove_queued(
+        &mut self,
+        is_unwanted: impl Fn(&SessionBacklog, &Delivery) -> bool,
+    ) -> Vec<Delivery> {
+        let Some(backlog) = self.queue.backlog() else { return Vec::new() };
+        let unwanted = self.queue.to_confirm().filter(|(delivery, _)| is_unwanted(backlog, delivery));
+        let numbers: BTreeSet<u64> = unwanted.map(|(delivery, _)| delivery.number).collect();
+        let removed = self.queue.discard(|delivery| numbers.contains(&delivery.number));
+        if let Some(writer) = &self.stored.writer {
+            removed.iter().for_each(|delivery| writer.taken(delivery.number));
+        }
+        self.refill_from_spill();
+        removed
+    }
+
+    /// Deletes the subscriptions and messages of a session that a clean start has ended.
+    pub(super) fn clear(&mut self, changes: &mut Changes) {
+        self.pending.transfers = None;
+        self.unsubscribe_all(changes);
+        self.clear_spill();
+        self.queue.recall();
+        self.remove_queued(|_, _| true);
+        self.queue.remember().take_shortfall();
+        self.queue.remember().forget_inventory();
+    }
+
+    /// Makes this gateway the owner, and merges its own state with the snapshots in `found`. The spill must be paused.
+    pub(super) fn acquire(&mut self, mut found: Vec<Snapshot>, changes: &mut Changes) {
+        self.age_subscriptions();
+        found.iter().for_each(|snapshot| self.merge_completed(snapshot));
+        found.push(Snapshot { is_own: true, ..self.snapshot() });
+        sort(&mut found);
+        let Snapshot { record, seen, is_own, .. } = &found[0];
         if !is_own {
             self.ownership.set_revision(record.revision);
-            changes = self.subscribe_as(record.subscriptions());
+            self.subscribe_as(record, Provenance::Earlier, changes);
             self.expires_after = Duration::from_secs(record.expires_after_secs);
         }
         // The first snapshot is the most recent, so apply it last.
-        all.iter().rev().for_each(|snapshot| self.exchanges.merge_ends(&snapshot.record.exchanges));
-        self.exchanges.restore(seen.iter().copied(), &record.exchanges);
-        if !(is_own && record.is_first_hand()) {
-            self.exchanges.branch(rand::random());
+        for snapshot in found.iter().rev() {
+            self.merge_subscriptions(&snapshot.record, changes);
+            self.exchanges.merge_ends(&snapshot.record.exchanges);
         }
-        self.ownership.acquire(all.iter().map(|it| it.record.epoch()).fold(record.epoch(), Ord::max));
-        for former in all.iter().filter(|it| !it.record.is_copy && it.record.stamp != record.stamp) {
+        self.exchanges.restore(seen.iter().copied(), &record.exchanges);
+        if !(*is_own && record.is_first_hand()) {
+            self.exchanges.branch(rand::random());
+            self.ownership.set_original(false);
+        }
+        self.ownership.acquire(found.iter().map(|it| it.record.epoch()).fold(record.epoch(), Ord::max));
+        for former in found.iter().filter(|it| !it.record.is_copy && it.record.stamp != record.stamp) {
             self.release_later(unreleased(former.queue.iter().map(|saved| &saved.delivery)));
         }
-        let is_from_owner = !record.is_copy;
-        self.refill_as_owner(all, is_from_owner);
-        changes
-    }
-
-    /// Adds the messages that a session's previous owner has received since it handed the session over.
-    pub(super) fn merge_previous_owner(&mut self, previous: Snapshot) {
-        if previous.queue.iter().any(|saved| !self.queue.has_had(saved.delivery.message.key())) {
-            self.refill(vec![self.snapshot(), previous]);
+        self.refill(&found, !record.is_copy);
+        if !is_own && found[0].spilled > 0 {
+            self.spill_queue_after(&found[0].queue);
         }
     }
 
     /// Turns a replica's queue into an owner's.
     pub(super) fn take_over(&mut self) {
-        self.refill_as_owner(vec![self.snapshot()], false);
+        self.age_subscriptions();
+        let own = self.snapshot();
+        self.refill(&[own], false);
+        let shortfall = self.queue.remember().take_shortfall();
+        self.count_shortfall(&shortfall);
     }
 
-    /// Merges the owner's snapshot into this replica, and returns whether the replica has messages that the owner
-    /// lacks. `has_missed_notes` means that the client may have completed messages without this replica being notified.
-    pub(super) fn merge_owner(&mut self, owner: Snapshot, has_missed_notes: bool) -> bool {
-        self.adopt_numbers(&owner);
-        self.exchanges.restore(owner.seen.iter().copied(), &owner.record.exchanges);
-        let mut own = self.snapshot();
-        let restored = self.pending.restored.take();
-        let is_unknown = self.replica().is_unknown_to_owner;
-        if is_unknown {
-            remove_doubtful_positions(&mut own.queue, &owner.completed);
+    /// Counts the messages that this gateway, the owner, lacks because it has its backlog from replicas.
+    pub(super) fn count_shortfall(&self, shortfall: &Shortfall) {
+        if !shortfall.is_empty() {
+            self.record_loss(shortfall.lost(&self.accounted()), DropReason::Full);
         }
-        let has_forgotten =
-            owner.done.len() as u64 >= DONE_MAX && !self.ownership.is_predecessor() && !is_unknown;
-        if let Some(restored) = restored.filter(|_| has_forgotten) {
-            // Drop restored QoS 2 messages without a position, since the client may have completed them.
-            // Duplicates are acceptable at lower QoS levels.
-            own.queue.retain(|SavedDelivery { delivery, .. }| {
-                delivery.message.position.is_some()
-                    || delivery.quality != QoS::ExactlyOnce
-                    || !restored.contains(&delivery.message.key())
-            });
-        } else if has_missed_notes && has_forgotten {
-            // Drop messages without a position that predate the owner's history, since they may have been completed.
-            let is_done = |saved: &SavedDelivery| owner.done.contains(&saved.delivery.message.key());
-            let from = own.queue.iter().position(is_done).unwrap_or(own.queue.len());
-            let _ = own.queue.extract_if(..from, |saved| saved.delivery.message.position.is_none()).count();
-        }
-        let of_owner = owner.queue.iter().map(|saved| saved.delivery.message.key());
-        let known: BTreeSet<u64> = of_owner.chain(owner.done.iter().copied()).collect();
-        let has_more = own.queue.iter().map(|saved| &saved.delivery.message).any(|message| {
-            let is_covered = |position| {
-                owner.record.is_original || lane::is_completed_at_replica(&owner.completed, position)
-            };
-            !known.contains(&message.key()) && !message.position.is_some_and(is_covered)
-        });
-        self.refill(vec![owner, own]);
-        self.spill.compared_with_owner(has_more);
-        has_more
     }
 
-    /// Removes the outbox positions from the queued messages. An owner that does not expect them would count
-    /// those positions as completed.
-    pub(super) fn remove_positions(&mut self) {
-        let mut own = self.snapshot();
-        for SavedDelivery { delivery, .. } in &mut own.queue {
-            delivery.message = Arc::new(delivery.message.without_position());
-        }
-        self.refill(vec![own]);
-    }
-
-    /// Returns whether the session's client last connected to this gateway, as far as it knows.
-    pub(super) fn is_at_home(&self) -> bool {
-        let is_inherited = self.ownership.claim().inherited_from.is_some();
-        !self.ownership.is_copy() && !is_inherited && self.is_persistent() && !self.subscriptions.is_empty()
-    }
-
-    /// Returns whether `owner` seems to have started its session without this one, of whose progress it knows nothing.
-    pub(super) fn is_unknown_to(&self, owner: &Snapshot) -> bool {
-        let history = self.queue.history.as_ref();
-        let is_shared = history.is_some_and(|it| lane::have_common_past(&it.completed, &owner.completed));
-        owner.record.inherited_from.is_none() && (self.ownership.is_predecessor() || !is_shared)
-    }
-
-    /// Drops the messages that were restored from disk and have no position to show whether they are completed.
-    pub(super) fn discard_restored(&mut self) {
-        let restored = self.pending.restored.replace(BTreeSet::new()).unwrap_or_default();
-        let mut own = self.snapshot();
-        own.queue.retain(|SavedDelivery { delivery, .. }| {
-            delivery.message.position.is_some() || !restored.contains(&delivery.message.key())
-        });
-        self.refill(vec![own]);
-    }
-
-    /// Removes all QoS 1 and 2 messages from the queue and the disk.
-    pub(super) fn clear_queue(&mut self) {
+    /// Replaces the queue with that of the [sorted](sort) `snapshots`. `is_from_owner` means that the first one is the
+    /// previous owner's, which has stopped sending.
+    fn refill(&mut self, snapshots: &[Snapshot], is_from_owner: bool) {
+        let replica = self.replica.take().unwrap_or_default();
         let old = self.queue.take_all();
-        if let Some(writer) = &self.stored.writer {
-            old.iter().for_each(|saved| writer.taken(saved.delivery.number));
-        }
-    }
-
-    /// `is_from_owner` means that the first snapshot is that of the previous owner, which has stopped sending.
-    fn refill_as_owner(&mut self, snapshots: Vec<Snapshot>, is_from_owner: bool) {
-        let replica = self.replica.take();
+        let (mut given, waiting) = combine(snapshots);
+        given.retain(|saved| saved.is_received || !is_completed(self.queue.remember(), &saved.delivery));
         if !is_from_owner {
             // The previous owner may still be running.
-            self.avoid_numbers_after(replica.as_ref().map_or(0, |replica| replica.last_number));
+            self.avoid_numbers_after(replica.last_number);
+            // The client may have received messages that are still on their way to this gateway.
+            let present: BTreeSet<u64> = given.iter().map(|saved| saved.delivery.message.key()).collect();
+            for (key, number) in replica.numbers.iter().filter(|(key, _)| !present.contains(key)) {
+                if replica.received.contains(number) {
+                    self.queue.note_done(*key);
+                    self.release_later(vec![packet_of(*number)]);
+                }
+            }
         }
-        self.pending.restored = None;
-        self.refill(snapshots);
-        let inherited = self.queue.history.as_mut().map(|history| history.acquired());
-        inherited.into_iter().flatten().for_each(|span| self.record_range(span));
-        if let Some(replica) = replica {
-            self.count_shortfall(replica.shortfall);
-        }
-    }
-
-    /// Replaces the queue's contents with the merged `snapshots`.
-    fn refill(&mut self, snapshots: Vec<Snapshot>) {
-        self.clear_queue();
-        let Combined { mut given, waiting, done, queued, completed } = combine(snapshots);
-        completed.iter().for_each(|span| self.record_range(span));
-        if let Some(history) = &mut self.queue.history {
-            history.queued = queued;
-        }
-        // A replica has no deliveries in flight.
-        let first = if self.replica.is_some() { std::mem::take(&mut given) } else { Vec::new() };
+        let kept: BTreeSet<u64> = given.iter().map(|saved| saved.delivery.number).collect();
         self.queue.restore(given);
-        for delivery in first.into_iter().map(|saved| saved.delivery).chain(waiting) {
-            self.queue.adopt(delivery.into());
+        for SavedDelivery { delivery, is_received } in waiting {
+            match is_received {
+                true => self.complete_message(&delivery.message),
+                false => _ = self.queue.adopt(delivery.into()),
+            }
         }
         self.store_queue();
-        self.queue.merge_done(done);
+        if let Some(writer) = &self.stored.writer {
+            let numbers = old.iter().map(|saved| saved.delivery.number);
+            numbers.filter(|number| !kept.contains(number)).for_each(|number| writer.superseded(number));
+        }
         self.refill_from_spill();
+    }
+}
+
+fn is_completed(backlog: &SessionBacklog, delivery: &Delivery) -> bool {
+    // Each subscription gets a retained value again, under the same key.
+    match delivery.is_retained_value() {
+        true => backlog.is_in(&delivery.message, backlog.completed()),
+        false => backlog.is_completed(&delivery.message),
+    }
+}
+
+/// Sorts snapshots with the most authoritative first: the freshest, then that of the client's own gateway, then by latest
+/// epoch, current before stale, and owner before replica.
+fn sort(snapshots: &mut [Snapshot]) {
+    snapshots.sort_by_key(|Snapshot { record, may_be_stale, is_own, .. }| {
+        let freshness = (record.claim().freshness(), record.is_first_hand(), record.epoch());
+        (Reverse(freshness), *may_be_stale, record.is_copy, !is_own)
+    });
+}
+
+/// Merges the queues of [sorted](sort) snapshots. Returns the deliveries that the client may know by their numbers, and the
+/// others in order.
+fn combine(snapshots: &[Snapshot]) -> (Vec<SavedDelivery>, Vec<SavedDelivery>) {
+    let Some(first) = snapshots.first() else { return Default::default() };
+    // A replica that was restored from disk has its own numbering.
+    let has_numbers =
+        |it: &&Snapshot| it.record.stamp == first.record.stamp && !(it.may_be_stale && it.record.is_copy);
+    let received = snapshots.iter().flat_map(|it| &it.queue).filter(|saved| saved.is_received);
+    let received: BTreeSet<u64> = received.map(|saved| saved.delivery.message.key()).collect();
+    let updated = |saved: &SavedDelivery| SavedDelivery {
+        is_received: received.contains(&saved.delivery.message.key()),
+        ..saved.clone()
+    };
+    let mut keys = BTreeSet::new();
+    let mut given = BTreeMap::new();
+    // One replica may know a delivery's number before the other.
+    for saved in snapshots.iter().filter(has_numbers).flat_map(|it| &it.queue) {
+        let Delivery { number, message, repeated, .. } = &saved.delivery;
+        if (saved.is_received || *repeated) && !given.contains_key(number) && keys.insert(message.key()) {
+            given.insert(*number, updated(saved));
+        }
+    }
+    let mut waiting = Vec::new();
+    for (at, snapshot) in snapshots.iter().enumerate().rev() {
+        // The other gateways offer their messages later, unless those are needed now and cannot overtake a spill.
+        let is_needed = !(first.is_settled() && snapshot.record.is_copy) && first.spilled == 0;
+        if at == 0 || snapshot.is_own || is_needed {
+            let template = snapshot.keys();
+            let new = snapshot.queue.iter().filter(|saved| keys.insert(saved.delivery.message.key()));
+            let all: Vec<SavedDelivery> = new.map(updated).chain(waiting).collect();
+            waiting = merged(&all, |saved| &saved.delivery.message, &template);
+        }
+    }
+    (given.into_values().collect(), waiting)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use macula::NodeId;
+    use macula::pubsub::Payload;
+    use macula_mqtt::QoS;
+
+    use super::*;
+    use crate::message::{Origin, Routed};
+    use crate::store::SavedSession;
+
+    /// Builds a replica's snapshot from pairs of sequence and delivery number. Number 0 marks an unsent message.
+    fn snapshot(stamp: u64, messages: &[(u64, u64)]) -> Snapshot {
+        let saved = |&(sequence, number): &(u64, u64)| {
+            let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence };
+            let message = Arc::new(Routed::new("a".parse().unwrap(), Payload::new(""), origin));
+            let quality = QoS::ExactlyOnce;
+            let delivery = Delivery {
+                number,
+                message,
+                quality,
+                retain: false,
+                repeated: number > 0,
+                identifiers: Arc::default(),
+            };
+            SavedDelivery { delivery, is_received: false }
+        };
+        let record = SavedSession { stamp, is_copy: true, ..SavedSession::default() };
+        Snapshot { record, queue: messages.iter().map(saved).collect(), ..Snapshot::default() }
+    }
+
+    fn sequences(deliveries: &[SavedDelivery]) -> Vec<u64> {
+        deliveries.iter().map(|saved| saved.delivery.message.origin.sequence).collect()
+    }
+
+    #[test]
+    fn merging_keeps_the_messages_of_all_gateways_and_the_latest_numbers() {
+        let mut all =
+            [snapshot(3, &[(6, 5), (7, 0)]), snapshot(7, &[(4, 0), (5, 6)]), snapshot(7, &[(2, 5), (3, 0)])];
+        sort(&mut all);
+        let (given, waiting) = combine(&all);
+        let numbers: Vec<u64> = given.iter().map(|saved| saved.delivery.number).collect();
+        assert_eq!((sequences(&given), numbers), (vec![2, 5], vec![5, 6]));
+        assert_eq!(sequences(&waiting), [3, 4, 6, 7]);
+    }
+
+    #[test]
+    fn delivery_numbers_of_a_restored_replica_are_ignored() {
+        let (given, waiting) = combine(&[Snapshot { may_be_stale: true, ..snapshot(7, &[(1, 4)]) }]);
+        assert_eq!((given.len(), sequences(&waiting)), (0, vec![1]));
     }
 }

@@ -233,7 +233,7 @@ async fn a_message_that_only_a_replica_has_reaches_the_client() {
         retain: false,
         identifiers: Arc::default(),
     });
-    there.sessions.resynchronize(replica, false);
+    there.sessions.resynchronize(replica);
     wait_until("the message to be queued", || anna.session.state.lock().queue.len() == 1).await;
     assert_eq!(texts(&next(&anna, 1).await), ["open"]);
 }

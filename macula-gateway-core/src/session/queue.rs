@@ -13,13 +13,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use macula::pubsub::Pattern;
 use macula_mqtt::QoS;
 
-use super::history::History;
 use super::occupancy::Occupancy;
 use crate::delivery::{Delivery, Incoming, PACKETS};
-use crate::lane;
 use crate::lazy_box::{Empty, LazyBox};
-use crate::message::{Position, Routed};
-use crate::store::{Done, SavedDelivery};
+use crate::message::Routed;
+use crate::protocol::{Done, SessionBacklog};
+use crate::store::SavedDelivery;
 
 /// Limit on the delivery numbers from other gateways, which leaves room to keep counting.
 const NUMBER_MAX: u64 = u64::MAX / 2;
@@ -41,7 +40,7 @@ pub(crate) struct Queue {
     /// Size of all messages except retained values.
     occupancy: Occupancy,
     /// Duplicate detection, for persistent sessions only.
-    pub(super) history: Option<Box<History>>,
+    backlog: Option<Box<SessionBacklog>>,
     /// The last delivery to send on this connection. Set when the message after it was lost.
     last_before_gap: Option<u64>,
 }
@@ -125,47 +124,53 @@ impl Queue {
             last_number: 0,
             last_place: 0,
             occupancy,
-            history: None,
+            backlog: None,
             last_before_gap: None,
         }
     }
 
-    /// Enables duplicate detection for [pushed](Self::push) QoS 1 and 2 messages.
-    pub(crate) fn remember(&mut self) {
-        if self.history.is_none() {
-            let messages = self.to_confirm().map(|(delivery, _)| delivery.message.key()).collect();
-            self.history = Some(Box::new(History::of(messages)));
-        }
+    /// Enables duplicate detection for [pushed](Self::push) QoS 1 and 2 messages, and returns its state.
+    pub(crate) fn remember(&mut self) -> &mut SessionBacklog {
+        let backlog = self.backlog.take().unwrap_or_else(|| {
+            Box::new(SessionBacklog::new(self.messages().map(Routed::key).collect(), rand::random()))
+        });
+        self.backlog.insert(backlog)
     }
 
-    /// Returns whether a message is pending, unacknowledged or recently completed.
-    pub(crate) fn has_had(&self, message: u64) -> bool {
-        self.history.as_ref().is_some_and(|history| history.knows(message))
+    /// Returns the state of the duplicate detection, if it is enabled.
+    pub(crate) fn backlog(&self) -> Option<&SessionBacklog> {
+        self.backlog.as_deref()
+    }
+
+    /// Returns whether a message is pending, unacknowledged or completed.
+    pub(crate) fn has_had(&self, message: &Routed) -> bool {
+        self.backlog().is_some_and(|backlog| backlog.is_duplicate(message))
     }
 
     /// Records that the client has completed a message.
     pub(crate) fn note_done(&mut self, message: u64) -> Option<Done> {
-        self.history.as_mut().map(|history| history.note_done(message))
+        self.backlog.as_mut().map(|backlog| backlog.note_done(message))
     }
 
-    /// Returns the keys of recently completed messages, oldest first.
-    pub(crate) fn done(&self) -> impl Iterator<Item = u64> {
-        self.history.iter().flat_map(|history| history.done())
-    }
-
-    /// Records the messages that another gateway knows to be completed, oldest first.
-    pub(crate) fn merge_done(&mut self, messages: Vec<u64>) {
-        let mut known: BTreeSet<u64> = self.done().collect();
-        for message in messages.into_iter().filter(|message| known.insert(*message)) {
-            self.note_done(message);
+    /// [Identifies](SessionBacklog::identify) all QoS 1 and 2 messages, and returns the deliveries that have changed.
+    pub(crate) fn identify(&mut self) -> Vec<SavedDelivery> {
+        let Some(backlog) = &mut self.backlog else { return Vec::new() };
+        let given = self.given.values_mut().map(|it| (&mut it.delivery, it.is_received, it.is_counted));
+        let first = self.out_of_turn.allocated().into_iter().flat_map(|it| &mut it.first);
+        let first = first.map(|(_, delivery)| (delivery, false, false));
+        let reliable = self.reliable.iter_mut().map(|(_, delivery)| (delivery, false, true));
+        let mut changed = Vec::new();
+        for (delivery, is_received, is_counted) in given.chain(first).chain(reliable) {
+            if delivery.number > 0 && backlog.identify(&mut delivery.message) {
+                if is_counted {
+                    // The copy has yet to be charged to the quota.
+                    self.occupancy.remove(delivery);
+                    self.occupancy.add(delivery);
+                }
+                changed.push(SavedDelivery { delivery: delivery.clone(), is_received });
+            }
         }
-    }
-
-    /// Restores the completed messages saved before a restart.
-    pub(crate) fn restore_done(&mut self, done: Vec<Done>) {
-        if let Some(history) = &mut self.history {
-            history.restore(done);
-        }
+        changed
     }
 
     /// Returns the number of pending and unacknowledged messages, excluding pending retained values.
@@ -187,37 +192,12 @@ impl Queue {
     ///
     /// This bypasses the shared queue quota, so use it only for messages that were already acknowledged.
     pub(crate) fn push(&mut self, incoming: Incoming) -> Pushed {
-        self.push_if(incoming, Admission::Queue)
+        self.offer(incoming, Admission::Queue)
     }
 
     /// Adds a message from another gateway's queue, even if that exceeds the limits.
     pub(crate) fn adopt(&mut self, incoming: Incoming) -> Pushed {
-        self.push_if(incoming, Admission::Always)
-    }
-
-    /// Like [`push`](Self::push), for the next message of its publisher.
-    pub(crate) fn offer(&mut self, incoming: Incoming, admission: Admission) -> Pushed {
-        let position = incoming.message.position.filter(|_| incoming.quality != QoS::AtMostOnce);
-        let pushed = match position.is_some_and(|position| self.has_completed(position)) {
-            true => Pushed::Known,
-            false => self.push_if(incoming, admission),
-        };
-        if let Some((history, position)) = self.history.as_mut().zip(position)
-            && pushed != Pushed::Refused
-        {
-            history.arrived(position);
-        }
-        pushed
-    }
-
-    /// Records that the message at `position` was dropped. Another gateway may still have it.
-    pub(crate) fn dropped(&mut self, position: Position) {
-        self.history.iter_mut().for_each(|history| history.dropped(position));
-    }
-
-    /// Returns whether `position` is in a completed range. These ranges also cover messages that are still queued.
-    pub(crate) fn has_completed(&self, position: Position) -> bool {
-        self.history.as_ref().is_some_and(|history| lane::is_completed(&history.completed, position))
+        self.offer(incoming, Admission::Always)
     }
 
     /// Marks a gap after the queued messages. Later ones are left for the next connection.
@@ -245,10 +225,10 @@ impl Queue {
         }
     }
 
-    fn push_if(&mut self, incoming: Incoming, admission: Admission) -> Pushed {
+    /// Like [`push`](Self::push), with the given limits.
+    pub(crate) fn offer(&mut self, incoming: Incoming, admission: Admission) -> Pushed {
         let is_confirmed = incoming.quality != QoS::AtMostOnce;
-        if is_confirmed && self.history.as_ref().is_some_and(|history| history.knows(incoming.message.key()))
-        {
+        if is_confirmed && self.has_had(&incoming.message) {
             return Pushed::Known;
         }
         let mut evicted = 0;
@@ -258,9 +238,6 @@ impl Queue {
             evicted += 1;
         }
         self.last_place += 1;
-        if let Some(history) = self.history.as_mut().filter(|_| is_confirmed) {
-            history.add(incoming.message.key());
-        }
         let delivery = self.number(incoming);
         self.occupancy.add(&delivery);
         let number = delivery.number;
@@ -294,14 +271,18 @@ impl Queue {
     pub(crate) fn drop_retained(&mut self, of: &Pattern) -> Vec<u64> {
         let Some(OutOfTurn { first, .. }) = self.out_of_turn.allocated() else { return Vec::new() };
         let dropped = first.iter().filter(|(pattern, _)| pattern == of);
-        let numbers = dropped.map(|(_, delivery)| delivery.number).filter(|number| *number > 0).collect();
+        let dropped: Vec<Delivery> = dropped.map(|(_, it)| it.clone()).filter(|it| it.number > 0).collect();
         first.retain(|(pattern, _)| pattern != of);
-        numbers
+        dropped.iter().for_each(|delivery| self.forget(delivery));
+        dropped.iter().map(|delivery| delivery.number).collect()
     }
 
     fn number(&mut self, incoming: Incoming) -> Delivery {
         let Incoming { message, quality, retain, identifiers } = incoming;
         let is_confirmed = quality != QoS::AtMostOnce;
+        if let Some(backlog) = self.backlog.as_mut().filter(|_| is_confirmed) {
+            backlog.entered_queue(message.key());
+        }
         self.last_number += u64::from(is_confirmed);
         let number = if is_confirmed { self.last_number } else { 0 };
         Delivery { number, message, quality, retain, repeated: false, identifiers }
@@ -440,8 +421,8 @@ impl Queue {
         for SavedDelivery { delivery, is_received } in saved {
             let number = delivery.number;
             self.occupancy.add(&delivery);
-            if let Some(history) = &mut self.history {
-                history.add(delivery.message.key());
+            if let Some(backlog) = &mut self.backlog {
+                backlog.entered_queue(delivery.message.key());
             }
             let given = Given { delivery, is_received, is_current: false, is_counted: true };
             if let Some(replaced) = self.given.insert(number, given).filter(|given| given.is_counted) {
@@ -466,9 +447,7 @@ impl Queue {
         let mut all: Vec<SavedDelivery> = given.chain(waiting).collect();
         all.sort_by_key(|saved| saved.delivery.number);
         self.out_of_turn = LazyBox::new();
-        if let Some(history) = &mut self.history {
-            history.forget_present();
-        }
+        all.iter().for_each(|saved| self.forget(&saved.delivery));
         self.in_flight = 0;
         all
     }
@@ -534,6 +513,21 @@ impl Queue {
         given.chain(waiting.filter(|delivery| delivery.number > 0).map(|delivery| (delivery, false)))
     }
 
+    /// Returns the messages of all QoS 1 and 2 deliveries.
+    pub(crate) fn messages(&self) -> impl Iterator<Item = &Routed> {
+        self.to_confirm().map(|(delivery, _)| &*delivery.message)
+    }
+
+    /// Marks all deliveries as unsent, because another gateway serves the client.
+    pub(crate) fn recall(&mut self) {
+        for given in self.given.values_mut() {
+            given.is_received = false;
+            given.is_current = false;
+            given.delivery.repeated = false;
+        }
+        self.in_flight = 0;
+    }
+
     /// Marks a delivery as received, so that it is not resent. Returns `false` if it is not in flight.
     pub(crate) fn received(&mut self, number: u64) -> bool {
         let Some(given) = self.given.get_mut(&number) else { return false };
@@ -558,10 +552,10 @@ impl Queue {
         Some(given.delivery)
     }
 
-    /// Records in the history that a message has left the queue.
+    /// Records that a message has left the queue.
     fn forget(&mut self, delivery: &Delivery) {
-        if let Some(history) = &mut self.history {
-            history.forget(delivery.message.key());
+        if let Some(backlog) = &mut self.backlog {
+            backlog.left_queue(delivery.message.key());
         }
     }
 

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::message::{Origin, Routed};
+use crate::protocol::DONE_MAX;
 use crate::quota::{Quota, Resource};
-use crate::store::DONE_MAX;
 
 const LIMITS: Limits = Limits { messages: 1_000, bytes: 1_000_000, in_flight: 3 };
 

@@ -6,34 +6,25 @@ use std::time::Duration;
 
 use macula::NodeId;
 use macula::pubsub::durable::Span;
-use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
 use super::Promise;
-use super::queue::Pushed;
-use super::replication::{Note, Of, Snapshot};
+use super::replication::{Note, Numbered, Of, Snapshot};
 use super::sessions::Sessions;
-use super::shortfall::Shortfall;
 use super::state::{Session, SessionState};
-use super::subscriptions::{Changes, Subscribed};
+use super::subscriptions::{Changes, Provenance, Subscribed};
 use super::takeover::leave_groups;
-use crate::delivery::{SessionName, Subscription};
-use crate::lane;
+use crate::delivery::SessionName;
+use crate::legacy;
 use crate::protocol::{Decision, Epoch, Leftover, Ownership};
-use crate::store::{SavedDelivery, SavedSession, SavedWill};
+use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill};
 use crate::users::Rights;
-
-/// How long publishers may keep retrying a message that this gateway did not accept.
-const IN_TRANSIT_GRACE: Duration = Duration::from_secs(12);
 
 /// How long a replica's oldest message may stay queued before the replica is resynchronized with its owner.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
 
 /// Number of times that [`STUCK_AFTER`] doubles while the oldest message stays the same.
 const STUCK_DOUBLINGS_MAX: u32 = 3;
-
-/// Delay before retrying an owner that did not answer.
-const RETRY: Duration = Duration::from_secs(1);
 
 /// The state that only a replica has.
 #[derive(Debug, Default)]
@@ -48,21 +39,18 @@ pub(super) struct Replica {
     oldest: Option<(u64, Option<Instant>)>,
     /// How often that message has been reported.
     stuck_reports: u32,
-    /// The id of the fetch from the owner that is in progress.
-    fetch: Option<u64>,
-    /// Whether the owner has added a subscription since that fetch began.
-    has_new_subscription: bool,
-    /// Whether this gateway has lost the session without handing it over, and has not compared it with the owner's yet.
+    /// The id of the comparison with the owner that is in progress.
+    pub(super) synchronization: Option<u64>,
+    /// Whether the owner has added a subscription since its current round began.
+    pub(super) has_new_subscription: bool,
+    /// Whether this gateway has owned the session, and no later owner is known to have all of its messages.
+    pub(super) is_former_owner: bool,
+    /// Whether it has lost the session without handing it over, and has yet to tell the owner.
     pub(super) has_yielded: bool,
-    /// Whether this gateway was an owner too, and may have messages that no other one has fetched.
-    pub(super) is_unclaimed: bool,
-    /// Whether the owner has started its session without this one, and may lack messages within its completed ranges.
-    pub(super) is_unknown_to_owner: bool,
-    /// Whether the next fetch copies the owner's spill even if little of it is missing, because the owner is leaving.
-    pub(super) wants_whole_spill: bool,
-    /// When that was last requested.
-    pub(super) forced_at: Option<Instant>,
-    pub(super) shortfall: Shortfall,
+    /// Whether the copy is deleted once the owner needs nothing from it.
+    pub(super) is_retiring: bool,
+    /// When the owner last announced that it is leaving.
+    pub(super) departure: Option<Instant>,
 }
 
 impl Replica {
@@ -77,6 +65,12 @@ impl Replica {
         self.numbers.insert(message, number);
         self.last_number = number;
     }
+
+    fn forget(&mut self, message: u64) {
+        if let Some(number) = self.numbers.remove(&message) {
+            self.received.remove(&number);
+        }
+    }
 }
 
 /// Handling of notes from a session's owner.
@@ -86,20 +80,17 @@ impl Sessions {
             Note::Session(record) => self.on_record(from, &record),
             Note::Subscription { of, subscription, has_ended, revision } => {
                 self.change_replica(from, &of, |state| state.set_revision(revision));
-                if let Some((session, wanted)) = self.known(&of.name()).zip(subscription.read()) {
-                    self.replicate_subscription(from, session, wanted, has_ended);
+                if let Some(session) = self.known(&of.name()) {
+                    self.replicate_subscription(from, session, &subscription, has_ended);
                 }
             }
             Note::Ended { of, stamp, fraction, has_moved } => {
                 self.replication().observe_epoch(Epoch { stamp, fraction: fraction.unwrap_or(0) });
                 let Some(session) = self.known(&of.name()) else { return };
-                let mut state = session.state.lock();
+                let state = session.state.lock();
                 let epoch = Epoch { stamp, fraction: fraction.unwrap_or(u64::MAX) };
                 let decision = match has_moved {
-                    true => {
-                        let decision = state.ownership.on_released(from, epoch);
-                        self.keep_unclaimed(&session, &mut state, decision)
-                    }
+                    true => state.ownership.on_released(from, epoch),
                     false => state.ownership.on_ended(epoch),
                 };
                 if decision == Decision::End && state.attachment.is_some() {
@@ -113,8 +104,8 @@ impl Sessions {
             Note::Received { of, number } => {
                 self.change_replica(from, &of, |state| _ = state.replica().received.insert(number));
             }
-            Note::Done { of, message, span } => {
-                self.change_replica(from, &of, |state| state.apply_done(message, span));
+            Note::Done { of, message, spans, legacy_range } => {
+                self.change_replica(from, &of, |state| state.apply_done(message, spans, legacy_range));
             }
             Note::Seen { of, packet, may_come_again, next } => {
                 self.change_replica(from, &of, |state| state.apply_exchange(packet, may_come_again, next));
@@ -138,8 +129,7 @@ impl Sessions {
         let mut state = session.state.lock();
         let has_moved = state.ownership.follows() != Some(from);
         let unreleased = state.unreleased(from);
-        let was_at_home = state.is_at_home();
-        let was_owner = !state.ownership.is_copy() && state.is_persistent();
+        let before = state.standing();
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
         if decision == Decision::DiscardWill && record.will.is_some() {
             // The sender has yet to publish it, and is about to yield.
@@ -147,10 +137,15 @@ impl Sessions {
         }
         let Decision::Follow(leftover) = decision else { return self.carry_out(&session, state, decision) };
         self.replication().report_unreleased(from, &session.name, unreleased);
-        state.become_replica(leftover);
-        state.replica().has_yielded |= was_at_home && leftover != Leftover::Discard;
-        let is_unclaimed = &mut state.replica().is_unclaimed;
-        *is_unclaimed = (*is_unclaimed || was_owner) && leftover != Leftover::Discard;
+        let mut changes = Changes::default();
+        state.become_replica(before);
+        if leftover == Leftover::Discard {
+            state.clear(&mut changes);
+            state.replica = Some(Box::default());
+        }
+        if has_moved || record.is_first {
+            state.age_subscriptions();
+        }
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         if record.inherited_from.is_none() {
@@ -167,20 +162,18 @@ impl Sessions {
         if has_moved && is_persistent {
             state.await_backlogs();
         }
-        let wanted = record.subscriptions().filter(|_| is_persistent);
-        let changes = if record.has_more_subscriptions && is_persistent {
-            let mut changes = Changes::default();
-            wanted.for_each(|wanted| state.subscribe_too(wanted, &mut changes));
-            changes
-        } else {
-            state.subscribe_as(wanted)
-        };
+        match is_persistent {
+            true => state.subscribe_as(record, Provenance::Owner, &mut changes),
+            false => state.unsubscribe_all(&mut changes),
+        }
         let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
-        let is_unfinished = state.ownership.is_partial() && (has_moved || state.replica().fetch.is_none());
+        let is_unfinished =
+            state.ownership.is_partial() && (has_moved || state.replica().synchronization.is_none());
         // After missed notes, publishers may still forward messages that the client has completed since.
         let has_missed_notes = record.is_first && (has_any || !record.subscriptions.is_empty());
         let are_new = changes.are_new;
-        let may_differ = has_moved && (has_any || was_owner);
+        let may_differ =
+            has_moved && (has_any || !state.subscriptions.is_empty() || state.replica().is_former_owner);
         let may_lack_some = are_new || is_unfinished || has_missed_notes || may_differ;
         if may_lack_some {
             state.ownership.set_partial(true);
@@ -192,7 +185,7 @@ impl Sessions {
             self.request_backlogs(&session, [from].into(), are_new);
         }
         if may_lack_some {
-            self.resynchronize(session, record.is_first);
+            self.resynchronize(session);
         }
     }
 
@@ -201,7 +194,7 @@ impl Sessions {
         &self,
         from: NodeId,
         session: Arc<Session>,
-        wanted: Subscription,
+        saved: &SavedSubscription,
         has_ended: bool,
     ) {
         let mut state = session.state.lock();
@@ -210,11 +203,15 @@ impl Sessions {
             return;
         }
         match has_ended {
-            true => changes.gone.extend(state.unsubscribe(&wanted.place())),
-            false => state.subscribe_too(wanted, &mut changes),
+            true => changes.gone.extend(saved.read().and_then(|wanted| state.unsubscribe(&wanted.place()))),
+            false => state.subscribe_too(saved, Provenance::Owner, &mut changes),
         }
-        // Reuse the fetch in progress, if any, for subscriptions that arrive in the meantime.
-        let must_fetch = changes.are_new && state.replica().fetch.is_none();
+        if let Some(revision) = saved.revision {
+            let stamp = state.ownership.claim().epoch.stamp;
+            state.revisions.observe(revision, stamp);
+        }
+        // Reuse the comparison in progress, if any, for subscriptions that arrive in the meantime.
+        let must_fetch = changes.are_new && state.replica().synchronization.is_none();
         if changes.are_new {
             state.ownership.set_partial(true);
             state.replica().has_new_subscription = true;
@@ -222,125 +219,8 @@ impl Sessions {
         drop(state);
         self.subscriptions_changed(&session, changes);
         if must_fetch {
-            self.resynchronize(session, false);
+            self.resynchronize(session);
         }
-    }
-
-    /// Starts merging the owner's queue into a replica. For `has_missed_notes`, see [`SessionState::merge_owner`].
-    pub(super) fn resynchronize(&self, session: Arc<Session>, has_missed_notes: bool) {
-        let mut state = session.state.lock();
-        let Some(owner) = state.ownership.follows() else { return };
-        let id = rand::random();
-        state.replica().fetch = Some(id);
-        drop(state);
-        tokio::spawn(boxed(self.clone().fetch(session, owner, id, has_missed_notes)));
-    }
-
-    /// Subscribes so that no later message is missed, and then merges the owner's snapshot.
-    async fn fetch(self, session: Arc<Session>, owner: NodeId, id: u64, has_missed_notes: bool) {
-        let current = || {
-            let state = session.state.lock();
-            let is_current = state.replica.as_ref().is_some_and(|replica| replica.fetch == Some(id));
-            (is_current && state.ownership.follows() == Some(owner)).then_some(state)
-        };
-        let (has_more, is_unknown) = loop {
-            match current() {
-                Some(mut state) => state.replica().has_new_subscription = false,
-                None => return,
-            }
-            self.clone().subscribe_all(vec![session.clone()]).await;
-            if current().is_none_or(|mut state| state.replica().has_new_subscription) {
-                continue;
-            }
-            let Ok(found) = self.replication().fetch(owner, &session.name).await else {
-                tokio::time::sleep(RETRY).await;
-                continue;
-            };
-            let Some(mut state) = current() else { return };
-            if !state.replica().has_new_subscription {
-                state.replica().fetch = None;
-                state.ownership.set_partial(found.is_none());
-                if found.is_none() {
-                    state.spill.session_ended();
-                }
-                let Some(found) = found else { return };
-                let size = found.backlog_size();
-                let is_unknown =
-                    std::mem::take(&mut state.replica().has_yielded) && state.is_unknown_to(&found);
-                if is_unknown {
-                    state.replica().is_unknown_to_owner = true;
-                    state.spill.mark_unknown();
-                    state.stored.changed();
-                }
-                let is_from_owner = !found.record.is_copy;
-                let has_more = state.merge_owner(found, has_missed_notes);
-                let has_spill = !state.spill.is_empty();
-                state.replica().is_unclaimed &= has_more || has_spill || is_unknown || !is_from_owner;
-                let is_forced = std::mem::take(&mut state.replica().wants_whole_spill);
-                match self.plan_copy(&mut state, owner, size, is_forced) {
-                    // The messages that the owner seems to lack are probably in its spill.
-                    Some(copy) => {
-                        copy.spawn();
-                        break (false, is_unknown);
-                    }
-                    None => {
-                        state.estimate_shortfall(size);
-                        break (has_more, is_unknown);
-                    }
-                }
-            }
-        };
-        if is_unknown {
-            // Publishers that are cut off may have messages for the session, even if this gateway has none.
-            let is_followed = || session.state.lock().ownership.follows() == Some(owner);
-            let is_wanted = || {
-                self.known(&session.name).is_some() && is_followed() && !self.node().closed().is_cancelled()
-            };
-            while !self.replication().offer(owner, &session.name, true).await && is_wanted() {
-                tokio::time::sleep(RETRY).await;
-            }
-        } else if has_more {
-            self.replication().offer(owner, &session.name, false).await;
-        }
-    }
-
-    /// Fetches the messages that a replica has and this gateway, the owner, lacks. That happens when the owner was too
-    /// slow for their publishers, or was presumed dead. If the replica's session `is_unknown` here, the publishers'
-    /// backlogs for it are requested too.
-    pub async fn complete(self, replica: NodeId, name: SessionName, is_unknown: bool) {
-        if let Some(session) = self.known(&name).filter(|session| is_unknown && session.is_persistent()) {
-            self.adopt_predecessor(&session, replica);
-        }
-        tokio::time::sleep(IN_TRANSIT_GRACE).await;
-        // The replica takes a fetch as proof that the owner has its messages.
-        if !self.known(&name).is_some_and(|session| session.state.lock().ownership.is_owner()) {
-            return;
-        }
-        let Ok(Some(found)) = self.replication().fetch(replica, &name).await else { return };
-        let Some(session) = self.known(&name) else { return };
-        let mut state = session.state.lock();
-        if !state.ownership.is_owner() || !state.is_persistent() {
-            return;
-        }
-        if let Some(history) = state.queue.history.as_mut().filter(|history| !history.has_predecessor) {
-            history.queued.extend(found.queued.iter());
-        }
-        for SavedDelivery { delivery, .. } in found.queue {
-            // Skip messages that are completed, or that an original owner receives directly from the
-            // publisher's outbox.
-            if delivery.message.position.is_some_and(|position| {
-                state.is_original()
-                    || state.queue.has_completed(position)
-                    || lane::is_completed_at_replica(&found.completed, position)
-            }) {
-                continue;
-            }
-            // The queue rejects duplicates.
-            if let Pushed::Queued { .. } = state.queue.adopt(delivery.into()) {
-                state.store_newest(None);
-            }
-        }
-        state.wake();
     }
 
     /// Handles a note that all responsive replicas have acknowledged.
@@ -375,40 +255,12 @@ impl Sessions {
         }
     }
 
-    /// Returns a snapshot of a session without its subscriptions, for a gateway that merges it.
-    pub fn snapshot_for(&self, gateway: NodeId, name: &SessionName) -> Option<Snapshot> {
-        let session = self.known(name)?;
-        let mut state = session.state.lock();
-        if state.ownership.follows() == Some(gateway) && state.spill.is_empty() {
-            state.replica().is_unclaimed = false;
-        }
-        Some(state.snapshot())
-    }
-
-    /// Replaces the decision to drop a replica that is no longer needed, if it [is unclaimed](Replica::is_unclaimed).
-    /// The session has probably moved on before its owner could fetch the messages, so this gateway looks for it again.
-    pub(super) fn keep_unclaimed(
-        &self,
-        session: &Arc<Session>,
-        state: &mut SessionState,
-        decision: Decision,
-    ) -> Decision {
-        if decision != Decision::End || !state.replica.as_ref().is_some_and(|replica| replica.is_unclaimed) {
-            return decision;
-        }
-        state.ownership.reconsider();
-        state.spill.mark_unshared();
-        state.take_over();
-        self.own_without_client(session, state);
-        Decision::Nothing
-    }
-
     /// Updates the router after a session has [adopted](SessionState::subscribe_as) another gateway's subscriptions.
     pub(super) fn subscriptions_changed(&self, session: &Arc<Session>, changes: Changes) {
-        changes.other.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
         for Subscribed { wanted, interest, .. } in changes.gone {
             self.router().unsubscribe(session.id, &wanted, interest);
         }
+        changes.other.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
     }
 
     /// Returns the named session, or creates an unconfirmed one.
@@ -416,7 +268,7 @@ impl Sessions {
         self.known(name).unwrap_or_else(|| {
             let rights = Arc::new(Rights::new(self.node(), &name.user).with_client(&name.id));
             let session = self.make(name, rights, self.limits(u16::MAX));
-            session.state.lock().ownership = Ownership::unconfirmed(Default::default(), false, true);
+            session.state.lock().ownership = Ownership::unconfirmed(Default::default(), false);
             self.add(session)
         })
     }
@@ -427,57 +279,49 @@ impl SessionState {
         self.replica.get_or_insert_default()
     }
 
-    /// Queues the messages of an unrelated session of the same client. Returns `false` if some found no room.
-    pub(super) fn append_unordered(&mut self, other: Snapshot) -> bool {
-        let mut has_all = true;
-        for SavedDelivery { mut delivery, .. } in other.queue {
-            delivery.message = Arc::new(delivery.message.without_position());
-            has_all &= self.queue.has_room(delivery.message.payload.bytes.len());
-            // The queue rejects duplicates.
-            if has_all && let Pushed::Queued { .. } = self.queue.adopt(delivery.into()) {
-                self.store_newest(None);
-            }
-        }
-        self.wake();
-        has_all
+    /// Returns the numbers that replicas need among those of a `queue`.
+    pub(super) fn replicated_numbers(&self, queue: &[SavedDelivery]) -> Vec<Numbered> {
+        let replicated = queue.iter().filter(|saved| self.replicates_number(&saved.delivery));
+        replicated.map(|it| (it.delivery.message.key(), it.delivery.number, it.is_received)).collect()
     }
 
     /// Records the delivery numbers in the owner's snapshot, so that the client sees the same ones here.
     pub(super) fn adopt_numbers(&mut self, owner: &Snapshot) {
-        for SavedDelivery { delivery, is_received } in &owner.queue {
-            if self.replicates_number(delivery) {
-                self.replica().number(delivery.message.key(), delivery.number);
-                self.replica().received.extend(is_received.then_some(delivery.number));
-            }
+        let listed = owner.summary.iter().flat_map(|summary| summary.numbers.iter().copied());
+        for (message, number, is_received) in listed.chain(self.replicated_numbers(&owner.queue)) {
+            self.replica().number(message, number);
+            self.replica().received.extend(is_received.then_some(number));
+        }
+        for message in self.queue.remember().done().collect::<Vec<_>>() {
+            self.replica().forget(message);
         }
     }
 
     /// Removes a message that the client has completed at the owner.
-    fn apply_done(&mut self, message: u64, span: Option<Span>) {
-        span.into_iter().for_each(|span| self.complete(span));
+    fn apply_done(&mut self, message: u64, mut spans: Vec<Span>, legacy_range: Option<Span>) {
         self.queue.note_done(message);
         // The client is making progress, so the oldest message should not stay either.
         self.replica().watch_oldest();
-        if let Some(number) = self.replica().numbers.remove(&message) {
-            self.replica().received.remove(&number);
-        }
+        self.replica().forget(message);
         match self.queue.take_message(message) {
-            Some(delivery) => self.stored.writer.iter().for_each(|writer| writer.taken(delivery.number)),
-            None => self.replica().shortfall.complete(message),
+            Some(delivery) => {
+                self.stored.writer.iter().for_each(|writer| writer.taken(delivery.number));
+                spans.extend(self.queue.remember().spans_of(&delivery.message));
+            }
+            None => self.queue.remember().completed_elsewhere(message),
         }
+        if let Some((range, backlog)) = legacy_range.zip(self.queue.backlog()) {
+            spans.push(legacy::completed_span(range, backlog.completed(), self.queue.messages().next()));
+        }
+        self.complete(spans);
         self.refill_from_spill();
     }
 
-    /// Returns whether a complete or lingering replica's oldest message has waited longer than [`STUCK_AFTER`]. This is
-    /// reported again only if the client completes other messages, or if this replica gets no notes and has a spill.
-    pub(super) fn is_stuck(&mut self, is_lingering: bool) -> bool {
-        // A former owner may be partial, and nothing else would make it offer its spill.
-        let is_idle = is_lingering && self.replica().fetch.is_none();
-        if !self.ownership.is_complete_replica() && !is_idle {
+    /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`]. This is reported again
+    /// only if the client completes other messages.
+    pub(super) fn is_stuck(&mut self) -> bool {
+        if !self.ownership.is_complete_replica() || self.replica().synchronization.is_some() {
             return false;
-        }
-        if is_lingering {
-            self.replica().watch_oldest();
         }
         let oldest = self.queue.to_confirm().next().map(|(delivery, _)| delivery.message.key());
         let Replica { oldest: known, stuck_reports, .. } = self.replica();

@@ -52,7 +52,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 pub(crate) use note::{Note, Of};
 pub(crate) use reconcile::NamedClaim;
-pub(crate) use snapshot::Snapshot;
+pub(crate) use snapshot::{Numbered, Part, Snapshot, Summary};
 
 use self::contacts::{Contacts, Survey};
 use self::foreign::ForeignMembers;
@@ -333,7 +333,7 @@ impl Replication {
     /// [`DISCOVERY_INTERVAL`].
     fn announce_self(&self) {
         let gateways = self.0.gateways.borrow().clone();
-        for id in gateways.into_iter().filter(|id| self.rank(id) < REPLICAS) {
+        for id in gateways.into_iter().filter(|id| self.is_replica_for(id)) {
             let node = self.0.node.clone();
             tokio::spawn(boxed(async move { peer::notify(&node, id, &[]).await }));
         }
@@ -379,8 +379,9 @@ impl Replication {
         sessions.remember_gateways(&listed.keys().copied().collect::<Vec<_>>());
         reported.extend(listed);
         // A node that is leaving loses its members, which must not count as an outage.
-        let has_newcomer = !node.operator().is_shutting_down()
-            && self.0.lapses.with(|lapses| lapses.update(&reported, self.uptime()));
+        if !node.operator().is_shutting_down() {
+            self.0.lapses.with(|lapses| lapses.update(&reported, self.uptime()));
+        }
         let live = listed.keys().copied().chain([me]);
         let mut chosen = {
             let mut ranking = self.0.ranking.lock();
@@ -414,7 +415,7 @@ impl Replication {
             duty => duty,
         };
         let has_new_contact = roster.has_new_contact(self.0.contacts.lock().unrelated());
-        sessions.review_owners(duty, has_newcomer, has_new_contact);
+        sessions.review_owners(duty, has_new_contact);
         sessions.end_retired(false);
         has_found
     }
@@ -466,6 +467,10 @@ impl Replication {
     /// and the very first takes them over when `owner` is gone.
     fn rank(&self, owner: &NodeId) -> usize {
         self.0.ranking.lock().rank(owner, &self.0.node.node_id())
+    }
+
+    pub(crate) fn is_replica_for(&self, owner: &NodeId) -> bool {
+        self.rank(owner) < REPLICAS
     }
 
     /// Sends a note to the replicas. Calls `note` only if there are any.
@@ -599,23 +604,13 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
             }
             send(&replication.node, &call, snapshot).await?;
         }
-        Request::Copy { of } => {
-            let name = of.name();
-            let is_allowed = gateway.may_take(&sessions, &name);
-            send(
-                &replication.node,
-                &call,
-                is_allowed.then(|| sessions.snapshot_for(call.caller, &name)).flatten(),
-            )
-            .await?;
+        Request::Copy { of, is_summary } => {
+            let part = if is_summary { Part::Summary } else { Part::Queue };
+            send(&replication.node, &call, export(&sessions, &gateway, &of, part).await).await?;
         }
         Request::Spill { of, before } => {
-            let name = of.name();
-            let is_allowed = gateway.may_take(&sessions, &name);
-            let mut page = if is_allowed { sessions.spill_page(&name, before).await } else { None };
-            page.iter_mut()
-                .for_each(|page| page.queue.retain(|saved| gateway.may_read(&saved.delivery.message.topic)));
-            send(&replication.node, &call, page).await?;
+            send(&replication.node, &call, export(&sessions, &gateway, &of, Part::Spill { before }).await)
+                .await?;
         }
         Request::Departing(backlogs) => {
             let missing = |(of, messages): &(Of, u64)| match gateway.may_change(&sessions, &of.name()) {
@@ -630,7 +625,7 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
         }
         Request::More { of, is_unknown } => {
             if gateway.may_change(&sessions, &of.name()) {
-                tokio::spawn(boxed(sessions.complete(call.caller, of.name(), is_unknown)));
+                sessions.on_offer(call.caller, &of.name(), is_unknown);
             }
         }
         Request::Unreleased { of, packets } => {
@@ -648,6 +643,14 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
         }
     }
     Ok(Reply::default())
+}
+
+/// Returns as much of a session's `part` as `gateway` may read.
+async fn export(sessions: &Sessions, gateway: &Gateway, of: &Of, part: Part) -> Option<Snapshot> {
+    let name = Some(of.name()).filter(|name| gateway.may_take(sessions, name))?;
+    let mut snapshot = sessions.export(gateway.id, &name, part).await?;
+    snapshot.queue.retain(|saved| gateway.may_read(&saved.delivery.message.topic));
+    Some(snapshot)
 }
 
 async fn send(node: &Node, call: &Call, mut snapshot: Option<Snapshot>) -> Result<(), HandlerError> {

@@ -1,5 +1,6 @@
 //! Restores persisted sessions after a gateway restart.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,22 +13,19 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Promise;
-use super::history::Backlogs;
+use super::queue::Queue;
 use super::sessions::Sessions;
 use super::state::Session;
-use super::subscriptions::Subscribed;
+use super::subscriptions::{Changes, Provenance};
 use crate::clock::{Moment, unix_millis};
 use crate::delivery::{SessionId, Subscription};
-use crate::protocol::{Claim, Decision, Ownership};
-use crate::store::{LoadedSession, SavedSession, SavedWill};
+use crate::legacy;
+use crate::protocol::{Claim, Completed, Decision, Ownership};
+use crate::store::{LoadedSession, SavedSession, SavedWill, SessionWriter};
 use crate::users::Rights;
 
 /// Minimum delay before publishing a restored will. Gives other gateways time to report that they resumed the session.
 const RESTORED_WILL_DELAY: Duration = Duration::from_secs(30);
-
-/// Maximum downtime after which restored messages may still be missing elsewhere. After a longer one, only other
-/// gateways' messages are used, to avoid redelivering old ones.
-const RECENT: Duration = Duration::from_secs(300);
 
 /// Delay before retrying a subscription while the directory is unreachable.
 const RETRY: Duration = Duration::from_secs(1);
@@ -52,18 +50,31 @@ fn time_offline(away_since: Option<u64>, now: u64, expires_after: Duration) -> D
     offline.min(expires_after)
 }
 
+/// Replaces the ranges that an older release has stored.
+fn migrate(ranges: &Completed, queue: &Queue, writer: Option<SessionWriter>) -> Completed {
+    let spans = legacy::certain_spans(ranges, queue.messages());
+    if let Some(writer) = writer {
+        ranges.iter().for_each(|range| writer.completed(range.source, spans.of(range.source)));
+    }
+    spans
+}
+
 impl Sessions {
-    /// Restores sessions from a store that is `age` old. They get no messages until they
+    /// Restores sessions from the store. They get no messages until they
     /// [subscribe](Self::subscribe_all).
-    pub(super) fn restore(&self, loaded: Vec<LoadedSession>, age: Duration) -> Vec<Arc<Session>> {
-        let sessions: Vec<_> =
-            loaded.into_iter().map(|loaded| self.restore_one(loaded, age < RECENT)).collect();
+    pub(super) fn restore(&self, loaded: Vec<LoadedSession>) -> Vec<Arc<Session>> {
+        let sessions: Vec<_> = loaded.into_iter().map(|loaded| self.restore_one(loaded)).collect();
         tracing::info!(sessions = sessions.len(), "restored client sessions from disk");
         sessions
     }
 
-    fn restore_one(&self, loaded: LoadedSession, is_recent: bool) -> Arc<Session> {
-        let LoadedSession { session, record, queue, spill, seen, done, completed } = loaded;
+    fn restore_one(&self, loaded: LoadedSession) -> Arc<Session> {
+        let LoadedSession { session, record, mut queue, spill, seen, done, completed } = loaded;
+        // A message that was being renumbered may be stored twice.
+        let mut positions = BTreeSet::new();
+        queue.retain(|saved| {
+            saved.delivery.message.position.as_ref().is_none_or(|it| positions.insert((it.source, it.number)))
+        });
         let id = SessionId(session);
         if record.expires_after_secs == 0 && record.will.is_some() {
             return self.restore_will(id, &record);
@@ -80,42 +91,28 @@ impl Sessions {
             state.charges.subscriptions = Some(self.quotas().subscriptions.user(&name.user).charge(0));
         }
         state.queue.remember();
-        if let Some(history) = &mut state.queue.history {
-            history.completed = completed;
-            history.is_original = record.is_original;
-            history.has_predecessor = record.has_predecessor;
-            history.backlogs = if record.is_original { Backlogs::None } else { Backlogs::default() };
-            // The queue of a replica, or one whose copy was interrupted, may have unrecorded gaps.
-            let is_whole = !record.is_copy && record.spill_source.is_none();
-            let positions = queue.iter().filter_map(|saved| saved.delivery.message.position);
-            positions.filter(|_| is_whole).for_each(|position| history.arrived(position));
-        }
         state.queue.restore(queue);
-        state.queue.restore_done(done);
+        let completed = match record.revisions {
+            Some(_) => completed,
+            None => migrate(&completed, &state.queue, self.writer(id)),
+        };
+        state.queue.remember().restore(completed, done);
         state.spill.restore(spill);
-        if record.has_unknown_spill {
-            state.spill.mark_unknown();
-        }
         state.exchanges.restore(seen, &record.exchanges);
         state.promise = Promise::Written;
         self.replication().observe_epoch(record.epoch());
-        state.ownership = Ownership::unconfirmed(record.claim(), record.is_copy, is_recent);
-        state.pending.restored =
-            Some(state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect());
+        state.ownership = Ownership::unconfirmed(record.claim(), record.is_copy);
         state.expires_after = expires_after;
         state.since = Moment::ago(away);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
-        for wanted in record.subscriptions() {
-            state.subscribe(Subscribed::new(Arc::new(wanted), None));
-        }
+        let provenance = if record.is_original { Provenance::Client } else { Provenance::Earlier };
+        state.subscribe_as(&record, provenance, &mut Changes::default());
         state.stored.writer = self.writer(id);
         if let Some(will) = &mut state.will {
             // Give another gateway time to report that it has already published the will.
             will.delay = will.delay.max(away + RESTORED_WILL_DELAY);
         }
         self.wait_for_client(&session, &mut state, away);
-        state.set_spill_source(record.spill_source.as_deref().and_then(|id| id.parse().ok()));
-        self.resume_copy(&mut state);
         state.refill_from_spill();
         state.changed();
         let wanted: Vec<Arc<Subscription>> =
@@ -140,7 +137,7 @@ impl Sessions {
         let claim = Claim { inherited_from: record.inherited_from.or(Some(record.stamp)), ..record.claim() };
         let mut state = session.state.lock();
         state.credential = record.credential;
-        state.ownership = Ownership::unconfirmed(claim, record.is_copy, true);
+        state.ownership = Ownership::unconfirmed(claim, record.is_copy);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         state.stored.will_writer = self.writer(id);
         let waiting = self.clone().publish_restored_will(session.clone());

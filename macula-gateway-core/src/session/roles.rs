@@ -11,9 +11,8 @@ use tokio::time::Instant;
 
 use super::Session;
 use crate::delivery::{Incoming, SessionId, Subscription};
-use crate::lane::Lane;
 use crate::publish::Publisher;
-use crate::router::{Recipient, Subscriber};
+use crate::router::{Arrival, Recipient, Subscriber};
 use crate::store::{SavedSession, SavedSubscription, SpillPage, StoredSession};
 
 impl Session {
@@ -32,8 +31,8 @@ impl Subscriber for Session {
         self.is_persistent()
     }
 
-    fn takes_adopted(&self, lane: Lane, adoption: u64) -> bool {
-        self.takes_adopted(lane, adoption)
+    fn takes_adopted(&self, topic: &Name, arrival: Arrival, adoption: u64) -> bool {
+        self.takes_adopted(topic, arrival, adoption)
     }
 
     fn is_connected(&self) -> bool {

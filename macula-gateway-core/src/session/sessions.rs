@@ -17,7 +17,6 @@ use tokio_util::task::task_tracker::TrackedFuture;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::attached::Attached;
-use super::history::Backlogs;
 use super::inbox::Inbox;
 use super::moves::Moves;
 use super::occupancy::Occupancy;
@@ -33,7 +32,7 @@ use super::{AttachError, Promise, Resumed, SessionOptions};
 use crate::client::Client;
 use crate::clock::Moment;
 use crate::delivery::{SessionId, SessionName, Subscription};
-use crate::protocol::Epoch;
+use crate::protocol::{Epoch, Revisions};
 use crate::publish::{self, Outgoing, PublishFailure, Reached, Will};
 use crate::quota::{Charge, Quotas};
 use crate::router::{RetainedValues, Router};
@@ -97,7 +96,6 @@ impl Sessions {
     /// runtime.
     pub fn open(node: &Node, quotas: Arc<Quotas>) -> Self {
         let earlier = node.operator().data_dir().filter(|data_dir| Store::is_in(data_dir));
-        let age = earlier.and_then(Store::age).unwrap_or_default();
         let (store, loaded) = earlier.and_then(Store::open).unzip();
         let store = LazyStore::new(node.clone(), earlier.map(|_| store));
         let loaded = loaded.unwrap_or_default();
@@ -124,7 +122,7 @@ impl Sessions {
             runtime: Handle::current(),
         }));
         if !loaded.is_empty() {
-            let restored = sessions.restore(loaded, age);
+            let restored = sessions.restore(loaded);
             sessions.0.restoring.spawn(boxed(sessions.clone().subscribe_all(restored)));
         }
         // Shared subscriptions are restored only once it is known that no other gateway has resumed them.
@@ -202,6 +200,7 @@ impl Sessions {
             "messages for persistent sessions were dropped before they reached this gateway"
         );
         self.0.dropped.fetch_add(messages, Relaxed);
+        self.router().interrupt_series();
         for session in self.all() {
             let mut state = session.state.lock();
             // The topics of the lost messages are unknown.
@@ -418,8 +417,8 @@ impl Sessions {
         state.exchanges.attach();
         if !was_there && options.promise == Promise::Written {
             state.queue.remember();
-            state.set_original(has_asked_all && !self.inbox().is_disabled());
-            state.set_backlogs(Backlogs::None);
+            state.ownership.set_original(has_asked_all && !self.inbox().is_disabled());
+            *state.revisions = Revisions::since(epoch.stamp);
         }
         let received = state.queue.attach(limits);
         state.refill_from_spill();
@@ -464,7 +463,7 @@ impl Sessions {
         state.stored.delete_will();
         if state.promise != Promise::Written {
             // A session that is resumed for one last connection still has to read its spill.
-            if !state.spill.is_empty() {
+            if state.spill.is_in_use() {
                 return state.changed();
             }
             if let Some(writer) = state.stored.writer.take() {

@@ -292,7 +292,7 @@ impl SessionState {
     fn may_be_shared(&self, message: &Routed) -> bool {
         let mut shared = self.subscriptions.keys().filter(|(_, group)| group.is_some());
         message.mesh_group().is_some()
-            || (message.position.is_none()
+            || (message.outbox_position().is_none()
                 && shared.any(|(pattern, _)| pattern.matches(&message.topic))
                 && message.key() != message.origin_key())
     }

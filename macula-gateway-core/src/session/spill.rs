@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The owner and each replica spill independently, and snapshots contain only the queue. A gateway that comes later
-//! [copies](super::spill_copy) the spill. Duplicates are detected when a message moves to the queue.
+//! [copies](super::transfer) the spill. Duplicates are detected when a message moves to the queue.
 //!
 //! When the spill has used up its quota, or the disk is nearly full, the oldest messages of the queue make room.
 //!
@@ -16,18 +16,16 @@
 //! subscription is created on purpose and needs a right, so it does refuse them.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
+use macula::Message;
 use macula::config::WhenFull;
 use macula::pubsub::durable::DropReason;
-use macula::{Message, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::queue::{Admission, Pushed};
 use super::state::{Session, SessionState};
 use crate::delivery::Incoming;
-use crate::lane;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
 use crate::store::{Receipt, SessionWriter, SpillEntry, SpillOffset, SpillPage};
@@ -60,25 +58,12 @@ struct Cursor {
     refill_at: Option<usize>,
     /// The end of `entries` when the latest read was requested.
     requested_end: SpillOffset,
-    /// Whether this gateway may have spilled messages that the owner has yet to fetch.
-    is_unshared: bool,
-    /// Whether another gateway has owned the session without knowing of these entries, so that its ranges of completed
-    /// positions may include them. This outlasts further changes of owner.
-    is_unknown: bool,
-    /// Set while older entries are being copied from another gateway, which suspends reading.
-    copying: Option<Copying>,
-    /// The gateway from which older entries have yet to be copied, even if no copy is running.
-    source: Option<NodeId>,
+    /// Whether the front has changed since then.
+    is_read_outdated: bool,
+    /// Number of transfers that may add older entries, and suspend reading until then.
+    pauses: u32,
     /// Size of the messages that were dropped to make room, less that of those that have taken their place.
     freed_bytes: usize,
-}
-
-/// The progress of a copy from another gateway.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Copying {
-    pub(super) id: u64,
-    /// Estimated number of messages that have yet to be copied.
-    pub(super) remaining: u64,
 }
 
 impl Empty for Cursor {
@@ -86,10 +71,8 @@ impl Empty for Cursor {
         entries: SpillOffset::START..SpillOffset::START,
         refill_at: Some(usize::MAX),
         requested_end: SpillOffset::START,
-        is_unshared: false,
-        is_unknown: false,
-        copying: None,
-        source: None,
+        is_read_outdated: false,
+        pauses: 0,
         freed_bytes: 0,
     };
 }
@@ -108,7 +91,6 @@ impl Spill {
     /// Adopts the entries of an earlier run.
     pub(super) fn restore(&mut self, entries: Range<SpillOffset>) {
         if !entries.is_empty() {
-            self.cursor.is_unshared = true;
             self.cursor.entries = entries;
             self.charge.set(self.bytes());
         }
@@ -116,16 +98,17 @@ impl Spill {
 
     /// Returns whether new messages must go to the spill, because older ones are in it or on their way.
     pub(super) fn is_in_use(&self) -> bool {
-        !self.is_empty() || self.cursor.copying.is_some()
+        !self.is_empty() || self.is_paused()
     }
 
-    pub(super) fn copying(&self) -> Option<Copying> {
-        self.cursor.copying
+    /// Suspends reading until [`SessionState::resume_spill`].
+    pub(super) fn pause(&mut self) {
+        self.cursor.pauses += 1;
+        self.cursor.is_read_outdated = true;
     }
 
-    /// Returns the gateway from which older entries have yet to be copied.
-    pub(super) fn source(&self) -> Option<NodeId> {
-        self.cursor.source
+    pub(super) fn is_paused(&self) -> bool {
+        self.cursor.pauses > 0
     }
 
     /// Returns the size that the spill may reach with the quota that other sessions leave.
@@ -136,6 +119,11 @@ impl Spill {
 
     pub(super) fn is_empty(&self) -> bool {
         self.cursor.entries.is_empty()
+    }
+
+    /// Returns whether there are offsets before the first entry, which an older release may not have left.
+    pub(super) fn can_prepend(&self) -> bool {
+        self.start().messages > u32::MAX.into()
     }
 
     pub(super) fn start(&self) -> SpillOffset {
@@ -150,38 +138,6 @@ impl Spill {
         self.cursor.entries.end.bytes - self.cursor.entries.start.bytes
     }
 
-    /// Returns whether a replica must keep the session, because the owner may need its messages.
-    pub(super) fn is_unshared(&self) -> bool {
-        self.cursor.is_unshared
-    }
-
-    /// Records whether the owner lacks any message in the replica's queue.
-    pub(super) fn compared_with_owner(&mut self, has_more: bool) {
-        self.cursor.is_unshared &= has_more || !self.is_empty();
-    }
-
-    /// Records that the next owner may lack the spilled messages.
-    pub(super) fn mark_unshared(&mut self) {
-        self.cursor.is_unshared |= !self.is_empty();
-    }
-
-    /// Returns whether another gateway's ranges of completed positions may include entries by mistake.
-    pub(super) fn is_unknown(&self) -> bool {
-        self.cursor.is_unknown
-    }
-
-    /// Records that the owner has started its session without the current entries.
-    pub(super) fn mark_unknown(&mut self) {
-        if !self.is_empty() {
-            self.cursor.is_unknown = true;
-        }
-    }
-
-    /// Records that the owner no longer has the session.
-    pub(super) fn session_ended(&mut self) {
-        self.cursor.is_unshared = false;
-    }
-
     /// Returns the free quota that an entry of `bytes` requires. A session may only use half of what the others leave.
     fn quota_for(&self, bytes: usize) -> u64 {
         self.bytes() + 2 * bytes as u64
@@ -189,7 +145,6 @@ impl Spill {
 
     fn consume(&mut self, up_to: SpillOffset, writer: &SessionWriter) {
         self.cursor.entries.start = up_to;
-        self.cursor.is_unknown &= !self.is_empty();
         self.charge.set(self.bytes());
         writer.consume_spill(up_to);
     }
@@ -197,19 +152,11 @@ impl Spill {
 
 impl SessionState {
     /// Stores a message for which the queue has no room, and returns whether that was possible.
-    pub(super) fn spill(&mut self, incoming: Incoming, message: &Message) -> bool {
+    pub(super) fn spill(&mut self, mut incoming: Incoming, message: &Message) -> bool {
         let Some(writer) = self.stored.writer.clone().filter(SessionWriter::is_writable) else {
             return false;
         };
-        let routed = incoming.message.clone();
-        let is_stored = self.spill_with(&writer, incoming, message);
-        if !is_stored {
-            self.add_to_shortfall(&routed);
-        }
-        is_stored
-    }
-
-    fn spill_with(&mut self, writer: &SessionWriter, incoming: Incoming, message: &Message) -> bool {
+        self.queue.remember().identify(&mut incoming.message);
         let receipt = self.receipt(&incoming.message, incoming.quality, message);
         let entry = SpillEntry::new(incoming.clone());
         let has_quota = self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_ok();
@@ -222,7 +169,7 @@ impl SessionState {
                 self.spill.cursor.freed_bytes += bytes;
             }
             self.spill.cursor.freed_bytes -= entry.size();
-            if !self.spill.is_in_use() && self.queue_anyway(incoming, message) {
+            if !self.spill.is_in_use() && self.queue_anyway(incoming.clone(), message) {
                 return true;
             }
         }
@@ -233,8 +180,8 @@ impl SessionState {
         let offset = spill.cursor.entries.end;
         spill.cursor.entries.end = offset.after(entry.size());
         spill.charge.set(spill.bytes());
-        spill.cursor.is_unshared = true;
         writer.spill(offset, entry, receipt);
+        self.queue.remember().spilled(&incoming.message);
         self.refill_from_spill();
         true
     }
@@ -294,10 +241,11 @@ impl SessionState {
         self.lose_acknowledged(dropped.len(), DropReason::Full);
         let mut bytes = None;
         for delivery in dropped {
-            self.add_to_shortfall(&delivery.message);
             match &self.stored.writer {
-                // The owner may have more room, so a replica must not count the message as completed.
-                Some(writer) if self.ownership.is_copy() => writer.taken(delivery.number),
+                Some(writer) if self.ownership.is_copy() => {
+                    writer.taken(delivery.number);
+                    self.give_up_message(delivery.message.clone());
+                }
                 _ => self.abandon(&delivery),
             }
             *bytes.get_or_insert(0) += SpillEntry::new(delivery.into()).size();
@@ -307,53 +255,45 @@ impl SessionState {
         bytes
     }
 
-    /// Inserts a message before all others in the spill, and returns whether there was room.
-    pub(super) fn prepend_to_spill(&mut self, incoming: Incoming) -> bool {
-        let entry = SpillEntry::new(incoming);
+    /// Inserts a message before all others in a paused spill, and returns whether there was room. With `Admission::Always`,
+    /// only the disk can lack room.
+    pub(super) fn prepend_to_spill(&mut self, mut incoming: Incoming, admission: Admission) -> bool {
+        self.queue.remember().identify(&mut incoming.message);
+        let entry = SpillEntry::new(incoming.clone());
         let spill = &mut self.spill;
-        let has_quota = spill.charge.account().has_room(spill.quota_for(entry.size()));
+        let has_quota =
+            admission == Admission::Always || spill.charge.account().has_room(spill.quota_for(entry.size()));
         let offset = spill.cursor.entries.start.before(entry.size()).filter(|_| has_quota);
         let Some((offset, writer)) = offset.zip(self.stored.writer.as_ref()) else { return false };
         spill.cursor.entries.start = offset;
         spill.charge.set(spill.bytes());
         writer.spill(offset, entry, Receipt::Publisher(None));
+        self.queue.remember().spilled(&incoming.message);
         true
     }
 
-    /// Stores the [source](Spill::source) of an unfinished copy.
-    pub(super) fn set_spill_source(&mut self, source: Option<NodeId>) {
-        if self.spill.source() != source {
-            self.spill.cursor.source = source;
-            self.stored.changed();
-        }
-    }
-
-    /// Records the progress of a copy, or its end.
-    pub(super) fn set_copying(&mut self, copying: Option<Copying>) {
-        self.spill.cursor.copying = copying;
-        if copying.is_none() {
-            self.spill.cursor.refill_at = self.spill.cursor.refill_at.map(|_| usize::MAX);
-            self.refill_from_spill();
-        }
+    /// Ends a [pause](Spill::pause).
+    pub(super) fn resume_spill(&mut self) {
+        self.spill.cursor.pauses -= 1;
+        self.spill.cursor.refill_at = self.spill.cursor.refill_at.map(|_| usize::MAX);
+        self.refill_from_spill();
     }
 
     /// Requests the next page if the queue has become short enough.
     pub(super) fn refill_from_spill(&mut self) {
         if !self.spill.is_empty()
-            && self.spill.cursor.copying.is_none()
+            && !self.spill.is_paused()
             && let Some(writer) = &self.stored.writer
             && self.spill.cursor.refill_at.take_if(|len| self.queue.len() <= *len).is_some()
         {
             self.spill.cursor.requested_end = self.spill.cursor.entries.end;
+            self.spill.cursor.is_read_outdated = false;
             writer.read_spill(self.stored.session.clone());
         }
     }
 
     /// Deletes all spilled messages.
     pub(super) fn clear_spill(&mut self) {
-        self.spill.session_ended();
-        self.spill.cursor.copying = None;
-        self.set_spill_source(None);
         if let Some(writer) = self.stored.writer.as_ref().filter(|_| !self.spill.is_empty()) {
             self.spill.consume(self.spill.cursor.entries.end, writer);
         }
@@ -361,12 +301,16 @@ impl SessionState {
 
     /// Queues a message from the spill, and returns `false` if there is no room.
     fn queue_spilled(&mut self, incoming: Incoming) -> bool {
+        if self.queue.has_had(&incoming.message) {
+            self.skip_duplicate(&incoming.message);
+            return true;
+        }
         // The queue of an offline client is checked when it connects.
         if self.attachment.is_some() && !self.permissions.rights.may_deliver(&incoming.message.topic) {
             self.lose_acknowledged(1, DropReason::Forbidden);
+            self.complete_message(&incoming.message);
             return true;
         }
-        let incoming = self.adapted(self.unspilled(incoming));
         // Ignore the quota if the queue is empty, since nothing would trigger another read.
         let admission = if self.queue.len() == 0 { Admission::Queue } else { self.admission() };
         match self.queue.offer(incoming, admission) {
@@ -378,17 +322,6 @@ impl SessionState {
             }
         }
         true
-    }
-
-    /// Removes the position of a spilled message if it could be mistaken for completed.
-    pub(super) fn unspilled(&self, mut incoming: Incoming) -> Incoming {
-        let position = incoming.message.position.filter(|_| self.spill.is_unknown());
-        if let Some((position, history)) = position.zip(self.queue.history.as_ref())
-            && lane::is_doubtful(&history.completed, position)
-        {
-            incoming.message = Arc::new(incoming.message.without_position());
-        }
-        incoming
     }
 
     fn is_catching_up(&self) -> bool {
@@ -406,6 +339,10 @@ impl Session {
     pub(crate) fn unspill(&self, page: SpillPage) {
         let mut state = self.state.lock();
         let Some(writer) = state.stored.writer.clone() else { return };
+        if state.spill.cursor.is_read_outdated {
+            state.spill.cursor.refill_at = Some(usize::MAX);
+            return state.refill_from_spill();
+        }
         let first = state.spill.cursor.entries.start;
         // The entries are missing if the file was damaged and replaced.
         let mut consumed = if page.is_empty() { state.spill.cursor.requested_end.max(first) } else { first };
@@ -426,8 +363,11 @@ impl Session {
             tracing::error!(client = %self.name.id.escape_debug(), unreadable, "lost queued messages on disk");
             state.lose_acknowledged(unreadable as usize, DropReason::Disk);
             state.missed_message();
+            state.queue.remember().forget_inventory();
         }
         state.spill.consume(consumed, &writer);
+        let remaining = state.spill.messages();
+        state.queue.remember().unspilled(remaining);
         state.spill.cursor.refill_at = Some(if is_full { state.queue.len() / 2 } else { usize::MAX });
         state.refill_from_spill();
         state.wake();

@@ -85,6 +85,11 @@ impl Starts {
         !self.begun.is_empty()
     }
 
+    /// Returns the held messages early, because the client has moved to another gateway.
+    pub(super) fn release(&mut self) -> Vec<Held> {
+        self.waiting.drain(..).map(|waiting| waiting.held).collect()
+    }
+
     /// Returns whether no lookup is in progress and no delivered value is recorded.
     pub(super) const fn is_empty(&self) -> bool {
         self.begun.is_empty() && self.delivered.is_empty()

@@ -1,6 +1,6 @@
 //! A session's state, and the handling of its incoming messages.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -27,10 +27,9 @@ use super::{Promise, SessionInfo, Withdrawn};
 use crate::clock::{Moment, unix_millis};
 use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
 use crate::exchanges::{Exchange, Exchanges};
-use crate::lane::{self, Lane};
 use crate::lazy_box::{Empty, LazyBox};
 use crate::message::Routed;
-use crate::protocol::{Claim, Ownership};
+use crate::protocol::{Claim, Ownership, Revisions};
 use crate::publish::Will;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
@@ -61,6 +60,7 @@ pub(super) struct SessionState {
     pub(super) promise: Promise,
     pub(super) stored: Stored,
     pub(super) subscriptions: SmallMap<Place, Subscribed>,
+    pub(super) revisions: LazyBox<Revisions>,
     pub(super) starts: LazyBox<Starts>,
     pub(super) deferred: LazyBox<DeferredValues>,
     pub(super) pending: LazyBox<Pending>,
@@ -118,9 +118,10 @@ impl Losses {
 /// Items that wait for the client or another gateway. Most sessions never have any.
 #[derive(Default)]
 pub(super) struct Pending {
-    /// Keys of the messages that were restored from disk, until they are compared with the owner's. The client may
-    /// have completed them.
-    pub(super) restored: Option<BTreeSet<u64>>,
+    /// Locked by each transfer from another gateway. Removing it cancels them.
+    pub(super) transfers: Option<Arc<tokio::sync::Mutex<()>>>,
+    /// The first order whose adopted backlogs have all of the session's topics.
+    pub(super) first_adoption: u64,
     /// Subscriptions that the policy ended, until the client is notified.
     pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
     /// Messages whose publishers wait for the client's acknowledgement, by delivery number.
@@ -133,7 +134,8 @@ pub(super) struct Pending {
 
 impl Empty for Pending {
     const EMPTY: &'static Self = &Self {
-        restored: None,
+        transfers: None,
+        first_adoption: 0,
         withdrawn: BTreeMap::new(),
         promised: BTreeMap::new(),
         to_release: Vec::new(),
@@ -173,6 +175,7 @@ impl Session {
             promise: Promise::Queued,
             stored: Stored::new(me.clone()),
             subscriptions: SmallMap::new(),
+            revisions: LazyBox::new(),
             starts: LazyBox::new(),
             deferred: LazyBox::new(),
             pending: LazyBox::new(),
@@ -198,10 +201,9 @@ impl Session {
     pub fn push(&self, recipient: &Recipient, incoming: Incoming, message: &Message) {
         let mut state = self.state.lock();
         if !state.pending.own.is_empty() && state.is_own(message, &incoming) && recipient.no_local {
-            return;
+            return state.complete_message(&incoming.message);
         }
         if state.permissions.may_read(&message.topic) {
-            let incoming = state.track(incoming, message);
             state.take(incoming, message);
             state.wake();
         }
@@ -345,36 +347,32 @@ impl SessionState {
         }
     }
 
-    /// Records that the client has completed the last position of `span`, and has been queued the others.
-    pub(super) fn complete(&mut self, span: Span) {
-        let ranges = self.queue.history.as_ref().map(|history| history.ranges_for(span));
-        ranges.into_iter().flatten().for_each(|range| self.record_range(range));
-    }
-
-    /// Adds to the completed ranges, in memory and on disk.
-    pub(super) fn record_range(&mut self, span: Span) {
-        let Some(history) = &mut self.queue.history else { return };
-        let evicted = history.completed.insert(span);
+    /// Adds to the completed spans, in memory and on disk.
+    pub(super) fn complete(&mut self, spans: impl IntoIterator<Item = Span>) {
+        let backlog = self.queue.remember();
+        let changed = backlog.complete(spans);
         if let Some(writer) = &self.stored.writer {
-            for source in [span.source].into_iter().chain(evicted) {
-                writer.completed(source, history.completed.of(source));
-            }
+            changed.into_iter().for_each(|source| writer.completed(source, backlog.completed().of(source)));
         }
     }
 
-    pub(super) fn is_original(&self) -> bool {
-        self.queue.history.as_ref().is_some_and(|history| history.is_original)
+    /// Records that no gateway has to deliver a message any more, and tells the replicas.
+    pub(super) fn complete_message(&mut self, message: &Routed) {
+        let Some(spans) = self.queue.backlog().map(|backlog| backlog.spans_of(message)) else { return };
+        self.complete(spans.iter().copied());
+        self.notify(|of| Note::Done { of, message: message.key(), spans, legacy_range: None });
     }
 
-    pub(super) fn set_original(&mut self, is_original: bool) {
-        if let Some(history) = &mut self.queue.history {
-            history.is_original = is_original;
+    /// Records the spans of a duplicate if its original is completed, which may have had other ones.
+    pub(super) fn skip_duplicate(&mut self, message: &Routed) {
+        if let Some(backlog) = self.queue.backlog().filter(|backlog| backlog.is_completed(message)) {
+            self.complete(backlog.spans_of(message));
         }
     }
 
     /// Returns the session's record, including its subscriptions.
     pub(super) fn record(&self) -> SavedSession {
-        let subscriptions = self.subscriptions.values().map(|known| (&*known.wanted).into()).collect();
+        let subscriptions = self.subscriptions.values().map(Subscribed::saved).collect();
         SavedSession { subscriptions, ..self.head() }
     }
 
@@ -382,7 +380,8 @@ impl SessionState {
     pub(super) fn head(&self) -> SavedSession {
         let away_since =
             self.attachment.is_none().then(|| unix_millis().saturating_sub(millis(self.since.elapsed())));
-        let Claim { epoch, inherited_from, home, clean_start, revision, .. } = self.ownership.claim();
+        let Claim { epoch, inherited_from, home, clean_start, revision, is_original } =
+            self.ownership.claim();
         SavedSession {
             user: self.name.user.to_string(),
             id: self.name.id.to_string(),
@@ -392,10 +391,8 @@ impl SessionState {
             inherited_from,
             revision,
             home: home.map(|id| id.to_string()),
-            is_original: self.is_original(),
-            has_predecessor: self.queue.history.as_ref().is_some_and(|history| history.has_predecessor),
-            has_unknown_spill: self.spill.is_unknown(),
-            spill_source: self.spill.source().map(|id| id.to_string()),
+            is_original,
+            revisions: self.queue.backlog().map(|_| self.revisions.clone()),
             clean_start,
             is_copy: self.ownership.is_copy(),
             is_first: false,
@@ -411,27 +408,6 @@ impl SessionState {
         }
     }
 
-    /// Removes a message's position if the owner could mistake it for completed, and marks a replica's inherited copy
-    /// as a duplicate if the owner has had it.
-    pub(super) fn adapted(&self, mut incoming: Incoming) -> Incoming {
-        let Some((position, history)) = incoming.message.position.zip(self.queue.history.as_ref()) else {
-            return incoming;
-        };
-        let is_unknown = self.replica.as_ref().is_some_and(|replica| replica.is_unknown_to_owner);
-        if self.ownership.is_predecessor() || (is_unknown && lane::is_doubtful(&history.completed, position))
-        {
-            incoming.message = Arc::new(incoming.message.without_position());
-        } else if self.replica.is_some()
-            && Lane::of(position) == Lane::Inherited
-            && lane::was_routed(&history.completed, position.into())
-        {
-            let mut repeated = incoming.message.without_position();
-            repeated.position = Some(position.in_lane(Lane::Repeated));
-            incoming.message = Arc::new(repeated);
-        }
-        incoming
-    }
-
     pub(super) const fn admission(&self) -> Admission {
         if self.attachment.is_some() { Admission::Connected } else { Admission::Offline }
     }
@@ -445,12 +421,7 @@ impl SessionState {
             observed.acknowledge();
             return self.take(incoming, &observed);
         }
-        let incoming = self.adapted(incoming);
-        // During a lookup, hold every message with an outbox position. Completing one also completes all
-        // earlier messages from its source, so it must not overtake them.
-        let keeps_order =
-            (self.starts.is_waiting() && incoming.message.position.is_some() && self.is_persistent())
-                || (self.starts.held() > 0 && incoming.quality > QoS::AtMostOnce);
+        let keeps_order = self.starts.held() > 0 && incoming.quality > QoS::AtMostOnce;
         if !keeps_order && !self.starts.holds(&message.topic) {
             self.enqueue(incoming, message);
         } else if self.can_hold() {
@@ -490,7 +461,7 @@ impl SessionState {
 
     pub(super) fn enqueue(&mut self, incoming: Incoming, message: &Message) {
         if self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
-            return;
+            return self.complete_message(&incoming.message);
         }
         if let Some(deferred) = self.deferred.allocated() {
             deferred.supersede(&message.topic);
@@ -503,17 +474,16 @@ impl SessionState {
         let may_spill = self.stored.writer.is_some()
             && quality > QoS::AtMostOnce
             && incoming.message.mesh_group().is_none();
-        let position = incoming.message.position.filter(|_| quality > QoS::AtMostOnce);
         let is_shared = incoming.message.mesh_group().is_some();
         let spare = may_spill.then(|| incoming.clone());
         let pushed = match may_spill && (self.spill.is_in_use() || self.is_short_of_disk()) {
-            true => Pushed::Refused,
+            true if self.queue.remember().lacks(&incoming.message) => Pushed::Refused,
+            true => Pushed::Known,
             false => self.queue.offer(incoming, self.admission()),
         };
         match pushed {
             Pushed::Refused => {
-                if !spare.is_some_and(|incoming| self.spill(incoming, message)) {
-                    position.into_iter().for_each(|position| self.queue.dropped(position));
+                if !spare.clone().is_some_and(|incoming| self.spill(incoming, message)) {
                     // While the disk fails, the publisher is told to try again.
                     let is_final =
                         !is_shared && self.stored.writer.as_ref().is_none_or(SessionWriter::is_writable);
@@ -522,12 +492,16 @@ impl SessionState {
                         // A session that drops messages when it is full must not fail their publishers.
                         message.acknowledge();
                     }
+                    if let Some(incoming) = spare.filter(|_| is_final && !message.is_awaited()) {
+                        self.give_up_message(incoming.message);
+                    }
                     self.refuse(quality, &message);
                     self.record_loss(u64::from(is_final && quality > QoS::AtMostOnce), DropReason::Full);
                 }
             }
             // A resent or late duplicate must not be acknowledged before the original is on disk.
             Pushed::Known => {
+                spare.iter().for_each(|incoming| self.skip_duplicate(&incoming.message));
                 if let Some(writer) = self.stored.writer.as_ref().filter(|_| message.is_awaited()) {
                     writer.promise(message.clone());
                 }
@@ -563,9 +537,11 @@ impl SessionState {
     /// Another node's outbox keeps a message until the gateway's durable subscription has it on disk, and that keeps it
     /// until the sessions have. A QoS 2 delivery cannot rely on this, because its number has to be stored too.
     pub(super) fn receipt(&self, routed: &Routed, quality: QoS, message: &Message) -> Receipt {
-        let position = OutboxPosition::of(message, &self.replication.node().node_id());
+        let me = self.replication.node().node_id();
+        let position = OutboxPosition::of(message, &me);
         let is_in_outbox = position.is_some_and(|position| matches!(position.copy, DurableCopy::Queued(_)))
-            && routed.position.is_some_and(|position| !position.is_local)
+            && routed.outbox_position().is_some()
+            && message.publisher != me
             && routed.mesh_group().is_none();
         let is_stored =
             self.is_persistent() && self.stored.writer.as_ref().is_some_and(SessionWriter::is_writable);
@@ -722,6 +698,14 @@ impl SessionState {
         }
     }
 
+    /// Records that a message has found no room. A replica must not count it as completed, since the owner may have it.
+    pub(super) fn give_up_message(&mut self, message: Arc<Routed>) {
+        match self.ownership.is_copy() {
+            true => self.queue.remember().dropped(message),
+            false => self.complete_message(&message),
+        }
+    }
+
     /// Drops a message for which there is no room.
     fn refuse(&mut self, quality: QoS, message: &Message) {
         if self.losses.dropped == 0 && quality > QoS::AtMostOnce && self.ownership.follows().is_none() {
@@ -743,7 +727,8 @@ impl SessionState {
     /// Returns whether this session published `message`. Local publishers and subscribers share the payload buffer, so
     /// its address identifies the message, unless it has passed through the outbox.
     fn is_own(&mut self, message: &Message, incoming: &Incoming) -> bool {
-        let may_be_copy = incoming.message.position.is_some_and(|position| position.is_local);
+        let may_be_copy =
+            incoming.message.position.is_some() && message.publisher == self.replication.node().node_id();
         let is_it = |(topic, payload): &(Name, Bytes)| {
             (may_be_copy || payload.as_ptr() == message.payload.as_ptr())
                 && *topic == message.topic
@@ -779,17 +764,14 @@ impl SessionState {
     fn finish(&mut self, taken: &Delivery) {
         let number = taken.number;
         if self.promise == Promise::Written {
-            let message = taken.message.key();
-            let done = self.queue.note_done(message).filter(|_| taken.quality == QoS::ExactlyOnce);
+            let done =
+                self.queue.note_done(taken.message.key()).filter(|_| taken.quality == QoS::ExactlyOnce);
             match (&self.stored.writer, done) {
                 (Some(writer), Some(done)) => writer.done(number, done),
                 (Some(writer), None) => writer.taken(number),
                 (None, _) => {}
             }
-            let history = self.queue.history.as_ref().zip(taken.message.position);
-            let span = history.map(|(history, position)| history.span_up_to(position));
-            span.into_iter().for_each(|span| self.complete(span));
-            self.notify(|of| Note::Done { of, message, span });
+            self.complete_message(&taken.message);
         }
         self.refill_from_spill();
     }
@@ -808,6 +790,7 @@ impl SessionState {
             self.replication.notify(|| Note::ended(&self.name, self.ownership.claim().epoch));
         }
         if let Some(pending) = self.pending.allocated() {
+            pending.transfers = None;
             std::mem::take(&mut pending.promised).into_values().for_each(|mut message| message.decline());
         }
         if let Some(attachment) = self.attachment.take() {

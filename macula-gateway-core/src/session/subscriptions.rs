@@ -4,25 +4,57 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use macula::authorization::{Principal, Right};
+use macula::pubsub::durable::Series;
 use macula_mqtt::QoS;
 use tokio::time::Instant;
 
 use super::replication::{Note, Of};
 use super::state::SessionState;
 use crate::delivery::{Place, Subscription};
+use crate::lazy_box::LazyBox;
+use crate::namespace::Namespace;
+use crate::protocol::Revision;
 use crate::router::Interest;
+use crate::store::{SavedSession, SavedSubscription};
 
 pub(super) struct Subscribed {
     pub(super) wanted: Arc<Subscription>,
+    /// `None` if the session is not persistent, or an older release has accepted the subscription.
+    pub(super) revision: Option<Revision>,
+    pub(super) provenance: Provenance,
     /// The registration with the mesh, or `None` until it is established.
     pub(super) interest: Option<Interest>,
     /// When this gateway read the subscription's retained values. A refresh only sends later changes.
     pub(super) looked_up_at: Option<Instant>,
 }
 
+/// The way in which a gateway has come by a subscription.
+///
+/// A publisher's backlog may be older than a subscription that it matches. This tells where such messages are owed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Provenance {
+    /// The client has made it here, so its messages were never stored for another gateway alone.
+    Client,
+    /// The current owner has sent it to this replica, and gets its messages without the replica's help.
+    Owner,
+    /// It predates a change of owner, or an outage.
+    Earlier,
+}
+
 impl Subscribed {
-    pub(super) const fn new(wanted: Arc<Subscription>, interest: Option<Interest>) -> Self {
-        Self { wanted, interest, looked_up_at: None }
+    pub(super) const fn new(
+        wanted: Arc<Subscription>,
+        revision: Option<Revision>,
+        provenance: Provenance,
+    ) -> Self {
+        Self { wanted, revision, provenance, interest: None, looked_up_at: None }
+    }
+
+    pub(super) fn saved(&self) -> SavedSubscription {
+        let mut saved = SavedSubscription::from(&*self.wanted);
+        saved.revision = self.revision;
+        saved
     }
 }
 
@@ -31,21 +63,25 @@ impl Subscribed {
 pub(super) struct Changes {
     /// Whether some subscriptions still have to be announced to the mesh.
     pub(super) are_new: bool,
-    /// Established subscriptions whose options have changed.
+    /// The subscriptions that are new, or whose options have changed.
     pub(super) other: Vec<Arc<Subscription>>,
     pub(super) gone: Vec<Subscribed>,
 }
 
 impl SessionState {
     /// Adds and persists a subscription. Returns the one that it replaces.
-    pub(super) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
+    pub(super) fn subscribe(&mut self, mut subscribed: Subscribed) -> Option<Subscribed> {
         self.permissions.filter_unless_allowed(&subscribed.wanted.pattern);
         self.has_no_local |= subscribed.wanted.no_local;
         self.has_exactly_once |= subscribed.wanted.quality == QoS::ExactlyOnce;
-        if let Some(writer) = &self.stored.writer {
-            writer.subscribed(&subscribed.wanted);
-        }
+        self.update_series(&subscribed.wanted, true);
         let place = subscribed.wanted.place();
+        if let Some(writer) = &self.stored.writer {
+            writer.subscribed(place.clone(), subscribed.saved());
+        }
+        if let Some(replaced) = self.subscriptions.get(&place) {
+            subscribed.provenance = replaced.provenance;
+        }
         if let Some(pending) = self.pending.allocated() {
             pending.withdrawn.remove(&place);
         }
@@ -57,6 +93,7 @@ impl SessionState {
     /// Removes a subscription from memory and from disk.
     pub(super) fn unsubscribe(&mut self, place: &Place) -> Option<Subscribed> {
         let removed = self.subscriptions.remove(place)?;
+        self.update_series(&removed.wanted, false);
         if let Some(writer) = &self.stored.writer {
             writer.unsubscribed(place);
         }
@@ -78,7 +115,10 @@ impl SessionState {
             let of = || Of::from(&self.name);
             self.replication.notify(|| Note::Subscription {
                 of: of(),
-                subscription: wanted.into(),
+                subscription: self
+                    .subscriptions
+                    .get(&wanted.place())
+                    .map_or_else(|| wanted.into(), Subscribed::saved),
                 has_ended,
                 revision,
             });
@@ -92,42 +132,125 @@ impl SessionState {
         }
     }
 
-    /// Replaces all subscriptions, without looking up retained values.
-    pub(super) fn subscribe_as(&mut self, wanted: impl Iterator<Item = Subscription>) -> Changes {
-        let mut unwanted: BTreeSet<Place> = self.subscriptions.keys().cloned().collect();
-        let mut changes = Changes::default();
-        for wanted in wanted {
-            unwanted.remove(&wanted.place());
-            self.subscribe_too(wanted, &mut changes);
+    /// Returns the revision for a subscription that the client is making, if the session is persistent.
+    pub(super) fn issue_revision(&mut self) -> Option<Revision> {
+        let stamp = self.ownership.claim().epoch.stamp;
+        self.is_persistent().then(|| self.revisions.issue(stamp, rand::random()))
+    }
+
+    /// Adopts the subscriptions of the copy that has served the client last, and keeps those that it has never seen. Looks
+    /// up no retained values.
+    pub(super) fn subscribe_as(
+        &mut self,
+        record: &SavedSession,
+        provenance: Provenance,
+        changes: &mut Changes,
+    ) {
+        for saved in &record.subscriptions {
+            self.subscribe_too(saved, provenance, changes);
         }
-        changes.gone.extend(unwanted.iter().filter_map(|place| self.unsubscribe(place)));
-        changes
+        if record.has_more_subscriptions {
+            return;
+        }
+        let listed: BTreeSet<Place> = record.subscriptions().map(|wanted| wanted.place()).collect();
+        let is_unseen = |it: &Subscribed| {
+            record.revisions.as_ref().is_some_and(|revisions| revisions.lacks(it.revision, &self.revisions))
+        };
+        let ended = self.subscriptions.iter().filter(|(place, it)| !listed.contains(place) && !is_unseen(it));
+        for place in ended.map(|(place, _)| place.clone()).collect::<Vec<_>>() {
+            changes.gone.extend(self.unsubscribe(&place));
+        }
+        if let Some(revisions) = &record.revisions {
+            self.revisions.follow(revisions, self.subscriptions.values().filter_map(|it| it.revision));
+        }
+    }
+
+    /// Removes all subscriptions.
+    pub(super) fn unsubscribe_all(&mut self, changes: &mut Changes) {
+        self.subscribe_as(&SavedSession::default(), Provenance::Earlier, changes);
+        self.revisions = LazyBox::new();
+    }
+
+    /// Adds the subscriptions that the client has made at another gateway unknown to this one, the owner. Returns whether
+    /// there were any, even if they are obsolete.
+    pub(super) fn merge_subscriptions(&mut self, record: &SavedSession, changes: &mut Changes) -> bool {
+        let Some(revisions) = &record.revisions else { return false };
+        let mut has_unseen = false;
+        for saved in &record.subscriptions {
+            has_unseen |= saved.revision.is_some_and(|revision| !self.revisions.has_seen(revision));
+            let is_absent =
+                saved.read().is_some_and(|wanted| !self.subscriptions.contains_key(&wanted.place()));
+            if is_absent && self.revisions.lacks(saved.revision, revisions) {
+                self.subscribe_too(saved, Provenance::Earlier, changes);
+            }
+        }
+        if has_unseen {
+            let own = self.subscriptions.values().filter_map(|it| it.revision);
+            self.revisions
+                .merge(revisions, own.chain(record.subscriptions.iter().filter_map(|it| it.revision)));
+        }
+        has_unseen
+    }
+
+    /// Marks all subscriptions as [earlier](Provenance::Earlier) ones.
+    pub(super) fn age_subscriptions(&mut self) {
+        self.subscriptions.values_mut().for_each(|subscribed| subscribed.provenance = Provenance::Earlier);
+    }
+
+    /// Tells the backlog whether the session receives all messages that match a subscription.
+    fn update_series(&mut self, wanted: &Subscription, is_subscribed: bool) {
+        if self.queue.backlog().is_none() || wanted.group.is_some() {
+            return;
+        }
+        let is_whole = is_subscribed
+            && wanted.is_durable()
+            && !wanted.no_local
+            && self.permissions.rights.allows(Right::Subscribe, wanted.pattern.as_str());
+        let node = self.replication.node();
+        let me = Principal::Node(node.node_id());
+        for part in Namespace::of(node).mesh_patterns(&wanted.pattern).unwrap_or_default() {
+            let series = Series::id_of(part.as_str());
+            match is_whole && node.operator().allows(&me, &node.realm(), Right::Subscribe, part.as_str()) {
+                true => self.queue.remember().subscribe(series, &wanted.pattern),
+                false => self.queue.remember().unsubscribe(series),
+            }
+        }
     }
 
     /// Adds or updates a subscription on behalf of another gateway.
-    pub(super) fn subscribe_too(&mut self, wanted: Subscription, changes: &mut Changes) {
+    pub(super) fn subscribe_too(
+        &mut self,
+        saved: &SavedSubscription,
+        provenance: Provenance,
+        changes: &mut Changes,
+    ) {
+        let Some(wanted) = saved.read().map(Arc::new) else { return };
         let place = wanted.place();
-        let wanted = Arc::new(wanted);
         let is_plain = wanted.group.is_none();
-        if let Some(known) = self.subscriptions.get(&place).filter(|known| known.wanted.is_like(&wanted)) {
+        if let Some(known) = self.subscriptions.get_mut(&place).filter(|known| known.wanted.is_like(&wanted))
+        {
             changes.are_new |= is_plain && known.interest.is_none();
+            if std::mem::replace(&mut known.revision, saved.revision) != saved.revision
+                && let Some(writer) = &self.stored.writer
+            {
+                writer.subscribed(place, known.saved());
+            }
             if is_plain {
                 self.set_unfinished(&wanted.pattern, wanted.is_unfinished());
             }
             return;
         }
+        let provenance = self.subscriptions.get(&place).map_or(provenance, |known| known.provenance);
         let interest = match self.subscriptions.remove(&place) {
-            Some(Subscribed { interest: Some(interest @ Interest::Plain { .. }), .. }) => {
-                changes.other.push(wanted.clone());
-                Some(interest)
-            }
+            Some(Subscribed { interest: Some(interest @ Interest::Plain { .. }), .. }) => Some(interest),
             known => {
                 changes.gone.extend(known);
                 changes.are_new |= is_plain;
                 None
             }
         };
-        self.subscribe(Subscribed::new(wanted, interest));
+        changes.other.push(wanted.clone());
+        self.subscribe(Subscribed { interest, ..Subscribed::new(wanted, saved.revision, provenance) });
     }
 
     /// Returns whether the session has shared subscriptions.

@@ -11,16 +11,14 @@ use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Promise;
-use super::history::Backlogs;
 use super::replication::{NamedClaim, Note, Of, Snapshot};
 use super::sessions::Sessions;
-use super::shortfall::Shortfall;
-use super::spill_copy::SpillCopy;
-use super::state::Charges;
-use super::state::{Session, SessionState};
+use super::start::{Held, Starts};
+use super::state::{Charges, Session, SessionState};
+use super::subscriptions::Changes;
 use crate::clock::Moment;
 use crate::delivery::SessionName;
-use crate::protocol::{Claim, Decision, Duty, Leftover};
+use crate::protocol::{Claim, Decision, Duty, Shortfall};
 
 /// How long a client waits for this gateway to re-establish a transferred session's subscriptions. Other
 /// gateways receive its messages in the meantime.
@@ -34,6 +32,27 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of sessions per query.
 const QUERY_SESSIONS_MAX: usize = 200;
+
+/// The work that remains after a gateway has merged the snapshots of a session.
+struct Acquisition {
+    /// The gateways whose backlogs the publishers have to send.
+    adopted: BTreeSet<NodeId>,
+    /// The gateways that may have further messages.
+    holders: Vec<NodeId>,
+    /// Whether some of those are on disk. This gateway's spill is then paused.
+    has_spill: bool,
+    shortfall: Shortfall,
+}
+
+/// A gateway's relation to a persistent session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    Replica,
+    /// It has taken the session over without its client, or is handing it over.
+    Owner,
+    /// It has served the client last, as far as it knows.
+    Home,
+}
 
 impl Sessions {
     /// Fetches a connecting client's session from the other gateways, unless this one owns it. Returns whether
@@ -52,68 +71,94 @@ impl Sessions {
         let is_complete =
             known.as_ref().is_some_and(|session| session.state.lock().ownership.is_complete_replica());
         let (found, have_all_answered) = self.replication().find(&name, known.is_some(), is_complete).await;
-        self.adopt(&name, known, is_complete, found).await;
+        self.adopt(&name, is_complete, found).await;
         have_all_answered
     }
 
-    /// Makes this gateway the owner of a session, given the snapshots of other gateways. `known` is its own copy from
-    /// before it asked them, and `is_complete` means that this was an up-to-date replica.
-    pub(super) async fn adopt(
-        &self,
-        name: &SessionName,
-        known: Option<Arc<Session>>,
-        is_complete: bool,
-        found: Vec<(NodeId, Snapshot)>,
-    ) {
+    /// Makes this gateway the owner of a session, given the snapshots of other gateways. `is_complete` means that its
+    /// own copy was an up-to-date replica.
+    pub(super) async fn adopt(&self, name: &SessionName, is_complete: bool, found: Vec<(NodeId, Snapshot)>) {
         for (_, snapshot) in &found {
             self.node().operator().proxy().follow_outbox_marks(&snapshot.outbox_marks);
         }
         if found.is_empty() && self.known(name).is_none() {
             return;
         }
-        let previous = found.iter().find(|(_, snapshot)| !snapshot.record.is_copy).or(found.first());
-        let former_owners = found.iter().filter(|(_, snapshot)| !snapshot.record.is_copy).map(|(id, _)| *id);
-        let followed = known.and_then(|session| session.state.lock().ownership.follows());
-        let previous = previous.map(|(id, _)| *id).filter(|_| !is_complete);
-        let adopted = former_owners.chain(followed).chain(previous).collect();
-        let current = found.iter().filter(|(_, snapshot)| !snapshot.may_be_stale);
-        let largest = current.map(|(id, it)| (*id, it.backlog_size())).max_by_key(|(_, size)| size.spilled);
         let session = self.known_or_new(name);
-        let (changes, copy) = {
-            let mut state = session.state.lock();
-            if state.ownership.is_settled() {
-                // Another connection from the same client has already acquired the session.
-                return;
-            }
-            state.promise = Promise::Written;
-            state.queue.remember();
-            state.await_backlogs();
-            let changes = state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect());
-            if let Some(will) = &mut state.will {
-                will.delay = will.delay.max(ATTACH_TIMEOUT);
-            }
-            self.own_without_client(&session, &mut state);
-            if state.stored.writer.is_none() && largest.is_some_and(|(_, size)| size.spilled > 0) {
-                state.persist_with(self.writer(session.id));
-            }
-            (changes, largest.and_then(|(source, size)| self.plan_copy(&mut state, source, size, false)))
-        };
+        let mut changes = Changes::default();
+        let Some(plan) = self.merge_found(&session, is_complete, found, &mut changes) else { return };
+        let Acquisition { adopted, holders, has_spill, shortfall } = plan;
         let are_new = changes.are_new;
         self.subscriptions_changed(&session, changes);
         self.request_backlogs(&session, adopted, are_new);
         let subscribing = tokio::spawn(boxed(self.clone().subscribe_all(vec![session.clone()])));
         let _ = timeout(SUBSCRIBE_TIMEOUT, subscribing).await;
-        // Messages that arrived between the snapshot and the subscriptions must precede the later ones.
-        if let Some(previous) = previous
-            && let Ok(Ok(Some(latest))) =
-                timeout(SUBSCRIBE_TIMEOUT, self.replication().fetch(previous, name)).await
-        {
-            let mut state = session.state.lock();
-            if state.ownership.is_owner() && state.attachment.is_none() {
-                state.merge_previous_owner(latest);
+        // This includes the messages that have arrived between the snapshots and the subscriptions.
+        let sessions = self.clone();
+        let fetching = tokio::spawn(boxed(async move {
+            for holder in holders {
+                sessions.transfer(&session, holder).await;
             }
+            let mut state = session.state.lock();
+            state.count_shortfall(&shortfall);
+            if has_spill {
+                state.resume_spill();
+            }
+        }));
+        if !has_spill {
+            let _ = timeout(SUBSCRIBE_TIMEOUT, fetching).await;
         }
-        copy.into_iter().for_each(SpillCopy::spawn);
+    }
+
+    /// Merges the snapshots into the session, unless another connection of the same client has already acquired it.
+    fn merge_found(
+        &self,
+        session: &Arc<Session>,
+        is_complete: bool,
+        mut found: Vec<(NodeId, Snapshot)>,
+        changes: &mut Changes,
+    ) -> Option<Acquisition> {
+        let mut state = session.state.lock();
+        if state.ownership.is_settled() {
+            return None;
+        }
+        state.promise = Promise::Written;
+        state.ownership.inherit_clean_start(found.iter().filter_map(|(_, it)| it.record.clean_start).max());
+        let clean_start = state.ownership.claim().clean_start;
+        found.retain(|(_, snapshot)| !snapshot.record.precedes(clean_start));
+        if state.head().precedes(clean_start) {
+            state.clear(changes);
+        }
+        found.sort_by_key(|(_, snapshot)| (snapshot.record.is_copy, snapshot.may_be_stale));
+        let followed = state.ownership.follows();
+        if let Some((_, owner)) = found.iter().find(|(id, it)| Some(*id) == followed && it.is_settled()) {
+            state.drop_unowed(owner);
+        }
+        let mut shortfall = state.queue.remember().take_shortfall();
+        let is_complete = is_complete && shortfall.is_empty();
+        let has_owner = found.iter().any(|(_, snapshot)| snapshot.is_settled());
+        found.iter_mut().for_each(|(_, snapshot)| shortfall.merge(std::mem::take(&mut snapshot.dropped)));
+        let sources = found.iter().filter(|(_, snapshot)| !has_owner || !snapshot.record.is_copy);
+        let mut holders: Vec<NodeId> = sources.clone().map(|(id, _)| *id).collect();
+        let adopted = holders.iter().copied().chain(followed).collect();
+        let has_spill = sources.clone().any(|(_, snapshot)| snapshot.spilled > 0);
+        if state.stored.writer.is_none() && has_spill {
+            state.persist_with(self.writer(session.id));
+        }
+        state.await_backlogs();
+        state.spill.pause();
+        state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect(), changes);
+        // A complete replica lacks only messages that are on their way.
+        holders.retain(|holder| !is_complete || changes.are_new || Some(*holder) != followed);
+        if !has_spill {
+            state.resume_spill();
+        }
+        if let Some(will) = &mut state.will {
+            will.delay = will.delay.max(ATTACH_TIMEOUT);
+        }
+        self.own_without_client(session, &mut state);
+        let shortfall = if has_owner { Shortfall::default() } else { shortfall };
+        Some(Acquisition { adopted, holders, has_spill, shortfall })
     }
 
     /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
@@ -129,12 +174,16 @@ impl Sessions {
             self.carry_out(&session, state, Decision::End);
             return None;
         }
-        let snapshot = Snapshot { record: state.record(), ..state.snapshot() };
-        if let Decision::Follow(leftover) = state.ownership.on_take(to, self.replication().uptime()) {
-            state.become_replica(leftover);
+        for Held { incoming, message } in state.starts.allocated().map(Starts::release).unwrap_or_default() {
+            state.enqueue(incoming, &message);
+        }
+        let dropped = state.queue.remember().shortfall().clone();
+        let snapshot = Snapshot { record: state.record(), dropped, ..state.snapshot() };
+        if let Decision::Follow(_) = state.ownership.on_take(to, self.replication().uptime()) {
+            state.become_replica(Standing::Owner);
             state.adopt_numbers(&snapshot);
-            state.replica().is_unclaimed |= state.spill.is_unknown();
             leave_groups(state);
+            self.resynchronize(session);
         }
         Some(snapshot)
     }
@@ -144,7 +193,7 @@ impl Sessions {
         let since = self.replication().uptime().saturating_sub(age_max);
         let claim = |session: Arc<Session>| {
             let state = session.state.lock();
-            let claim = Claim { is_original: state.is_original(), ..state.ownership.claim() };
+            let claim = state.ownership.claim();
             state
                 .ownership
                 .has_connected_since(since)
@@ -159,27 +208,18 @@ impl Sessions {
         let mut state = session.state.lock();
         let is_persistent = state.is_persistent();
         let unreleased = state.unreleased(from);
-        let was_at_home = state.is_at_home();
-        let was_owner = !state.ownership.is_copy();
+        let before = state.standing();
         let decision = state.ownership.on_claim(from, claim, is_persistent, self.replication().uptime());
         if matches!(decision, Decision::Follow(_)) {
-            state.replica().has_yielded |= was_at_home;
-            state.replica().is_unclaimed |= was_owner;
+            state.become_replica(before);
             self.replication().report_unreleased(from, name, unreleased);
         }
         self.carry_out(&session, state, decision);
     }
 
-    /// Takes over the sessions whose owner has failed, and drops the replicas that other gateways now hold
+    /// Takes over the sessions whose owner has failed, and retires the replicas that other gateways now hold
     /// instead. See [`Ownership::review`](crate::protocol::Ownership::review).
-    ///
-    /// `has_newcomer` covers all gateways, and `has_new_contact` only those that may share sessions with this one.
-    pub(crate) fn review_owners(
-        &self,
-        duty: impl Fn(&NodeId) -> Duty,
-        has_newcomer: bool,
-        has_new_contact: bool,
-    ) {
+    pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty, has_new_contact: bool) {
         let mut taken = Vec::new();
         let mut departed = BTreeSet::new();
         for session in self.all() {
@@ -188,20 +228,12 @@ impl Sessions {
             if let Some(epoch) = state.ownership.poll_former_replicas(now) {
                 self.replication().notify(|| Note::released(&session.name, epoch));
             }
-            if has_newcomer {
-                self.resume_copy(&mut state);
-            }
-            // A replica that is no longer needed stays until the owner has fetched its spilled messages.
-            let is_lingering = state.spill.is_unshared()
-                && state.ownership.follows().is_some_and(|owner| duty(&owner) == Duty::None);
-            let duty = |owner: &NodeId| if is_lingering { Duty::Replicate } else { duty(owner) };
             let owner = state.ownership.follows().filter(|_| state.is_persistent());
-            let decision = state.ownership.review(duty, has_new_contact, now);
-            let decision = self.keep_unclaimed(&session, &mut state, decision);
-            let is_stuck = decision == Decision::Nothing && state.is_stuck(is_lingering);
+            let decision = state.ownership.review(&duty, has_new_contact, now);
+            let is_stuck = decision == Decision::Nothing && state.is_stuck();
             self.carry_out(&session, state, decision);
             if is_stuck {
-                self.resynchronize(session, false);
+                self.resynchronize(session);
             } else if decision == Decision::TakeOver {
                 departed.extend(owner);
                 taken.push(session);
@@ -226,11 +258,11 @@ impl Sessions {
             let uncertain: Vec<_> = self.all().into_iter().filter_map(query).collect();
             for batch in uncertain.chunks(QUERY_SESSIONS_MAX) {
                 let queries = batch.iter().map(|(session, stamp)| (Of::from(&session.name), *stamp));
-                let Ok(answers) = self.replication().have_owners(queries.collect()).await else { continue };
+                let Ok(answers) = self.replication().owners(queries.collect()).await else { continue };
                 let mut reclaimed = Vec::new();
-                for ((session, _), has_rival) in batch.iter().zip(answers) {
+                for ((session, _), rival) in batch.iter().zip(answers) {
                     let mut state = session.state.lock();
-                    let decision = state.ownership.on_answers(has_rival, self.replication().uptime());
+                    let decision = state.ownership.on_answers(rival, self.replication().uptime());
                     self.carry_out(session, state, decision);
                     if decision == Decision::Replicate {
                         reclaimed.push(session.clone());
@@ -272,16 +304,24 @@ impl Sessions {
                 state.ownership.replicated();
                 self.replication().notify_one(&gateway, Note::Session(state.record()));
             }
-            Decision::Follow(leftover) => {
-                state.become_replica(leftover);
+            Decision::Follow(_) => {
+                state.become_replica(Standing::Replica);
                 leave_groups(state);
-                self.resynchronize(session.clone(), false);
+                self.resynchronize(session.clone());
             }
             Decision::TakeOver => {
                 state.take_over();
                 self.own_without_client(session, &mut state);
             }
-            Decision::End => {
+            Decision::Retire if state.is_persistent() => {
+                if !std::mem::replace(&mut state.replica().is_retiring, true)
+                    || state.replica().synchronization.is_none()
+                {
+                    drop(state);
+                    self.resynchronize(session.clone());
+                }
+            }
+            Decision::Retire | Decision::End => {
                 state.will = None;
                 drop(state);
                 self.end_now(session);
@@ -294,6 +334,7 @@ impl Sessions {
         state.since = Moment::now();
         self.wait_for_client(session, state, Duration::ZERO);
         state.changed();
+        state.replicate_numbers();
     }
 }
 
@@ -314,29 +355,35 @@ impl SessionState {
         true
     }
 
-    /// Carries out [`Decision::Follow`].
-    pub(super) fn become_replica(&mut self, leftover: Leftover) {
+    pub(super) fn standing(&self) -> Standing {
+        match self.ownership.claim().inherited_from {
+            _ if self.ownership.is_copy() || !self.is_persistent() => Standing::Replica,
+            None if !self.subscriptions.is_empty() => Standing::Home,
+            _ => Standing::Owner,
+        }
+    }
+
+    /// Carries out [`Decision::Follow`], given the gateway's standing before it.
+    pub(super) fn become_replica(&mut self, before: Standing) {
         self.disconnect();
         self.charges = Charges::default();
-        self.set_original(false);
-        self.replace_backlogs(Backlogs::None, Backlogs::default());
         self.will = None;
         self.timer = None;
         self.deferred.clear();
-        self.replica.get_or_insert_default();
-        match leftover {
-            Leftover::Keep => {}
-            Leftover::Discard => {
-                self.clear_queue();
-                self.clear_spill();
-                self.replica().shortfall = Shortfall::default();
-            }
-            Leftover::DiscardRestored => self.discard_restored(),
-            Leftover::Forward => {
-                self.remove_positions();
-                self.spill.mark_unknown();
+        if before == Standing::Home {
+            // The new owner knows nothing of these exchanges, and only has to release their identifiers.
+            let received = self.queue.to_confirm().filter(|(_, is_received)| *is_received);
+            for number in received.map(|(delivery, _)| delivery.number).collect::<Vec<_>>() {
+                self.confirm(number);
             }
         }
+        if self.replica.is_none() {
+            self.queue.recall();
+            self.age_subscriptions();
+        }
+        let replica = self.replica();
+        replica.is_former_owner |= before != Standing::Replica;
+        replica.has_yielded |= before == Standing::Home;
         self.changed();
     }
 }

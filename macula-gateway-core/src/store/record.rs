@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delivery::{RetainedWanted, SessionName, Subscription};
 use crate::exchanges::Ends;
-use crate::protocol::{Claim, Epoch};
+use crate::protocol::{Claim, Epoch, Revision, Revisions};
 use crate::publish::{Outgoing, Will};
 use crate::users::Credential;
 
@@ -42,15 +42,9 @@ pub struct SavedSession {
     /// Whether this gateway has owned the session since it began.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_original: bool,
-    /// Whether another gateway has reported an earlier session of the same client to this one.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub(crate) has_predecessor: bool,
-    /// Whether another gateway has owned the session without knowing of the messages that this one has spilled.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub(crate) has_unknown_spill: bool,
-    /// The id of the gateway from which older spilled messages have yet to be copied.
+    /// The subscriptions that this copy has seen. `None` if it is not persistent, and from [older releases](crate::legacy).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) spill_source: Option<String>,
+    pub(crate) revisions: Option<Revisions>,
     /// Whether this is a replica of a session that another gateway owns or owned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_copy: bool,
@@ -102,6 +96,8 @@ pub struct SavedSubscription {
     /// See [`RetainedWanted::Unfinished`].
     #[serde(default, skip_serializing_if = "is_false")]
     is_unfinished: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) revision: Option<Revision>,
 }
 
 /// Stored form of a client's will.
@@ -142,6 +138,11 @@ impl SavedSession {
         Claim { epoch: self.epoch(), inherited_from, home, revision, clean_start, is_original }
     }
 
+    /// Returns whether a clean start has ended this session.
+    pub(crate) fn precedes(&self, clean_start: Option<Epoch>) -> bool {
+        clean_start > Some(self.epoch())
+    }
+
     /// Returns whether the client last connected to the gateway that has made this record, as far as that knows.
     pub(crate) fn is_first_hand(&self) -> bool {
         !self.is_copy && self.claim().is_first_hand()
@@ -164,6 +165,7 @@ impl From<&Subscription> for SavedSubscription {
             keeps_retain_flag: wanted.keeps_retain_flag,
             identifier: wanted.identifier,
             is_unfinished: wanted.is_unfinished(),
+            revision: None,
         }
     }
 }

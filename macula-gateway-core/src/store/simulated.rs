@@ -3,13 +3,11 @@
 //! A paused clock skips ahead whenever the runtime is idle, so timeouts would expire while another thread is
 //! writing. This task blocks the runtime instead, so a write takes no simulated time.
 
-use std::fs::File;
 use std::sync::Arc;
 
 use tokio::time::{sleep, timeout};
 
 use super::{BATCH_DELAY, CLOSED, DEFERRAL, Pending, RETRY_DELAY, Shared, Urgency, Writer};
-use crate::clock;
 
 /// Writes batches until the store is closed.
 pub(super) async fn write_batches(shared: Arc<Shared>, mut writer: Writer) {
@@ -39,8 +37,6 @@ pub(super) async fn write_batches(shared: Arc<Shared>, mut writer: Writer) {
         shared.put(&mut writer, batch);
     }
     drop(writer.database);
-    // A restarted gateway derives the length of its outage from the modification time.
-    let _ = File::open(&writer.path).and_then(|file| file.set_modified(clock::now()));
     shared.done.send_replace(CLOSED);
 }
 

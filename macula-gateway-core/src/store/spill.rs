@@ -1,16 +1,19 @@
 //! The table of messages that did not fit into their session's queue in memory.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use redb::{Error, ReadableTable, ReadableTableMetadata as _, TableDefinition, WriteTransaction};
+use redb::{Error, ReadableTable, ReadableTableMetadata as _, Table, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::StoredSession;
 use super::tables::{LoadedSession, read_message, read_queued, write_message, write_queued};
 use crate::delivery::{Delivery, Incoming, SessionId};
+use crate::legacy;
+use crate::protocol::{OrderKey, merge_order};
 
 /// Keyed by session and by the [`SpillOffset`] at which the entry starts.
 pub(super) const SPILL: TableDefinition<'static, Key, &[u8]> = TableDefinition::new("spill");
@@ -18,6 +21,9 @@ pub(super) const SPILL: TableDefinition<'static, Key, &[u8]> = TableDefinition::
 /// Limits of one read. A larger message is read on its own.
 const PAGE_MESSAGES_MAX: usize = 1_024;
 const PAGE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The session id under which entries are kept while a transaction reorders them.
+const SCRATCH: u64 = u64::MAX;
 
 type Key = (u64, u64, u64);
 
@@ -40,9 +46,12 @@ pub(super) type RequestedPage = (Weak<dyn StoredSession>, SpillPage);
 /// One session's pending operations, which are applied in the order of the fields.
 #[derive(Default)]
 pub(super) struct SpillChanges {
-    pub(super) appended: Vec<(SpillOffset, SpillEntry)>,
     /// The offset before which all entries are deleted.
     pub(super) consumed: SpillOffset,
+    /// The entries to add at either end.
+    pub(super) appended: BTreeMap<SpillOffset, SpillEntry>,
+    /// The templates by which the entries are [sorted](merge_order).
+    pub(super) templates: Vec<Vec<u64>>,
     /// The session that is waiting for its next page.
     pub(super) reader: Option<Weak<dyn StoredSession>>,
     /// Requests of other gateways for the entries that precede an offset.
@@ -94,7 +103,7 @@ impl SpillEntry {
     fn decode(mut bytes: &[u8]) -> Option<Incoming> {
         let length = bytes.try_get_u32_le().ok()? as usize;
         let (queued, message) = bytes.split_at_checked(length)?;
-        let message = Arc::new(read_message(Bytes::copy_from_slice(message))?);
+        let message = Arc::new(legacy::identified(read_message(Bytes::copy_from_slice(message))?));
         let (_, saved) = read_queued(0, queued, |_| Some(message))?;
         let Delivery { message, quality, retain, identifiers, .. } = saved.delivery;
         Some(Incoming { message, quality, retain, identifiers })
@@ -102,11 +111,17 @@ impl SpillEntry {
 }
 
 impl SpillChanges {
+    /// Deletes the entries before `offset`.
+    pub(super) fn consume(&mut self, offset: SpillOffset) {
+        self.appended = self.appended.split_off(&offset);
+        self.consumed = self.consumed.max(offset);
+    }
+
     /// Adds the operations of a later batch.
     pub(super) fn extend(&mut self, later: Self) {
+        self.consume(later.consumed);
         self.appended.extend(later.appended);
-        self.consumed = self.consumed.max(later.consumed);
-        self.appended.retain(|(offset, _)| *offset >= self.consumed);
+        self.templates.extend(later.templates);
         self.reader = later.reader.or(self.reader.take());
         self.copiers.extend(later.copiers);
         self.copiers.retain(|(_, copier)| !copier.is_closed());
@@ -119,40 +134,77 @@ impl SpillChanges {
         SessionId(session): SessionId,
     ) -> Result<Option<RequestedPage>, Error> {
         let mut table = transaction.open_table(SPILL)?;
+        table.retain_in((session, 0, 0)..self.consumed.key(session), |_, _| false)?;
         for (offset, SpillEntry(bytes)) in &self.appended {
             table.insert(offset.key(session), bytes.as_slice())?;
         }
-        table.retain_in((session, 0, 0)..self.consumed.key(session), |_, _| false)?;
+        for template in &self.templates {
+            sort(&mut table, session, template)?;
+        }
         for (before, copier) in &self.copiers {
             let _ = copier.try_send(last_page(&table, session, *before)?);
         }
         let Some(reader) = self.reader.clone() else { return Ok(None) };
-        Ok(Some((reader, self.first_page(&table, SessionId(session))?)))
+        Ok(Some((reader, Self::default().first_page(&table, SessionId(session))?)))
     }
 
-    /// Returns the first page as it is after the operations, whether or not they have been applied to `table`.
+    /// Returns the first page, with the pending additions and deletions.
     pub(super) fn first_page(
         &self,
         table: &impl ReadableTable<Key, &'static [u8]>,
         SessionId(session): SessionId,
     ) -> Result<SpillPage, Error> {
         let mut page = SpillPage::new();
-        let mut next = self.consumed;
-        for entry in table.range(next.key(session)..SpillOffset::MAX.key(session))? {
+        let mut appended = self.appended.iter().peekable();
+        for entry in table.range(self.consumed.key(session)..SpillOffset::MAX.key(session))? {
             let (key, value) = entry?;
             let span = SpillOffset::span(key.value(), value.value());
-            next = span.end;
+            if appended.peek().is_some_and(|(offset, _)| **offset < span.start) {
+                break;
+            }
+            // A commit that has reported a failure may still have reached the disk.
+            appended.next_if(|(offset, _)| **offset == span.start);
             if !extend_page(&mut page, span, value.value()) {
                 return Ok(page);
             }
         }
-        for (offset, SpillEntry(bytes)) in self.appended.iter().filter(|(offset, _)| *offset >= next) {
-            if !extend_page(&mut page, *offset..offset.after(bytes.len()), bytes) {
+        for (offset, SpillEntry(bytes)) in appended {
+            let is_next = page.last().is_none_or(|(last, _)| last.end == *offset);
+            if !is_next || !extend_page(&mut page, *offset..offset.after(bytes.len()), bytes) {
                 break;
             }
         }
         Ok(page)
     }
+}
+
+/// Reorders a session's entries. Their number and total size stay the same, and so do the offsets of both ends.
+fn sort(table: &mut Table<'_, Key, &'static [u8]>, session: u64, template: &[u64]) -> Result<(), Error> {
+    let mut offsets = Vec::new();
+    let mut messages = Vec::new();
+    for entry in table.range((session, 0, 0)..SpillOffset::MAX.key(session))? {
+        let (key, value) = entry?;
+        offsets.push(SpillOffset::span(key.value(), value.value()).start);
+        messages.push(
+            SpillEntry::decode(value.value()).map_or(OrderKey::UNKNOWN, |it| OrderKey::of(&it.message)),
+        );
+    }
+    let order = merge_order(&messages, template);
+    let mut displaced = (0..order.len()).filter(|slot| order[*slot] != *slot);
+    let Some((first, last)) = displaced.next().zip(displaced.next_back()) else { return Ok(()) };
+    let mut relocate = |from: Key, to: Key| -> Result<usize, Error> {
+        let entry = table.remove(from)?.map(|entry| entry.value().to_vec()).unwrap_or_default();
+        table.insert(to, entry.as_slice())?;
+        Ok(entry.len())
+    };
+    for offset in &offsets[first..=last] {
+        relocate(offset.key(session), offset.key(SCRATCH))?;
+    }
+    let mut next = offsets[first];
+    for at in &order[first..=last] {
+        next = next.after(relocate(offsets[*at].key(SCRATCH), next.key(session))?);
+    }
+    Ok(())
 }
 
 /// Returns the entries that precede the offset `before`, newest first.

@@ -8,7 +8,7 @@
 //!   messages        message                 ──▶ topic, content type, origin, headers, payload
 //!   seen            session, packet         ──▶ nothing
 //!   done            session, ring slot      ──▶ count, message key
-//!   completed       session, source         ──▶ first and last position of each range
+//!   completed       session, source         ──▶ first and last position of each span
 //!   spill           session, offset         ──▶ queue entry and message: see `spill.rs`
 //! ```
 //!
@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use macula::pubsub::Payload;
-use macula::pubsub::durable::{Span, SpanSet};
+use macula::pubsub::durable::{Series, Span};
 use macula::{Name, NodeId};
 use macula_mqtt::QoS;
 use macula_storage as storage;
@@ -36,7 +36,9 @@ use redb::{
 use super::record::{SavedSession, SavedSubscription};
 use super::spill::{self, SPILL, SpillOffset};
 use crate::delivery::Delivery;
+use crate::legacy;
 use crate::message::{Origin, Position, Routed};
+use crate::protocol::{Completed, Done};
 
 pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
 pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =
@@ -59,6 +61,9 @@ pub(super) const RECEIVED: u8 = 1;
 const RETAIN: u8 = 2;
 const REPEATED: u8 = 4;
 
+/// Size of the number in an [assigned](Position::is_assigned) position. Older releases ignore one that is this short.
+const ASSIGNED_NUMBER_BYTES: usize = 7;
+
 /// A session loaded from disk.
 pub(crate) struct LoadedSession {
     pub session: u64,
@@ -71,20 +76,12 @@ pub(crate) struct LoadedSession {
     /// The messages that the client most recently completed at [`QoS::ExactlyOnce`].
     pub done: Vec<Done>,
     /// The positions of all completed messages.
-    pub completed: SpanSet,
-}
-
-/// A message that a client has completed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Done {
-    /// Number of messages that the session completed before this one.
-    pub count: u64,
-    pub message: u64,
+    pub completed: Completed,
 }
 
 /// A stored delivery.
 #[derive(Debug, Clone)]
-pub struct SavedDelivery {
+pub(crate) struct SavedDelivery {
     pub delivery: Delivery,
     /// Whether the client has confirmed receipt.
     pub(crate) is_received: bool,
@@ -360,10 +357,12 @@ pub(crate) fn write_message(message: &Routed) -> Vec<u8> {
     put(message.topic.as_str().as_bytes());
     put(content_type.as_bytes());
     let Origin { publisher, epoch, sequence } = &message.origin;
-    let position = message.position.iter().flat_map(|position| [position.source, position.number]);
-    let numbers = [*epoch, *sequence, message.key()].into_iter().chain(position);
-    let numbers: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
-    put(&[&publisher.as_bytes()[..], &numbers].concat());
+    let mut identity = publisher.as_bytes().to_vec();
+    identity.extend([*epoch, *sequence, message.key()].into_iter().flat_map(u64::to_le_bytes));
+    if let Some(position) = &message.position {
+        write_position(position, &mut identity);
+    }
+    put(&identity);
     put(&(headers.len() as u32).to_le_bytes());
     for (name, value) in headers.iter() {
         put(name.as_bytes());
@@ -388,7 +387,7 @@ pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
     let epoch = origin.try_get_u64_le().ok()?;
     let sequence = origin.try_get_u64_le().ok()?;
     let key = origin.try_get_u64_le().ok();
-    let position = origin.try_get_u64_le().ok().zip(origin.try_get_u64_le().ok());
+    let position = read_position(&origin);
     let headers = take()?.try_get_u32_le().ok()?;
     let mut payload = Payload::default().content_type(&content_type);
     for _ in 0..headers {
@@ -398,9 +397,22 @@ pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
     }
     payload.bytes = bytes;
     let mut routed = Routed::new(topic, payload, Origin { publisher, epoch, sequence });
-    routed.position =
-        position.map(|(source, number)| Position { source, number, is_local: false, is_live: false });
+    routed.position = position;
     Some(if let Some(key) = key { routed.with_key(key) } else { routed })
+}
+
+fn write_position(position: &Position, bytes: &mut Vec<u8>) {
+    bytes.put_u64_le(position.source);
+    bytes.put_uint_le(position.number, if position.is_assigned { ASSIGNED_NUMBER_BYTES } else { 8 });
+    position.series.iter().for_each(|series| series.encode(bytes));
+}
+
+fn read_position(mut bytes: &[u8]) -> Option<Position> {
+    let source = bytes.try_get_u64_le().ok()?;
+    let is_assigned = bytes.len() == ASSIGNED_NUMBER_BYTES;
+    let number = bytes.try_get_uint_le(if is_assigned { ASSIGNED_NUMBER_BYTES } else { 8 }).ok()?;
+    let Span { source, last: number, .. } = legacy::without_lane(Span::at(source, number));
+    Some(Position { source, number, series: Series::decode(bytes).collect(), is_assigned })
 }
 
 #[cfg(test)]
@@ -463,17 +475,24 @@ mod tests {
             headers in proptest::collection::vec(("[a-z]{1,9}", any::<Vec<u8>>()), 0..4),
             key: u64,
             cut: usize,
+            position: Option<(u64, u32, Option<[(u32, u32); 2]>)>,
         ) {
             let mut written = Payload::new(payload).content_type(&content_type);
             for (name, value) in headers {
                 written = written.header(&name, value);
             }
             let origin = Origin { publisher: NodeId::from_bytes([7; 32]), epoch: 1, sequence: u64::MAX };
-            let routed = Routed::new("home.door".parse().unwrap(), written.clone(), origin).with_key(key);
+            let mut routed = Routed::new("home.door".parse().unwrap(), written.clone(), origin).with_key(key);
+            routed.position = position.map(|(source, number, series)| Position {
+                source,
+                number: number.into(),
+                series: series.into_iter().flatten().map(|(id, distance)| Series { id, distance }).collect(),
+                is_assigned: series.is_none(),
+            });
             let bytes = write_message(&routed);
             let read = read_message(bytes.clone().into()).unwrap();
             prop_assert_eq!((read.topic.as_str(), &read.payload, read.origin), ("home.door", &written, origin));
-            prop_assert_eq!(read.key(), key);
+            prop_assert_eq!((read.key(), &read.position), (key, &routed.position));
             // Truncated input must not cause a panic.
             read_message(Bytes::copy_from_slice(&bytes[..cut % bytes.len()]));
         }

@@ -17,13 +17,15 @@ use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
 
 use super::StoredSession;
+use super::record::SavedSubscription;
 use super::spill::{RequestedPage, SpillChanges, SpillOffset};
 use super::tables::{
-    COMPLETED, DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
+    COMPLETED, DONE, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
     SUBSCRIPTIONS, guard_access, message_of, open as open_tables, put_subscription, write_message,
     write_queued,
 };
-use crate::delivery::{Delivery, Place, SessionId, Subscription};
+use crate::delivery::{Delivery, Place, SessionId};
+use crate::protocol::Done;
 
 #[path = "full_disk.rs"]
 mod full_disk;
@@ -96,7 +98,7 @@ pub(super) struct Pending {
     /// Changed sessions, with `None` for those that have ended.
     pub(super) sessions: BTreeMap<SessionId, Option<Weak<dyn StoredSession>>>,
     /// Changed subscriptions, with `None` for removed ones.
-    pub(super) subscriptions: BTreeMap<SessionId, BTreeMap<Place, Option<Arc<Subscription>>>>,
+    pub(super) subscriptions: BTreeMap<SessionId, BTreeMap<Place, Option<SavedSubscription>>>,
     /// Changed deliveries, with `None` for completed ones.
     pub(super) queues: BTreeMap<DeliveryKey, Option<Queued>>,
     received: BTreeSet<DeliveryKey>,
@@ -611,7 +613,7 @@ impl Writer {
         for (SessionId(id), subscriptions) in &batch.subscriptions {
             for ((pattern, group), wanted) in subscriptions {
                 match wanted {
-                    Some(wanted) => put_subscription(&mut table, *id, &(&**wanted).into())?,
+                    Some(wanted) => put_subscription(&mut table, *id, wanted)?,
                     None => _ = table.remove((*id, pattern.as_str(), group.as_deref()))?,
                 }
             }

@@ -70,7 +70,7 @@ impl Gateways {
         let gateway = &mut self.all[at];
         if gateway.process.is_none() {
             gateway.process = Some(Process {
-                session: gateway.disk.map(|(claim, is_copy)| Ownership::unconfirmed(claim, is_copy, true)),
+                session: gateway.disk.map(|(claim, is_copy)| Ownership::unconfirmed(claim, is_copy)),
                 has_connection: false,
                 started: self.now,
                 epochs: EpochClock::new(&id(at)),
@@ -155,7 +155,7 @@ impl Gateways {
             Note::Record(claim) => {
                 let process = self.process(at);
                 process.epochs.observe(unix, claim.epoch);
-                process.session.get_or_insert_with(|| Ownership::unconfirmed(Claim::default(), false, true));
+                process.session.get_or_insert_with(|| Ownership::unconfirmed(Claim::default(), false));
                 self.decide(at, |session, now| session.on_record(id(from), claim, now));
             }
             Note::Ended(epoch) => self.decide(at, |session, _| session.on_ended(epoch)),
@@ -223,7 +223,7 @@ impl Gateways {
         if rivals.iter().all(|other| self.can_reach(at, *other)) {
             rivals.retain(|other| self.session(*other).is_some_and(|session| session.owns_since(stamp)));
             rivals.iter().for_each(|rival| self.decide(*rival, |_, _| Decision::Correct(id(at))));
-            self.decide(at, |session, now| session.on_answers(!rivals.is_empty(), now));
+            self.decide(at, |session, now| session.on_answers(rivals.first().map(|rival| id(*rival)), now));
         }
     }
 
@@ -246,7 +246,7 @@ impl Gateways {
                 }
             }
             Decision::Follow(_) => process.has_connection = false,
-            Decision::End => {
+            Decision::Retire | Decision::End => {
                 let ended = session.has_replicas().then(|| Note::Ended(session.claim().epoch));
                 ended.into_iter().for_each(|note| process.notify_replicas(note));
                 process.session = None;

@@ -15,10 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::note::{Note, Of, Request};
 use super::peer::EncodedNote;
-use super::{PEER_TIMEOUT, Replication, Snapshot, peer};
+use super::{PEER_TIMEOUT, Part, Replication, Snapshot, peer};
 use crate::delivery::SessionName;
 use crate::protocol::Epoch;
-use crate::store::SpillOffset;
 
 /// How long a client waits for gateways that may hold part of its session. Many clients time out after 15 s.
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,23 +39,20 @@ const RETRY: Duration = Duration::from_millis(200);
 pub(crate) struct Unanswered;
 
 impl Replication {
-    /// Fetches a snapshot of a session without changing its owner.
+    /// Fetches a part of a session without changing its owner.
     pub(crate) async fn fetch(
         &self,
-        owner: NodeId,
+        holder: NodeId,
         name: &SessionName,
+        part: Part,
     ) -> Result<Option<Snapshot>, Unanswered> {
-        ask(&self.0.node, owner, &Request::Copy { of: Of::from(name) }).await
-    }
-
-    /// Fetches the page of a session's messages on disk that precedes the offset `before`.
-    pub(crate) async fn fetch_spill(
-        &self,
-        source: NodeId,
-        name: &SessionName,
-        before: SpillOffset,
-    ) -> Result<Option<Snapshot>, Unanswered> {
-        ask(&self.0.node, source, &Request::Spill { of: Of::from(name), before }).await
+        let of = Of::from(name);
+        let request = match part {
+            Part::Summary => Request::Copy { of, is_summary: true },
+            Part::Queue => Request::Copy { of, is_summary: false },
+            Part::Spill { before } => Request::Spill { of, before },
+        };
+        ask(&self.0.node, holder, &request).await
     }
 
     /// Notifies the owner that this replica has messages the owner is missing, and returns whether it has answered.
@@ -85,9 +81,9 @@ impl Replication {
         }));
     }
 
-    /// Returns, for each session, whether another gateway owns it with at least the given connection timestamp.
-    pub(crate) async fn have_owners(&self, sessions: Vec<(Of, u64)>) -> Result<Vec<bool>, Unanswered> {
-        let mut have_owners = vec![false; sessions.len()];
+    /// Returns, for each session, another gateway that owns it with at least the given connection timestamp.
+    pub(crate) async fn owners(&self, sessions: Vec<(Of, u64)>) -> Result<Vec<Option<NodeId>>, Unanswered> {
+        let mut owners = vec![None; sessions.len()];
         let names: Vec<SessionName> = sessions.iter().map(|(of, _)| of.name()).collect();
         let holders = self.locate(&names).await.holders;
         let request = Bytes::from(Request::Homes(sessions).to_bytes());
@@ -103,9 +99,13 @@ impl Replication {
                 Err(_) => return Err(Unanswered),
             };
             let answer: Vec<bool> = serde_json::from_slice(&reply.payload).map_err(|_| Unanswered)?;
-            have_owners.iter_mut().zip(answer).for_each(|(has_owner, is_there)| *has_owner |= is_there);
+            owners
+                .iter_mut()
+                .zip(answer)
+                .filter(|(_, is_there)| *is_there)
+                .for_each(|(owner, _)| *owner = Some(id));
         }
-        Ok(have_owners)
+        Ok(owners)
     }
 
     /// Ends the sessions of this name up to `epoch` on the other gateways. The token is cancelled once the notes for the

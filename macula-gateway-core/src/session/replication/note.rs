@@ -50,9 +50,12 @@ pub(crate) enum Note {
     Done {
         of: Of,
         message: u64,
-        /// The positions that are completed as a result.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        span: Option<Span>,
+        /// The spans that the message accounts for.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        spans: Vec<Span>,
+        /// The range that an [older release](crate::legacy) sends instead.
+        #[serde(default, rename = "span", skip_serializing_if = "Option::is_none")]
+        legacy_range: Option<Span>,
     },
     /// A QoS 2 message from the client was published, or its packet identifier was released.
     Seen {
@@ -75,6 +78,9 @@ pub(super) enum Request {
     /// Requests a snapshot without changing the owner.
     Copy {
         of: Of,
+        /// Whether to send a summary in place of the queue. Older releases ignore this.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_summary: bool,
     },
     /// Requests the messages on disk that precede an offset, newest first.
     Spill {
@@ -86,7 +92,7 @@ pub(super) enum Request {
     /// Reports that the sender's replica has messages that the owner lacks.
     More {
         of: Of,
-        /// Whether the sender was the owner of a session that the receiver has started anew.
+        /// Whether the sender has served the client, and has not handed the session over.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_unknown: bool,
     },

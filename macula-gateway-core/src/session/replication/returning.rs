@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula::authorization::Right;
+use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
 use super::find::{ask, request_to};
@@ -65,7 +66,7 @@ impl Sessions {
     pub(super) fn is_part_of_return(&self, sender: &Gateway, request: &Request) -> bool {
         match request {
             Request::Returning { .. } => true,
-            Request::Take { of } | Request::Copy { of } | Request::Spill { of, .. } => self
+            Request::Take { of } | Request::Copy { of, .. } | Request::Spill { of, .. } => self
                 .known(&of.name())
                 .is_some_and(|it| it.state.lock().ownership.claim().home == Some(sender.id)),
             _ => false,
@@ -83,30 +84,19 @@ impl Sessions {
         let Some(own) = self.known(&name).filter(|it| !it.state.lock().ownership.is_copy()) else {
             if let Ok(Some(mut found)) = ask(node, holder.id, &Request::Take { of: Of::from(&name) }).await {
                 found.record.will = None;
-                self.adopt(&name, self.known(&name), false, vec![(holder.id, found)]).await;
+                self.adopt(&name, false, vec![(holder.id, found)]).await;
             }
             return false;
         };
         let needs_nothing = {
             let state = own.state.lock();
-            if state.spill.source().is_some() {
-                return false;
-            }
             // Publishers have stored the messages for a restored session while this gateway was away.
-            is_replica
-                || self.was_restored(&own)
-                || !state.is_persistent()
-                || state.ownership.claim().clean_start.is_some()
+            let is_independent = self.was_restored(&own) || state.ownership.claim().clean_start.is_some();
+            !state.is_persistent() || (is_independent && !is_replica)
         };
-        if needs_nothing {
-            return self.is_stored().await;
-        }
-        // The client came first, and was given a new session.
-        let Ok(Some(found)) = self.replication().fetch(holder.id, &name).await else { return false };
-        if found.backlog_size().spilled > 0 {
-            return false;
-        }
-        let has_all = own.state.lock().append_unordered(found);
-        has_all && self.is_stored().await
+        // Spawn a task, because a transfer must not be cancelled.
+        let (sessions, holder) = (self.clone(), holder.id);
+        let fetching = async move { needs_nothing || sessions.transfer(&own, holder).await };
+        tokio::spawn(boxed(fetching)).await.unwrap_or(false) && self.is_stored().await
     }
 }

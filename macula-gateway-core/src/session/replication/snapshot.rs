@@ -1,17 +1,18 @@
 //! The format in which sessions are transferred between gateways.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use macula::pubsub::durable::SpanSet;
+use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
 
-use crate::session::shortfall::Shortfall;
+use crate::legacy::{self, LegacyShortfall};
+use crate::protocol::{Completed, Holdings, SessionBacklog, Shortfall};
 use crate::store::{
     SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
 };
 
 /// One gateway's view of a session.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub record: SavedSession,
     /// Whether the session was restored from disk, in which case another gateway may have resumed it since.
     #[serde(default, rename = "is_doubtful")]
@@ -27,24 +28,87 @@ pub struct Snapshot {
     /// The offset of the oldest of those messages. If `queue` is a page of them, the offset of its oldest entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) page_start: Option<SpillOffset>,
-    /// The messages for which a replica had no room.
+    /// The messages for which a replica had no room. Only set in a handover.
     #[serde(default, skip_serializing_if = "Shortfall::is_empty")]
-    pub(in crate::session) shortfall: Shortfall,
+    pub(crate) dropped: Shortfall,
+    /// The same from an older release.
+    #[serde(default, skip_serializing)]
+    pub(crate) shortfall: LegacyShortfall,
     pub seen: Vec<u16>,
     /// Keys of recently completed messages.
     pub done: Vec<u64>,
-    /// Ranges within which this gateway has queued every message.
     #[serde(default)]
-    pub queued: SpanSet,
-    /// Ranges within which every message is completed or in `queue`.
-    #[serde(default)]
-    pub completed: SpanSet,
+    pub(crate) completed: Completed,
+    /// Replaces `queue` on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) summary: Option<Summary>,
+    /// Whether this gateway has taken the snapshot.
+    #[serde(skip)]
+    pub(crate) is_own: bool,
     /// The ends of the owner's backlogs, which the client's next messages must follow. Only set in a handover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) outbox_marks: Vec<u8>,
 }
 
+/// A description of a gateway's whole backlog for a session.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    pub(crate) held: Holdings,
+    pub(crate) numbers: Vec<Numbered>,
+    /// Whether publishers have stored all of the session's messages for this gateway.
+    pub(crate) is_self_sufficient: bool,
+    /// Whether the messages are on disk, if the gateway has one.
+    pub(crate) is_stored: bool,
+}
+
+/// A message's key, its delivery number, and whether the client has received it.
+pub(crate) type Numbered = (u64, u64, bool);
+
+/// A part of a session that a gateway can fetch.
+#[derive(Clone, Copy)]
+pub(crate) enum Part {
+    Summary,
+    Queue,
+    /// The page of messages on disk that precedes an offset.
+    Spill {
+        before: SpillOffset,
+    },
+}
+
 impl Snapshot {
+    /// Returns the keys of the messages in `queue`.
+    pub(crate) fn keys(&self) -> Vec<u64> {
+        self.queue.iter().map(|saved| saved.delivery.message.key()).collect()
+    }
+
+    /// Returns whether the snapshot is that of an owner which lacks no messages.
+    pub(crate) const fn is_settled(&self) -> bool {
+        !self.record.is_copy && !self.may_be_stale && !self.is_partial
+    }
+
+    /// Returns whether the snapshot accounts for all messages of its gateway.
+    pub(crate) const fn lists_all(&self) -> bool {
+        self.summary.is_some() || self.spilled == 0
+    }
+
+    /// See [`Summary::is_self_sufficient`].
+    pub(crate) fn is_self_sufficient(&self) -> bool {
+        self.summary.as_ref().map_or(self.record.is_original, |summary| summary.is_self_sufficient)
+    }
+
+    /// See [`Summary::is_stored`].
+    pub(crate) fn is_stored(&self) -> bool {
+        self.summary.as_ref().is_none_or(|summary| summary.is_stored)
+    }
+
+    /// Estimates what a replica with this many `messages` lacks, as one span whose length is their number.
+    pub(crate) fn missing_without_summary(&self, messages: u64, backlog: &SessionBacklog) -> Vec<Span> {
+        let queued = self.queue.iter().filter(|saved| backlog.lacks(&saved.delivery.message)).count() as u64;
+        let total = self.spilled.saturating_add(self.queue.len() as u64);
+        let last = if self.spilled > 0 { queued.max(total.saturating_sub(messages)) } else { queued };
+        Vec::from_iter((last > 0).then_some(Span { source: 0, first: 1, last }))
+    }
+
     /// Encodes the other fields as JSON, followed by the number, entry and message of each delivery. Every part is
     /// length-prefixed.
     pub(super) fn into_bytes(self) -> Bytes {
@@ -72,9 +136,14 @@ impl Snapshot {
         while let Some(mut number) = take() {
             let entry = take()?;
             let message = take()?;
-            let message = std::sync::Arc::new(read_message(message)?);
+            let message = std::sync::Arc::new(legacy::identified(read_message(message)?));
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;
             snapshot.queue.push(saved);
+        }
+        if snapshot.record.revisions.is_none() {
+            let queue = snapshot.queue.iter().map(|saved| &*saved.delivery.message);
+            snapshot.completed = legacy::certain_spans(&snapshot.completed, queue);
+            snapshot.dropped.merge(std::mem::take(&mut snapshot.shortfall).into());
         }
         Some(snapshot)
     }

@@ -216,7 +216,12 @@ mod tests {
         );
         node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
         assert!(others.allows(&Note::Session(session("home.*", None))));
-        let done = Note::Done { of: Of::from(&session("", None).name()), message: 1, span: None };
+        let done = Note::Done {
+            of: Of::from(&session("", None).name()),
+            message: 1,
+            spans: Vec::new(),
+            legacy_range: None,
+        };
         assert!(others.allows(&done));
         for secret in [session("garage.*", None), session("home.*", Some("home.door"))] {
             assert!(!others.allows(&Note::Session(secret.clone())), "{secret:?}");

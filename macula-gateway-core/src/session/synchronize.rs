@@ -1,0 +1,345 @@
+//! Compares a replica with its owner's copy until neither lacks anything.
+//!
+//! Both get their messages from the publishers, so most differences are messages in transit. The replica acts on a difference
+//! that has stopped shrinking: it fetches what it lacks, and asks the owner to fetch the rest.
+//!
+//! A gateway deletes a copy that is no longer needed only after such a comparison, when the owner has all of it on disk.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::NodeId;
+use macula::pubsub::Trie;
+use macula::pubsub::durable::Span;
+use macula_proto::erase::boxed;
+use parking_lot::MutexGuard;
+use tokio::time::{Instant, sleep};
+
+use super::replication::{Part, Snapshot};
+use super::sessions::Sessions;
+use super::state::{Session, SessionState};
+use super::subscriptions::Provenance;
+use crate::delivery::{Delivery, SessionName};
+use crate::protocol::{Decision, Holdings, remove_covered};
+
+/// Time allowed for a difference to shrink.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// Delay before asking an owner again that has not answered, or is not ready.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Number of times that the delay doubles while offers or transfers have no effect.
+const DOUBLINGS_MAX: u32 = 7;
+
+/// Time allowed for a gateway that has taken a session to become its owner.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Minimum interval between two comparisons that a departing owner causes.
+const DEPARTURE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// One series of comparisons.
+struct Synchronization {
+    sessions: Sessions,
+    session: Arc<Session>,
+    owner: NodeId,
+    id: u64,
+    begun: Instant,
+    /// Whether the replica has yet to get all of the owner's messages.
+    is_fetching: bool,
+    /// The part of the first difference that the last comparison has left.
+    remaining: Option<Difference>,
+    /// Number of offers and transfers since the replica's backlog last shrank, and its size at that time.
+    attempts: (u32, u64),
+}
+
+#[derive(Clone, Default, PartialEq)]
+struct Difference {
+    /// The messages that only the owner has.
+    missing: Vec<Span>,
+    /// The messages that the replica has to forward.
+    surplus: Vec<Span>,
+    /// Whether the replica has subscriptions that the owner has never seen.
+    has_unseen: bool,
+}
+
+/// Selects the messages that a replica has to pass on if its owner lacks them. Others may predate their subscription.
+pub(super) struct Duties {
+    /// `None` if all messages are passed on.
+    subscriptions: Option<Trie<(), Provenance>>,
+}
+
+impl Sessions {
+    /// Starts comparing a replica with its owner's copy, in place of an earlier comparison.
+    pub(super) fn resynchronize(&self, session: Arc<Session>) {
+        let mut state = session.state.lock();
+        let Some(owner) = state.ownership.follows() else { return };
+        let id = rand::random();
+        let replica = state.replica();
+        replica.synchronization = Some(id);
+        let is_leaving = replica.is_former_owner || replica.is_retiring;
+        drop(state);
+        let task = Synchronization {
+            sessions: self.clone(),
+            session,
+            owner,
+            id,
+            begun: Instant::now(),
+            is_fetching: !is_leaving || self.replication().is_replica_for(&owner),
+            remaining: None,
+            attempts: (0, 0),
+        };
+        tokio::spawn(boxed(self.node().closed().run_until_cancelled_owned(task.run())));
+    }
+
+    /// Returns how many of the `messages` that a departing gateway has for a session are missing here, and starts to fetch
+    /// them.
+    pub(super) fn missing_from(&self, departing: NodeId, name: &SessionName, messages: u64) -> u64 {
+        let Some(session) = self.known(name) else { return messages };
+        let mut state = session.state.lock();
+        let missing = messages.saturating_sub(state.backlog());
+        if state.is_receiving() {
+            return missing.max(1);
+        }
+        if state.ownership.follows() != Some(departing) {
+            // The session has moved on, and this gateway or another one owns it.
+            return if state.ownership.is_unconfirmed() { messages } else { 0 };
+        }
+        if state.stored.writer.is_none() {
+            return messages;
+        }
+        if missing > 0 && state.replica().departure.is_none_or(|at| at.elapsed() >= DEPARTURE_INTERVAL) {
+            state.replica().departure = Some(Instant::now());
+            state.queue.remember().take_shortfall();
+            drop(state);
+            let sessions = self.clone();
+            tokio::spawn(boxed(async move { sessions.transfer(&session, departing).await }));
+        }
+        missing
+    }
+}
+
+impl Synchronization {
+    async fn run(mut self) {
+        while let Some(delay) = self.round().await {
+            sleep(delay).await;
+        }
+        if let Some(mut state) = self.state() {
+            state.replica().synchronization = None;
+        }
+    }
+
+    /// Returns the session's state, unless it has ended, has another owner, or a later comparison has begun.
+    fn state(&self) -> Option<MutexGuard<'_, SessionState>> {
+        self.sessions.known(&self.session.name).filter(|known| Arc::ptr_eq(known, &self.session))?;
+        let state = self.session.state.lock();
+        let is_current = state.replica.as_ref().is_some_and(|it| it.synchronization == Some(self.id));
+        (is_current && state.ownership.follows() == Some(self.owner)).then_some(state)
+    }
+
+    /// Compares the copies once and acts on the result. Returns the delay before the next round, if one is needed.
+    async fn round(&mut self) -> Option<Duration> {
+        if std::mem::take(&mut self.state()?.replica().has_new_subscription) {
+            self.is_fetching = true;
+            self.remaining = None;
+        }
+        // Subscribe first, so that no later message is missed.
+        self.sessions.clone().subscribe_all(vec![self.session.clone()]).await;
+        if self.state()?.replica().has_new_subscription {
+            return Some(Duration::ZERO);
+        }
+        let replication = self.sessions.replication().clone();
+        let found = match replication.fetch(self.owner, &self.session.name, Part::Summary).await {
+            Ok(Some(found)) if !found.record.is_copy && !found.may_be_stale => found,
+            Ok(found) if found.as_ref().is_none_or(|it| it.record.is_copy) => return self.on_owner_gone(),
+            _ => return Some(RETRY_DELAY),
+        };
+        if found.record.precedes(self.state()?.ownership.claim().clean_start) {
+            return None;
+        }
+        let has_yielded = self.state()?.replica().has_yielded;
+        self.state()?.follow_owner(&found);
+        let difference = self.session.inventoried().await?.difference(&found, self.remaining.as_ref());
+        let previous = self.remaining.replace(difference.clone()).unwrap_or_default();
+
+        // Publishers that are cut off may have messages for a gateway that has yielded, even if that has none.
+        let has_surplus = !difference.surplus.is_empty() || difference.has_unseen || has_yielded;
+        let must_offer =
+            has_yielded || difference.has_unseen || (has_surplus && difference.surplus == previous.surplus);
+        self.is_fetching &= !difference.missing.is_empty();
+        let is_new = self.state().is_some_and(|state| state.ownership.is_partial() && state.spill.is_empty());
+        let must_fetch = self.is_fetching && (is_new || difference.missing == previous.missing);
+        let has_fetched = must_fetch && self.sessions.transfer(&self.session, self.owner).await;
+        self.is_fetching &= !has_fetched;
+        // An older owner would queue the messages again if they are in its spill.
+        if must_offer && (has_yielded || found.lists_all()) {
+            let is_answered = replication.offer(self.owner, &self.session.name, has_yielded).await;
+            let mut state = self.state()?;
+            state.replica().has_yielded &= !is_answered;
+            state.queue.remember().forget_inventory();
+        }
+
+        let mut state = self.state()?;
+        if state.replica().has_new_subscription {
+            return Some(Duration::ZERO);
+        }
+        if has_fetched || difference.missing.is_empty() {
+            state.ownership.set_partial(false);
+        }
+        if !has_surplus && !self.is_fetching && found.is_stored() {
+            self.finish(state);
+            return None;
+        }
+        drop(state);
+        if must_offer || must_fetch { self.back_off() } else { Some(SETTLE_TIME) }
+    }
+
+    /// Returns the delay after an offer or a transfer. A replica that gives up keeps its messages, and tries again when they
+    /// hold up its queue.
+    fn back_off(&mut self) -> Option<Duration> {
+        let (backlog, must_succeed) = {
+            let mut state = self.state()?;
+            (state.backlog(), state.replica().is_former_owner || state.replica().is_retiring)
+        };
+        let attempts = if backlog < self.attempts.1 { 0 } else { self.attempts.0 };
+        self.attempts = (attempts.saturating_add(1), backlog);
+        self.remaining = None;
+        (must_succeed || attempts < DOUBLINGS_MAX).then(|| SETTLE_TIME * (1 << attempts.min(DOUBLINGS_MAX)))
+    }
+
+    /// Records that the owner needs nothing from this copy, and deletes it if it is no longer wanted.
+    fn finish(&self, mut state: MutexGuard<'_, SessionState>) {
+        let replica = state.replica();
+        replica.synchronization = None;
+        replica.is_former_owner = false;
+        if std::mem::take(&mut replica.is_retiring) && state.ownership.is_unwanted() {
+            self.sessions.carry_out(&self.session, state, Decision::End);
+        }
+    }
+
+    /// Handles the answer that the owner has ended the session, has passed it on, or has yet to take it.
+    fn on_owner_gone(&self) -> Option<Duration> {
+        let mut state = self.state()?;
+        let is_former_owner = state.replica().is_former_owner;
+        if is_former_owner && self.begun.elapsed() < HANDOVER_TIMEOUT {
+            return Some(RETRY_DELAY);
+        }
+        state.ownership.set_partial(true);
+        if is_former_owner || (state.replica().is_retiring && !state.surplus().is_empty()) {
+            // Look for the session's current owner.
+            state.ownership.reconsider();
+            state.take_over();
+            self.sessions.own_without_client(&self.session, &mut state);
+        } else if state.replica().is_retiring {
+            self.sessions.carry_out(&self.session, state, Decision::End);
+        }
+        None
+    }
+}
+
+impl SessionState {
+    /// Applies the owner's summary to a replica.
+    fn follow_owner(&mut self, owner: &Snapshot) {
+        self.merge_completed(owner);
+        self.adopt_numbers(owner);
+        self.exchanges.restore(owner.seen.iter().copied(), &owner.record.exchanges);
+        if !owner.is_self_sufficient() {
+            self.age_subscriptions();
+        }
+        self.drop_unowed(owner);
+    }
+
+    /// Deletes the messages that a replica need not forward, and that its owner has left out.
+    pub(super) fn drop_unowed(&mut self, owner: &Snapshot) {
+        if !owner.lists_all() {
+            return;
+        }
+        let known = self.known_to(owner);
+        let duties = self.duties();
+        let removed = self.remove_queued(|backlog, delivery| {
+            let message = &delivery.message;
+            !duties.must_forward(delivery)
+                && !backlog.is_in(message, &known)
+                && (duties.provenance(delivery).is_none() || backlog.is_overtaken(message, &known))
+        });
+        if !removed.is_empty() {
+            self.queue.remember().forget_inventory();
+        }
+    }
+
+    /// Returns the spans of the messages that the owner has, or that are completed.
+    fn known_to(&self, owner: &Snapshot) -> Holdings {
+        let Some(backlog) = self.queue.backlog() else { return Holdings::default() };
+        let mut known = owner.summary.as_ref().map(|summary| summary.held.clone()).unwrap_or_default();
+        known.extend(backlog.completed().iter().chain(owner.completed.iter()));
+        let keys: BTreeSet<u64> = owner.keys().into_iter().collect();
+        let common = self.queue.messages().filter(|message| keys.contains(&message.key()));
+        known.extend(common.flat_map(|message| backlog.spans_of(message)));
+        known
+    }
+
+    /// Returns the spans of the messages that a replica has to forward, unless the owner has them.
+    fn surplus(&mut self) -> Vec<Span> {
+        self.identify_queue();
+        let Some(backlog) = self.queue.backlog() else { return Vec::new() };
+        let duties = self.duties();
+        let mut spans = Holdings::default();
+        let has_earlier = self.subscriptions.values().any(|it| it.provenance != Provenance::Owner);
+        if !self.spill.is_empty() && (has_earlier || duties.subscriptions.is_none()) {
+            spans = backlog.holdings([]);
+        }
+        let forwarded = self.queue.to_confirm().filter(|(delivery, _)| duties.must_forward(delivery));
+        spans.extend(forwarded.flat_map(|(delivery, _)| backlog.spans_of(&delivery.message)));
+        spans.iter().collect()
+    }
+
+    /// Returns the difference from the owner's copy, or what remains of an `earlier` one.
+    fn difference(&mut self, owner: &Snapshot, earlier: Option<&Difference>) -> Difference {
+        let mut difference = earlier.cloned().unwrap_or_else(|| Difference {
+            missing: owner.summary.iter().flat_map(|summary| summary.held.iter()).collect(),
+            surplus: self.surplus(),
+            has_unseen: false,
+        });
+        remove_covered(&mut difference.missing, &self.accounted());
+        remove_covered(&mut difference.surplus, &self.known_to(owner));
+        if owner.summary.is_none() {
+            difference.missing = owner.missing_without_summary(self.backlog(), self.queue.remember());
+        }
+        if let Some(revisions) = &owner.record.revisions {
+            let earlier = self.subscriptions.values().filter(|it| it.provenance != Provenance::Owner);
+            difference.has_unseen = earlier.filter_map(|it| it.revision).any(|it| !revisions.has_seen(it));
+        }
+        difference
+    }
+
+    pub(super) fn duties(&self) -> Duties {
+        if self.replica.as_ref().is_none_or(|replica| replica.is_former_owner) {
+            return Duties { subscriptions: None };
+        }
+        let mut subscriptions = Trie::new();
+        for subscribed in self.subscriptions.values().filter(|it| it.wanted.group.is_none()) {
+            subscriptions.insert(&subscribed.wanted.pattern, (), subscribed.provenance);
+        }
+        Duties { subscriptions: Some(subscriptions) }
+    }
+}
+
+impl Duties {
+    pub(super) fn must_forward(&self, delivery: &Delivery) -> bool {
+        match delivery.message.outbox_position() {
+            _ if self.subscriptions.is_none() => true,
+            Some(_) => self.provenance(delivery) == Some(Provenance::Earlier),
+            // No publisher keeps such a message for the owner.
+            None => !delivery.is_retained_value(),
+        }
+    }
+
+    /// Returns the provenance of the oldest subscription that matches a message.
+    fn provenance(&self, delivery: &Delivery) -> Option<Provenance> {
+        let mut oldest = None;
+        self.subscriptions
+            .as_ref()?
+            .matching(&delivery.message.topic, |(), it| oldest = oldest.max(Some(*it)));
+        oldest
+    }
+}

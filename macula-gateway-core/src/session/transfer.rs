@@ -1,0 +1,357 @@
+//! Fetches the messages that another gateway has for a session and this one lacks.
+//!
+//! ```text
+//!   receiver                                      holder
+//!     summary ◀─────────────────────────────────── ends here if nothing is missing
+//!     queue ◀───────────────────────────────────── ends here if neither has a spill
+//!     spill, newest page first, then the queue ◀── inserted before the receiver's spill, which is then sorted
+//! ```
+//!
+//! A handover, a new replica, a returning gateway and a departure all use this transfer. It deletes nothing on the holder,
+//! which [compares](super::synchronize) the copies itself, so it can fail or be repeated at any point.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::NodeId;
+use macula::pubsub::durable::DropReason;
+use macula_proto::erase::boxed;
+use parking_lot::MutexGuard;
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+use super::queue::{Admission, Pushed};
+use super::replication::{Part, Snapshot, Summary};
+use super::sessions::Sessions;
+use super::state::{Session, SessionState};
+use super::subscriptions::Changes;
+use crate::delivery::{Delivery, Incoming, SessionName};
+use crate::protocol::{Holdings, merged, remove_covered};
+use crate::store::{SavedDelivery, SessionWriter, SpillOffset};
+
+/// Number of consecutive failed requests after which a transfer ends.
+const ATTEMPTS_MAX: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+struct Transfer<'a> {
+    sessions: &'a Sessions,
+    session: &'a Arc<Session>,
+    holder: NodeId,
+    /// See [`Pending::transfers`](super::state::Pending::transfers).
+    turn: Arc<Mutex<()>>,
+    /// The spans under which the holder lists its messages.
+    listed: Holdings,
+    /// Keys of the holder's messages, newest first.
+    keys: Vec<u64>,
+    /// Number of messages that were added to the spill.
+    inserted: u64,
+}
+
+/// The receiver's side.
+impl Sessions {
+    /// Fetches from `holder` what this gateway lacks of a session, and returns whether that has succeeded. Not cancel-safe.
+    pub(super) async fn transfer(&self, session: &Arc<Session>, holder: NodeId) -> bool {
+        let turn = session.state.lock().pending.transfers.get_or_insert_default().clone();
+        let _guard = turn.clone().lock_owned().await;
+        let mut transfer = Transfer {
+            sessions: self,
+            session,
+            holder,
+            turn,
+            listed: Holdings::default(),
+            keys: Vec::new(),
+            inserted: 0,
+        };
+        let is_complete = transfer.run().await.is_some();
+        tracing::debug!(client = %session.name.label(), gateway = %holder.short(), is_complete, "fetched a session's messages");
+        is_complete
+    }
+
+    /// Handles a replica's report that it has something which this gateway, the owner, lacks.
+    pub(super) fn on_offer(&self, replica: NodeId, name: &SessionName, is_predecessor: bool) {
+        let Some(session) = self.known(name) else { return };
+        let state = session.state.lock();
+        if !state.ownership.is_owner() || !state.is_persistent() {
+            return;
+        }
+        // The replica repeats its offer.
+        let is_busy = state.is_receiving();
+        drop(state);
+        if is_predecessor {
+            self.adopt_predecessor(&session, replica);
+        }
+        if !is_busy {
+            let sessions = self.clone();
+            tokio::spawn(boxed(async move { sessions.transfer(&session, replica).await }));
+        }
+    }
+}
+
+impl<'a> Transfer<'a> {
+    async fn run(&mut self) -> Option<()> {
+        let summary = self.fetch(Part::Summary).await?;
+        self.merge_subscriptions(&summary)?;
+        drop(self.session.inventoried().await?);
+        {
+            let mut state = self.state()?;
+            state.merge_completed(&summary);
+            if let Some(Summary { held, .. }) = &summary.summary {
+                let mut missing = held.iter().collect();
+                remove_covered(&mut missing, &state.accounted());
+                if missing.is_empty() {
+                    return Some(());
+                }
+            }
+        }
+        self.listed = summary.summary.map(|summary| summary.held).unwrap_or_default();
+        let first = self.fetch(Part::Queue).await?;
+        {
+            let mut state = self.state()?;
+            state.merge_completed(&first);
+            if (first.spilled == 0 && state.spill.is_empty()) || !state.can_prepend() {
+                state.merge_queue(&first, &self.listed);
+                return (first.spilled == 0).then_some(());
+            }
+            state.spill.pause();
+            state.spill_queue_after(&first.queue);
+        }
+        let copied = self.copy_to_spill(first).await;
+        let mut state = self.session.state.lock();
+        if (1..state.spill.messages()).contains(&self.inserted)
+            && let Some(writer) = &state.stored.writer
+        {
+            self.keys.reverse();
+            writer.sort_spill(std::mem::take(&mut self.keys));
+            state.queue.remember().cancel_scan();
+        }
+        state.resume_spill();
+        copied
+    }
+
+    async fn copy_to_spill(&mut self, mut snapshot: Snapshot) -> Option<()> {
+        if snapshot.spilled > 0 {
+            let mut before = SpillOffset::MAX;
+            loop {
+                let page = self.fetch(Part::Spill { before }).await?;
+                let Some(start) = page.page_start.filter(|start| *start < before) else { break };
+                before = start;
+                self.prepend(page.queue, Admission::Offline)?;
+                self.sessions.is_stored().await.then_some(())?;
+            }
+            // Messages may have moved from the holder's spill to its queue.
+            snapshot = self.fetch(Part::Queue).await?;
+        }
+        snapshot.queue.reverse();
+        // These only pass through the spill on their way to the queue.
+        self.prepend(snapshot.queue, Admission::Always)
+    }
+
+    /// Inserts the messages that this gateway lacks before its spill. They start with the newest.
+    fn prepend(&mut self, messages: Vec<SavedDelivery>, admission: Admission) -> Option<()> {
+        let mut state = self.state()?;
+        for saved in messages {
+            let message = saved.delivery.message.clone();
+            self.keys.push(message.key());
+            if !state.accept(&saved, &self.listed) {
+                continue;
+            }
+            if state.prepend_to_spill(saved.delivery.into(), admission) {
+                self.inserted += 1;
+            } else {
+                state.lose_acknowledged(1, DropReason::Full);
+                state.give_up_message(message);
+            }
+        }
+        Some(())
+    }
+
+    /// Adds the subscriptions that only the holder has, if this gateway is the owner.
+    fn merge_subscriptions(&self, holder: &Snapshot) -> Option<()> {
+        let mut changes = Changes::default();
+        let mut state = self.state()?;
+        if holder.record.precedes(state.ownership.claim().clean_start) {
+            return None;
+        }
+        if state.ownership.is_owner() && state.merge_subscriptions(&holder.record, &mut changes) {
+            state.changed();
+            drop(state);
+            self.sessions.subscriptions_changed(self.session, changes);
+            self.sessions.adopt_predecessor(self.session, self.holder);
+            tokio::spawn(boxed(self.sessions.clone().subscribe_all(vec![self.session.clone()])));
+        }
+        Some(())
+    }
+
+    async fn fetch(&self, part: Part) -> Option<Snapshot> {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.sessions.replication().fetch(self.holder, &self.session.name, part).await {
+                Ok(found) => return found,
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+        None
+    }
+
+    /// Returns the session's state, unless the transfer has been cancelled.
+    fn state(&self) -> Option<MutexGuard<'a, SessionState>> {
+        let state = self.session.state.lock();
+        state.pending.transfers.as_ref().is_some_and(|turn| Arc::ptr_eq(turn, &self.turn)).then_some(state)
+    }
+}
+
+impl SessionState {
+    /// Returns whether a transfer to this gateway is in progress.
+    pub(super) fn is_receiving(&self) -> bool {
+        self.spill.is_paused() || self.pending.transfers.as_ref().is_some_and(|turn| turn.try_lock().is_err())
+    }
+
+    fn can_prepend(&self) -> bool {
+        self.spill.can_prepend() && self.stored.writer.as_ref().is_some_and(SessionWriter::is_writable)
+    }
+
+    /// Records a message from another gateway, and returns whether the caller has to store it.
+    fn accept(&mut self, SavedDelivery { delivery, is_received }: &SavedDelivery, listed: &Holdings) -> bool {
+        let is_lacking = self.queue.remember().lacks(&delivery.message);
+        self.queue.remember().received(&delivery.message, listed);
+        // A replica needs the message to finish the exchange.
+        if is_lacking && *is_received && !self.ownership.is_copy() {
+            self.complete_message(&delivery.message);
+            return false;
+        }
+        self.skip_duplicate(&delivery.message);
+        is_lacking
+    }
+
+    /// Merges another gateway's queue with the unsent deliveries.
+    fn merge_queue(&mut self, holder: &Snapshot, listed: &Holdings) {
+        let lacking = holder.queue.iter().filter(|saved| self.accept(saved, listed));
+        let mut all: Vec<Delivery> = lacking.map(|saved| saved.delivery.clone()).collect();
+        if all.is_empty() {
+            return;
+        }
+        let mut unsent = self.queue.discard(is_movable);
+        unsent.sort_by_key(|delivery| delivery.number);
+        all.extend_from_slice(&unsent);
+        for delivery in merged(&all, |delivery| &delivery.message, &holder.keys()) {
+            if let Pushed::Queued { .. } = self.queue.adopt(delivery.into()) {
+                self.store_newest(None);
+            }
+        }
+        self.supersede(&unsent);
+        self.wake();
+    }
+
+    /// Moves the unsent deliveries to the paused spill, except those with which another gateway's `queue` begins.
+    pub(super) fn spill_queue_after(&mut self, queue: &[SavedDelivery]) {
+        if !self.can_prepend() {
+            return;
+        }
+        let common =
+            queue.iter().map(|saved| &saved.delivery.message).take_while(|it| self.queue.has_had(it));
+        let common: BTreeSet<u64> = common.map(|message| message.key()).collect();
+        let mut unsent = self.queue.discard(|it| is_movable(it) && !common.contains(&it.message.key()));
+        unsent.sort_by_key(|delivery| delivery.number);
+        for delivery in unsent.iter().rev() {
+            self.prepend_to_spill(delivery.clone().into(), Admission::Always);
+        }
+        self.supersede(&unsent);
+    }
+
+    fn supersede(&self, deliveries: &[Delivery]) {
+        if let Some(writer) = &self.stored.writer {
+            deliveries.iter().for_each(|delivery| writer.superseded(delivery.number));
+        }
+    }
+}
+
+/// Returns whether a delivery can get another place and number.
+fn is_movable(delivery: &Delivery) -> bool {
+    delivery.number > 0 && !delivery.repeated && !delivery.is_retained_value()
+}
+
+/// The holder's side.
+impl Sessions {
+    /// Returns a part of a session for another gateway.
+    pub(super) async fn export(&self, receiver: NodeId, name: &SessionName, part: Part) -> Option<Snapshot> {
+        let session = self.known(name)?;
+        let mut snapshot = match part {
+            Part::Summary => return self.summary(&session).await,
+            Part::Queue => session.state.lock().snapshot(),
+            Part::Spill { before } => session.spill_page(before).await?,
+        };
+        let state = session.state.lock();
+        if state.ownership.follows() == Some(receiver) {
+            let duties = state.duties();
+            snapshot.queue.retain(|saved| duties.must_forward(&saved.delivery));
+        }
+        if let Some(backlog) = state.queue.backlog() {
+            snapshot.queue.retain(|saved| !backlog.is_in(&saved.delivery.message, backlog.completed()));
+        }
+        Some(snapshot)
+    }
+
+    async fn summary(&self, session: &Session) -> Option<Snapshot> {
+        let (mut snapshot, mut summary) = {
+            let mut state = session.inventoried().await?;
+            let mut snapshot = state.snapshot();
+            if !state.ownership.is_owner() {
+                snapshot.record = state.record();
+            }
+            let summary = Summary {
+                held: state.queue.backlog()?.holdings(state.queue.messages()),
+                numbers: state.replicated_numbers(&std::mem::take(&mut snapshot.queue)),
+                is_self_sufficient: self.inbox().is_complete() && state.losses.missed == 0,
+                is_stored: false,
+            };
+            (snapshot, summary)
+        };
+        summary.is_stored = self.is_stored().await;
+        snapshot.summary = Some(summary);
+        Some(snapshot)
+    }
+}
+
+impl Session {
+    /// Locks the session once its backlog has a complete inventory.
+    pub(super) async fn inventoried(&self) -> Option<MutexGuard<'_, SessionState>> {
+        loop {
+            let scan = {
+                let mut state = self.state.lock();
+                let scan = state.queue.remember().begin_scan(rand::random());
+                match scan.filter(|_| !state.spill.is_empty()) {
+                    Some(scan) => scan,
+                    None => {
+                        scan.into_iter().for_each(|scan| state.queue.remember().end_scan(scan));
+                        return Some(state);
+                    }
+                }
+            };
+            let mut next = Some(SpillOffset::MAX);
+            while let Some(before) = next {
+                let page = self.spill_page(before).await?;
+                let mut state = self.state.lock();
+                page.queue
+                    .iter()
+                    .for_each(|saved| state.queue.remember().scanned(scan, &saved.delivery.message));
+                next = page.page_start;
+            }
+            self.state.lock().queue.remember().end_scan(scan);
+        }
+    }
+
+    /// Returns the entries of the spill that precede the offset `before`, newest first.
+    async fn spill_page(&self, before: SpillOffset) -> Option<Snapshot> {
+        let writer = self.state.lock().stored.writer.clone()?;
+        let page = writer.read_spill_before(before).await?;
+        let saved = |Incoming { message, quality, retain, identifiers }| SavedDelivery {
+            delivery: Delivery { number: 0, message, quality, retain, repeated: false, identifiers },
+            is_received: false,
+        };
+        Some(Snapshot {
+            page_start: page.last().map(|(span, _)| span.start),
+            queue: page.into_iter().filter_map(|(_, incoming)| incoming.map(saved)).collect(),
+            ..Snapshot::default()
+        })
+    }
+}
