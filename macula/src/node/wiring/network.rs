@@ -18,8 +18,12 @@ use crate::node::wiring::tags;
 use crate::supervisor::{SpawnError, Supervisor};
 
 /// How long a running node must depend on its relay before it tells the mesh. When the only server restarts, many sites
-/// use their tunnels for a moment, and each would announce that twice to all others.
-const RELAYED_DELAY: Duration = Duration::from_secs(15);
+/// use their tunnels until hole punching succeeds, and each would announce that twice to all others. This allows for three
+/// attempts, because the server may be too busy for the first.
+const RELAYED_DELAY: Duration = Duration::from_secs(240);
+
+/// Time after a start in which findings are published at once.
+const START_PERIOD: Duration = Duration::from_secs(15);
 
 /// Returns the transport's settings for relaying.
 pub(crate) fn relay_config(config: &Config) -> RelayConfig {
@@ -145,7 +149,7 @@ impl RelayedDelay {
 
     /// Returns the value to publish.
     fn apply(&mut self, is_relayed: bool, is_published: bool, now: Instant) -> bool {
-        let is_change = is_relayed && !is_published && now >= self.started + RELAYED_DELAY;
+        let is_change = is_relayed && !is_published && now >= self.started + START_PERIOD;
         self.due = Some(self.due.unwrap_or(now + RELAYED_DELAY)).filter(|due| is_change && now < *due);
         is_relayed && self.due.is_none()
     }
@@ -169,8 +173,16 @@ mod tests {
         let start = Instant::now();
         let mut delay = RelayedDelay::new(start);
         let mut is_published = false;
-        let findings =
-            [(1, true), (2, false), (60, true), (61, false), (80, true), (90, true), (95, true), (96, true)];
+        let findings = [
+            (1, true),
+            (2, false),
+            (60, true),
+            (61, false),
+            (80, true),
+            (315, true),
+            (320, true),
+            (321, true),
+        ];
         let published = findings.map(|(secs, is_relayed)| {
             is_published = delay.apply(is_relayed, is_published, start + Duration::from_secs(secs));
             is_published
