@@ -19,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::bugs::SessionBug;
+
 /// Maximum number of run-length entries in [`Ends`]. Sequential packet identifiers need only two or three.
 const RUNS_MAX: usize = 1_024;
 
@@ -34,8 +36,6 @@ struct Stage {
     is_published: bool,
     /// Whether the current connection has sent the message.
     is_current: bool,
-    /// The value of [`Ends::session`] in the message's id.
-    session: u64,
 }
 
 /// The identity of one QoS 2 message from a client.
@@ -65,6 +65,9 @@ pub struct Ends {
     /// The number that replaces `session` from the next new message on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next_session: Option<u64>,
+    /// The earlier value of `session` for each exchange that was unfinished when it changed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    unfinished: BTreeMap<u16, u64>,
     /// Release counts, each applying from its key up to the next key. Identifiers below the first key have count 0.
     #[serde(default)]
     runs: BTreeMap<u16, u32>,
@@ -91,14 +94,19 @@ impl Exchanges {
 
     /// Records that another gateway may have used the next ids. `session` must be random.
     pub(super) fn branch(&mut self, session: u64) {
-        self.ends.next_session = Some(session.max(1));
+        self.ends.next_session = (!SessionBug::ReuseIds.is_planted()).then_some(session.max(1));
     }
 
     /// Switches to the ids of a [branch](Self::branch) if this PUBLISH is a new message, and returns whether it has. A client
     /// sends all its retransmissions first (MQTT 5 §4.6).
     pub(super) fn switch_ids(&mut self, packet: u16, dup: bool) -> bool {
         let next = self.ends.next_session.take_if(|_| !dup && !self.under_way.contains_key(&packet));
-        self.ends.session = next.unwrap_or(self.ends.session);
+        if let Some(next) = next {
+            let earlier = std::mem::replace(&mut self.ends.session, next);
+            let session = |packet: &u16| self.ends.unfinished.get(packet).copied().unwrap_or(earlier);
+            let packets = self.under_way.keys().take(RUNS_MAX);
+            self.ends.unfinished = packets.map(|packet| (*packet, session(packet))).collect();
+        }
         next.is_some()
     }
 
@@ -116,8 +124,8 @@ impl Exchanges {
             Some(Stage { is_published, .. }) => is_published && dup,
             None => false,
         };
-        let session = found.map_or(self.ends.session, |stage| stage.session);
-        self.under_way.insert(packet, Stage { is_published, is_current: true, session });
+        let session = self.ends.unfinished.get(&packet).copied().unwrap_or(self.ends.session);
+        self.under_way.insert(packet, Stage { is_published, is_current: true });
         if is_published {
             Begun::Known
         } else {
@@ -144,8 +152,7 @@ impl Exchanges {
 
     /// Applies the owner's note that the message with this packet identifier was published.
     pub(super) fn apply_published(&mut self, packet: u16) {
-        self.under_way
-            .insert(packet, Stage { is_published: true, is_current: false, session: self.ends.session });
+        self.under_way.insert(packet, Stage { is_published: true, is_current: false });
     }
 
     /// Applies the owner's note that a packet identifier was released.
@@ -202,6 +209,7 @@ impl Ends {
     }
 
     fn set(&mut self, packet: u16, ends: u32) {
+        self.unfinished.remove(&packet);
         let before = packet.checked_sub(1).map_or(0, |before| self.of(before));
         let after = packet.checked_add(1).map(|after| (after, self.of(after)));
         self.begin_run(packet, ends, before);
@@ -224,6 +232,7 @@ impl Ends {
     }
 
     fn keep_highest(&mut self, others: &Self) {
+        self.unfinished.retain(|packet, _| others.unfinished.contains_key(packet));
         let begins: BTreeSet<u16> = self.runs.keys().chain(others.runs.keys()).copied().collect();
         let highest = |packet: u16| (packet, self.of(packet).max(others.of(packet)));
         let mut runs: Vec<(u16, u32)> = begins.into_iter().map(highest).collect();

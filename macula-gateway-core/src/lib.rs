@@ -13,6 +13,7 @@
     reason = "an internal API"
 )]
 
+pub mod bugs;
 pub mod client;
 pub mod client_admin;
 pub mod client_log;

@@ -109,6 +109,11 @@ impl Store {
         self.0.written_eventually().await;
     }
 
+    /// Returns the number of failed writes so far, or `None` if the last one has failed.
+    pub(crate) fn past_failures(&self) -> Option<u64> {
+        self.0.past_failures()
+    }
+
     /// Returns the reason why the last write has failed, if it has.
     pub(crate) fn failure(&self) -> Option<String> {
         self.0.failure()

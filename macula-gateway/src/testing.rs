@@ -48,6 +48,7 @@ use crate::mqtt;
 /// The state machines of replication, for the simulator.
 #[doc(hidden)]
 pub mod protocol {
+    pub use macula_gateway_core::bugs::SessionBug;
     pub use macula_gateway_core::protocol::*;
 }
 

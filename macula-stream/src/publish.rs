@@ -57,7 +57,8 @@ impl Shared {
             self.check_group_backlogs(message.realm, message.topic)?;
         }
         self.update_proxy_liveness();
-        let Matches { mut readers, series_ids } = self.matcher.readers(&message, self.me, &*self.gate);
+        let Matches { mut readers, optional, series_ids } =
+            self.matcher.readers(&message, self.me, &*self.gate);
         if readers.is_empty() {
             return Ok(None);
         }
@@ -76,6 +77,12 @@ impl Shared {
         }
         let bytes = encoded.len();
         let refusal = |reader: &Reader| ledger.refusal_of(reader, bytes).filter(|_| !reader.is_expired());
+        if optional.and_then(|id| refusal(ledger.reader(id)?)).is_some() {
+            readers.retain(|id| Some(*id) != optional);
+            if readers.is_empty() {
+                return Ok(None);
+            }
+        }
         let matching = || readers.iter().filter_map(|id| ledger.reader(*id));
         let is_best_effort = |reader: &Reader| matches!(message.exemption, Some(Exemption::BestEffort(name)) if is_local_named(reader, name));
         let mut refusals = matching().filter_map(|reader| Some((refusal(reader)?, reader)));

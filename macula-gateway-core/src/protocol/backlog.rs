@@ -16,6 +16,7 @@ use macula::pubsub::durable::{Series, Span, SpanSet};
 use macula_proto::SmallMap;
 use serde::{Deserialize, Serialize};
 
+use crate::bugs::SessionBug;
 use crate::message::{Position, Routed};
 
 /// Number of completed messages that are remembered by key.
@@ -146,11 +147,8 @@ impl SessionBacklog {
 
     /// Returns whether the client has completed a message, as far as this gateway knows.
     pub(crate) fn is_completed(&self, message: &Routed) -> bool {
-        self.is_in(message, &self.completed) || self.is_recently_completed(message.key())
-    }
-
-    pub(crate) fn is_recently_completed(&self, key: u64) -> bool {
-        self.done.contains(&key)
+        (self.is_in(message, &self.completed) || self.done.contains(&message.key()))
+            && !SessionBug::ForgetCompleted.is_planted()
     }
 
     /// Returns whether a message is completed or in the queue.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bugs::SessionBug;
 use crate::lazy_box::Empty;
 
 /// Number of authors above which those without a current subscription are forgotten.
@@ -65,7 +66,9 @@ impl Revisions {
     /// Returns whether this copy has to add a subscription of the copy `other`. A client that was given a new session has
     /// repeated the earlier subscriptions that it still wants.
     pub(crate) fn lacks(&self, revision: Option<Revision>, other: &Self) -> bool {
-        revision.is_some_and(|revision| !self.has_seen(revision)) && other.until >= self.since
+        revision.is_some_and(|revision| !self.has_seen(revision))
+            && other.until >= self.since
+            && !SessionBug::DropSubscriptions.is_planted()
     }
 
     /// Adds the revisions of another copy. `current` has those of the subscriptions that remain on either.

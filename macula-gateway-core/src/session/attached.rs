@@ -189,8 +189,10 @@ impl Attached {
         };
         if wants_retained && wanted.group.is_none() {
             let start = state.starts.begin(wanted.pattern.clone());
-            let starting =
-                self.sessions.track_lookup(self.sessions.clone().start(self.session.clone(), start, wanted));
+            let starting = self.sessions.track_lookup(
+                self.session.clone(),
+                self.sessions.clone().start(self.session.clone(), start, wanted),
+            );
             return Ok(Some(tokio::spawn(boxed(starting))));
         }
         Ok(None)

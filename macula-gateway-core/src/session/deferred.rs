@@ -157,11 +157,12 @@ impl Sessions {
             all.filter(|wanted| state.needs_lookup(wanted)).map(|wanted| wanted.pattern.clone()).collect();
         for pattern in patterns {
             let start = state.starts.begin(pattern.clone());
-            tokio::spawn(boxed(self.track_lookup(self.clone().repeat_lookup(
-                session.clone(),
-                start,
-                pattern,
-            ))));
+            tokio::spawn(boxed(
+                self.track_lookup(
+                    session.clone(),
+                    self.clone().repeat_lookup(session.clone(), start, pattern),
+                ),
+            ));
         }
     }
 

@@ -7,7 +7,7 @@
 //! publishers store those that no member acknowledges, and retry the live delivery.
 //!
 //! The copies of a session identify a message by its outbox position.
-//! A gateway's own messages therefore also take this path if another gateway gets them, and while it
+//! A gateway's own messages therefore also take this path if other gateways have sessions, and while it
 //! restores its sessions.
 
 use std::collections::{BTreeMap, BTreeSet};

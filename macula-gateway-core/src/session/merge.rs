@@ -10,6 +10,7 @@ use super::replication::Snapshot;
 use super::state::SessionState;
 use super::subscriptions::{Changes, Provenance};
 use super::unreleased::unreleased;
+use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, packet_of};
 use crate::protocol::{Holdings, SessionBacklog, Shortfall, merged};
 use crate::store::SavedDelivery;
@@ -108,7 +109,8 @@ impl SessionState {
             self.merge_subscriptions(&snapshot.record, changes);
             self.exchanges.merge_ends(&snapshot.record.exchanges);
         }
-        self.exchanges.restore(seen.iter().copied(), &record.exchanges);
+        // A replica may have missed the release of an identifier. A resent message is then published again under its id.
+        self.exchanges.restore(seen.iter().copied().filter(|_| record.is_first_hand()), &record.exchanges);
         if !(*is_own && record.is_first_hand()) {
             self.exchanges.branch(rand::random());
             self.ownership.set_original(false);
@@ -197,8 +199,11 @@ fn sort(snapshots: &mut [Snapshot]) {
 fn combine(snapshots: &[Snapshot]) -> (Vec<SavedDelivery>, Vec<SavedDelivery>) {
     let Some(first) = snapshots.first() else { return Default::default() };
     // A replica that was restored from disk has its own numbering.
-    let has_numbers =
-        |it: &&Snapshot| it.record.stamp == first.record.stamp && !(it.may_be_stale && it.record.is_copy);
+    let has_numbers = |it: &&Snapshot| {
+        it.record.stamp == first.record.stamp
+            && !(it.may_be_stale && it.record.is_copy)
+            && !SessionBug::Renumber.is_planted()
+    };
     let received = snapshots.iter().flat_map(|it| &it.queue).filter(|saved| saved.is_received);
     let received: BTreeSet<u64> = received.map(|saved| saved.delivery.message.key()).collect();
     let updated = |saved: &SavedDelivery| SavedDelivery {

@@ -107,6 +107,11 @@ impl Sessions {
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         let provenance = if record.is_original { Provenance::Client } else { Provenance::Earlier };
         state.subscribe_as(&record, provenance, &mut Changes::default());
+        if state.has_exactly_once {
+            // The disk may have missed exchanges whose packet identifiers the client still holds.
+            let last = state.queue.to_confirm().map(|(delivery, _)| delivery.number).max();
+            state.avoid_numbers_after(last.unwrap_or(0));
+        }
         state.stored.writer = self.writer(id);
         if let Some(will) = &mut state.will {
             // Give another gateway time to report that it has already published the will.

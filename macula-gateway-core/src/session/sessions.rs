@@ -12,8 +12,8 @@ use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::task_tracker::TrackedFuture;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::attached::Attached;
@@ -42,6 +42,9 @@ use crate::users::{Access, Rights};
 
 /// How long a publisher waits for the disk write after a local session fails to acknowledge its message.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long live messages wait for a lookup of retained values, which may need the uplink.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All sessions of a gateway. Cheap to clone.
 #[derive(Clone)]
@@ -163,12 +166,17 @@ impl Sessions {
         }
         let on_miss = self.replication().publishing(&self.router().namespace.key(&message.topic));
         let lost = self.router().lost();
+        let past_failures = || self.store().map_or(Some(0), Store::past_failures);
+        let failures = past_failures();
         let reached = publish::publish(self.node(), rights, message, on_miss).await?;
         // Local sessions have no durable copy to fall back on, so the client has to resend.
         if reached.is_missed_here && self.router().lost() > lost {
             return Err(PublishFailure::Overloaded);
         }
-        if reached.is_missed_here && tokio::time::timeout(DISK_TIMEOUT, self.is_stored()).await != Ok(true) {
+        // A session may have declined the message while the disk was failing.
+        if reached.is_missed_here
+            && (timeout(DISK_TIMEOUT, self.is_stored()).await != Ok(true) || past_failures() != failures)
+        {
             return Err(PublishFailure::NotStored);
         }
         Ok(reached)
@@ -213,9 +221,23 @@ impl Sessions {
         }
     }
 
-    /// Includes a lookup of retained values in [`lookups_so_far`](Self::lookups_so_far).
-    pub(super) fn track_lookup<F: Future>(&self, lookup: F) -> TrackedFuture<F> {
-        self.0.lookups.lock().track_future(lookup)
+    /// Includes a lookup of retained values in [`lookups_so_far`](Self::lookups_so_far) for as long as it may hold the
+    /// session's messages.
+    pub(super) fn track_lookup<F: Future>(
+        &self,
+        session: Arc<Session>,
+        lookup: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let token = self.0.lookups.lock().token();
+        async move {
+            let mut lookup = std::pin::pin!(lookup);
+            if let Ok(output) = timeout(HOLD_TIMEOUT, &mut lookup).await {
+                return output;
+            }
+            session.state.lock().release_held();
+            drop(token);
+            lookup.await
+        }
     }
 
     /// Returns a tracker for the lookups that began since the previous call.

@@ -7,6 +7,7 @@
 //! A value that is published during the lookup is delivered once: as a live message if that arrived after the
 //! subscription was established, and otherwise as a retained value.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(super) struct StartId(u64);
 struct Start {
     id: StartId,
     pattern: Pattern,
+    /// Set once the lookup holds no more messages: the topics of those that have passed it.
+    overtaken: Option<BTreeSet<Name>>,
 }
 
 #[derive(Debug)]
@@ -76,7 +79,7 @@ impl Starts {
     pub(super) fn begin(&mut self, pattern: Pattern) -> StartId {
         self.last += 1;
         let id = StartId(self.last);
-        self.begun.push(Start { id, pattern });
+        self.begun.push(Start { id, pattern, overtaken: None });
         id
     }
 
@@ -85,8 +88,16 @@ impl Starts {
         !self.begun.is_empty()
     }
 
-    /// Returns the held messages early, because the client has moved to another gateway.
+    /// Records that a message is queued, which supersedes the value of its topic in the lookups that it has overtaken.
+    pub(super) fn passed(&mut self, topic: &Name) {
+        for start in self.begun.iter_mut().filter(|start| start.pattern.matches(topic)) {
+            start.overtaken.iter_mut().for_each(|topics| _ = topics.insert(topic.clone()));
+        }
+    }
+
+    /// Stops holding messages for the current lookups, and returns the held ones.
     pub(super) fn release(&mut self) -> Vec<Held> {
+        self.begun.iter_mut().for_each(|start| _ = start.overtaken.get_or_insert_default());
         self.waiting.drain(..).map(|waiting| waiting.held).collect()
     }
 
@@ -97,7 +108,7 @@ impl Starts {
 
     /// Returns whether messages on `topic` have to be held.
     pub(super) fn holds(&self, topic: &Name) -> bool {
-        self.begun.iter().any(|start| start.pattern.matches(topic))
+        self.begun.iter().any(|start| start.overtaken.is_none() && start.pattern.matches(topic))
     }
 
     /// Returns the number of held messages.
@@ -123,12 +134,13 @@ impl Starts {
     /// that are no longer held.
     pub(super) fn end(&mut self, id: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Held>) {
         let Some(at) = self.begun.iter().position(|start| start.id == id) else { return Default::default() };
-        self.begun.remove(at);
+        let overtaken = self.begun.remove(at).overtaken.unwrap_or_default();
         if self.begun.is_empty() {
             self.begun.shrink_to_fit();
         }
         let is_brought = |value: &Message| {
-            self.waiting.iter().any(|it| id <= it.latest && brings(&it.held.message, value))
+            overtaken.contains(&value.topic)
+                || self.waiting.iter().any(|it| id <= it.latest && brings(&it.held.message, value))
         };
         let (left_out, given): (Vec<usize>, Vec<usize>) =
             (0..values.len()).partition(|at| is_brought(&values[*at]));
@@ -145,7 +157,9 @@ impl Starts {
 
 impl Waiting {
     fn waits_for(&self, start: &Start) -> bool {
-        start.id <= self.latest && (self.keeps_order || start.pattern.matches(&self.held.message.topic))
+        start.overtaken.is_none()
+            && start.id <= self.latest
+            && (self.keeps_order || start.pattern.matches(&self.held.message.topic))
     }
 }
 

@@ -427,8 +427,17 @@ impl SessionState {
         } else if self.can_hold() {
             self.starts.hold(Held { incoming, message: message.clone() }, keeps_order);
         } else {
-            self.refuse(incoming.quality, message);
+            self.release_held();
+            self.enqueue(incoming, message);
         }
+    }
+
+    /// Queues the messages that wait for lookups of retained values, and lets later ones pass too.
+    pub(super) fn release_held(&mut self) {
+        for Held { incoming, message } in self.starts.allocated().map(Starts::release).unwrap_or_default() {
+            self.enqueue(incoming, &message);
+        }
+        self.wake();
     }
 
     /// Returns whether another message can wait for a lookup of retained values.
@@ -462,6 +471,9 @@ impl SessionState {
     pub(super) fn enqueue(&mut self, incoming: Incoming, message: &Message) {
         if self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
             return self.complete_message(&incoming.message);
+        }
+        if let Some(starts) = self.starts.allocated() {
+            starts.passed(&message.topic);
         }
         if let Some(deferred) = self.deferred.allocated() {
             deferred.supersede(&message.topic);

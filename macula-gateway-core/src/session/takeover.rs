@@ -13,7 +13,6 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::Promise;
 use super::replication::{NamedClaim, Note, Of, Snapshot};
 use super::sessions::Sessions;
-use super::start::{Held, Starts};
 use super::state::{Charges, Session, SessionState};
 use super::subscriptions::Changes;
 use crate::clock::Moment;
@@ -174,9 +173,7 @@ impl Sessions {
             self.carry_out(&session, state, Decision::End);
             return None;
         }
-        for Held { incoming, message } in state.starts.allocated().map(Starts::release).unwrap_or_default() {
-            state.enqueue(incoming, &message);
-        }
+        state.release_held();
         let dropped = state.queue.remember().shortfall().clone();
         let snapshot = Snapshot { record: state.record(), dropped, ..state.snapshot() };
         if let Decision::Follow(_) = state.ownership.on_take(to, self.replication().uptime()) {

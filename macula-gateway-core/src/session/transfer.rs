@@ -26,6 +26,7 @@ use super::replication::{Part, Snapshot, Summary};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use super::subscriptions::Changes;
+use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, Incoming, SessionName};
 use crate::protocol::{Holdings, merged, remove_covered};
 use crate::store::{SavedDelivery, SessionWriter, SpillOffset};
@@ -153,7 +154,7 @@ impl<'a> Transfer<'a> {
         for saved in messages {
             let message = saved.delivery.message.clone();
             self.keys.push(message.key());
-            if !state.accept(&saved, &self.listed) {
+            if !state.accept(&saved, &self.listed) || SessionBug::SkipSpill.is_planted() {
                 continue;
             }
             if state.prepend_to_spill(saved.delivery.into(), admission) {

@@ -1,14 +1,17 @@
 //! Publishes the wills of clients whose connections have ended.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use macula::plugin::Rejection;
+use macula::pubsub::Turn;
 use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -17,7 +20,14 @@ use super::state::SessionState;
 use crate::delivery::SessionName;
 use crate::hash::hash;
 use crate::message::QUALITY;
-use crate::publish::Will;
+use crate::publish::{Outgoing, Will};
+use crate::users::Rights;
+
+/// Interval between attempts to publish a will while the disk or a backlog is full.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Limits the number of wills that wait for another attempt.
+static RETRIES: Semaphore = Semaphore::const_new(1_024);
 
 /// How long a session takeover waits for the previous connection's will message to be published.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);
@@ -112,6 +122,7 @@ impl Sessions {
             // The will outlives a crash in the outbox or as a retained value, so the duty to report it must too.
             sessions.replication().save_lapses().await;
             let validation = OptionFuture::from(message.validation(sessions.node(), &rights));
+            let spare = Outgoing { turn: Turn::default(), ..message.clone() };
             let result = match validation.await {
                 // Nobody could send the will again, so an overloaded plugin does not hold it back.
                 Some(Err(rejection @ Rejection::Invalid { .. })) => Err(rejection.into()),
@@ -119,6 +130,11 @@ impl Sessions {
             };
             if let Err(error) = result {
                 tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
+                // A retained status would otherwise stay wrong.
+                if spare.retain && (error.is_temporary() || error.is_storage_failure()) {
+                    let retrying = sessions.clone().retry_will(name.clone(), rights, spare);
+                    tokio::spawn(boxed(sessions.node().closed().run_until_cancelled_owned(retrying)));
+                }
             }
             if begun.elapsed() >= TAKEOVER_TIMEOUT {
                 // The client's next gateway may have stopped waiting, so the will may follow its announcement.
@@ -132,6 +148,22 @@ impl Sessions {
             }
         };
         self.wills().tasks.spawn_on(boxed(publish), self.runtime());
+    }
+
+    /// Publishes a will that could not be stored, as soon as that is possible, unless its client is back by then.
+    async fn retry_will(self, name: SessionName, rights: Arc<Rights>, message: Outgoing) {
+        let Ok(_place) = RETRIES.try_acquire() else { return };
+        loop {
+            sleep(RETRY_DELAY).await;
+            if self.known(&name).is_some_and(|session| session.is_connected()) {
+                return;
+            }
+            match self.publish(&rights, message.clone()).await {
+                Ok(_) => return self.replication().will_was_late(&name),
+                Err(error) if error.is_temporary() || error.is_storage_failure() => {}
+                Err(_) => return,
+            }
+        }
     }
 
     /// Waits briefly until the wills of these sessions are published, so that they precede the messages that

@@ -70,6 +70,8 @@ pub(super) struct Shared {
     done: watch::Sender<u64>,
     /// Whether that batch has failed.
     has_failed: AtomicBool,
+    /// Number of batches that have failed.
+    failures: AtomicU64,
     /// The cause of that failure.
     failure: Mutex<Option<String>>,
     /// See [`Writer::headroom_bytes`]. Updated after each batch, and while idle.
@@ -255,6 +257,10 @@ impl Shared {
         !self.has_failed.load(Relaxed) && !self.pending.lock().is_closing
     }
 
+    pub(super) fn past_failures(&self) -> Option<u64> {
+        (!self.has_failed.load(Relaxed)).then(|| self.failures.load(Relaxed))
+    }
+
     /// Returns the reason why the last write has failed, if it has.
     pub(super) fn failure(&self) -> Option<String> {
         self.failure.lock().clone()
@@ -331,6 +337,7 @@ impl Shared {
         let written = writer.write_if_room(&mut batch);
         writer.log_transition(written.as_ref().err());
         *self.failure.lock() = written.as_ref().err().map(OpenError::to_string);
+        self.failures.fetch_add(written.is_err().into(), Relaxed);
         self.has_failed.store(written.is_err(), Relaxed);
         let pages = match written {
             Ok(pages) => {

@@ -27,6 +27,8 @@ pub(crate) struct Matcher {
     tries: RwLock<Tries>,
     /// Whether any proxy has announced a queue group.
     has_groups: AtomicBool,
+    /// Whether another node has a proxy with any pattern.
+    has_other_proxies: AtomicBool,
     /// Whether this node's proxy gets the node's own messages live. It does not while it is starting.
     pub(crate) is_proxy_live: AtomicBool,
     /// Changes whenever the subscriptions change. Zero if there are no subscriptions.
@@ -41,6 +43,8 @@ pub(crate) struct Matcher {
 pub(crate) struct Matches {
     /// In sorted order.
     pub(crate) readers: Vec<ReaderId>,
+    /// This node's proxy, if it can do with the live copy when the log has no room.
+    pub(crate) optional: Option<ReaderId>,
     /// The ids of the message's [`Series`], or none if no reader is a proxy.
     pub(crate) series_ids: Vec<u32>,
 }
@@ -78,6 +82,7 @@ impl Matcher {
         let is_empty = tries.is_empty();
         *self.tries.write() = tries;
         self.has_groups.store(has_groups, Release);
+        self.has_other_proxies.store(ledger.readers().any(|(_, reader)| is_other_proxy(reader)), Release);
         self.changed(is_empty);
     }
 
@@ -85,6 +90,7 @@ impl Matcher {
     pub(crate) fn add(&self, ledger: &Ledger, added: &[ReaderId], realms: &BTreeSet<Realm>) {
         let mut tries = self.tries.write();
         let readers = added.iter().filter_map(|id| Some((*id, ledger.reader(*id)?)));
+        self.has_other_proxies.fetch_or(readers.clone().any(|(_, reader)| is_other_proxy(reader)), Release);
         self.has_groups.fetch_or(index(&mut tries, readers, realms), Release);
         self.changed(tries.is_empty());
     }
@@ -120,7 +126,7 @@ impl Matcher {
         }
         // The caller is responsible for reporting invalid topics.
         let Ok(topic) = topic.parse::<Name>() else { return false };
-        let is_proxy_live = self.is_proxy_live.load(Acquire);
+        let is_proxy_live = self.is_proxy_live.load(Acquire) && !self.has_other_proxies.load(Acquire);
         let mut is_matched = false;
         if let Some(trie) = self.tries.read().get(realm) {
             trie.matching(&topic, |key, target| {
@@ -137,8 +143,8 @@ impl Matcher {
 
     /// Returns the readers whose subscriptions match `message` and are authorised to receive it.
     ///
-    /// Once this node's own proxy is live, it is included only together with another one. It then needs the outbox
-    /// order to compare its sessions with their replicas.
+    /// Once this node's own proxy is live, it is included only while there are other proxies. Messages that are stored
+    /// for those have to identify themselves to it by position, and would overtake the rest if that took another path.
     pub(crate) fn readers(&self, message: &Outgoing<'_>, me: NodeId, gate: &dyn Gate) -> Matches {
         let mut series_ids = Vec::new();
         let mut readers = Vec::new();
@@ -162,18 +168,20 @@ impl Matcher {
                 }
             });
         }
-        let own_proxy = own_proxy.filter(|_| has_other_proxy || !self.is_proxy_live.load(Acquire));
+        let is_needed = has_other_proxy || !self.is_proxy_live.load(Acquire);
+        let own_proxy = own_proxy.filter(|_| is_needed || self.has_other_proxies.load(Acquire));
+        let optional = own_proxy.filter(|_| !is_needed);
         readers.extend(own_proxy);
         readers.sort_unstable();
         readers.dedup();
         if !has_other_proxy && own_proxy.is_none() {
-            return Matches { readers, series_ids: Vec::new() };
+            return Matches { readers, optional, series_ids: Vec::new() };
         }
         series_ids.sort_unstable();
         series_ids.dedup();
         series_ids.insert(0, Series::id_of(message.topic.as_str()));
         series_ids.truncate(SERIES_MAX);
-        Matches { readers, series_ids }
+        Matches { readers, optional, series_ids }
     }
 
     /// Returns the queue groups that match `topic`, each with the reader of a proxy that has announced it. With a
@@ -201,6 +209,12 @@ impl Matcher {
         }
         groups
     }
+}
+
+fn is_other_proxy(Reader { destination, .. }: &Reader) -> bool {
+    !destination.is_local()
+        && destination.definition.is_proxy()
+        && !destination.definition.patterns.is_empty()
 }
 
 /// Adds the patterns of `readers`, and returns whether any belongs to a queue group.

@@ -16,6 +16,7 @@ mod explain;
 mod facts;
 mod faults;
 pub(crate) mod history;
+mod link;
 mod plan;
 pub(crate) mod session;
 
@@ -24,7 +25,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum as _};
+use macula_gateway::testing::protocol::SessionBug;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -55,6 +58,17 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(900);
 /// Number of kinds of fault in one run.
 const FAULT_KINDS: Range<usize> = 4..10;
 
+const BUGS: [(&str, SessionBug); 5] = [
+    ("forget-completed", SessionBug::ForgetCompleted),
+    ("skip-spill", SessionBug::SkipSpill),
+    ("drop-subscriptions", SessionBug::DropSubscriptions),
+    ("reuse-ids", SessionBug::ReuseIds),
+    ("renumber", SessionBug::Renumber),
+];
+
+/// A disk quota that a few dozen messages fill.
+const SMALL_QUOTA: &str = "12000";
+
 #[derive(Args)]
 pub(crate) struct Options {
     /// Seeds to run: `7..8` is seed 7 alone
@@ -69,6 +83,12 @@ pub(crate) struct Options {
     /// Numbers of the planned faults to leave out
     #[arg(long, value_delimiter = ',')]
     without: Vec<usize>,
+    /// Inject this bug, and succeed at the first seed that fails only with it
+    #[arg(long, value_name = "BUG", value_parser = PossibleValuesParser::new(BUGS.map(|(name, _)| name)))]
+    plant: Option<String>,
+    /// Ignore `--plant`
+    #[arg(long, hide = true)]
+    control: bool,
     /// Do not search for a shorter list of faults when a seed fails
     #[arg(long)]
     no_shrink: bool,
@@ -106,7 +126,8 @@ struct World {
 struct Setup {
     gateways: usize,
     has_scope: bool,
-    queue_messages_max: &'static str,
+    has_link: bool,
+    settings: Vec<(&'static str, &'static str)>,
     faults: Vec<SessionFault>,
     plan: Vec<PlannedFault>,
 }
@@ -128,13 +149,19 @@ impl Setup {
         let mut plan = plan::new(&faults, gateways, Duration::from_secs(options.seconds), &mut rng);
         plan.retain(|fault| !options.without.contains(&fault.number));
         let queue_messages_max = ["4", "16", "1000"][rng.random_range(0..3)];
-        Self { gateways, has_scope: rng.random_bool(0.25), queue_messages_max, faults, plan }
+        let has_scope = rng.random_bool(0.25);
+        let mut settings = vec![("gateway.queue_messages_max", queue_messages_max)];
+        settings.extend(rng.random_bool(0.15).then_some(("gateway.queue_disk_bytes_max", SMALL_QUOTA)));
+        Self { gateways, has_scope, has_link: rng.random_bool(0.15), settings, faults, plan }
     }
 }
 
 /// Runs all seeds. Fails on a violation, or if too little happened for the result to be meaningful.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     replay::run_if_child(|seed| run_seed(seed, options));
+    if let Some(bug) = &options.plant {
+        return find_bug(bug, options);
+    }
     simulated::run_seeds(options.seeds.clone(), options.jobs, |seed| {
         let mut outcome = replay::spawn(seed, &[]);
         if !outcome.report.problems.is_empty() {
@@ -145,6 +172,18 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         print!("{}", outcome.output);
         outcome.report
     })
+}
+
+fn find_bug(bug: &str, options: &Options) -> Result<(), String> {
+    for seed in options.seeds.clone() {
+        if let Some(problem) = replay::spawn(seed, &[]).report.problems.first()
+            && replay::spawn(seed, &["--control".to_owned()]).report.problems.is_empty()
+        {
+            println!("{bug}: found by seed {seed}: {problem}");
+            return Ok(());
+        }
+    }
+    Err(format!("{bug}: not found"))
 }
 
 /// Leaves out each fault without which the seed still has its first kind of violation, and returns their numbers.
@@ -184,11 +223,12 @@ fn command(seed: u64, options: &Options, without: &[usize]) -> String {
 }
 
 async fn run_seed(seed: u64, options: &Options) -> Report {
-    let Setup { gateways, has_scope, queue_messages_max, faults, plan } = Setup::new(seed, options);
+    let bug = BUGS.into_iter().find(|(name, _)| options.plant.as_deref() == Some(name) && !options.control);
+    bug.into_iter().for_each(|(_, bug)| bug.plant());
+    let Setup { gateways, has_scope, has_link, settings, faults, plan } = Setup::new(seed, options);
+    let has_quota = settings.iter().any(|(_, value)| *value == SMALL_QUOTA);
     let recorder = Recorder::start();
-    recorder
-        .record(MESH, Event::Note(format!("queues of {queue_messages_max} messages, scope: {has_scope}")));
-    let settings = vec![("gateway.queue_messages_max", queue_messages_max)];
+    recorder.record(MESH, Event::Note(format!("{settings:?}, scope: {has_scope}, link: {has_link}")));
     let world = Rc::new(World {
         cluster: Cluster::new(seed, gateways).with_settings(settings).with_scope(has_scope),
         recorder: recorder.clone(),
@@ -198,13 +238,15 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
         stop: CancellationToken::new(),
     });
     let duration = Duration::from_secs(options.seconds);
-    let scenario = timeout(duration + HANG_TIMEOUT, Box::pin(run_scenario(&world, plan, duration, seed)));
+    let scenario =
+        timeout(duration + HANG_TIMEOUT, Box::pin(run_scenario(&world, plan, has_link, duration, seed)));
     let tasks = LocalSet::new();
     if tasks.run_until(scenario).await.is_err() {
         recorder.record(MESH, Event::Failure("the run hung".to_owned()));
     }
 
     let mut history = recorder.take();
+    history.has_quota = has_quota;
     history.without_replicas = (0..gateways).filter(|it| world.cluster.partners(*it).is_empty()).collect();
     let (mut report, violations) = check::all(&history);
     let took_effect = world.took_effect.take();
@@ -216,7 +258,20 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
     report
 }
 
-async fn run_scenario(world: &Rc<World>, plan: Vec<PlannedFault>, duration: Duration, seed: u64) {
+async fn run_scenario(
+    world: &Rc<World>,
+    plan: Vec<PlannedFault>,
+    has_link: bool,
+    duration: Duration,
+    seed: u64,
+) {
+    // A durable subscription and a link have no replica.
+    let loses_disk =
+        |fault: &PlannedFault| matches!(fault.kind, SessionFault::Replace | SessionFault::Rollback);
+    let has_archive = !plan.iter().any(|fault| loses_disk(fault) && fault.victims == [archive::GATEWAY]);
+    if has_link && has_archive {
+        link::start(world, seed).await;
+    }
     let late_gateways = plan.iter().filter(|fault| fault.kind == SessionFault::Join).count();
     for gateway in 0..world.cluster.size() - late_gateways {
         let id = world.cluster.start(gateway).await;
@@ -229,10 +284,7 @@ async fn run_scenario(world: &Rc<World>, plan: Vec<PlannedFault>, duration: Dura
         let cue = SETUP_PERIOD + duration.mul_f64(rng.random_range(0.0..1.0));
         clients.spawn_local(Client::new(world.clone(), profile, cue, rng.random()).run());
     }
-    // A durable subscription has no replica.
-    let loses_disk =
-        |fault: &PlannedFault| matches!(fault.kind, SessionFault::Replace | SessionFault::Rollback);
-    if !plan.iter().any(|fault| loses_disk(fault) && fault.victims == [archive::GATEWAY]) {
+    if has_archive {
         spawn_local(archive::consume(world.clone()));
     }
     sleep(SETUP_PERIOD).await;
@@ -247,6 +299,9 @@ async fn run_scenario(world: &Rc<World>, plan: Vec<PlannedFault>, duration: Dura
 
     for gateway in world.cluster.running() {
         client::read_statuses(world, gateway).await;
+    }
+    for profile in PROFILES {
+        world.recorder.record(profile.name, Event::Counted(world.cluster.dropped_for(profile.name)));
     }
     world.stop.cancel();
     clients.join_all().await;

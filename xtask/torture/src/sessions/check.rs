@@ -19,9 +19,11 @@ use crate::report::{ALLOWED, Report};
 /// Prefix of the counters of violations.
 pub(super) const VIOLATIONS: &str = "violations of kind";
 
+const COUNTED: &str = "a quota, messages that were counted as lost";
 const LOST_DISK: &str = "limit 1, messages on a destroyed disk";
 const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
 const UNKNOWN_MOVE: &str = "limit 2, reorderings after a move that the publisher could not see";
+const STRANDED: &str = "limit 3, reorderings after a publisher's move during an outage";
 const ABSENT_SESSION: &str = "limit 3, moves without a session";
 const ACROSS_MOVE: &str = "limit 3, duplicates and reorderings across such a move";
 
@@ -103,6 +105,7 @@ impl<'a> Checker<'a> {
             facts.subscriptions.iter().filter(|it| WORKERS.contains(&client) && WORKERS.contains(&it.client));
         let deliveries = partners.chain([subscription]).flat_map(|it| &it.deliveries);
         let received: BTreeSet<MessageId> = deliveries.map(|it| it.message).collect();
+        let mut counted = if self.history.has_quota { subscription.counted } else { 0 };
         for (&id, message) in &facts.messages {
             if !message.is_acknowledged || received.contains(&id) || !is_sent_after(message, subscription) {
                 continue;
@@ -124,6 +127,11 @@ impl<'a> Checker<'a> {
             }
             if self.was_on_lost_disk(message) {
                 self.allow(LOST_DISK, 1);
+                continue;
+            }
+            if counted > 0 {
+                counted -= 1;
+                self.allow(COUNTED, 1);
                 continue;
             }
             let messages = [previous, Some(id), next].into_iter().flatten().collect();
@@ -162,20 +170,28 @@ impl<'a> Checker<'a> {
             let (kind, later, text) = if !is_first && delivery.qos == 2 && message.qos == 2 {
                 (Kind::Duplicated, id, format!("got {id} again at QoS 2"))
             } else if is_first && id < newest && is_sent_after(message, subscription) {
-                (Kind::Reordered, newest, format!("got {id} after {newest}"))
+                (
+                    Kind::Reordered,
+                    newest,
+                    format!(
+                        "got {id} after {newest} (sent to {:?} and {:?})",
+                        message.gateways, facts.messages[&newest].gateways
+                    ),
+                )
             } else {
                 continue;
             };
-            // The subscriber may have missed the original, and received only a resend.
-            if kind == Kind::Reordered
-                && message.first_sent < message.last_sent
-                && self.was_unknown(subscription, message)
-            {
+            // Such a message is not owed, but may still come through a replica or a resend.
+            if kind == Kind::Reordered && self.was_unknown(subscription, message) {
                 self.allow(UNKNOWN_SUBSCRIPTION, 1);
                 continue;
             }
             if kind == Kind::Reordered && self.has_moved_unseen(subscription, message) {
                 self.allow(UNKNOWN_MOVE, 1);
+                continue;
+            }
+            if kind == Kind::Reordered && self.was_stranded(message, &facts.messages[&later], at) {
+                self.allow(STRANDED, 1);
                 continue;
             }
             let mut moves = self.publisher_moves(id, later);
@@ -216,8 +232,21 @@ impl<'a> Checker<'a> {
     /// Returns whether a gateway that got the message was cut off from the subscription ever since it was made.
     fn was_unknown(&self, subscription: &Subscription, message: &Message) -> bool {
         let Some(&(subscribed_at, home)) = subscription.starts.get(&message.topic) else { return true };
-        let known_at =
-            |gateway: &usize| self.history.next_contact(*gateway, home, subscribed_at, ANNOUNCE_TIME);
+        let history = self.history;
+        // A gateway announces only the subscriptions that it has stored.
+        let mut announced_at = subscribed_at;
+        for (_, period) in history.full_disks.iter().filter(|(gateway, _)| *gateway == home) {
+            announced_at = if period.contains(&announced_at) { *period.end() } else { announced_at };
+        }
+        let known_at = |gateway: &usize| {
+            // A gateway that has lost its data has to learn the subscriptions again.
+            let losses =
+                history.data_losses().filter(|it| it.side == [*gateway] && it.from <= message.last_sent);
+            let since = losses.map(|loss| loss.from).fold(announced_at, Duration::max);
+            let homes = subscription.arrivals.iter().filter(|(at, _)| *at <= since && since > announced_at);
+            let home = homes.map(|(_, gateway)| *gateway).next_back().unwrap_or(home);
+            history.next_contact(*gateway, home, since, ANNOUNCE_TIME)
+        };
         message.gateways.iter().any(|gateway| message.first_sent <= known_at(gateway))
     }
 
@@ -235,6 +264,17 @@ impl<'a> Checker<'a> {
             message.gateways.contains(&source)
                 && self.facts.gateways.iter().any(|other| contact(other) > loss.from)
         })
+    }
+
+    /// Returns whether a publisher has moved between two messages, and a gateway was out of reach before the earlier one was
+    /// delivered. Subscribers do not wait long for a backlog that cannot come.
+    fn was_stranded(&self, earlier: &Message, later: &Message, delivered_at: Duration) -> bool {
+        let period = earlier.first_sent..=delivered_at;
+        let outages =
+            self.history.outages.iter().filter(|it| it.cause != Cause::Join).map(|it| it.from..=it.until);
+        let mut periods = outages.chain(self.history.full_disks.iter().map(|(_, period)| period.clone()));
+        earlier.gateways.union(&later.gateways).count() > 1
+            && periods.any(|it| it.start() <= period.end() && period.start() <= it.end())
     }
 
     /// Returns whether the session moved while the message's gateway was cut off, in a mesh that is large enough for

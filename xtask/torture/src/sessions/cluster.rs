@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::membership::MemberState;
+use macula::pubsub::durable::DropReason;
 use macula::{Node, NodeBuilder};
 use macula_gateway::testing::{TestGateway, TestMesh};
 use macula_proto::NodeId;
@@ -26,6 +27,8 @@ pub(crate) struct Cluster {
     has_scope: bool,
     mesh: TestMesh,
     sites: RefCell<Vec<Site>>,
+    /// The losses of all processes that have ended, less those that each process has found on its disk.
+    dropped: RefCell<Vec<(String, i64)>>,
     directory: TempDir,
     settings: Vec<(&'static str, &'static str)>,
 }
@@ -52,7 +55,7 @@ impl Cluster {
         mesh.network().set_faults(Faults::lan());
         let sites = RefCell::new((0..size).map(|_| Site::default()).collect());
         let directory = tempfile::tempdir().expect("a temporary directory");
-        Self { has_scope: false, mesh, sites, directory, settings: Vec::new() }
+        Self { has_scope: false, mesh, sites, dropped: RefCell::default(), directory, settings: Vec::new() }
     }
 
     /// Sets configuration keys for all nodes.
@@ -158,6 +161,7 @@ impl Cluster {
         let builder = builder.listen(&format!("10.0.0.{}:4000", index + 1));
         let gateway = Box::pin(self.mesh.gateway(builder)).await;
         let id = gateway.node().node_id();
+        self.dropped.borrow_mut().extend(dropped(&gateway).map(|(name, messages)| (name, -messages)));
         let mut sites = self.sites.borrow_mut();
         sites[index].id = Some(id);
         sites[index].running = Some(Running { gateway, disk, exited: CancellationToken::new() });
@@ -177,6 +181,7 @@ impl Cluster {
         if timeout(delay_max, running.exited.cancelled()).await.is_err() {
             end();
         }
+        self.dropped.borrow_mut().extend(dropped(&running.gateway));
         spawn_local(async move {
             running.gateway.node().shutdown().await;
             drop(running);
@@ -187,7 +192,18 @@ impl Cluster {
     pub(crate) async fn shut_down(&self, index: usize) {
         let Some(running) = self.take(index) else { return };
         running.gateway.node().shutdown().await;
+        self.dropped.borrow_mut().extend(dropped(&running.gateway));
         self.ending(index, &running, Unsynced::Kept)();
+    }
+
+    /// Returns the number of a client's messages that the gateways have reported as dropped for lack of room.
+    pub(crate) fn dropped_for(&self, client: &str) -> usize {
+        let mut all = self.dropped.borrow().clone();
+        all.extend(
+            self.sites.borrow().iter().flat_map(|site| &site.running).flat_map(|it| dropped(&it.gateway)),
+        );
+        all.retain(|(name, _)| name.starts_with(&format!("client {client} ")));
+        all.iter().map(|(_, messages)| messages).sum::<i64>().try_into().unwrap_or(0)
     }
 
     pub(crate) fn disk(&self, index: usize) -> Option<Arc<Disk>> {
@@ -229,4 +245,9 @@ impl Cluster {
             }
         }
     }
+}
+
+fn dropped(gateway: &TestGateway) -> impl Iterator<Item = (String, i64)> + use<> {
+    let losses = gateway.node().operator().losses().into_iter();
+    losses.filter(|loss| loss.reason == DropReason::Full).map(|loss| (loss.name, loss.messages.cast_signed()))
 }

@@ -87,6 +87,7 @@ fn line(entry: &Entry) -> String {
             format!("ignores {message}: packet {packet_id} is unreleased")
         }
         Event::Status { gateway, payload } => format!("has the status {payload:?} on g{gateway}"),
+        Event::Counted(count) => format!("has {count} messages counted as lost"),
         Event::OpenConnections(count) => format!("has {count} open connections"),
     };
     format!("{:8.3} {:9} {text}", entry.at.as_secs_f64(), entry.client)

@@ -37,6 +37,8 @@ pub(super) struct Subscription {
     pub(super) is_persistent: bool,
     /// The time and the gateway of the first SUBACK since each topic's last UNSUBSCRIBE.
     pub(super) starts: BTreeMap<Topic, (Duration, usize)>,
+    /// Number of messages that were reported as lost.
+    pub(super) counted: usize,
     pub(super) deliveries: Vec<Delivery>,
     /// The times at which a persistent client changed its gateway, and the new ones.
     pub(super) arrivals: Vec<(Duration, usize)>,
@@ -90,8 +92,8 @@ impl Facts {
                     if session == Presence::Clean {
                         self.subscriptions.push(subscription);
                         subscription = Subscription { client, ..Subscription::default() };
-                    } else if let Some(loss) =
-                        last_connected_at.and_then(|since| lost_only_copy(history, current, since, at))
+                    } else if let Some(loss) = last_connected_at
+                        .and_then(|since| lost_only_copy(history, current, since, at, gateway))
                     {
                         // The client starts afresh, from whatever its gateway finds.
                         subscription.starts.clear();
@@ -136,6 +138,7 @@ impl Facts {
                     subscription.closed_at = at;
                 }
                 Event::Subscribed(topic) => _ = subscription.starts.entry(topic).or_insert((at, current)),
+                Event::Counted(count) => subscription.counted = count,
                 Event::Unsubscribing(topic) => _ = subscription.starts.remove(&topic),
                 Event::Delivered { message, qos, .. } => {
                     subscription.deliveries.push(Delivery { at, message, qos });
@@ -183,15 +186,20 @@ fn leaves_current_replica(history: &History, outage: &Outage, gateway: usize, un
     outage.cause == Cause::Down && outage.side != [gateway] && overlapping.len() == 1
 }
 
-/// Returns a loss of the disk of `gateway` between the two times, unless all other gateways were at hand as replicas.
-fn lost_only_copy(history: &History, gateway: usize, from: Duration, until: Duration) -> Option<&Outage> {
-    let is_loss = |it: &&Outage| {
-        it.cause == Cause::DiskLost && it.side == [gateway] && (from..=until).contains(&it.from)
-    };
-    let loss = history.outages.iter().find(is_loss)?;
+/// Returns a loss of the disk of `gateway` between the two times, unless all other gateways were at hand as replicas
+/// for the client's `next` gateway.
+fn lost_only_copy(
+    history: &History,
+    gateway: usize,
+    from: Duration,
+    until: Duration,
+    next: usize,
+) -> Option<&Outage> {
+    let loss = history.data_losses().find(|it| it.side == [gateway] && (from..=until).contains(&it.from))?;
     let overlapping = history
         .outages
         .iter()
         .filter(|it| it.from <= until && loss.from.saturating_sub(CATCH_UP_TIME) <= it.until);
-    (overlapping.count() > 1 || history.without_replicas.contains(&gateway)).then_some(loss)
+    let is_unjoined = next == gateway && until <= loss.until;
+    (overlapping.count() > 1 || is_unjoined || history.without_replicas.contains(&gateway)).then_some(loss)
 }

@@ -26,6 +26,9 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// How long a crash waits for a sync to interrupt.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time within which a gateway repeats its failed writes.
+const DISK_RETRY_TIME: Duration = Duration::from_secs(6);
+
 const CLOCK_STEP_MAX_MS: i64 = 3_600_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -148,6 +151,7 @@ impl Injector {
         let Some(disk) = self.world.cluster.disk(fault.victims[0]) else { return };
         self.begin(fault);
         disk.set_full(true);
+        self.world.recorder.full_disk(fault.victims[0], now()..=now() + fault.length + DISK_RETRY_TIME);
         sleep(fault.length).await;
         disk.set_full(false);
         self.note(format!("{fault} ends"));

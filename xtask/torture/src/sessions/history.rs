@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -92,6 +93,8 @@ pub(super) enum Event {
     },
     /// The number of the client's connections that are open at the end of the run.
     OpenConnections(usize),
+    /// The number of the client's messages that the gateways have reported as dropped for lack of room.
+    Counted(usize),
 }
 
 #[derive(Clone, Debug)]
@@ -133,8 +136,12 @@ impl Outage {
 pub(super) struct History {
     pub(super) entries: Vec<Entry>,
     pub(super) outages: Vec<Outage>,
+    /// The periods in which a gateway could not write to its disk.
+    pub(super) full_disks: Vec<(usize, RangeInclusive<Duration>)>,
     /// The gateways that are alone in their scope, or outside it.
     pub(super) without_replicas: Vec<usize>,
+    /// Whether the sessions' disk quota is small enough to be reached.
+    pub(super) has_quota: bool,
 }
 
 impl History {
@@ -144,6 +151,17 @@ impl History {
             it.separates(one, other) && it.from <= since.saturating_add(span) && since < it.until
         };
         self.outages.iter().find(interrupts).map_or(since, |it| self.next_contact(one, other, it.until, span))
+    }
+
+    /// Returns the outages that began with the loss of a gateway's data: its disk, or the writes that a full one had refused.
+    pub(super) fn data_losses(&self) -> impl Iterator<Item = &Outage> {
+        self.outages.iter().filter(|outage| {
+            let was_full = self
+                .full_disks
+                .iter()
+                .any(|(gateway, period)| outage.side == [*gateway] && period.contains(&outage.from));
+            outage.cause == Cause::DiskLost || (outage.cause == Cause::Down && was_full)
+        })
     }
 
     /// Returns the gateway of each client that is connected at the end of the history.
@@ -185,6 +203,10 @@ impl Recorder {
 
     pub(super) fn end_outage(&self, index: usize, until: Duration) {
         self.0.borrow_mut().outages[index].until = until;
+    }
+
+    pub(super) fn full_disk(&self, gateway: usize, period: RangeInclusive<Duration>) {
+        self.0.borrow_mut().full_disks.push((gateway, period));
     }
 
     pub(super) fn take(&self) -> History {
