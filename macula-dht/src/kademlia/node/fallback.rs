@@ -8,6 +8,9 @@
 //! - A lookup also queries the connected peers, each of which returns at least its own record.
 //! - An announcer notifies the connected peers of a change, in case they watch its key.
 //!
+//! A server with many clients waits briefly for their records instead of querying them. Otherwise each client would pay for
+//! the server's lookups on behalf of all the others.
+//!
 //! Only new watches, finds and changes fall back. Renewing and republishing cost nothing extra.
 
 use std::collections::BTreeMap;
@@ -31,6 +34,9 @@ const CLIENT_REFILL_TIME: Duration = Duration::from_secs(10);
 
 /// Time after a server's restart during which a new watch waits for the records of clients that reconnect at once.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// Number of private members above which a server does not query its clients.
+const QUERIED_CLIENTS_MAX: usize = 16;
 
 /// Minimum time that a lookup waits for a connected peer or a responsive server.
 const WAIT_MIN: Duration = Duration::from_secs(1);
@@ -187,7 +193,13 @@ impl Node {
             return;
         }
         let key = running.lookup.params().target;
-        let peers = self.fallback_peers(now);
+        let mut peers = self.fallback_peers(now);
+        let mut held_until = Timestamp::ZERO;
+        if self.roles.serves_all_sites(&self.local.id) && self.roles.private_members() > QUERIED_CLIENTS_MAX {
+            let clients = peers.extract_if(.., |peer| self.roles.is_private(&peer.contact.id));
+            let arrivals = clients.filter_map(|peer| self.connections.arrivals.get(&peer.contact.id));
+            held_until = arrivals.map(|arrival| arrival.at + RESTART_GRACE_PERIOD).fold(held_until, Ord::max);
+        }
         let unanswered = peers.len();
         let mut waiting = BTreeMap::new();
         for peer in self.within_limits(peers) {
@@ -198,6 +210,7 @@ impl Node {
         }
         if let Some(fallback) = self.fallback_mut(id) {
             fallback.due = None;
+            fallback.held_until = fallback.held_until.max(held_until);
             fallback.waiting = waiting;
             fallback.unanswered = unanswered;
         }

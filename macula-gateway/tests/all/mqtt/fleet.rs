@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use macula_gateway::testing::TestGateway;
+use macula_testkit::wait_until;
 use tokio::time::sleep;
 
 use super::outages::{MINUTE, SECOND, clean, persistent};
@@ -180,6 +181,13 @@ async fn measure(sites: usize) -> Vec<Cost> {
     meter.record(&fleet, "The uplink fails for 2 min", 75 * SECOND, OUTAGE).await;
 
     fleet = fleet.restart_server(5 * SECOND).await;
+    // The server looks up a topic for each site while its directory is still being refilled.
+    wait_until("the sites to return", || fleet.server.node().operator().peers().len() >= sites).await;
+    for site in &fleet.sites {
+        let topic = format!("unheard.{}", site.gateway.node().name());
+        let node = fleet.server.node().clone();
+        tokio::spawn(async move { node.publish(topic.as_str(), "").await });
+    }
     meter.record(&fleet, "The server restarts in 5 s", 75 * SECOND, QUICK_RESTART).await;
 
     fleet = fleet.restart_server(MINUTE).await;
