@@ -28,6 +28,11 @@ jobs:
               cargo xtask torture --minutes 20 --seed "$SEED"
               cargo xtask torture sessions --seeds "${SEED}00..$((SEED + 1))00" --jobs 4
               cargo xtask torture backlogs --seeds "${SEED}00..${SEED}24" --jobs 4
+          - name: planted
+            run: |
+              for bug in forget-completed skip-spill drop-subscriptions reuse-ids renumber; do
+                cargo xtask torture sessions --plant "$bug" --faults partition,move,drop,subscribe --seeds 1..100
+              done
           - name: proof
             run: cargo xtask proof crashes partition loss slow
           - name: nat

@@ -12,8 +12,10 @@
 //! identifier has been released. Both gateways know that count, because PUBCOMP is only sent once the count is on
 //! disk and replicated.
 //!
-//! A gateway that is cut off counts on without its replicas. The client's next gateway therefore uses the inherited ids
-//! only for retransmissions, and [switches](Exchanges::branch) to ids of its own with the first new message.
+//! Counts can go back: on a replica that was cut off, or on a restored disk. Each connection therefore uses the inherited ids
+//! only for retransmissions, and [switches](Exchanges::switch_ids) to new ones with its first new message. If a client
+//! keeps reusing one identifier, a retransmission could be mistaken for an earlier message too. Each of its messages
+//! therefore gets a random id, which is stored and replicated before it is used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +31,8 @@ const RUNS_MAX: usize = 1_024;
 pub(super) struct Exchanges {
     under_way: BTreeMap<u16, Stage>,
     ends: Ends,
+    /// Whether the connection still uses the ids of an earlier one.
+    is_inherited: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,10 +66,7 @@ pub struct Ends {
     /// A random number that distinguishes the session from earlier ones of the same name.
     #[serde(default)]
     session: u64,
-    /// The number that replaces `session` from the next new message on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    next_session: Option<u64>,
-    /// The earlier value of `session` for each exchange that was unfinished when it changed.
+    /// The unfinished exchanges that use another number in place of `session`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     unfinished: BTreeMap<u16, u64>,
     /// Release counts, each applying from its key up to the next key. Identifiers below the first key have count 0.
@@ -89,30 +90,42 @@ impl Exchange {
 impl Exchanges {
     /// Creates the state for a new session. `session` must be random.
     pub(super) fn new(session: u64) -> Self {
-        Self { under_way: BTreeMap::new(), ends: Ends { session, ..Ends::default() } }
+        Self { under_way: BTreeMap::new(), ends: Ends { session, ..Ends::default() }, is_inherited: false }
     }
 
-    /// Records that another gateway may have used the next ids. `session` must be random.
-    pub(super) fn branch(&mut self, session: u64) {
-        self.ends.next_session = (!SessionBug::ReuseIds.is_planted()).then_some(session.max(1));
-    }
-
-    /// Switches to the ids of a [branch](Self::branch) if this PUBLISH is a new message, and returns whether it has. A client
-    /// sends all its retransmissions first (MQTT 5 §4.6).
-    pub(super) fn switch_ids(&mut self, packet: u16, dup: bool) -> bool {
-        let next = self.ends.next_session.take_if(|_| !dup && !self.under_way.contains_key(&packet));
-        if let Some(next) = next {
-            let earlier = std::mem::replace(&mut self.ends.session, next);
-            let session = |packet: &u16| self.ends.unfinished.get(packet).copied().unwrap_or(earlier);
-            let packets = self.under_way.keys().take(RUNS_MAX);
-            self.ends.unfinished = packets.map(|packet| (*packet, session(packet))).collect();
+    /// Precedes [`begin`](Self::begin), and returns whether the message gets an id that has yet to be stored. `fresh` must
+    /// be random. A client sends all its retransmissions first (MQTT 5 §4.6).
+    pub(super) fn switch_ids(&mut self, packet: u16, dup: bool, fresh: u64) -> bool {
+        let Self { under_way, ends, is_inherited } = self;
+        if under_way.contains_key(&packet) || SessionBug::ReuseIds.is_planted() {
+            return false;
         }
-        next.is_some()
+        let is_first = !dup && std::mem::take(is_inherited);
+        if is_first {
+            let earlier = std::mem::replace(&mut ends.session, fresh.max(1));
+            let session = |packet: &u16| ends.unfinished.get(packet).copied().unwrap_or(earlier);
+            ends.unfinished =
+                under_way.keys().take(RUNS_MAX).map(|packet| (*packet, session(packet))).collect();
+        }
+        let is_random = ends.is_reused(packet)
+            && !(dup && ends.unfinished.contains_key(&packet))
+            && ends.unfinished.len() < RUNS_MAX;
+        if is_random {
+            ends.unfinished.insert(packet, fresh);
+        }
+        is_first || is_random
     }
 
-    /// Records that a new connection has attached.
+    /// Records that a new connection has resumed the session.
     pub(super) fn attach(&mut self) {
+        self.is_inherited = true;
         self.under_way.values_mut().for_each(|stage| stage.is_current = false);
+    }
+
+    /// Records that another gateway may have finished the current exchanges. Only a message with the DUP flag then keeps
+    /// its id, and it is published again.
+    pub(super) fn doubt(&mut self) {
+        self.under_way.clear();
     }
 
     /// Handles a PUBLISH, where `dup` is the DUP flag. Some clients omit the flag when resending, while others
@@ -200,6 +213,11 @@ impl Ends {
         self.runs.range(..=packet).next_back().map_or(0, |(_, ends)| *ends)
     }
 
+    /// Returns whether the client has used an identifier more often than it would by counting through all of them.
+    fn is_reused(&self, packet: u16) -> bool {
+        self.of(packet) > self.of(packet.wrapping_add(1 << 15).max(1))
+    }
+
     fn next(&self, packet: u16) -> Exchange {
         Exchange { packet, ends: self.of(packet), session: self.session }
     }
@@ -232,7 +250,11 @@ impl Ends {
     }
 
     fn keep_highest(&mut self, others: &Self) {
-        self.unfinished.retain(|packet, _| others.unfinished.contains_key(packet));
+        let mut unfinished = std::mem::take(&mut self.unfinished);
+        unfinished.retain(|packet, _| self.of(*packet) >= others.of(*packet));
+        unfinished
+            .extend(others.unfinished.iter().filter(|(packet, _)| others.of(**packet) >= self.of(**packet)));
+        self.unfinished = unfinished;
         let begins: BTreeSet<u16> = self.runs.keys().chain(others.runs.keys()).copied().collect();
         let highest = |packet: u16| (packet, self.of(packet).max(others.of(packet)));
         let mut runs: Vec<(u16, u32)> = begins.into_iter().map(highest).collect();
@@ -298,19 +320,37 @@ mod tests {
         let mut old = Exchanges::new(7);
         let mut new = Exchanges::new(7);
         let unanswered = id(old.begin(2, false));
-        new.branch(8);
-        assert!(!new.switch_ids(2, true));
+        new.attach();
+        assert!(!new.switch_ids(2, true, 8));
         assert_eq!(id(new.begin(2, true)), unanswered);
         let mut ids = BTreeSet::new();
         for gateway in [&mut old, &mut new] {
             for _ in 0..3 {
-                gateway.switch_ids(1, false);
+                gateway.switch_ids(1, false, 9 + ids.len() as u64);
                 assert!(ids.insert(id(gateway.begin(1, false))));
                 gateway.end(1);
             }
         }
         new.attach();
         assert_eq!(id(new.begin(2, true)), unanswered);
+    }
+
+    #[test]
+    fn a_retransmission_at_an_outdated_replica_is_not_taken_for_an_earlier_message() {
+        let mut owner = Exchanges::new(7);
+        owner.end(1);
+        let resent_at = |known: &Ends| {
+            let mut replica = Exchanges::new(0);
+            replica.restore([], known);
+            replica.attach();
+            replica.switch_ids(1, true, 9);
+            id(replica.begin(1, true))
+        };
+        let outdated = owner.ends().clone();
+        assert!(owner.switch_ids(1, false, 8));
+        let original = id(owner.begin(1, false));
+        assert_eq!(resent_at(owner.ends()), original);
+        assert_ne!(resent_at(&outdated), original);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::sessions::Sessions;
 use super::state::{Attachment, Session, SessionState};
 use super::subscriptions::{Provenance, Subscribed};
-use super::{Promise, SubscribeError, Withdrawn};
+use super::types::{Promise, SubscribeError, Withdrawn};
 use crate::delivery::{Delivery, Place, RetainedWanted, Subscription};
 use crate::exchanges::{Begun, Exchange};
 use crate::router::Interest;
@@ -306,11 +306,11 @@ impl Attached {
         self.state().map(|mut state| state.exchanges.begin(packet, dup))
     }
 
-    /// Precedes [`begin`](Self::begin), and returns whether the client's messages get new ids from now on. The message then
+    /// Precedes [`begin`](Self::begin), and returns whether the message gets a new kind of id. The message then
     /// has to wait until that is [`persisted`](Self::persisted), so that its retransmission has the same id on any gateway.
     pub fn switch_ids(&self, packet: u16, dup: bool) -> bool {
         let Some(mut state) = self.state() else { return false };
-        let has_switched = state.exchanges.switch_ids(packet, dup);
+        let has_switched = state.is_persistent() && state.exchanges.switch_ids(packet, dup, rand::random());
         if has_switched {
             state.changed();
         }

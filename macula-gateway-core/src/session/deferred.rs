@@ -8,23 +8,14 @@
 //! [unfinished](RetainedWanted::Unfinished) until the client has acknowledged them all. After a restart or a move, the
 //! gateway repeats the lookup of such a subscription.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+mod driver;
+
+use std::collections::BTreeMap;
 
 use macula::Name;
 use macula::pubsub::{DeferredValue, Pattern};
-use macula_proto::erase::boxed;
 
-use super::sessions::Sessions;
-use super::start::{Held, StartId};
-use super::state::{Session, SessionState};
-use crate::delivery::{Place, RetainedWanted, Subscription};
 use crate::lazy_box::Empty;
-use crate::message::Routed;
-use crate::router::RetainedValues;
-
-/// Size of the unacknowledged retained values at which no further one is loaded.
-const UNACKNOWLEDGED_BYTES_MAX: usize = 4 << 20;
 
 /// A session's retained values that remain to be loaded.
 #[derive(Default)]
@@ -54,151 +45,5 @@ impl DeferredValues {
     /// Removes a value, and returns whether it was still pending.
     fn remove(&mut self, pattern: &Pattern, topic: &Name) -> bool {
         self.by_pattern.get_mut(pattern).is_some_and(|values| values.remove(topic).is_some())
-    }
-}
-
-impl SessionState {
-    /// Sets the values of the subscription to `pattern`, in place of those of an earlier one.
-    pub(super) fn defer(&mut self, pattern: &Pattern, values: &[DeferredValue]) {
-        let Some(wanted) = self.wanted(pattern) else { return };
-        let readable = values.iter().filter(|value| self.permissions.may_read(value.topic()));
-        let values: BTreeMap<_, _> = readable.map(|value| (value.topic().clone(), value.clone())).collect();
-        if values.is_empty() && !wanted.is_unfinished() {
-            if let Some(deferred) = self.deferred.allocated() {
-                deferred.by_pattern.remove(pattern);
-            }
-            return;
-        }
-        self.deferred.by_pattern.insert(pattern.clone(), values);
-        if wanted.is_durable() && self.is_persistent() {
-            self.set_unfinished(pattern, true);
-        }
-    }
-
-    /// Returns whether the subscription at `place` is [unfinished](RetainedWanted::Unfinished).
-    pub(super) fn is_unfinished(&self, place: &Place) -> bool {
-        self.subscriptions.get(place).is_some_and(|subscribed| subscribed.wanted.is_unfinished())
-    }
-
-    /// Persists and replicates whether the subscription to `pattern` is [unfinished](RetainedWanted::Unfinished).
-    pub(super) fn set_unfinished(&mut self, pattern: &Pattern, is_unfinished: bool) {
-        let Some(subscribed) = self.subscriptions.get_mut(&(pattern.clone(), None)) else { return };
-        if subscribed.wanted.is_unfinished() == is_unfinished {
-            return;
-        }
-        let retained = if is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No };
-        let wanted = Arc::new(Subscription { retained, ..Subscription::clone(&subscribed.wanted) });
-        subscribed.wanted = wanted.clone();
-        if let Some(writer) = &self.stored.writer {
-            writer.subscribed(wanted.place(), subscribed.saved());
-        }
-        self.notify_subscription(&wanted, false);
-    }
-
-    /// Returns the subscription to `pattern` that is not shared, if there is one.
-    fn wanted(&self, pattern: &Pattern) -> Option<Arc<Subscription>> {
-        self.subscriptions.get(&(pattern.clone(), None)).map(|subscribed| subscribed.wanted.clone())
-    }
-
-    /// Returns the next value to load, skipping those of ended subscriptions.
-    fn next_deferred(&self) -> Option<(Pattern, DeferredValue)> {
-        self.deferred.by_pattern.iter().find_map(|(pattern, values)| {
-            let value = values.values().next().filter(|_| self.wanted(pattern).is_some())?;
-            Some((pattern.clone(), value.clone()))
-        })
-    }
-
-    /// Queues the values of a repeated lookup, except those that the client is known to have, and those whose topic
-    /// has a queued message.
-    fn queue_missing(&mut self, wanted: &Subscription, found: &RetainedValues) {
-        let queued: BTreeSet<&Name> =
-            self.queue.to_confirm().map(|(delivery, _)| &delivery.message.topic).collect();
-        let is_missing = |value: &Routed| !queued.contains(&value.topic) && !self.queue.has_had(value);
-        let mut values = found.values.clone();
-        values.retain(|(value, _)| is_missing(value.as_ref()));
-        let mut deferred = found.deferred.clone();
-        deferred.retain(|value| is_missing(&Routed::of(&value.without_payload()).0));
-        for (value, quality) in values {
-            self.queue_retained(wanted, value, quality);
-        }
-        self.defer(&wanted.pattern, &deferred);
-    }
-
-    /// Returns whether `wanted` is unfinished, and this gateway does not know which of its values remain.
-    fn needs_lookup(&self, wanted: &Subscription) -> bool {
-        wanted.is_unfinished() && !self.deferred.by_pattern.contains_key(&wanted.pattern)
-    }
-}
-
-impl Sessions {
-    /// Starts loading a session's next deferred value, if it has one and its client is ready. Finishes the
-    /// subscriptions once the client has acknowledged all values.
-    pub(super) fn load_deferred(&self, session: &Arc<Session>, state: &mut SessionState) {
-        if state.deferred.by_pattern.is_empty()
-            || state.deferred.is_loading
-            || !state.queue.is_ready_for_retained(UNACKNOWLEDGED_BYTES_MAX)
-        {
-            return;
-        }
-        if let Some((pattern, value)) = state.next_deferred() {
-            state.deferred.is_loading = true;
-            tokio::spawn(boxed(self.clone().deliver_deferred(session.clone(), pattern, value)));
-        } else if state.queue.is_ready_for_retained(1) {
-            for pattern in std::mem::take(&mut state.deferred.by_pattern).into_keys() {
-                state.set_unfinished(&pattern, false);
-            }
-        }
-    }
-
-    /// Repeats the lookups of the subscriptions that another gateway or an earlier run has left unfinished.
-    pub(super) fn resume_deferred(&self, session: &Arc<Session>, state: &mut SessionState) {
-        let all = state.subscriptions.values().map(|subscribed| &*subscribed.wanted);
-        let patterns: Vec<Pattern> =
-            all.filter(|wanted| state.needs_lookup(wanted)).map(|wanted| wanted.pattern.clone()).collect();
-        for pattern in patterns {
-            let start = state.starts.begin(pattern.clone());
-            tokio::spawn(boxed(
-                self.track_lookup(
-                    session.clone(),
-                    self.clone().repeat_lookup(session.clone(), start, pattern),
-                ),
-            ));
-        }
-    }
-
-    async fn repeat_lookup(self, session: Arc<Session>, start: StartId, pattern: Pattern) {
-        let found = self.look_up_retained(&pattern).await;
-        let mut state = session.state.lock();
-        // The values must not suppress earlier messages, which publishers may still be forwarding to this session.
-        let (_, held) = state.end_lookup(start, &Arc::default());
-        if let Some(wanted) = state.wanted(&pattern)
-            && state.needs_lookup(&wanted)
-            && state.ownership.follows().is_none()
-        {
-            state.queue_missing(&wanted, &found);
-        }
-        for Held { incoming, message } in held {
-            state.enqueue(incoming, &message);
-        }
-        state.wake();
-    }
-
-    async fn deliver_deferred(self, session: Arc<Session>, pattern: Pattern, value: DeferredValue) {
-        let loaded = self.node().load_retained(&value).await;
-        let mut state = session.state.lock();
-        state.deferred.is_loading = false;
-        if state.deferred.remove(&pattern, value.topic())
-            && let Some(wanted) = state.wanted(&pattern)
-        {
-            match loaded {
-                Ok(Some(message)) => {
-                    let (routed, quality) = Routed::of(&message);
-                    state.queue_retained(&wanted, Arc::new(routed), quality);
-                }
-                Ok(None) => {}
-                Err(_) => state.losses.add(1),
-            }
-        }
-        state.wake();
     }
 }

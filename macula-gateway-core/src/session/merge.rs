@@ -93,7 +93,9 @@ impl SessionState {
     }
 
     /// Makes this gateway the owner, and merges its own state with the snapshots in `found`. The spill must be paused.
-    pub(super) fn acquire(&mut self, mut found: Vec<Snapshot>, changes: &mut Changes) {
+    ///
+    /// Returns whether the client has come back to the gateway that served it last.
+    pub(super) fn acquire(&mut self, mut found: Vec<Snapshot>, changes: &mut Changes) -> bool {
         self.age_subscriptions();
         found.iter().for_each(|snapshot| self.merge_completed(snapshot));
         found.push(Snapshot { is_own: true, ..self.snapshot() });
@@ -111,8 +113,8 @@ impl SessionState {
         }
         // A replica may have missed the release of an identifier. A resent message is then published again under its id.
         self.exchanges.restore(seen.iter().copied().filter(|_| record.is_first_hand()), &record.exchanges);
-        if !(*is_own && record.is_first_hand()) {
-            self.exchanges.branch(rand::random());
+        let is_at_home = *is_own && record.is_first_hand();
+        if !is_at_home {
             self.ownership.set_original(false);
         }
         self.ownership.acquire(found.iter().map(|it| it.record.epoch()).fold(record.epoch(), Ord::max));
@@ -123,6 +125,7 @@ impl SessionState {
         if !is_own && found[0].spilled > 0 {
             self.spill_queue_after(&found[0].queue);
         }
+        is_at_home
     }
 
     /// Turns a replica's queue into an owner's.
@@ -222,7 +225,8 @@ fn combine(snapshots: &[Snapshot]) -> (Vec<SavedDelivery>, Vec<SavedDelivery>) {
     let mut waiting = Vec::new();
     for (at, snapshot) in snapshots.iter().enumerate().rev() {
         // The other gateways offer their messages later, unless those are needed now and cannot overtake a spill.
-        let is_needed = !(first.is_settled() && snapshot.record.is_copy) && first.spilled == 0;
+        let is_needed =
+            (!first.record.is_first_hand() || snapshot.record.is_first_hand()) && first.spilled == 0;
         if at == 0 || snapshot.is_own || is_needed {
             let template = snapshot.keys();
             let new = snapshot.queue.iter().filter(|saved| keys.insert(saved.delivery.message.key()));

@@ -1,30 +1,14 @@
-//! Maintains this gateway's replicas of other gateways' sessions. See `replication.rs` for an overview.
+//! The state of this gateway's replica of another gateway's session. See `replication.rs` for an overview.
+
+mod driver;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use macula::NodeId;
-use macula::pubsub::durable::Span;
 use tokio::time::Instant;
-
-use super::Promise;
-use super::replication::{Note, Numbered, Of, Snapshot};
-use super::sessions::Sessions;
-use super::state::{Session, SessionState};
-use super::subscriptions::{Changes, Provenance, Subscribed};
-use super::takeover::leave_groups;
-use crate::delivery::SessionName;
-use crate::legacy;
-use crate::protocol::{Decision, Epoch, Leftover, Ownership};
-use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill};
-use crate::users::Rights;
 
 /// How long a replica's oldest message may stay queued before the replica is resynchronized with its owner.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
-
-/// Number of times that [`STUCK_AFTER`] doubles while the oldest message stays the same.
-const STUCK_DOUBLINGS_MAX: u32 = 3;
 
 /// The state that only a replica has.
 #[derive(Debug, Default)]
@@ -62,281 +46,16 @@ impl Replica {
     }
 
     fn number(&mut self, message: u64, number: u64) {
-        self.numbers.insert(message, number);
+        // An owner that has lost its latest writes may use a number again.
+        if self.numbers.insert(message, number) != Some(number) {
+            self.received.remove(&number);
+        }
         self.last_number = number;
     }
 
     fn forget(&mut self, message: u64) {
         if let Some(number) = self.numbers.remove(&message) {
             self.received.remove(&number);
-        }
-    }
-}
-
-/// Handling of notes from a session's owner.
-impl Sessions {
-    pub(crate) fn apply_note(&self, from: NodeId, note: Note) {
-        match note {
-            Note::Session(record) => self.on_record(from, &record),
-            Note::Subscription { of, subscription, has_ended, revision } => {
-                self.change_replica(from, &of, |state| state.set_revision(revision));
-                if let Some(session) = self.known(&of.name()) {
-                    self.replicate_subscription(from, session, &subscription, has_ended);
-                }
-            }
-            Note::Ended { of, stamp, fraction, has_moved } => {
-                self.replication().observe_epoch(Epoch { stamp, fraction: fraction.unwrap_or(0) });
-                let Some(session) = self.known(&of.name()) else { return };
-                let state = session.state.lock();
-                let epoch = Epoch { stamp, fraction: fraction.unwrap_or(u64::MAX) };
-                let decision = match has_moved {
-                    true => state.ownership.on_released(from, epoch),
-                    false => state.ownership.on_ended(epoch),
-                };
-                if decision == Decision::End && state.attachment.is_some() {
-                    self.moves().record(&session.name, from);
-                }
-                self.carry_out(&session, state, decision);
-            }
-            Note::Numbered { of, message, number } => {
-                self.change_replica(from, &of, |state| state.replica().number(message, number));
-            }
-            Note::Received { of, number } => {
-                self.change_replica(from, &of, |state| _ = state.replica().received.insert(number));
-            }
-            Note::Done { of, message, spans, legacy_range } => {
-                self.change_replica(from, &of, |state| state.apply_done(message, spans, legacy_range));
-            }
-            Note::Seen { of, packet, may_come_again, next } => {
-                self.change_replica(from, &of, |state| state.apply_exchange(packet, may_come_again, next));
-            }
-        }
-    }
-
-    fn change_replica(&self, from: NodeId, of: &Of, change: impl FnOnce(&mut SessionState)) {
-        if let Some(session) = self.known(&of.name()) {
-            let mut state = session.state.lock();
-            if state.ownership.follows() == Some(from) {
-                change(&mut state);
-            }
-        }
-    }
-
-    /// Creates or updates a replica from the owner's record.
-    fn on_record(&self, from: NodeId, record: &SavedSession) {
-        self.replication().observe_epoch(record.epoch());
-        let session = self.known_or_new(&record.name());
-        let mut state = session.state.lock();
-        let has_moved = state.ownership.follows() != Some(from);
-        let unreleased = state.unreleased(from);
-        let before = state.standing();
-        let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
-        if decision == Decision::DiscardWill && record.will.is_some() {
-            // The sender has yet to publish it, and is about to yield.
-            return;
-        }
-        let Decision::Follow(leftover) = decision else { return self.carry_out(&session, state, decision) };
-        self.replication().report_unreleased(from, &session.name, unreleased);
-        let mut changes = Changes::default();
-        state.become_replica(before);
-        if leftover == Leftover::Discard {
-            state.clear(&mut changes);
-            state.replica = Some(Box::default());
-        }
-        if has_moved || record.is_first {
-            state.age_subscriptions();
-        }
-        state.expires_after = Duration::from_secs(record.expires_after_secs);
-        state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
-        if record.inherited_from.is_none() {
-            self.wills().register(&state);
-        }
-        state.promise = Promise::Written;
-        state.queue.remember();
-        state.exchanges.merge_ends(&record.exchanges);
-        if state.stored.writer.is_none() && !state.expires_after.is_zero() {
-            state.persist_with(self.writer(session.id));
-        }
-        // A session that ends with its connection is only replicated for its will.
-        let is_persistent = state.is_persistent();
-        if has_moved && is_persistent {
-            state.await_backlogs();
-        }
-        match is_persistent {
-            true => state.subscribe_as(record, Provenance::Owner, &mut changes),
-            false => state.unsubscribe_all(&mut changes),
-        }
-        let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
-        let is_unfinished =
-            state.ownership.is_partial() && (has_moved || state.replica().synchronization.is_none());
-        // After missed notes, publishers may still forward messages that the client has completed since.
-        let has_missed_notes = record.is_first && (has_any || !record.subscriptions.is_empty());
-        let are_new = changes.are_new;
-        let may_differ =
-            has_moved && (has_any || !state.subscriptions.is_empty() || state.replica().is_former_owner);
-        let may_lack_some = are_new || is_unfinished || has_missed_notes || may_differ;
-        if may_lack_some {
-            state.ownership.set_partial(true);
-        }
-        state.changed();
-        leave_groups(state);
-        self.subscriptions_changed(&session, changes);
-        if has_moved && is_persistent {
-            self.request_backlogs(&session, [from].into(), are_new);
-        }
-        if may_lack_some {
-            self.resynchronize(session);
-        }
-    }
-
-    /// Adds or removes one subscription of a replica.
-    fn replicate_subscription(
-        &self,
-        from: NodeId,
-        session: Arc<Session>,
-        saved: &SavedSubscription,
-        has_ended: bool,
-    ) {
-        let mut state = session.state.lock();
-        let mut changes = Changes::default();
-        if state.ownership.follows() != Some(from) {
-            return;
-        }
-        match has_ended {
-            true => changes.gone.extend(saved.read().and_then(|wanted| state.unsubscribe(&wanted.place()))),
-            false => state.subscribe_too(saved, Provenance::Owner, &mut changes),
-        }
-        if let Some(revision) = saved.revision {
-            let stamp = state.ownership.claim().epoch.stamp;
-            state.revisions.observe(revision, stamp);
-        }
-        // Reuse the comparison in progress, if any, for subscriptions that arrive in the meantime.
-        let must_fetch = changes.are_new && state.replica().synchronization.is_none();
-        if changes.are_new {
-            state.ownership.set_partial(true);
-            state.replica().has_new_subscription = true;
-        }
-        drop(state);
-        self.subscriptions_changed(&session, changes);
-        if must_fetch {
-            self.resynchronize(session);
-        }
-    }
-
-    /// Handles a note that all responsive replicas have acknowledged.
-    pub(crate) fn on_note_acked(&self, note: &Note) {
-        if let Note::Numbered { of, number, .. } = note
-            && let Some(session) = self.known(&of.name())
-        {
-            session.replicated(*number);
-        }
-    }
-
-    /// Releases the QoS 2 deliveries that are waiting for a replica to acknowledge their delivery numbers.
-    pub(crate) fn stop_waiting_for_replicas(&self) {
-        for session in self.all() {
-            let mut state = session.state.lock();
-            state.queue.release_unreplicated();
-            state.wake();
-        }
-    }
-
-    /// Handles a change in the replica set. Passes each replicated session's record to `notify` for the new replicas.
-    pub(crate) fn replicas_changed(&self, notify: impl Fn(Note)) {
-        for session in self.all() {
-            let mut state = session.state.lock();
-            // Release held deliveries, since the replica they were waiting for may be gone.
-            state.queue.release_unreplicated();
-            if state.needs_replication() {
-                state.ownership.replicated();
-                notify(Note::Session(SavedSession { is_first: true, ..state.record() }));
-            }
-            state.wake();
-        }
-    }
-
-    /// Updates the router after a session has [adopted](SessionState::subscribe_as) another gateway's subscriptions.
-    pub(super) fn subscriptions_changed(&self, session: &Arc<Session>, changes: Changes) {
-        for Subscribed { wanted, interest, .. } in changes.gone {
-            self.router().unsubscribe(session.id, &wanted, interest);
-        }
-        changes.other.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
-    }
-
-    /// Returns the named session, or creates an unconfirmed one.
-    pub(super) fn known_or_new(&self, name: &SessionName) -> Arc<Session> {
-        self.known(name).unwrap_or_else(|| {
-            let rights = Arc::new(Rights::new(self.node(), &name.user).with_client(&name.id));
-            let session = self.make(name, rights, self.limits(u16::MAX));
-            session.state.lock().ownership = Ownership::unconfirmed(Default::default(), false);
-            self.add(session)
-        })
-    }
-}
-
-impl SessionState {
-    pub(super) fn replica(&mut self) -> &mut Replica {
-        self.replica.get_or_insert_default()
-    }
-
-    /// Returns the numbers that replicas need among those of a `queue`.
-    pub(super) fn replicated_numbers(&self, queue: &[SavedDelivery]) -> Vec<Numbered> {
-        let replicated = queue.iter().filter(|saved| self.replicates_number(&saved.delivery));
-        replicated.map(|it| (it.delivery.message.key(), it.delivery.number, it.is_received)).collect()
-    }
-
-    /// Records the delivery numbers in the owner's snapshot, so that the client sees the same ones here.
-    pub(super) fn adopt_numbers(&mut self, owner: &Snapshot) {
-        let listed = owner.summary.iter().flat_map(|summary| summary.numbers.iter().copied());
-        for (message, number, is_received) in listed.chain(self.replicated_numbers(&owner.queue)) {
-            self.replica().number(message, number);
-            self.replica().received.extend(is_received.then_some(number));
-        }
-        for message in self.queue.remember().done().collect::<Vec<_>>() {
-            self.replica().forget(message);
-        }
-    }
-
-    /// Removes a message that the client has completed at the owner.
-    fn apply_done(&mut self, message: u64, mut spans: Vec<Span>, legacy_range: Option<Span>) {
-        self.queue.note_done(message);
-        // The client is making progress, so the oldest message should not stay either.
-        self.replica().watch_oldest();
-        self.replica().forget(message);
-        match self.queue.take_message(message) {
-            Some(delivery) => {
-                self.stored.writer.iter().for_each(|writer| writer.taken(delivery.number));
-                spans.extend(self.queue.remember().spans_of(&delivery.message));
-            }
-            None => self.queue.remember().completed_elsewhere(message),
-        }
-        if let Some((range, backlog)) = legacy_range.zip(self.queue.backlog()) {
-            spans.push(legacy::completed_span(range, backlog.completed(), self.queue.messages().next()));
-        }
-        self.complete(spans);
-        self.refill_from_spill();
-    }
-
-    /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`]. This is reported again
-    /// only if the client completes other messages.
-    pub(super) fn is_stuck(&mut self) -> bool {
-        if !self.ownership.is_complete_replica() || self.replica().synchronization.is_some() {
-            return false;
-        }
-        let oldest = self.queue.to_confirm().next().map(|(delivery, _)| delivery.message.key());
-        let Replica { oldest: known, stuck_reports, .. } = self.replica();
-        match known {
-            Some((known, since)) if Some(*known) == oldest => {
-                let delay = STUCK_AFTER * (1 << STUCK_DOUBLINGS_MAX.min(*stuck_reports));
-                let is_stuck = since.take_if(|since| since.elapsed() > delay).is_some();
-                *stuck_reports = stuck_reports.saturating_add(is_stuck.into());
-                is_stuck
-            }
-            known => {
-                *stuck_reports = 0;
-                *known = oldest.map(|oldest| (oldest, Some(Instant::now())));
-                false
-            }
         }
     }
 }

@@ -4,25 +4,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use macula::Name;
-use macula::pubsub::Pattern;
 use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 
-use super::Promise;
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use super::subscriptions::Subscribed;
+use super::types::{Promise, Withdrawn};
 use crate::delivery::Delivery;
-use crate::error::{Forbidden, Revocation};
+use crate::error::Revocation;
 use crate::users::Access;
-
-/// A subscription that ended because the policy no longer allows it.
-#[derive(Debug)]
-pub struct Withdrawn {
-    pub pattern: Pattern,
-    pub identifier: Option<u32>,
-    pub error: Forbidden,
-}
 
 impl Sessions {
     /// Deletes the sessions of users that lost their access, and drops wills that were set with a password that has

@@ -1,5 +1,7 @@
 //! The registry of a gateway's sessions: creation, attachment and expiry.
 
+mod attach;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -13,10 +15,8 @@ use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::attached::Attached;
 use super::inbox::Inbox;
 use super::moves::Moves;
 use super::occupancy::Occupancy;
@@ -27,14 +27,12 @@ use super::start::StartId;
 use super::state::{Attachment, Session, SessionState};
 use super::stored::LazyStore;
 use super::subscriptions::Subscribed;
+use super::types::SessionInfo;
 use super::wills::Wills;
-use super::{AttachError, Promise, Resumed, SessionOptions};
-use crate::client::Client;
 use crate::clock::Moment;
 use crate::delivery::{SessionId, SessionName, Subscription};
-use crate::protocol::{Epoch, Revisions};
 use crate::publish::{self, Outgoing, PublishFailure, Reached, Will};
-use crate::quota::{Charge, Quotas};
+use crate::quota::Quotas;
 use crate::router::{RetainedValues, Router};
 use crate::session::replication::Replication;
 use crate::store::{SessionWriter, Store};
@@ -76,22 +74,6 @@ struct Inner {
     restoring: TaskTracker,
     /// The gateway's runtime, since an operator may end a session from any thread.
     runtime: Handle,
-}
-
-/// A summary of a session for operators.
-#[derive(Debug, Clone)]
-pub struct SessionInfo {
-    pub name: SessionName,
-    pub is_attached: bool,
-    /// Time since the client connected or disconnected.
-    pub since: Duration,
-    /// Number of pending and unacknowledged messages.
-    pub queued: u64,
-    /// Total size of their payloads.
-    pub queued_bytes: u64,
-    /// Number of messages that were refused or evicted.
-    pub dropped: u64,
-    pub subscriptions: usize,
 }
 
 impl Sessions {
@@ -365,148 +347,6 @@ impl Sessions {
     /// Caps a requested expiry interval at the configured maximum.
     pub(super) fn allowed_expiry(&self, asked: Duration) -> Duration {
         asked.min(self.0.node.operator().config().gateway.session_expiry_max)
-    }
-
-    /// Attaches a client to its session, displacing any earlier connection.
-    pub async fn attach(
-        &self,
-        client: &Client,
-        name: SessionName,
-        options: SessionOptions,
-    ) -> Result<(Attached, Resumed), AttachError> {
-        let is_persistent = !options.expires_after.is_zero();
-        let charge = is_persistent.then(|| self.charge_session(client, &name)).transpose()?;
-        let (attached, resumed) = self.attach_with(client.rights(), name, options).await;
-        let mut state = attached.session.state.lock();
-        state.charges.session = charge;
-        state.set_credential(Some(client.proof.credential()));
-        drop(state);
-        Ok((attached, resumed))
-    }
-
-    /// Charges a persistent session to the quota. A session that is already charged can always be resumed or replaced.
-    fn charge_session(&self, client: &Client, name: &SessionName) -> Result<Charge, AttachError> {
-        let account = self.quotas().sessions.address(client.user(), client.from);
-        if self.known(name).is_some_and(|session| session.state.lock().charges.session.is_some()) {
-            return Ok(account.charge(1));
-        }
-        account.try_charge(1).map_err(AttachError::Full)
-    }
-
-    async fn attach_with(
-        &self,
-        rights: &Arc<Rights>,
-        name: SessionName,
-        options: SessionOptions,
-    ) -> (Attached, Resumed) {
-        let limits = self.limits(options.in_flight_max.max(1));
-        // A session that ends with its connection cannot be resumed.
-        let is_over = |session: Arc<Session>| session.state.lock().expires_after.is_zero();
-        let mut clean_start = None;
-        let mut ending = None;
-        let mut has_asked_all = true;
-        if options.starts_clean || self.known(&name).is_some_and(is_over) {
-            let (epoch, queued) = self.start_clean(&name).await;
-            clean_start = Some(epoch);
-            ending = Some(queued).filter(|queued| !queued.is_cancelled());
-        } else if options.promise == Promise::Written || options.expires_after.is_zero() {
-            // An MQTT 5 client can resume a persistent session for one last connection.
-            has_asked_all = self.acquire(&name).await;
-        }
-        let (session, was_there) = self.find_or_make(name, rights, limits);
-        if !was_there {
-            self.replication().session_added(&session.name);
-        }
-        let attachment = Arc::<Attachment>::default();
-        let mut state = session.state.lock();
-        if let Some(earlier) = state.attachment.replace(attachment.clone()) {
-            earlier.displace();
-            self.connection_ended(&mut state, true);
-        }
-        state.permissions.replace(rights.clone());
-        // Force a policy check, since subscriptions and messages may have come from a gateway with a different policy.
-        let subscriptions = self.quotas().subscriptions.user(rights.user());
-        state.charges.subscriptions = Some(subscriptions.charge(state.subscriptions.len() as u64));
-        state.expires_after = self.allowed_expiry(options.expires_after);
-        state.promise = options.promise;
-        state.will = options.will.map(|will| Box::new(will.named()));
-        self.wills().register(&state);
-        state.timer = None;
-        state.since = Moment::now();
-        state.reconnects_on_loss = false;
-        let epoch = self.replication().next_epoch(state.ownership.claim().epoch.stamp);
-        state.ownership.connected(epoch, clean_start, self.replication().uptime());
-        state.exchanges.attach();
-        if !was_there && options.promise == Promise::Written {
-            state.queue.remember();
-            state.ownership.set_original(has_asked_all && !self.inbox().is_disabled());
-            *state.revisions = Revisions::since(epoch.stamp);
-        }
-        let received = state.queue.attach(limits);
-        state.refill_from_spill();
-        self.update_persistence(&session, &mut state);
-        self.resume_deferred(&session, &mut state);
-        drop(state);
-        let attached = Attached { sessions: self.clone(), session, attachment, ending };
-        (attached, Resumed { was_there, received })
-    }
-
-    /// Ends the named session on all gateways. Returns the epoch up to which earlier sessions are invalidated, and
-    /// the token of [`Replication::end_elsewhere`].
-    async fn start_clean(&self, name: &SessionName) -> (Epoch, CancellationToken) {
-        let old = self.0.by_name.lock().remove(name);
-        let previous = old.as_ref().map_or(0, |old| old.state.lock().ownership.claim().epoch.stamp);
-        let epoch = self.replication().next_epoch(previous);
-        let queued = self.replication().end_elsewhere(name, epoch);
-        let Some(old) = old else { return (epoch, queued) };
-        let writer = old.state.lock().stored.writer.clone();
-        self.forget(&old);
-        if let Some(writer) = writer {
-            writer.written().await;
-        }
-        (epoch, queued)
-    }
-
-    /// Returns the named session, creating it if necessary, and whether it existed.
-    fn find_or_make(&self, name: SessionName, rights: &Arc<Rights>, limits: Limits) -> (Arc<Session>, bool) {
-        let mut by_name = self.0.by_name.lock();
-        if let Some(known) = by_name.get(&name) {
-            return (known.clone(), true);
-        }
-        let session = self.make(&name, rights.clone(), limits);
-        by_name.insert(name, session.clone());
-        (session, false)
-    }
-
-    /// Starts or stops persisting a session, depending on its [`Promise`].
-    ///
-    /// A retained will is persisted in any case, or the client's status would stay wrong after a power cut.
-    fn update_persistence(&self, session: &Session, state: &mut SessionState) {
-        state.stored.delete_will();
-        if state.promise != Promise::Written {
-            // A session that is resumed for one last connection still has to read its spill.
-            if state.spill.is_in_use() {
-                return state.changed();
-            }
-            if let Some(writer) = state.stored.writer.take() {
-                writer.end();
-            }
-            if state.expires_after.is_zero() && state.will.as_ref().is_some_and(|will| will.message.retain) {
-                // Use a new id, because reusing the session's would cancel the deletion above.
-                state.stored.will_writer = self.writer(self.next_id());
-            }
-            return state.changed();
-        }
-        state.queue.remember();
-        if state.stored.writer.is_none() {
-            state.persist_with(self.writer(session.id));
-            if state.stored.writer.is_none() && !self.0.has_warned.swap(true, Relaxed) {
-                tracing::warn!(
-                    "persistent sessions will be lost when this node stops, because it has no data directory"
-                );
-            }
-        }
-        state.changed();
     }
 
     /// Detaches a connection, and ends its session or starts the expiry timer.

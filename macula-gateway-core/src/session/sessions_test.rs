@@ -11,7 +11,7 @@ use super::*;
 use crate::delivery::{Delivery, RetainedWanted};
 use crate::exchanges::{Begun, Exchange};
 use crate::publish::{Outgoing, PublishFailure, Reached, publish};
-use crate::session::{Next, SubscribeError};
+use crate::session::{Attached, Next, Promise, Resumed, SessionOptions, SubscribeError};
 
 #[path = "moving_test.rs"]
 mod moving;
@@ -100,7 +100,7 @@ async fn next(attached: &Attached, count: usize) -> Vec<Delivery> {
     let mut deliveries = Vec::new();
     while deliveries.len() < count {
         let more = attached.next(&mut deliveries, count);
-        let more = tokio::time::timeout(Duration::from_secs(20), more).await;
+        let more = timeout(Duration::from_secs(20), more).await;
         assert!(more.expect("a delivery") > 0, "the session ended");
     }
     deliveries
@@ -422,8 +422,7 @@ async fn publishers_do_not_wait_for_an_offline_client() {
     anna.subscribe(wanted("home.#", QoS::AtLeastOnce)).await.unwrap();
     drop(anna);
     let publishing = gateway.publish("home.door", "open", QoS::AtLeastOnce);
-    let reached =
-        tokio::time::timeout(Duration::from_secs(5), publishing).await.expect("publishing does not block");
+    let reached = timeout(Duration::from_secs(5), publishing).await.expect("publishing does not block");
     assert_eq!(reached.missed, 0);
     let (anna, resumed) = gateway.attach("a", options()).await;
     assert!(resumed.was_there);

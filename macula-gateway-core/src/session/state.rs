@@ -23,7 +23,7 @@ use super::spill::Spill;
 use super::start::{Held, StartId, Starts};
 use super::stored::Stored;
 use super::subscriptions::Subscribed;
-use super::{Promise, SessionInfo, Withdrawn};
+use super::types::{Promise, SessionInfo, Withdrawn};
 use crate::clock::{Moment, unix_millis};
 use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
 use crate::exchanges::{Exchange, Exchanges};
@@ -590,7 +590,7 @@ impl SessionState {
             if is_held {
                 self.queue.hold(number);
             }
-            writer.queued(delivery, receipt, is_held.then(|| self.stored.session.clone() as _));
+            writer.queued(delivery, receipt, is_held.then(|| self.stored.session.clone()));
         }
     }
 

@@ -4,9 +4,8 @@ use std::sync::{OnceLock, Weak};
 
 use macula::Node;
 
-use super::Session;
 use crate::delivery::SessionId;
-use crate::store::{SessionWriter, Store};
+use crate::store::{SessionWriter, Store, StoredSession};
 
 /// The store of all sessions, which is created when the first one has to be persisted.
 pub(super) struct LazyStore {
@@ -48,7 +47,7 @@ impl LazyStore {
 
 /// The stored form of one session: all of it, only its will, or nothing.
 pub(super) struct Stored {
-    pub(super) session: Weak<Session>,
+    pub(super) session: Weak<dyn StoredSession>,
     /// Set if the session is persisted.
     pub(super) writer: Option<SessionWriter>,
     /// Set if only the will is persisted. Never set together with `writer`.
@@ -56,7 +55,7 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    pub(super) const fn new(session: Weak<Session>) -> Self {
+    pub(super) const fn new(session: Weak<dyn StoredSession>) -> Self {
         Self { session, writer: None, will_writer: None }
     }
 

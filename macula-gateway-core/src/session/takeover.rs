@@ -146,9 +146,10 @@ impl Sessions {
         }
         state.await_backlogs();
         state.spill.pause();
-        state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect(), changes);
-        // A complete replica lacks only messages that are on their way.
-        holders.retain(|holder| !is_complete || changes.are_new || Some(*holder) != followed);
+        let is_at_home = state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect(), changes);
+        // The client's own gateway and a complete replica lack only messages that are on their way.
+        holders
+            .retain(|holder| changes.are_new || !(is_at_home || (is_complete && Some(*holder) == followed)));
         if !has_spill {
             state.resume_spill();
         }
@@ -156,7 +157,7 @@ impl Sessions {
             will.delay = will.delay.max(ATTACH_TIMEOUT);
         }
         self.own_without_client(session, &mut state);
-        let shortfall = if has_owner { Shortfall::default() } else { shortfall };
+        let shortfall = if has_owner || is_at_home { Shortfall::default() } else { shortfall };
         Some(Acquisition { adopted, holders, has_spill, shortfall })
     }
 

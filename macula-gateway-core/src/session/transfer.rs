@@ -284,7 +284,11 @@ impl Sessions {
         let state = session.state.lock();
         if state.ownership.follows() == Some(receiver) {
             let duties = state.duties();
-            snapshot.queue.retain(|saved| duties.must_forward(&saved.delivery));
+            // A publisher's other messages go along, or they would be overtaken.
+            let source = |saved: &SavedDelivery| saved.delivery.message.position.as_ref().map(|it| it.source);
+            let forwarded = snapshot.queue.iter().filter(|saved| duties.must_forward(&saved.delivery));
+            let sources: BTreeSet<_> = forwarded.map(source).collect();
+            snapshot.queue.retain(|saved| sources.contains(&source(saved)));
         }
         if let Some(backlog) = state.queue.backlog() {
             snapshot.queue.retain(|saved| !backlog.is_in(&saved.delivery.message, backlog.completed()));

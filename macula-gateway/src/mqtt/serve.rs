@@ -323,7 +323,7 @@ impl ClientConnection {
         if qos == QoS::ExactlyOnce && message.is_ok() {
             exchange = match self.attached.begin(packet_id, dup) {
                 // The session was taken over. The client will resend on its new connection.
-                None => return,
+                None => return self.stall(),
                 // A duplicate of a message that was already published.
                 Some(Begun::Known) => {
                     return self.begin(ready(Published::new(qos, packet_id, Reason::Success)));

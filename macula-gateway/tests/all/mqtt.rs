@@ -2,6 +2,7 @@
 
 mod access;
 mod conformance;
+mod copies;
 mod deferred_writes;
 mod disconnect;
 mod download;

@@ -113,10 +113,10 @@ const FACADE: [&str; 31] = [
 ];
 
 /// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
-const GATEWAY_CORE: [&str; 31] = [
+const GATEWAY_CORE: [&str; 32] = [
     "sys",
     "clock",
-    "lane",
+    "bugs",
     "lazy_box",
     "hash",
     "namespace",
@@ -132,9 +132,10 @@ const GATEWAY_CORE: [&str; 31] = [
     "progress",
     "websocket",
     "offers",
-    "protocol",
-    "exchanges",
     "message",
+    "protocol",
+    "legacy",
+    "exchanges",
     "delivery",
     "publish",
     "properties",

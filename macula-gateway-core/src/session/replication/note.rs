@@ -3,10 +3,9 @@
 use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
 
-use super::reconcile::Report;
 use crate::delivery::SessionName;
 use crate::exchanges::Exchange;
-use crate::protocol::{Epoch, Names};
+use crate::protocol::{Claim, Epoch, Excerpt, Names};
 use crate::store::{SavedSession, SavedSubscription, SpillOffset};
 
 /// A session's name on the wire.
@@ -113,6 +112,24 @@ pub(super) enum Request {
         /// Whether the sender already follows that gateway.
         is_replica: bool,
     },
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    pub(super) claims: Vec<NamedClaim>,
+    pub(super) wills: Excerpt<u64>,
+    pub(super) topics: Excerpt<String>,
+    /// Requests a report covering this many milliseconds.
+    pub(super) request_ms: Option<u64>,
+}
+
+/// A connection that the sender has accepted.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct NamedClaim {
+    pub of: Of,
+    #[serde(flatten)]
+    pub claim: Claim,
 }
 
 impl Note {

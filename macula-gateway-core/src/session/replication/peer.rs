@@ -1,23 +1,24 @@
 //! The ordered stream of notes to another gateway.
 
+mod driver;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::pubsub::PAYLOAD_BYTES_MAX;
 use macula::rpc::CallError;
 use macula::{CallRequest, Error, Node, NodeId};
-use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::PEER_TIMEOUT;
 use super::note::{Note, Request};
-use super::trust::{Gateway, NoteFilter};
-use crate::session::Sessions;
+
+/// Timeout for a gateway whose answer is optional.
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum size of the notes in one request.
 const BATCH_BYTES: usize = 512 * 1024;
@@ -27,11 +28,6 @@ const NOTE_BYTES_MAX: usize = 1_023 * 1024;
 
 /// Maximum number of notes queued for an unresponsive peer. On overflow, the [`Peer`] is replaced by a new one.
 const WAITING_MAX: usize = 100_000;
-
-/// How long notes are collected before a batch is sent.
-const BATCH_DELAY: Duration = Duration::from_millis(1);
-
-const RETRY: Duration = Duration::from_millis(200);
 
 /// The sender of notes to one instance of another gateway.
 pub(super) struct Peer {
@@ -77,15 +73,6 @@ impl From<Note> for EncodedNote {
 }
 
 impl Peer {
-    pub(super) fn new(node: Node, id: NodeId, instance: u64, sessions: Sessions) -> Arc<Self> {
-        let waiting = Mutex::default();
-        let filled = Notify::new();
-        let acked = watch::Sender::new(0);
-        let shared = Arc::new(Shared { waiting, filled, acked, has_failed: watch::Sender::new(false) });
-        let task = AbortOnDropHandle::new(tokio::spawn(boxed(serve(shared.clone(), node, id, sessions))));
-        Arc::new(Self { instance, shared, _task: task })
-    }
-
     /// Returns whether this peer belongs to `instance` and has dropped no notes.
     pub(super) fn is_usable(&self, instance: Option<u64>) -> bool {
         instance == Some(self.instance) && !self.shared.waiting.lock().has_lost_some
@@ -132,53 +119,6 @@ impl Peer {
             waiting.waited = waiting.waited.max(limit);
         }
         *self.shared.acked.borrow() >= count
-    }
-}
-
-async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) {
-    let mut filter = NoteFilter::of(Gateway::new(node.clone(), id));
-    loop {
-        shared.filled.notified().await;
-        tokio::time::sleep(BATCH_DELAY).await;
-        loop {
-            let (notes, count): (Vec<Arc<EncodedNote>>, u64) = {
-                let waiting = shared.waiting.lock();
-                let mut bytes = 0;
-                let fits = |note: &&Arc<EncodedNote>| {
-                    let is_first = bytes == 0;
-                    bytes += note.json.len();
-                    is_first || bytes <= BATCH_BYTES
-                };
-                let notes: Vec<Arc<EncodedNote>> = waiting.notes.iter().take_while(fits).cloned().collect();
-                let later = (waiting.notes.len() - notes.len()) as u64;
-                (notes, waiting.count - later)
-            };
-            if notes.is_empty() {
-                break;
-            }
-            let allowed: Vec<Arc<EncodedNote>> =
-                notes.iter().filter(|it| filter.allows(&it.note)).cloned().collect();
-            for batch in batches(allowed) {
-                let batch: Vec<&[u8]> = batch.iter().map(|it| &*it.json).collect();
-                while !notify(&node, id, &batch).await {
-                    let was_responding = !shared.has_failed.send_replace(true);
-                    if was_responding || sessions.replication().has_only_failing_replicas(&id) {
-                        sessions.stop_waiting_for_replicas();
-                    }
-                    tokio::time::sleep(RETRY).await;
-                }
-            }
-            shared.has_failed.send_replace(false);
-            {
-                let mut waiting = shared.waiting.lock();
-                waiting.notes.drain(..notes.len());
-                waiting.waited = Duration::ZERO;
-            }
-            for note in notes.iter().filter(|note| note.unacked.fetch_sub(1, Relaxed) == 1) {
-                sessions.on_note_acked(&note.note);
-            }
-            shared.acked.send_modify(|acked| *acked = count.max(*acked));
-        }
     }
 }
 

@@ -16,13 +16,12 @@ use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 use macula::rpc::CallError;
 use macula::{CallRequest, Error, Name, Node, NodeId};
 use macula_proto::erase::boxed;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use super::Replication;
-use super::note::{Of, Request};
+use super::note::{NamedClaim, Report, Request};
 use super::trust::Gateway;
-use crate::protocol::{Claim, Due, Excerpt, Processed};
+use crate::protocol::{Due, Excerpt, Processed};
 use crate::session::{Session, Sessions};
 
 /// Maximum number of connections per request.
@@ -40,24 +39,6 @@ const HOLD_CHECKS: [Duration; 4] =
 
 /// Age below which a backlog counts as ordinary traffic.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(2);
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Report {
-    claims: Vec<NamedClaim>,
-    wills: Excerpt<u64>,
-    topics: Excerpt<String>,
-    /// Requests a report covering this many milliseconds.
-    request_ms: Option<u64>,
-}
-
-/// A connection that the sender has accepted.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct NamedClaim {
-    pub of: Of,
-    #[serde(flatten)]
-    pub claim: Claim,
-}
 
 impl Replication {
     /// Starts sending the reports that are due.

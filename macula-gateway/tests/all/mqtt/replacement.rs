@@ -5,7 +5,7 @@ use std::ops::Range;
 use macula::Node;
 use macula_gateway::testing::TestGateway;
 use macula_testkit::wait_until;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::outages::{MINUTE, SECOND, Sites, expect, expect_nothing, persistent, publish_from, subscriber};
 
@@ -109,6 +109,32 @@ async fn a_session_at_its_quota_drops_its_oldest_messages_and_counts_them() {
     assert!((1..90).contains(&dropped), "{dropped}");
     assert_eq!(gateway.dropped(), u64::from(dropped));
     expect_only(&gateway, dropped..100).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_count_stays_exact_when_a_full_session_moves() {
+    for (quota, is_replica) in [(SMALL_QUOTA, true), (SMALL_QUOTA, false), ("4000", true), ("4000", false)] {
+        let sites = Sites::new(10);
+        let old = with_quota(&sites, 0, SMALL_QUOTA).await;
+        let replica = if is_replica { Some(with_quota(&sites, 1, quota).await) } else { None };
+        let sensor = offline_session(&sites, &old).await;
+        publish_from(&sensor, 0..100).await;
+        let new = match replica {
+            Some(replica) => replica,
+            None => with_quota(&sites, 1, quota).await,
+        };
+        sleep(10 * SECOND).await;
+
+        let mut database = persistent("database").to(&new).await;
+        let mut received = Vec::new();
+        while let Ok(Some(packet)) = timeout(MINUTE, database.bytes()).await {
+            let (topic, rest) = packet[4..].split_at(packet[3].into());
+            received.push(str::from_utf8(&topic[2..]).unwrap().parse::<u32>().unwrap());
+            database.send(0x40, &rest[..2]).await;
+        }
+        assert!(received.is_sorted_by(u32::lt) && received.last() == Some(&99), "{received:?}");
+        assert_eq!(received.len() as u32 + losses(&old) + losses(&new), 100, "{quota}, {is_replica}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

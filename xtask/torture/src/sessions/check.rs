@@ -3,10 +3,12 @@
 //! The guarantees have three limits, and the anomalies that they allow are counted separately:
 //!
 //! 1. A message that is only in one outbox is lost with that disk, and so is a session without a current replica.
+//!    A machine that stops while its disk is full loses the progress of its sessions in the same way, but no messages.
 //! 2. A gateway stores messages only for the subscriptions that it knows. While it is cut off, it does not learn that a
 //!    session has moved to a gateway without a replica. Its messages then arrive through the replicas, and may be late.
 //! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
-//!    old one is down and a replica has the session, QoS 2 deduplication does. No message may be lost.
+//!    old one is down and a replica has the session, QoS 2 deduplication does. Nor does order span a publisher's move
+//!    while an outage holds up its earlier messages. No message may be lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,6 +23,7 @@ pub(super) const VIOLATIONS: &str = "violations of kind";
 
 const COUNTED: &str = "a quota, messages that were counted as lost";
 const LOST_DISK: &str = "limit 1, messages on a destroyed disk";
+const LOST_STATUS: &str = "limit 1, statuses whose will or value was on a destroyed disk";
 const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
 const UNKNOWN_MOVE: &str = "limit 2, reorderings after a move that the publisher could not see";
 const STRANDED: &str = "limit 3, reorderings after a publisher's move during an outage";
@@ -181,8 +184,10 @@ impl<'a> Checker<'a> {
             } else {
                 continue;
             };
-            // Such a message is not owed, but may still come through a replica or a resend.
-            if kind == Kind::Reordered && self.was_unknown(subscription, message) {
+            // Such a message is not owed, but may still come live, through a replica or as a resend.
+            if kind == Kind::Reordered
+                && [message, &facts.messages[&later]].iter().any(|it| self.was_unknown(subscription, it))
+            {
                 self.allow(UNKNOWN_SUBSCRIPTION, 1);
                 continue;
             }
@@ -225,8 +230,19 @@ impl<'a> Checker<'a> {
                 Event::Failure(text) => (Kind::Other, text.clone()),
                 _ => continue,
             };
+            if kind == Kind::WrongStatus && history.data_losses().any(|loss| self.was_isolated(loss)) {
+                self.allow(LOST_STATUS, 1);
+                continue;
+            }
             self.report_client(kind, entry.client, entry.at, text);
         }
+    }
+
+    /// Returns whether a gateway has lost its data while the others could not all have a copy.
+    fn was_isolated(&self, loss: &Outage) -> bool {
+        let overlapping =
+            self.history.outages.iter().filter(|it| it.from <= loss.from && loss.from <= it.until);
+        overlapping.count() > 1 || self.history.without_replicas.contains(&loss.side[0])
     }
 
     /// Returns whether a gateway that got the message was cut off from the subscription ever since it was made.

@@ -163,6 +163,22 @@ fn publisher_move_allows_reordering_only_across_it() {
 }
 
 #[test]
+fn a_quota_excuses_no_more_losses_than_were_counted() {
+    let counted = |count, has_quota| {
+        kinds(&History { has_quota, ..persistent(&[deliver(&[3]), vec![("sub", Event::Counted(count))]]) })
+            .len()
+    };
+    assert_eq!([counted(2, true), counted(1, true), counted(2, false)], [0, 1, 2]);
+}
+
+#[test]
+fn a_publisher_keeps_its_order_across_a_move_without_an_outage() {
+    let moved = || persistent(&[connect("pub", 2, Presence::Present), publish(&[4]), deliver(&[1, 2, 4, 3])]);
+    assert_eq!(kinds(&moved()), [Kind::Reordered]);
+    assert!(kinds(&isolated(moved(), 1, 8)).is_empty());
+}
+
+#[test]
 fn explanation_shows_the_history_of_the_message() {
     let history = persistent(&[deliver(&[1, 3])]);
     let text = explain::run(&history, &check::all(&history).1, false);

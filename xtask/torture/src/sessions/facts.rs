@@ -8,6 +8,9 @@ use super::history::{Cause, Entry, Event, History, MessageId, Outage, Presence, 
 /// Time that a replica needs to catch up after an outage.
 const CATCH_UP_TIME: Duration = Duration::from_secs(10);
 
+/// Time within which a new session is on disk.
+const STORE_TIME: Duration = Duration::from_millis(100);
+
 #[derive(Default)]
 pub(super) struct Facts {
     pub(super) messages: BTreeMap<MessageId, Message>,
@@ -77,12 +80,16 @@ impl Facts {
     fn add_client(&mut self, history: &History, client: &'static str) {
         let mut subscription = Subscription { client, ..Subscription::default() };
         let mut current = 0;
+        // A CONNACK does not wait until the empty session is on disk.
+        let mut has_state = false;
         let mut last_connected_at = None;
         let mut connecting_at = Duration::ZERO;
         // The gateways that may own the session: that of the last connection, and those tried since.
         let mut owners = Vec::new();
         for entry in history.entries.iter().filter(|entry| entry.client == client) {
             let at = entry.at;
+            has_state |= matches!(entry.event, Event::Subscribed(_) | Event::Acknowledged(_))
+                || (subscription.is_open && last_connected_at.is_some_and(|since| at > since + STORE_TIME));
             match entry.event {
                 Event::Connecting { gateway } => {
                     connecting_at = at;
@@ -122,7 +129,7 @@ impl Facts {
                                     is_failover,
                                 });
                             }
-                            None if is_resumed => {}
+                            None if is_resumed || !has_state => {}
                             None => self.lost_sessions.push(entry.clone()),
                         }
                     }

@@ -1,0 +1,454 @@
+//! Announces the sessions' patterns, and routes the messages that publishers have stored for them.
+
+use std::collections::BTreeSet;
+use std::sync::Weak;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use macula::Message;
+use macula::authorization::{Principal, Right};
+use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
+use macula::pubsub::{Group, Pattern};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::task::TaskTracker;
+
+use crate::delivery::Subscription;
+use crate::session::cover::{PATTERNS_MAX, cover, fit_groups, group_bytes, includes};
+use crate::session::sessions::Sessions;
+use crate::session::state::{Session, SessionState};
+use crate::store::Store;
+
+/// Interval at which unused patterns are removed.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Minimum interval between writes that only record the sessions' progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(120);
+
+/// Delay before retrying after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Minimum interval between disconnects caused by gaps. They are rate-limited because any publisher can cause a gap.
+const GAP_DISCONNECT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maximum number of messages that are acknowledged together.
+const BATCH_MAX: usize = 256;
+
+/// Maximum number of batches waiting to be written to disk.
+const UNWRITTEN_BATCHES_MAX: usize = 16;
+
+/// Number and size of routed messages at which their writes are no longer deferred. After a crash, clients may receive
+/// them again.
+const DEFERRED_MESSAGES_MAX: usize = 128;
+const DEFERRED_BYTES_MAX: usize = 256 * 1024;
+
+/// Pause in the flow of messages after which deferred writes have nothing to gain from waiting.
+const PAUSE: Duration = Duration::from_secs(3);
+
+/// Minimum interval between the writes that pauses cause, so that infrequent messages share commits too.
+const PAUSE_WRITE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The queue groups of the persistent sessions.
+#[derive(Default)]
+struct DurableGroups {
+    /// Includes the groups of replicas, so that a group stays announced while its session moves.
+    all: BTreeSet<(Group, Pattern)>,
+    owned: BTreeSet<(Group, Pattern)>,
+    /// The reason why the policy excludes some groups.
+    problem: Option<String>,
+}
+
+/// The part of a pattern for which the policy lets publishers store messages for this node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum StoredTopics {
+    All,
+    /// Every topic to which this node may subscribe.
+    Readable,
+    /// Not every topic to which this node may subscribe.
+    Partial,
+    Nothing,
+}
+
+/// Routed messages that may not be on disk yet. If dropped, they are redelivered.
+struct Unwritten {
+    messages: Vec<Message>,
+    /// Pending retained-value lookups. Sessions may buffer these messages until the lookups finish, so the
+    /// batch is not acknowledged before then.
+    lookups: TaskTracker,
+}
+
+impl Sessions {
+    /// Maintains and consumes the durable subscription until the node stops.
+    pub(in crate::session) async fn run_inbox(self) {
+        let closed = self.node().closed();
+        let exists = Notify::new();
+        let consume = async {
+            self.restored().await;
+            self.node().operator().proxy().set_restored();
+            self.consume(&exists).await;
+        };
+        closed.run_until_cancelled(async { tokio::join!(self.announce(&exists), consume) }).await;
+        self.inbox().announced.send_modify(|announced| announced.ended = u64::MAX);
+    }
+
+    async fn announce(&self, exists: &Notify) {
+        let operator = self.node().operator();
+        let inbox = self.inbox();
+        let mut was_created = operator.proxy().subscription().is_some();
+        let mut last_problem = None;
+        let mut progress_due = Instant::now();
+        loop {
+            inbox.announced.send_modify(|announced| announced.begun += 1);
+            let adopted = std::mem::take(&mut *inbox.adopted.lock());
+            for (gateway, sessions) in adopted {
+                if sessions.is_empty() {
+                    let _ = operator.proxy().adopt_clients(gateway).await;
+                } else if let Ok(adoption) = operator.proxy().renew_adoption(gateway).await {
+                    sessions.iter().filter_map(Weak::upgrade).for_each(|session| session.announced(adoption));
+                }
+            }
+            // Disable the subscription while older gateways are present. They identify messages by the live
+            // copy and cannot replicate durable ones.
+            let is_disabled = !operator.is_outbox_persistent() || self.replication().has_older();
+            let (mut patterns, mut problem) =
+                if is_disabled { Default::default() } else { self.durable_patterns() };
+            let DurableGroups { all: mut groups, owned, problem: mut group_problem } = self.durable_groups();
+            let mut lacks_groups = !fit_groups(&mut groups, &owned, &inbox.announced.borrow().groups);
+            if lacks_groups {
+                group_problem =
+                    Some("too many persistent shared subscriptions; spread them over more gateways".into());
+            }
+            let has_groups = !groups.is_empty();
+            if was_created || !patterns.is_empty() || has_groups {
+                match operator
+                    .proxy()
+                    .set_patterns(patterns.iter().flat_map(|it| self.stored_parts(it)).collect())
+                    .await
+                {
+                    Ok(()) => exists.notify_one(),
+                    Err(error) => {
+                        patterns.clear();
+                        problem = Some(error.to_string());
+                    }
+                }
+                if let Err(error) = operator.proxy().set_groups(self.mesh_groups(&groups)).await {
+                    groups.clear();
+                    lacks_groups = !owned.is_empty();
+                    group_problem = Some(error.to_string());
+                }
+                was_created = true;
+            }
+            let may_miss_plain = is_disabled || problem.is_some();
+            let pattern_problem = problem.clone();
+            let problem = problem.or(group_problem);
+            if let Some(cause) = problem.as_ref().filter(|_| problem != last_problem) {
+                tracing::warn!(%cause, "persistent sessions may miss messages while this gateway is unreachable");
+            }
+            if may_miss_plain {
+                // Sessions can no longer assume that they have every message, since some may reach only the replicas.
+                self.all().iter().for_each(|session| session.state.lock().ownership.set_original(false));
+            }
+            last_problem = problem;
+            inbox.announced.send_modify(|announced| {
+                if !announced.patterns.is_subset(&patterns) {
+                    self.router().interrupt_series();
+                }
+                announced.patterns = patterns;
+                announced.groups = groups;
+                announced.lacks_groups = lacks_groups;
+                announced.problem = pattern_problem;
+                announced.is_disabled = is_disabled;
+                announced.ended = announced.begun;
+            });
+            tokio::select! {
+                () = inbox.is_outdated.notified() => {}
+                // Withdraw a group promptly, or its next member would get messages from before it subscribed.
+                () = self.router().group_left.notified(), if has_groups => {}
+                () = sleep(MAINTENANCE_INTERVAL) => {
+                    if progress_due <= Instant::now() && self.store().is_some_and(Store::write_progress) {
+                        progress_due = Instant::now() + PROGRESS_INTERVAL;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns a message and a fix for each reason why publishers do not store all messages for this gateway's sessions.
+    pub fn inbox_warnings(&self) -> Vec<(String, String)> {
+        let announced = self.inbox().announced.borrow();
+        let patterns = announced.problem.iter().map(|cause| {
+            let message =
+                format!("persistent sessions miss messages while this gateway is unreachable: {cause}");
+            (message, "grant this node `subscribe` and `durable` for the topics of its clients".to_owned())
+        });
+        let message =
+            "publishers do not store messages for all persistent shared subscriptions of this gateway";
+        let fix = "see the log for the cause; if there are too many, move clients to another gateway";
+        patterns.chain(announced.lacks_groups.then(|| (message.into(), fix.into()))).collect()
+    }
+
+    fn durable_groups(&self) -> DurableGroups {
+        if !self.node().operator().is_outbox_persistent() {
+            return DurableGroups::default();
+        }
+        let mut all = BTreeSet::new();
+        let mut owned = BTreeSet::new();
+        let mut problem = None;
+        for session in self.all() {
+            let state = session.state.lock();
+            let groups = if state.ownership.is_owner() { &mut owned } else { &mut all };
+            problem = state.add_durable_groups(groups).or(problem);
+        }
+        all.extend(owned.iter().cloned());
+        for group in all.extract_if(.., |(_, pattern)| self.stored_topics(pattern) == StoredTopics::Nothing) {
+            problem = Some(describe_forbidden(&group.1));
+            owned.remove(&group);
+        }
+        DurableGroups { all, owned, problem }
+    }
+
+    /// Returns the patterns that the sessions need, and the reason if some had to be left out.
+    fn durable_patterns(&self) -> (BTreeSet<Pattern>, Option<String>) {
+        let mut patterns = BTreeSet::new();
+        for session in self.all() {
+            let state = session.state.lock();
+            let wanted = state.subscriptions.values().map(|subscribed| &subscribed.wanted);
+            let durable = wanted.filter(|wanted| wanted.is_durable());
+            patterns.extend(durable.filter(|_| state.is_persistent()).map(|wanted| wanted.pattern.clone()));
+        }
+        let mut problem = None;
+        patterns.retain(|pattern| {
+            let stored = self.stored_topics(pattern);
+            if matches!(stored, StoredTopics::Partial | StoredTopics::Nothing) {
+                problem = Some(describe_forbidden(pattern));
+            }
+            stored != StoredTopics::Nothing
+        });
+        let is_allowed = |pattern: &Pattern| self.stored_topics(pattern) == StoredTopics::All;
+        // Keep wider patterns while they are used, so that the list changes rarely. While there is room, each wildcard
+        // pattern is listed as well, because its series makes the completed spans of its sessions compact.
+        let has_room = patterns.iter().filter(|pattern| !pattern.is_exact()).count() <= PATTERNS_MAX / 2;
+        let announced = self.inbox().announced.borrow().patterns.clone();
+        for wider in announced.into_iter().filter(|pattern| !pattern.is_exact() && is_allowed(pattern)) {
+            let is_replaced = |it: &Pattern| (it.is_exact() || !has_room) && includes(&wider, it);
+            if patterns.extract_if(.., is_replaced).count() > 0 {
+                patterns.insert(wider);
+            }
+        }
+        (cover(patterns, is_allowed), problem)
+    }
+
+    fn mesh_groups(&self, groups: &BTreeSet<(Group, Pattern)>) -> Vec<(Group, Pattern)> {
+        let mut all = Vec::new();
+        for (group, pattern) in groups {
+            let group = self.router().namespace.mesh_group(group);
+            all.extend(self.stored_parts(pattern).into_iter().map(|part| (group.clone(), part)));
+        }
+        all
+    }
+
+    /// Returns the mesh patterns of a client's pattern for which any message may be stored.
+    fn stored_parts(&self, pattern: &Pattern) -> Vec<Pattern> {
+        let mut parts = self.router().namespace.mesh_patterns(pattern).unwrap_or_default();
+        // The caller has checked the pattern as a whole.
+        if parts.len() > 1 {
+            parts.retain(|part| self.stored_mesh_topics(part) != StoredTopics::Nothing);
+        }
+        parts
+    }
+
+    fn stored_topics(&self, pattern: &Pattern) -> StoredTopics {
+        let parts = self.router().namespace.mesh_patterns(pattern).unwrap_or_default();
+        let combine = |one: StoredTopics, other| {
+            if one == other { one } else { one.max(other).min(StoredTopics::Partial) }
+        };
+        parts
+            .iter()
+            .map(|part| self.stored_mesh_topics(part))
+            .reduce(combine)
+            .unwrap_or(StoredTopics::Nothing)
+    }
+
+    fn stored_mesh_topics(&self, pattern: &Pattern) -> StoredTopics {
+        let pattern = pattern.as_str();
+        let me = Principal::Node(self.node().node_id());
+        let realm = self.node().realm();
+        // A policy that was written before the right `durable` existed does not have to grant it to gateways.
+        let needs_durable = self.node().operator().policy().policy.is_none_or(|policy| policy.uses_durable());
+        let effective = |right: Right| if needs_durable { right } else { Right::Subscribe };
+        let allows =
+            |right: Right, names: &str| self.node().operator().allows(&me, &realm, effective(right), names);
+        let allowed_parts =
+            |right: Right| self.node().operator().allowed_parts(&me, &realm, effective(right), pattern);
+        if allows(Right::Subscribe, pattern) && allows(Right::Durable, pattern) {
+            return StoredTopics::All;
+        }
+        let readable = allowed_parts(Right::Subscribe);
+        if readable.is_empty() || allowed_parts(Right::Durable).is_empty() {
+            StoredTopics::Nothing
+        } else if readable.iter().all(|part| allows(Right::Durable, part.as_str())) {
+            StoredTopics::Readable
+        } else {
+            StoredTopics::Partial
+        }
+    }
+
+    async fn consume(&self, exists: &Notify) {
+        loop {
+            exists.notified().await;
+            let Some(subscription) = self.node().operator().proxy().subscription() else { continue };
+            self.router().reset_cursors();
+            let (routed, unwritten) = mpsc::channel(UNWRITTEN_BATCHES_MAX);
+            let (error, ()) =
+                tokio::join!(self.route_durable(subscription, routed), self.acknowledge(unwritten));
+            if error == DurableError::Closed {
+                return;
+            }
+            tracing::warn!(%error, "cannot read the messages for persistent sessions; retrying");
+            sleep(RETRY_DELAY).await;
+            self.inbox().update();
+        }
+    }
+
+    async fn route_durable(
+        &self,
+        mut subscription: DurableSubscription,
+        routed: mpsc::Sender<Unwritten>,
+    ) -> DurableError {
+        let mut last_disconnect: Option<Instant> = None;
+        loop {
+            let mut batch = Unwritten { messages: Vec::new(), lookups: TaskTracker::new() };
+            let mut next = Some(subscription.recv().await);
+            while let Some(delivery) = next.take() {
+                match delivery {
+                    Ok(Delivery::Message(message)) => {
+                        let mut copy = message.clone();
+                        // Acknowledge the copy up front, so that a full session cannot decline it. The batch
+                        // decides the outcome.
+                        copy.acknowledge();
+                        self.router().namespace.localize(&mut copy);
+                        batch.messages.push(message);
+                        self.router().route_durable(&copy).await;
+                    }
+                    Ok(Delivery::Gap(gap)) => {
+                        let is_due = last_disconnect.is_none_or(|at| at.elapsed() >= GAP_DISCONNECT_INTERVAL);
+                        if is_due {
+                            last_disconnect = Some(Instant::now());
+                        }
+                        self.report_gap(gap.messages, is_due);
+                    }
+                    Err(error) => return error,
+                }
+                if batch.messages.len() < BATCH_MAX {
+                    next = subscription.recv().now_or_never();
+                }
+            }
+            batch.lookups = self.lookups_so_far();
+            let _ = routed.send(batch).await;
+        }
+    }
+
+    /// Acknowledges each batch once the sessions have it on disk.
+    async fn acknowledge(&self, mut unwritten: mpsc::Receiver<Unwritten>) {
+        let mut next_pause_write = Instant::now();
+        while let Some(first) = unwritten.recv().await {
+            let mut batches = vec![first];
+            self.defer(&mut batches, &mut unwritten, &mut next_pause_write).await;
+            for batch in &batches {
+                batch.lookups.wait().await;
+            }
+            while !self.is_stored().await {
+                sleep(RETRY_DELAY).await;
+            }
+            self.inbox().deferred.store(0, Relaxed);
+            batches.iter_mut().for_each(|batch| batch.messages.clear());
+        }
+    }
+
+    /// Collects further batches until the store has written its deferred changes, or they should not wait any longer.
+    async fn defer(
+        &self,
+        batches: &mut Vec<Unwritten>,
+        unwritten: &mut mpsc::Receiver<Unwritten>,
+        next_pause_write: &mut Instant,
+    ) {
+        let Some(store) = self.store() else { return };
+        let me = self.node().node_id();
+        let mut written = std::pin::pin!(store.written_eventually());
+        let mut messages = 0;
+        let mut bytes = 0;
+        while let Some(newest) = batches.last() {
+            messages += newest.messages.len();
+            bytes += newest.messages.iter().map(|message| message.payload.len()).sum::<usize>();
+            // This node's publishers wait for the subscription.
+            let is_awaited = newest.messages.iter().any(|message| message.publisher == me);
+            let is_full = messages.max(batches.len()) >= DEFERRED_MESSAGES_MAX || bytes >= DEFERRED_BYTES_MAX;
+            if is_awaited || is_full || !newest.lookups.is_empty() {
+                return;
+            }
+            self.inbox().deferred.store(messages as u64, Relaxed);
+            tokio::select! {
+                biased;
+                () = &mut written => return,
+                next = unwritten.recv() => match next {
+                    Some(next) => batches.push(next),
+                    None => return,
+                },
+                () = sleep_until((Instant::now() + PAUSE).max(*next_pause_write)) => {
+                    *next_pause_write = Instant::now() + PAUSE_WRITE_INTERVAL;
+                    return;
+                }
+            }
+        }
+    }
+}
+
+impl Session {
+    /// Returns the space that a shared subscription needs in the announcement, if it has to be announced.
+    pub(crate) fn announced_bytes(&self, wanted: &Subscription) -> Option<usize> {
+        wanted.durable_group().filter(|_| self.is_persistent()).map(|group| group_bytes(&group))
+    }
+
+    /// Returns whether the session already has this shared subscription at QoS 1 or 2.
+    pub(crate) fn has_durable_group(&self, wanted: &Subscription) -> bool {
+        let state = self.state.lock();
+        state.subscriptions.get(&wanted.place()).is_some_and(|known| known.wanted.durable_group().is_some())
+    }
+}
+
+impl SessionState {
+    /// Adds a persistent session's queue groups to `groups`. Returns the reason if a part had to be left out.
+    fn add_durable_groups(&self, groups: &mut BTreeSet<(Group, Pattern)>) -> Option<String> {
+        if !self.is_persistent() {
+            return None;
+        }
+        let mut problem = None;
+        let shared = self.subscriptions.values().filter_map(|subscribed| subscribed.wanted.durable_group());
+        for (group, pattern) in shared {
+            if self.permissions.rights.allows(Right::Subscribe, pattern.as_str()) {
+                groups.insert((group, pattern));
+                continue;
+            }
+            // Announce only what the member may read, since a message that nobody takes blocks the backlog.
+            for part in self.permissions.rights.readable_parts(pattern.as_str()) {
+                if self.permissions.rights.allows(Right::Subscribe, &part) {
+                    groups.extend(part.parse::<Pattern>().ok().map(|part| (group.clone(), part)));
+                } else {
+                    problem = Some(format!("a deny rule overlaps the shared subscription to `{pattern}`"));
+                }
+            }
+        }
+        problem
+    }
+}
+
+fn describe_forbidden(pattern: &Pattern) -> String {
+    format!("the policy denies this node the right `subscribe` or `durable` for `{pattern}`")
+}
+
+impl Drop for Unwritten {
+    fn drop(&mut self) {
+        self.messages.iter_mut().for_each(Message::decline);
+    }
+}

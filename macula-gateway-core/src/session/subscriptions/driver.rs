@@ -1,0 +1,220 @@
+//! Applies the changes of a client and of other gateways to a session's subscriptions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use macula::authorization::{Principal, Right};
+use macula::pubsub::durable::Series;
+use macula_mqtt::QoS;
+
+use super::{Changes, Provenance, Subscribed};
+use crate::delivery::{Place, Subscription};
+use crate::lazy_box::LazyBox;
+use crate::namespace::Namespace;
+use crate::protocol::Revision;
+use crate::router::Interest;
+use crate::session::replication::{Note, Of};
+use crate::session::state::SessionState;
+use crate::store::{SavedSession, SavedSubscription};
+
+impl SessionState {
+    /// Adds and persists a subscription. Returns the one that it replaces.
+    pub(in crate::session) fn subscribe(&mut self, mut subscribed: Subscribed) -> Option<Subscribed> {
+        self.permissions.filter_unless_allowed(&subscribed.wanted.pattern);
+        self.has_no_local |= subscribed.wanted.no_local;
+        self.has_exactly_once |= subscribed.wanted.quality == QoS::ExactlyOnce;
+        self.update_series(&subscribed.wanted, true);
+        let place = subscribed.wanted.place();
+        if let Some(writer) = &self.stored.writer {
+            writer.subscribed(place.clone(), subscribed.saved());
+        }
+        if let Some(replaced) = self.subscriptions.get(&place) {
+            subscribed.provenance = replaced.provenance;
+        }
+        if let Some(pending) = self.pending.allocated() {
+            pending.withdrawn.remove(&place);
+        }
+        let replaced = self.subscriptions.insert(place, subscribed);
+        self.count_subscriptions();
+        replaced
+    }
+
+    /// Removes a subscription from memory and from disk.
+    pub(in crate::session) fn unsubscribe(&mut self, place: &Place) -> Option<Subscribed> {
+        let removed = self.subscriptions.remove(place)?;
+        self.update_series(&removed.wanted, false);
+        if let Some(writer) = &self.stored.writer {
+            writer.unsubscribed(place);
+        }
+        self.count_subscriptions();
+        Some(removed)
+    }
+
+    fn count_subscriptions(&self) {
+        if let Some(charge) = &self.charges.subscriptions {
+            charge.set(self.subscriptions.len() as u64);
+        }
+    }
+
+    /// Notifies the replicas that a subscription was added or removed.
+    pub(in crate::session) fn notify_subscription(&mut self, wanted: &Subscription, has_ended: bool) {
+        if self.needs_replication() {
+            let revision = self.ownership.claim().revision.saturating_add(1);
+            self.set_revision(revision);
+            let of = || Of::from(&self.name);
+            self.replication.notify(|| Note::Subscription {
+                of: of(),
+                subscription: self
+                    .subscriptions
+                    .get(&wanted.place())
+                    .map_or_else(|| wanted.into(), Subscribed::saved),
+                has_ended,
+                revision,
+            });
+        }
+    }
+
+    pub(in crate::session) fn set_revision(&mut self, revision: u64) {
+        self.ownership.set_revision(revision);
+        if self.stored.writer.is_some() {
+            self.stored.changed();
+        }
+    }
+
+    /// Returns the revision for a subscription that the client is making, if the session is persistent.
+    pub(in crate::session) fn issue_revision(&mut self) -> Option<Revision> {
+        let stamp = self.ownership.claim().epoch.stamp;
+        self.is_persistent().then(|| self.revisions.issue(stamp, rand::random()))
+    }
+
+    /// Adopts the subscriptions of the copy that has served the client last, and keeps those that it has never seen. Looks
+    /// up no retained values.
+    pub(in crate::session) fn subscribe_as(
+        &mut self,
+        record: &SavedSession,
+        provenance: Provenance,
+        changes: &mut Changes,
+    ) {
+        for saved in &record.subscriptions {
+            self.subscribe_too(saved, provenance, changes);
+        }
+        if record.has_more_subscriptions {
+            return;
+        }
+        let listed: BTreeSet<Place> = record.subscriptions().map(|wanted| wanted.place()).collect();
+        let is_unseen = |it: &Subscribed| {
+            record.revisions.as_ref().is_some_and(|revisions| revisions.lacks(it.revision, &self.revisions))
+        };
+        let ended = self.subscriptions.iter().filter(|(place, it)| !listed.contains(place) && !is_unseen(it));
+        for place in ended.map(|(place, _)| place.clone()).collect::<Vec<_>>() {
+            changes.gone.extend(self.unsubscribe(&place));
+        }
+        if let Some(revisions) = &record.revisions {
+            self.revisions.follow(revisions, self.subscriptions.values().filter_map(|it| it.revision));
+        }
+    }
+
+    /// Removes all subscriptions.
+    pub(in crate::session) fn unsubscribe_all(&mut self, changes: &mut Changes) {
+        self.subscribe_as(&SavedSession::default(), Provenance::Earlier, changes);
+        self.revisions = LazyBox::new();
+    }
+
+    /// Adds the subscriptions that the client has made at another gateway unknown to this one, the owner. Returns whether
+    /// there were any, even if they are obsolete.
+    pub(in crate::session) fn merge_subscriptions(
+        &mut self,
+        record: &SavedSession,
+        changes: &mut Changes,
+    ) -> bool {
+        let Some(revisions) = &record.revisions else { return false };
+        let mut has_unseen = false;
+        for saved in &record.subscriptions {
+            has_unseen |= saved.revision.is_some_and(|revision| !self.revisions.has_seen(revision));
+            let is_absent =
+                saved.read().is_some_and(|wanted| !self.subscriptions.contains_key(&wanted.place()));
+            if is_absent && self.revisions.lacks(saved.revision, revisions) {
+                self.subscribe_too(saved, Provenance::Earlier, changes);
+            }
+        }
+        if has_unseen {
+            let own = self.subscriptions.values().filter_map(|it| it.revision);
+            self.revisions
+                .merge(revisions, own.chain(record.subscriptions.iter().filter_map(|it| it.revision)));
+        }
+        has_unseen
+    }
+
+    /// Marks all subscriptions as [earlier](Provenance::Earlier) ones.
+    pub(in crate::session) fn age_subscriptions(&mut self) {
+        self.subscriptions.values_mut().for_each(|subscribed| subscribed.provenance = Provenance::Earlier);
+    }
+
+    /// Tells the backlog whether the session receives all messages that match a subscription.
+    fn update_series(&mut self, wanted: &Subscription, is_subscribed: bool) {
+        if self.queue.backlog().is_none() || wanted.group.is_some() {
+            return;
+        }
+        let is_whole = is_subscribed
+            && wanted.is_durable()
+            && !wanted.no_local
+            && self.permissions.rights.allows(Right::Subscribe, wanted.pattern.as_str());
+        let node = self.replication.node();
+        let me = Principal::Node(node.node_id());
+        for part in Namespace::of(node).mesh_patterns(&wanted.pattern).unwrap_or_default() {
+            let series = Series::id_of(part.as_str());
+            match is_whole && node.operator().allows(&me, &node.realm(), Right::Subscribe, part.as_str()) {
+                true => self.queue.remember().subscribe(series, &wanted.pattern),
+                false => self.queue.remember().unsubscribe(series),
+            }
+        }
+    }
+
+    /// Adds or updates a subscription on behalf of another gateway.
+    pub(in crate::session) fn subscribe_too(
+        &mut self,
+        saved: &SavedSubscription,
+        provenance: Provenance,
+        changes: &mut Changes,
+    ) {
+        let Some(wanted) = saved.read().map(Arc::new) else { return };
+        let place = wanted.place();
+        let is_plain = wanted.group.is_none();
+        if let Some(known) = self.subscriptions.get_mut(&place).filter(|known| known.wanted.is_like(&wanted))
+        {
+            changes.are_new |= is_plain && known.interest.is_none();
+            if std::mem::replace(&mut known.revision, saved.revision) != saved.revision
+                && let Some(writer) = &self.stored.writer
+            {
+                writer.subscribed(place, known.saved());
+            }
+            if is_plain {
+                self.set_unfinished(&wanted.pattern, wanted.is_unfinished());
+            }
+            return;
+        }
+        let provenance = self.subscriptions.get(&place).map_or(provenance, |known| known.provenance);
+        let interest = match self.subscriptions.remove(&place) {
+            Some(Subscribed { interest: Some(interest @ Interest::Plain { .. }), .. }) => Some(interest),
+            known => {
+                changes.gone.extend(known);
+                changes.are_new |= is_plain;
+                None
+            }
+        };
+        changes.other.push(wanted.clone());
+        self.subscribe(Subscribed { interest, ..Subscribed::new(wanted, saved.revision, provenance) });
+    }
+
+    /// Returns whether the session has shared subscriptions.
+    pub(in crate::session) fn has_groups(&self) -> bool {
+        self.subscriptions.keys().any(|(_, group)| group.is_some())
+    }
+
+    /// Leaves all shared subscription groups, which only the owner joins. Drop the result only after unlocking the
+    /// session.
+    pub(in crate::session) fn leave_groups(&mut self) -> Vec<Interest> {
+        let groups = self.subscriptions.values_mut().filter(|subscribed| subscribed.wanted.group.is_some());
+        groups.filter_map(|subscribed| subscribed.interest.take()).collect()
+    }
+}

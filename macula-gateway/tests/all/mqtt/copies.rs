@@ -1,0 +1,112 @@
+//! Copies of a session that have diverged during an outage, and meet again.
+
+use std::ops::Range;
+
+use macula::pubsub::Payload;
+use macula::{Node, Publish};
+use macula_gateway::testing::TestGateway;
+use tokio::time::sleep;
+
+use super::outages::{MINUTE, SECOND, Sites, expect, expect_nothing, persistent, publish_from, subscriber};
+
+async fn sensor(sites: &Sites) -> Node {
+    let sensor = sites.mesh.node(sites.builder(9)).await;
+    sensor.arrived().await;
+    sleep(10 * SECOND).await;
+    sensor
+}
+
+async fn expect_only(gateway: &TestGateway, id: &str, numbers: Range<u32>) {
+    let mut client = persistent(id).to(gateway).await;
+    assert!(client.has_session());
+    expect(&mut client, numbers).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_returning_replica_repeats_nothing_of_a_long_backlog() {
+    let sites = Sites::new(100);
+    let [replica, owner] = sites.start().await;
+    let mut client = subscriber(&owner, persistent("database")).await;
+    assert_eq!(persistent("other").to(&owner).await.try_subscribe("other").await, 1);
+    let sensor = sensor(&sites).await;
+    sites.mesh.crash(replica).await;
+    sleep(MINUTE).await;
+    // There are more than a session remembers by key, and their positions have holes.
+    for first in (0..1_300).step_by(5) {
+        publish_from(&sensor, first..first + 5).await;
+        sensor
+            .publish_acknowledged(Publish::to("other".parse().unwrap(), Payload::default()), SECOND)
+            .await
+            .unwrap();
+        expect(&mut client, first..first + 5).await;
+    }
+    let replica = sites.restart_first().await;
+    expect_nothing(&mut client).await;
+    sites.mesh.crash(owner).await;
+    expect_only(&replica, "database", 0..0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_session_gets_no_earlier_messages_from_its_replica_s_backlog() {
+    let sites = Sites::new(10);
+    let [replica, owner] = sites.start().await;
+    drop(subscriber(&owner, persistent("old")).await);
+    let sensor = sensor(&sites).await;
+    sites.mesh.network().partition_sides(&[sensor.node_id()], &[replica.node().node_id()]);
+    for number in 0..8 {
+        let message = Publish::new(&format!("n.{number}"), "").unwrap();
+        sensor.publish_acknowledged(message, SECOND).await.unwrap();
+    }
+    let mut client = subscriber(&owner, persistent("new")).await;
+    sleep(5 * SECOND).await;
+    sites.mesh.network().heal_all();
+    expect_nothing(&mut client).await;
+    publish_from(&sensor, 8..10).await;
+    expect(&mut client, 8..10).await;
+    expect_nothing(&mut client).await;
+    sites.mesh.crash(owner).await;
+    expect_only(&replica, "new", 0..0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_from_the_other_side_of_a_partition_survives_with_its_messages() {
+    let sites = Sites::new(10);
+    let [old, new] = sites.start().await;
+    let mut client = persistent("database").to(&old).await;
+    sleep(10 * SECOND).await;
+    sites.split(&[&old], &[&new]).await;
+    assert_eq!(client.try_subscribe("n/#").await, 1);
+    drop(client);
+    sleep(SECOND).await;
+    publish_from(old.node(), 0..30).await;
+
+    let mut client = persistent("database").to(&new).await;
+    assert!(client.has_session());
+    sites.mesh.network().heal_all();
+    expect(&mut client, 0..30).await;
+    publish_from(old.node(), 30..32).await;
+    expect(&mut client, 30..32).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_fills_the_holes_of_its_queue_on_disk_in_order() {
+    let sites = Sites::new(4);
+    let [replica, owner] = sites.start().await;
+    let mut client = persistent("database").to(&owner).await;
+    for number in (0..40).step_by(2) {
+        assert_eq!(client.try_subscribe(&format!("n/{number}")).await, 1);
+    }
+    let sensor = sensor(&sites).await;
+    sites.mesh.crash(replica).await;
+    sleep(MINUTE).await;
+    assert_eq!(client.try_subscribe("n/#").await, 1);
+    drop(client);
+    publish_from(&sensor, 0..40).await;
+
+    let replica = sites.restart_first().await;
+    sleep(MINUTE).await;
+    sites.mesh.crash(owner).await;
+    expect_only(&replica, "database", 0..40).await;
+}
