@@ -12,6 +12,9 @@ use super::inline::{inline, prepare};
 use super::{LATEST_RELEASE, RELEASES, Release};
 use crate::command::{cargo, output, watch};
 
+/// A library that was released as internal. Only the items that other libraries re-export are compared.
+const INTERNAL: &str = "macula-gateway-core";
+
 /// The libraries that no release had. They are described too, because the others may re-export their items.
 const UNRELEASED_LIBRARIES: [&str; 0] = [];
 
@@ -51,7 +54,7 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
     for release in releases {
         let libraries = release.libraries();
         let before = describe(root, &release.sources(root)?, release.commit, &libraries)?;
-        for library in libraries {
+        for library in libraries.into_iter().filter(|library| *library != INTERNAL) {
             let file = format!("{}.json", library.replace('-', "_"));
             let baseline = before.join(&file);
             // The fields that a struct has gained between two releases cannot be removed again.
