@@ -14,6 +14,9 @@ use serde::de::IgnoredAny;
 use crate::message::{Position, Routed};
 use crate::protocol::{Completed, Holdings, Shortfall};
 
+/// The first release whose gateways understand series.
+pub(crate) const SERIES_SINCE: (u32, u32) = (0, 3);
+
 const LANE_SHIFT: u32 = 62;
 const DOUBTFUL_LANE: u64 = 3;
 
@@ -68,6 +71,13 @@ pub(crate) const fn without_lane(Span { source, first, last }: Span) -> Span {
     Span { source: source ^ (last >> LANE_SHIFT), first: first & mask, last: last & mask }
 }
 
+/// Returns the range by which an older gateway recognizes a completed message. If the session's `only_series` is given, it
+/// includes the preceding positions that belong to other series.
+pub(crate) fn range_of(position: &Position, only_series: Option<u32>) -> Span {
+    let series = position.series.iter().find(|series| Some(series.id) == only_series);
+    series.map_or(position.span(), |series| series.span(position.source, position.number))
+}
+
 /// Returns the parts of an older gateway's `ranges` that are not in doubt, and include no message of its `queue`.
 pub(crate) fn certain_spans<'a>(ranges: &Completed, queue: impl Iterator<Item = &'a Routed>) -> Completed {
     let doubts = ranges.iter().filter(|range| range.last >> LANE_SHIFT == DOUBTFUL_LANE).map(without_lane);
@@ -114,6 +124,15 @@ mod tests {
         let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence: 0 };
         let position = Position { source: 8, number, series: Box::default(), is_assigned: false };
         Routed::new("a".parse().unwrap(), Payload::new(""), origin).at(position)
+    }
+
+    #[test]
+    fn a_range_for_an_older_gateway_includes_no_other_message_of_the_session() {
+        let series = [Series { id: 1, distance: 9 }, Series { id: 2, distance: 4 }].into();
+        let position = Position { source: 8, number: 20, series, is_assigned: false };
+        assert_eq!(range_of(&position, Some(2)), range(0, 17, 20));
+        assert_eq!(range_of(&position, Some(3)), range(0, 20, 20));
+        assert_eq!(range_of(&position, None), range(0, 20, 20));
     }
 
     #[test]

@@ -91,6 +91,11 @@ impl SessionBacklog {
         self.subscribed.remove(&series);
     }
 
+    /// Returns the subscribed series, if there is exactly one.
+    pub(crate) fn only_series(&self) -> Option<u32> {
+        self.subscribed.keys().next().copied().filter(|_| self.subscribed.len() == 1)
+    }
+
     /// Gives a message a position if it has none. It needs one on disk, and on other gateways.
     pub(crate) fn identify(&mut self, message: &mut Arc<Routed>) -> bool {
         let is_anonymous = message.position.is_none();

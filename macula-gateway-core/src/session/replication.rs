@@ -96,6 +96,8 @@ struct Inner {
     has_discovered: watch::Sender<bool>,
     /// Whether a live gateway runs an older release.
     has_older: Arc<AtomicBool>,
+    /// Whether a live gateway runs a release [without series](crate::legacy).
+    needs_legacy_ranges: AtomicBool,
     started: Instant,
     epochs: Mutex<EpochClock>,
     lapses: Arc<StoredLapses>,
@@ -111,6 +113,7 @@ impl Replication {
         let recorder = lapses.clone();
         Self(Arc::new(Inner {
             has_older,
+            needs_legacy_ranges: AtomicBool::new(false),
             started,
             epochs: Mutex::new(EpochClock::new(&node.node_id())),
             lapses,
@@ -136,6 +139,10 @@ impl Replication {
 
     pub(super) fn node(&self) -> &Node {
         &self.0.node
+    }
+
+    pub(super) fn needs_legacy_ranges(&self) -> bool {
+        self.0.needs_legacy_ranges.load(Relaxed)
     }
 
     pub(super) fn uptime(&self) -> Duration {

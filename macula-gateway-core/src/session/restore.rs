@@ -118,6 +118,12 @@ impl Sessions {
             will.delay = will.delay.max(away + RESTORED_WILL_DELAY);
         }
         self.wait_for_client(&session, &mut state, away);
+        if !record.fetching_from.is_empty() {
+            let holders: Vec<_> = record.fetching_from.iter().filter_map(|id| id.parse().ok()).collect();
+            state.pending.fetching_from.clone_from(&holders);
+            state.spill.pause();
+            tokio::spawn(boxed(self.clone().resume_fetching(session.clone(), holders)));
+        }
         state.refill_from_spill();
         state.changed();
         let wanted: Vec<Arc<Subscription>> =

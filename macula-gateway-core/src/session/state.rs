@@ -8,7 +8,7 @@ use bytes::Bytes;
 use macula::pubsub::Sequence;
 use macula::pubsub::durable::{DropReason, DurableCopy, OutboxPosition, Span};
 use macula::pubsub::spelling::Spelling;
-use macula::{Message, Name};
+use macula::{Message, Name, NodeId};
 use macula_mqtt::QoS;
 use macula_proto::SmallMap;
 use parking_lot::Mutex;
@@ -28,6 +28,7 @@ use crate::clock::{Moment, unix_millis};
 use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
 use crate::exchanges::{Exchange, Exchanges};
 use crate::lazy_box::{Empty, LazyBox};
+use crate::legacy;
 use crate::message::Routed;
 use crate::protocol::{Claim, Ownership, Revisions};
 use crate::publish::Will;
@@ -120,6 +121,8 @@ impl Losses {
 pub(super) struct Pending {
     /// Locked by each transfer from another gateway. Removing it cancels them.
     pub(super) transfers: Option<Arc<tokio::sync::Mutex<()>>>,
+    /// The gateways whose spills precede this one's, until they have been fetched.
+    pub(super) fetching_from: Vec<NodeId>,
     /// The first order whose adopted backlogs have all of the session's topics.
     pub(super) first_adoption: u64,
     /// Subscriptions that the policy ended, until the client is notified.
@@ -135,6 +138,7 @@ pub(super) struct Pending {
 impl Empty for Pending {
     const EMPTY: &'static Self = &Self {
         transfers: None,
+        fetching_from: Vec::new(),
         first_adoption: 0,
         withdrawn: BTreeMap::new(),
         promised: BTreeMap::new(),
@@ -238,7 +242,11 @@ impl Session {
     /// Returns the record to store, or `None` if neither the session nor its will is persisted.
     pub fn record(&self) -> Option<SavedSession> {
         let state = self.state.lock();
-        state.stored.has_record().then(|| SavedSession { credential: state.credential, ..state.head() })
+        state.stored.has_record().then(|| SavedSession {
+            credential: state.credential,
+            fetching_from: state.pending.fetching_from.iter().map(NodeId::to_string).collect(),
+            ..state.head()
+        })
     }
 
     /// Releases a delivery whose number a replica now knows.
@@ -358,9 +366,14 @@ impl SessionState {
 
     /// Records that no gateway has to deliver a message any more, and tells the replicas.
     pub(super) fn complete_message(&mut self, message: &Routed) {
-        let Some(spans) = self.queue.backlog().map(|backlog| backlog.spans_of(message)) else { return };
-        self.complete(spans.iter().copied());
-        self.notify(|of| Note::Done { of, message: message.key(), spans, legacy_range: None });
+        let Some(backlog) = self.queue.backlog() else { return };
+        let spans = backlog.spans_of(message);
+        let position = message.outbox_position().filter(|_| self.replication.needs_legacy_ranges());
+        let legacy_range = position.map(|position| {
+            legacy::range_of(position, backlog.only_series().filter(|_| self.subscriptions.len() == 1))
+        });
+        self.complete(spans.iter().copied().chain(legacy_range));
+        self.notify(|of| Note::Done { of, message: message.key(), spans, legacy_range });
     }
 
     /// Records the spans of a duplicate if its original is completed, which may have had other ones.
@@ -405,6 +418,7 @@ impl SessionState {
             will: self.will.as_deref().map(SavedWill::of),
             exchanges: self.exchanges.ends().clone(),
             credential: None,
+            fetching_from: Vec::new(),
         }
     }
 

@@ -95,13 +95,13 @@ impl Sessions {
         // This includes the messages that have arrived between the snapshots and the subscriptions.
         let sessions = self.clone();
         let fetching = tokio::spawn(boxed(async move {
-            for holder in holders {
-                sessions.transfer(&session, holder).await;
+            for holder in &holders {
+                sessions.transfer(&session, *holder).await;
             }
             let mut state = session.state.lock();
             state.count_shortfall(&shortfall);
             if has_spill {
-                state.resume_spill();
+                state.end_fetching(&holders);
             }
         }));
         if !has_spill {
@@ -150,8 +150,9 @@ impl Sessions {
         // The client's own gateway and a complete replica lack only messages that are on their way.
         holders
             .retain(|holder| changes.are_new || !(is_at_home || (is_complete && Some(*holder) == followed)));
-        if !has_spill {
-            state.resume_spill();
+        match has_spill {
+            true => state.pending.fetching_from.extend(&holders),
+            false => state.resume_spill(),
         }
         if let Some(will) = &mut state.will {
             will.delay = will.delay.max(ATTACH_TIMEOUT);

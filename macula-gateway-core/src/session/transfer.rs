@@ -19,7 +19,7 @@ use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
 use tokio::sync::Mutex;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::queue::{Admission, Pushed};
 use super::replication::{Part, Snapshot, Summary};
@@ -34,6 +34,9 @@ use crate::store::{SavedDelivery, SessionWriter, SpillOffset};
 /// Number of consecutive failed requests after which a transfer ends.
 const ATTEMPTS_MAX: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a restarted gateway waits for the mesh before it delivers from an incomplete spill.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Transfer<'a> {
     sessions: &'a Sessions,
@@ -67,6 +70,16 @@ impl Sessions {
         let is_complete = transfer.run().await.is_some();
         tracing::debug!(client = %session.name.label(), gateway = %holder.short(), is_complete, "fetched a session's messages");
         is_complete
+    }
+
+    /// Finishes the handover that a restart has interrupted. The spill must be paused.
+    pub(super) async fn resume_fetching(self, session: Arc<Session>, holders: Vec<NodeId>) {
+        if timeout(RESUME_TIMEOUT, self.node().arrived()).await.is_ok() {
+            for holder in &holders {
+                self.transfer(&session, *holder).await;
+            }
+        }
+        session.state.lock().end_fetching(&holders);
     }
 
     /// Handles a replica's report that it has something which this gateway, the owner, lacks.
@@ -205,6 +218,15 @@ impl SessionState {
     /// Returns whether a transfer to this gateway is in progress.
     pub(super) fn is_receiving(&self) -> bool {
         self.spill.is_paused() || self.pending.transfers.as_ref().is_some_and(|turn| turn.try_lock().is_err())
+    }
+
+    /// Resumes the spill after the transfers of a handover. A node that is stopping leaves them to its next run.
+    pub(super) fn end_fetching(&mut self, holders: &[NodeId]) {
+        if !self.replication.node().closed().is_cancelled() {
+            self.pending.fetching_from.retain(|id| !holders.contains(id));
+            self.stored.changed();
+            self.resume_spill();
+        }
     }
 
     fn can_prepend(&self) -> bool {

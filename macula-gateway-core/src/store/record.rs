@@ -76,6 +76,9 @@ pub struct SavedSession {
     /// The credential that the client last authenticated with. Not sent to other gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) credential: Option<Credential>,
+    /// The ids of the gateways whose spills this one has yet to fetch. Not sent to other gateways.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) fetching_from: Vec<String>,
 }
 
 /// Stored form of a subscription.

@@ -39,6 +39,8 @@ pub(super) struct Survey {
     /// The gateways at other private sites that use registries.
     pub(super) remote: BTreeSet<NodeId>,
     pub(super) connected: BTreeSet<NodeId>,
+    /// Whether a gateway runs a release [without series](crate::legacy).
+    pub(super) has_legacy_gateway: bool,
 }
 
 #[derive(Default)]
@@ -75,6 +77,8 @@ impl Survey {
                 survey.registries.insert(*id);
             }
             let release = versions.get(id).and_then(|version| release_of(version));
+            survey.has_legacy_gateway |= advertised.get(id) != Some(&false)
+                && release.is_some_and(|release| release < crate::legacy::SERIES_SINCE);
             if advertised.get(id) != Some(&true) || release < Some(REGISTRIES_SINCE) {
                 continue;
             }
@@ -151,6 +155,7 @@ mod tests {
             registries: registries.iter().copied().collect(),
             remote: [SHOP, VAN].into(),
             connected: [VAN].into(),
+            has_legacy_gateway: false,
         }
     }
 

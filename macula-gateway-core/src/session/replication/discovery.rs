@@ -123,6 +123,7 @@ impl Replication {
         }
         let survey = Survey::of(node, &networks, &advertised);
         self.0.contacts.lock().update(&survey);
+        self.0.needs_legacy_ranges.store(survey.has_legacy_gateway, Relaxed);
         let mut members = Members { instances: instances.clone(), advertised };
         members.instances.retain(|id, _| *id != me && !self.is_foreign(id));
         let is_lookup_due = roster.update(&members);

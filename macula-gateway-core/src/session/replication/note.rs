@@ -52,7 +52,7 @@ pub(crate) enum Note {
         /// The spans that the message accounts for.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         spans: Vec<Span>,
-        /// The range that an [older release](crate::legacy) sends instead.
+        /// The range that an [older release](crate::legacy) uses instead.
         #[serde(default, rename = "span", skip_serializing_if = "Option::is_none")]
         legacy_range: Option<Span>,
     },

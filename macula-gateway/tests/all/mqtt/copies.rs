@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use macula::pubsub::Payload;
+use macula::testing::Faults;
 use macula::{Node, Publish};
 use macula_gateway::testing::TestGateway;
 use tokio::time::sleep;
@@ -109,4 +110,29 @@ async fn a_replica_fills_the_holes_of_its_queue_on_disk_in_order() {
     sleep(MINUTE).await;
     sites.mesh.crash(owner).await;
     expect_only(&replica, "database", 0..40).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_that_crashes_during_a_handover_finishes_it_in_order() {
+    let sites = Sites::new(10);
+    let [old] = sites.start().await;
+    drop(subscriber(&old, persistent("database")).await);
+    publish_from(old.node(), 0..1_500).await;
+    let mut slow = Faults::lan();
+    slow.bandwidth_bytes_per_s = Some(10_000);
+    sites.mesh.network().set_faults(slow);
+    let new = sites.mesh.gateway(sites.builder(1)).await;
+    let mut client = persistent("database").to(&new).await;
+    expect(&mut client, 0..5).await;
+    sleep(SECOND).await;
+    sites.mesh.crash(new).await;
+
+    for number in 1_500..1_505 {
+        let message = Publish::new(&format!("n.{number}"), "").unwrap();
+        old.node().publish_acknowledged(message, SECOND).await.unwrap();
+    }
+    sites.mesh.network().set_faults(Faults::lan());
+    let new = sites.mesh.gateway(sites.builder(1)).await;
+    sleep(SECOND).await;
+    expect_only(&new, "database", 5..1_505).await;
 }
