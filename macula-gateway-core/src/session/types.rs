@@ -20,7 +20,7 @@ pub struct SessionOptions {
     pub promise: Promise,
     /// Maximum number of unacknowledged deliveries (MQTT's Receive Maximum).
     pub in_flight_max: u16,
-    /// Message to publish if the connection ends without [`Attached::drop_will`].
+    /// Message to publish if the connection ends without [`drop_will`](super::Attached::drop_will).
     pub will: Option<Will>,
 }
 
@@ -40,8 +40,8 @@ pub enum Promise {
 pub struct Resumed {
     /// Whether the session and its subscriptions already existed.
     pub was_there: bool,
-    /// QoS 2 deliveries that the client has [received](Attached::received) but not [completed](Attached::taken), in
-    /// order.
+    /// QoS 2 deliveries that the client has [received](super::Attached::received) but not
+    /// [completed](super::Attached::taken), in order.
     pub received: Vec<u64>,
 }
 
