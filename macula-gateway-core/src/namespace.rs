@@ -72,6 +72,11 @@ impl Namespace {
         local.unwrap_or_else(|| mesh.clone())
     }
 
+    /// Returns whether a client's pattern matches a topic only by its prefix, which a shared rule's wildcards allow.
+    pub fn matches_only_prefixed(&self, local: &Pattern, mesh: &Name) -> bool {
+        self.0.is_some() && local.matches(mesh) && !local.matches(&self.local_name(mesh))
+    }
+
     /// Converts the topic and the Response Topic of a message from the node.
     pub fn localize(&self, message: &mut Message) {
         if self.0.is_some() {
@@ -112,6 +117,8 @@ impl Namespace {
             all.deferred.extend(found.deferred);
             all.failed += found.failed;
         }
+        all.values.retain(|value| !self.matches_only_prefixed(local, &value.topic));
+        all.deferred.retain(|value| !self.matches_only_prefixed(local, value.topic()));
         all.values.iter_mut().for_each(|value| self.localize(value));
         all.values.sort_by(|one, other| one.topic.cmp(&other.topic));
         all.values.dedup_by(|one, other| one.topic == other.topic);
@@ -129,6 +136,9 @@ impl Namespace {
         let Ok(found) = self.for_each_pattern(local, look_up).await else { return all };
         all.is_complete = found.iter().all(|entries| entries.is_complete);
         for (topic, mut entry) in found.into_iter().flat_map(|entries| entries.by_topic) {
+            if self.matches_only_prefixed(local, &topic) {
+                continue;
+            }
             let topic = self.local_name(&topic);
             match &mut entry {
                 RetainedEntry::Value(value) => self.localize(value),

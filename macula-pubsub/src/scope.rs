@@ -147,6 +147,9 @@ impl Scope {
 
     /// Returns one or more patterns that together match the mesh names of the topics that `local` matches.
     ///
+    /// A pattern cannot exclude the prefix. They therefore also match a prefixed name that both `local` and a shared rule
+    /// match, which the caller has to leave out.
+    ///
     /// # Errors
     /// Fails if the pattern is too long with the prefix.
     pub fn mesh_patterns(&self, local: &Pattern) -> Result<Vec<Pattern>, PatternError> {
@@ -278,9 +281,10 @@ mod tests {
             prop_assert_eq!(scope.local_name(mesh.as_str()).unwrap_or(mesh.as_str()), &topic);
             if applies_to(&filter, &topic) {
                 let patterns = scope.mesh_patterns(&filter).unwrap();
-                prop_assert_eq!(patterns.iter().any(|it| it.matches(&mesh)), filter.matches(&local));
+                let is_shared = filter.matches(&mesh) && matches_any(&scope.rules.shared, mesh.as_str());
+                prop_assert_eq!(patterns.iter().any(|it| it.matches(&mesh)), filter.matches(&local) || is_shared);
                 let mut parts = patterns.iter().flat_map(|it| scope.inbound_parts(scope.realm(), it));
-                let is_wanted = filter.matches(&local) && scope.may_enter(scope.realm(), &mesh);
+                let is_wanted = is_shared || filter.matches(&local) && scope.may_enter(scope.realm(), &mesh);
                 prop_assert!(parts.any(|it| it.matches(&mesh)) == is_wanted || !is_wanted && !matches_plus(&topic));
             }
         }

@@ -168,8 +168,9 @@ async fn serve(node: Node, share: Arc<Share>, pattern: Pattern, mut subscription
     let namespace = Namespace::of(&node);
     let offers = Offers::new(node, share.mesh_group.clone());
     while let Some(mut message) = subscription.recv().await {
+        let is_unwanted = namespace.matches_only_prefixed(&pattern, &message.topic);
         namespace.localize(&mut message);
-        if is_hidden(&message.topic, &pattern) {
+        if is_unwanted || is_hidden(&message.topic, &pattern) {
             continue;
         }
         let Some(group) = local_group(&share) else { return message.decline() };

@@ -128,12 +128,15 @@ impl Consumer {
                 }
             };
             check_rights(&self.client, self.pattern.as_str())?;
+            let is_unwanted = self.namespace.matches_only_prefixed(&self.pattern, &message.0.topic);
             self.namespace.localize(&mut message.0);
             let is_repeated = self.backlog > 0 && message.0.sequence <= self.window.state.lock().acknowledged;
             self.backlog = self.backlog.saturating_sub(1);
             if is_repeated {
                 message.0.acknowledge();
                 lost = 0;
+            } else if is_unwanted {
+                message.0.acknowledge();
             } else if may_read(&self.client, message.0.topic.as_str()) {
                 let converted = convert(&message.0);
                 self.client.count_out(message.0.payload.len());

@@ -116,8 +116,11 @@ pub(super) async fn pull(
     let mut response =
         DurableBatch { messages: Vec::new(), lost: batch.gap, after: params.after.unwrap_or(0) };
     for message in &mut batch.messages {
-        hub.namespace.localize(message);
         response.after = message.sequence;
+        if hub.namespace.matches_only_prefixed(&pattern, &message.topic) {
+            continue;
+        }
+        hub.namespace.localize(message);
         if may_read(client, message.topic.as_str()) {
             client.count_out(message.payload.len());
             response.messages.push(DurableMessage::of(message, spelling));

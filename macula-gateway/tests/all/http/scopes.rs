@@ -112,3 +112,20 @@ async fn a_node_cannot_enter_a_certified_scope_by_naming_it() {
     van.ask("POST /v1/topics/lamp.state", &[], b"real").await;
     assert_eq!(lamps.recv().await.unwrap().payload, "real");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wildcards_of_a_shared_filter_do_not_match_the_prefix() {
+    const PULL: &str = "POST /v1/durable/archive?pattern=*.*.alarm";
+    let builder = local_node().set("scope.enabled", "true").set("scope.name", "van");
+    let van = start(builder.set("scope.shared", "+/+/alarm")).await;
+    assert_eq!(van.ask(PULL, &[], b"").await.status, 200);
+    for topic in ["alarm", "a.b.alarm"] {
+        let request = format!("POST /v1/topics/{topic}?retain=true&acknowledged=true");
+        assert_eq!(van.ask(&request, &[], b"1").await.status, 200);
+    }
+    assert_eq!(topics(&van.ask("GET /v1/topics/*.*.alarm", &[], b"").await.json()), ["a.b.alarm"]);
+    let mut pulled = van.ask(&format!("{PULL}&max=1&wait_ms=10000"), &[], b"").await.json();
+    assert!(topics(&pulled["messages"]).is_empty(), "{pulled}");
+    pulled = van.ask(&format!("{PULL}&after={}&wait_ms=10000", pulled["after"]), &[], b"").await.json();
+    assert_eq!(topics(&pulled["messages"]), ["a.b.alarm"]);
+}
