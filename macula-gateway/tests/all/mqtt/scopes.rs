@@ -510,6 +510,8 @@ async fn a_scope_ends_only_on_request() {
     publish(&server, 0, &["sites/van/z/lamp/set on"]).await;
     let error = world.unscoped(&lan, "van").start().await.unwrap_err();
     assert!(error.to_string().contains("lacks the section `scope`"), "{error}");
+    let error = world.unscoped(&lan, "van").set("scope.enabled", "false").start().await.unwrap_err();
+    assert!(error.to_string().contains("would be lost"), "{error}");
 
     stop(settled(world.scoped(&lan, "van").set("scope.shared", "#")).await, &lan).await;
     let van = settled(world.unscoped(&lan, "van").set("scope.enabled", "false")).await;

@@ -77,6 +77,11 @@ impl ScopeMember {
                             \"Switching off\" in docs/SCOPES.md";
                 return Err(check::invalid(config, "scope.enabled", &rule));
             }
+            if data.is_some_and(ScopeFile::has_own_topics) {
+                let rule = "the scope's retained values and waiting messages would be lost: first run the node with the \
+                            scope enabled and `scope.shared = [\"#\"]`, until `macula_ctl health` is `ok`";
+                return Err(check::invalid(config, "scope.enabled", &rule));
+            }
             if let Some(name) = certified.filter(|_| is_unset) {
                 tracing::warn!(
                     "the certificate names the scope `{name}`, which has no effect without `scope.enabled`"

@@ -3,7 +3,7 @@
 //! Losing the file costs little: the members are found again, and copying the values once more replaces no later one.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use macula_proto::{Name, NodeId};
 use macula_pubsub::{Pattern, Scope};
@@ -42,6 +42,12 @@ pub(super) struct Layout {
     pub(super) shared: BTreeSet<String>,
 }
 
+impl Content {
+    fn load(path: &Path) -> Option<Self> {
+        load_or_quarantine(path, "the members of the scope", FILE_BYTES_MAX, |it| serde_json::from_slice(it))
+    }
+}
+
 impl Layout {
     pub(super) fn of(scope: &Scope) -> Self {
         let texts = |patterns: &[Pattern]| patterns.iter().map(Pattern::to_string).collect();
@@ -58,12 +64,7 @@ impl ScopeFile {
     /// Loads the file. Must precede the opening of shared state, whose file shows that the node has run before.
     pub(super) fn open(data: Option<&DataDir>, scope: &Scope) -> Self {
         let path = data.map(DataDir::scope_file);
-        let load = |path: &PathBuf| {
-            load_or_quarantine(path, "the members of the scope", FILE_BYTES_MAX, |it| {
-                serde_json::from_slice(it)
-            })
-        };
-        let written: Content = path.as_ref().and_then(load).unwrap_or_default();
+        let written = path.as_deref().and_then(Content::load).unwrap_or_default();
         let mut current = Content { prefix: scope.prefix().to_string(), ..written.clone() };
         if current.prefix != written.prefix {
             current.members.clear();
@@ -73,6 +74,12 @@ impl ScopeFile {
             current.layout = Some(Layout::of(scope));
         }
         Self { path, current: Mutex::new(current), written: written.into() }
+    }
+
+    /// Returns whether the node has stored values under a scope's prefix, and has not moved all of them to the mesh.
+    pub(super) fn has_own_topics(data: &DataDir) -> bool {
+        let layout = Content::load(&data.scope_file()).and_then(|content| content.layout);
+        layout.is_some_and(|layout| !layout.shared.contains("#"))
     }
 
     /// Deletes the file of a node that runs without a scope, so that a later scope takes its new values over.
