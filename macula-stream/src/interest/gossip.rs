@@ -25,7 +25,7 @@ use macula_transport::{PeerEvent, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::announcement::Announcement;
 use super::registry::Accepted;
@@ -70,6 +70,8 @@ struct Peer {
     applies_amendments: bool,
     needs_comparison: bool,
     is_comparing: bool,
+    /// The start of the first push since one has last ended.
+    pushing_since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -107,8 +109,16 @@ impl<T: Transport> Gossip<T> {
                 let is_comparing = known.is_some_and(|known| known.is_comparing);
                 let needs_comparison = needs_comparison || known.is_some_and(|known| known.needs_comparison);
                 let applies_amendments = peer.capabilities.contains(Capabilities::DURABLE_AMENDMENTS);
-                peers
-                    .insert(peer.id, Peer { is_capable, applies_amendments, needs_comparison, is_comparing });
+                peers.insert(
+                    peer.id,
+                    Peer {
+                        is_capable,
+                        applies_amendments,
+                        needs_comparison,
+                        is_comparing,
+                        pushing_since: None,
+                    },
+                );
                 self.state.wake.notify_one();
             }
             PeerEvent::Down { id, .. } => {
@@ -321,19 +331,34 @@ impl<T: Transport> Gossip<T> {
                 self.request_comparison(id);
                 continue;
             };
+            let is_overdue = self.begin_push(id);
             let gossip = self.clone();
             let announcements = announcements.clone();
             let push = tokio::spawn(boxed(async move {
                 if !matches!(timeout(EXCHANGE_TIMEOUT, gossip.push(id, &announcements)).await, Ok(Ok(()))) {
                     gossip.request_comparison(id);
                 }
+                if let Some(peer) = gossip.state.peers.lock().get_mut(&id) {
+                    peer.pushing_since = None;
+                }
                 drop(permit);
             }));
-            if self.transport.silent_for(&id).is_none() && !self.shared.liveness.is_suspect(&id) {
+            if !is_overdue
+                && self.transport.silent_for(&id).is_none()
+                && !self.shared.liveness.is_suspect(&id)
+            {
                 pushes.push(push);
             }
         }
         pushes
+    }
+
+    /// Records a push, and returns whether the peer has failed to confirm an earlier one in time. The failure of a metered
+    /// site can take more than a minute to detect.
+    fn begin_push(&self, id: NodeId) -> bool {
+        let mut peers = self.state.peers.lock();
+        let since = peers.get_mut(&id).map(|peer| *peer.pushing_since.get_or_insert_with(Instant::now));
+        since.is_some_and(|since| since.elapsed() >= FORWARD_TIMEOUT)
     }
 
     async fn push(&self, id: NodeId, announcements: &[Announcement]) -> Result<(), SessionError> {

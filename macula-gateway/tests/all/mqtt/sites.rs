@@ -178,6 +178,11 @@ async fn an_offline_site_delays_no_client_of_another() {
         promptly("a new persistent session", persistent(&id).to(gateway)).await;
     }
     promptly("a clean start with a will", with_status().to(fleet.site(0))).await;
+
+    // The first new filter reveals that the other site cannot confirm it.
+    let mut client = persistent("lamp").to(fleet.site(0)).await;
+    assert_eq!(client.try_subscribe("first").await, 1);
+    assert_eq!(promptly("a new filter", client.try_subscribe("second")).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
