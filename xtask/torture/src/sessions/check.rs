@@ -8,7 +8,8 @@
 //!    session has moved to a gateway without a replica. Its messages then arrive through the replicas, and may be late.
 //! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
 //!    old one is down and a replica has the session, QoS 2 deduplication does. Nor does order span a publisher's move
-//!    while an outage holds up its earlier messages. No message may be lost.
+//!    while an outage holds up its earlier messages. No message may be lost. Each side of a partition counts the messages that
+//!    it drops, although the other may deliver them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,6 +28,7 @@ const LOST_STATUS: &str = "limit 1, statuses whose will or value was on a destro
 const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
 const UNKNOWN_MOVE: &str = "limit 2, reorderings after a move that the publisher could not see";
 const STRANDED: &str = "limit 3, reorderings after a publisher's move during an outage";
+const COUNTED_TWICE: &str = "limit 3, losses counted on one side of a partition in excess";
 const ABSENT_SESSION: &str = "limit 3, moves without a session";
 const ACROSS_MOVE: &str = "limit 3, duplicates and reorderings across such a move";
 
@@ -48,6 +50,7 @@ pub(super) enum Kind {
     WrongStatus,
     SeveralConnections,
     SessionLost,
+    Overcounted,
     Other,
 }
 
@@ -81,6 +84,7 @@ pub(super) fn all(history: &History) -> (Report, Vec<Violation>) {
         // A shared subscription promises no order.
         if !WORKERS.contains(&subscription.client) {
             checker.check_deliveries(subscription);
+            checker.check_count(subscription);
         }
     }
     checker.check_clients();
@@ -151,6 +155,23 @@ impl<'a> Checker<'a> {
                 let text = format!("missed {id} and stayed connected");
                 self.report_unless_moved(&moves, Violation { kind: Kind::Gap, client, at, messages, text });
             }
+        }
+    }
+
+    /// Checks that the gateways report no more losses than the client has had.
+    fn check_count(&mut self, subscription: &Subscription) {
+        let received: BTreeSet<MessageId> = subscription.deliveries.iter().map(|it| it.message).collect();
+        let messages = self.facts.messages.iter();
+        let missing = messages
+            .filter(|(id, it)| subscription.topics.contains(&it.topic) && !received.contains(id))
+            .count();
+        let may_have_had_two_owners =
+            self.history.outages.iter().any(|outage| outage.cause == Cause::Network);
+        if may_have_had_two_owners {
+            self.allow(COUNTED_TWICE, subscription.counted.saturating_sub(missing));
+        } else if subscription.counted > missing {
+            let text = format!("lacks {missing} messages, but {} were counted as lost", subscription.counted);
+            self.report_client(Kind::Overcounted, subscription.client, Duration::MAX, text);
         }
     }
 

@@ -172,6 +172,12 @@ fn a_quota_excuses_no_more_losses_than_were_counted() {
 }
 
 #[test]
+fn a_delivered_message_must_not_be_counted_as_lost() {
+    let history = persistent(&[deliver(&[3]), vec![("sub", Event::Counted(3))]]);
+    assert_eq!(kinds(&History { has_quota: true, ..history }), [Kind::Overcounted]);
+}
+
+#[test]
 fn a_publisher_keeps_its_order_across_a_move_without_an_outage() {
     let moved = || persistent(&[connect("pub", 2, Presence::Present), publish(&[4]), deliver(&[1, 2, 4, 3])]);
     assert_eq!(kinds(&moved()), [Kind::Reordered]);

@@ -40,6 +40,8 @@ pub(super) struct Subscription {
     pub(super) is_persistent: bool,
     /// The time and the gateway of the first SUBACK since each topic's last UNSUBSCRIBE.
     pub(super) starts: BTreeMap<Topic, (Duration, usize)>,
+    /// Every topic to which the client has subscribed.
+    pub(super) topics: BTreeSet<Topic>,
     /// Number of messages that were reported as lost.
     pub(super) counted: usize,
     pub(super) deliveries: Vec<Delivery>,
@@ -144,7 +146,10 @@ impl Facts {
                     subscription.is_open = false;
                     subscription.closed_at = at;
                 }
-                Event::Subscribed(topic) => _ = subscription.starts.entry(topic).or_insert((at, current)),
+                Event::Subscribed(topic) => {
+                    subscription.starts.entry(topic).or_insert((at, current));
+                    subscription.topics.insert(topic);
+                }
                 Event::Counted(count) => subscription.counted = count,
                 Event::Unsubscribing(topic) => _ = subscription.starts.remove(&topic),
                 Event::Delivered { message, qos, .. } => {
