@@ -17,6 +17,7 @@
 //!     │                     shared.rs         messages that pass to other members of a shared subscription
 //!     │                     details.rs        descriptions for operators
 //!     ├ Wills               wills.rs          wills that are being published
+//!     ├ CleanStarts         clean_starts.rs   sessions that other gateways must not revive
 //!     ├ Sequences           sequences.rs      publishing order across connections
 //!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
 //!     ├ Replication         replication.rs    requests between gateways; ../protocol has the state machines
@@ -48,6 +49,7 @@
 
 mod adoption;
 mod attached;
+mod clean_starts;
 mod cover;
 mod deferred;
 mod details;

@@ -110,6 +110,7 @@ impl SessionState {
         for snapshot in found.iter().rev() {
             self.merge_subscriptions(&snapshot.record, changes);
             self.exchanges.merge_ends(&snapshot.record.exchanges);
+            self.losses.total = self.losses.total.max(snapshot.record.dropped);
         }
         // A replica may have missed the release of an identifier. A resent message is then published again under its id.
         self.exchanges.restore(seen.iter().copied().filter(|_| record.is_first_hand()), &record.exchanges);
@@ -138,9 +139,10 @@ impl SessionState {
     }
 
     /// Counts the messages that this gateway, the owner, lacks because it has its backlog from replicas.
-    pub(super) fn count_shortfall(&self, shortfall: &Shortfall) {
+    pub(super) fn count_shortfall(&mut self, shortfall: &Shortfall) {
         if !shortfall.is_empty() {
-            self.record_loss(shortfall.lost(&self.accounted()), DropReason::Full);
+            let lost = shortfall.lost(&self.accounted());
+            self.lose_acknowledged(u32::try_from(lost).unwrap_or(u32::MAX) as usize, DropReason::Full);
         }
     }
 

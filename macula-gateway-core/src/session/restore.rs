@@ -103,6 +103,7 @@ impl Sessions {
         self.replication().observe_epoch(record.epoch());
         state.ownership = Ownership::unconfirmed(record.claim(), record.is_copy);
         state.expires_after = expires_after;
+        state.losses.total = record.dropped;
         state.since = Moment::ago(away);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         let provenance = if record.is_original { Provenance::Client } else { Provenance::Earlier };

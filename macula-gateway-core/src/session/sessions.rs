@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
+use super::clean_starts::CleanStarts;
 use super::inbox::Inbox;
 use super::moves::Moves;
 use super::occupancy::Occupancy;
@@ -67,6 +68,7 @@ struct Inner {
     dropped: AtomicU64,
     wills: Wills,
     moves: Moves,
+    clean_starts: CleanStarts,
     inbox: Inbox,
     /// Retained-value lookups started since the last call to [`Sessions::lookups_so_far`].
     lookups: Mutex<TaskTracker>,
@@ -101,6 +103,7 @@ impl Sessions {
             dropped: AtomicU64::new(0),
             wills: Wills::default(),
             moves: Moves::default(),
+            clean_starts: CleanStarts::default(),
             inbox: Inbox::default(),
             lookups: Mutex::default(),
             restoring: TaskTracker::new(),
@@ -254,6 +257,10 @@ impl Sessions {
 
     pub(super) fn moves(&self) -> &Moves {
         &self.0.moves
+    }
+
+    pub(super) fn clean_starts(&self) -> &CleanStarts {
+        &self.0.clean_starts
     }
 
     pub fn runtime(&self) -> &Handle {

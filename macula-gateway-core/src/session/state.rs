@@ -101,8 +101,10 @@ pub(super) struct Charges {
 /// The numbers of messages that have not reached a session.
 #[derive(Default)]
 pub(super) struct Losses {
-    /// Messages that were refused or evicted.
+    /// Messages that this process has refused or evicted.
     pub(super) dropped: u64,
+    /// Like `dropped`, including the session's earlier owners.
+    pub(super) total: u64,
     /// The part of `dropped` that has not been reported to the client.
     pub(super) unreported: u64,
     /// Messages that publishers have dropped for this gateway, any of which may have been for this session.
@@ -112,6 +114,7 @@ pub(super) struct Losses {
 impl Losses {
     pub(super) const fn add(&mut self, count: usize) {
         self.dropped += count as u64;
+        self.total = self.total.saturating_add(count as u64);
         self.unreported += count as u64;
     }
 }
@@ -282,7 +285,7 @@ impl Session {
             since: state.since.elapsed(),
             queued: state.backlog(),
             queued_bytes: state.queue.bytes() as u64 + state.spill.bytes(),
-            dropped: state.losses.dropped + state.losses.missed,
+            dropped: state.losses.total.saturating_add(state.losses.missed),
             subscriptions: state.subscriptions.len(),
         }
     }
@@ -411,6 +414,7 @@ impl SessionState {
             is_first: false,
             has_more_subscriptions: false,
             has_messages: self.backlog() > 0,
+            dropped: self.losses.total,
             away_since,
             sent_up_to: (self.attachment.is_none() && !self.ownership.is_copy())
                 .then(|| self.queue.sent_up_to()),
@@ -713,8 +717,15 @@ impl SessionState {
 
     /// Counts messages whose publishers were told that they are stored.
     pub(super) fn lose_acknowledged(&mut self, count: usize, reason: DropReason) {
-        self.losses.add(count);
+        self.count_dropped(count);
         self.record_loss(count as u64, reason);
+    }
+
+    /// Adds to the session's losses, unless this is a replica, whose owner may have the messages.
+    fn count_dropped(&mut self, count: usize) {
+        if !self.ownership.is_copy() {
+            self.losses.add(count);
+        }
     }
 
     /// Adds to the losses that the node reports to operators, if this gateway owns the session and it is persistent.
@@ -734,14 +745,14 @@ impl SessionState {
 
     /// Drops a message for which there is no room.
     fn refuse(&mut self, quality: QoS, message: &Message) {
-        if self.losses.dropped == 0 && quality > QoS::AtMostOnce && self.ownership.follows().is_none() {
+        if self.losses.dropped == 0 && quality > QoS::AtMostOnce && !self.ownership.is_copy() {
             tracing::warn!(
                 user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
                 "dropping messages for a client whose queue is full; see `gateway.queue_messages_max` and, for a persistent session, \
                  `gateway.queue_disk_bytes_max`"
             );
         }
-        self.losses.add(1);
+        self.count_dropped(1);
         if quality > QoS::AtMostOnce {
             self.missed_message();
         }

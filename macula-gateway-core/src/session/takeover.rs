@@ -76,10 +76,16 @@ impl Sessions {
 
     /// Makes this gateway the owner of a session, given the snapshots of other gateways. `is_complete` means that its
     /// own copy was an up-to-date replica.
-    pub(super) async fn adopt(&self, name: &SessionName, is_complete: bool, found: Vec<(NodeId, Snapshot)>) {
+    pub(super) async fn adopt(
+        &self,
+        name: &SessionName,
+        is_complete: bool,
+        mut found: Vec<(NodeId, Snapshot)>,
+    ) {
         for (_, snapshot) in &found {
             self.node().operator().proxy().follow_outbox_marks(&snapshot.outbox_marks);
         }
+        found.retain(|(_, snapshot)| !snapshot.record.precedes(self.clean_starts().of(name)));
         if found.is_empty() && self.known(name).is_none() {
             return;
         }
@@ -187,7 +193,8 @@ impl Sessions {
         Some(snapshot)
     }
 
-    /// Returns a claim for each session whose client has connected to this gateway within `age_max`.
+    /// Returns a claim for each session whose client has connected to this gateway within `age_max`, including those
+    /// that a clean start has ended.
     pub(super) fn claims(&self, age_max: Duration) -> Vec<NamedClaim> {
         let since = self.replication().uptime().saturating_sub(age_max);
         let claim = |session: Arc<Session>| {
@@ -198,7 +205,13 @@ impl Sessions {
                 .has_connected_since(since)
                 .then(|| NamedClaim { of: Of::from(&session.name), claim })
         };
-        self.all().into_iter().filter_map(claim).collect()
+        let ended =
+            self.clean_starts().since(since).into_iter().filter(|(name, _)| self.known(name).is_none());
+        let ended = ended.map(|(name, epoch)| NamedClaim {
+            of: Of::from(&name),
+            claim: Claim { epoch, clean_start: Some(epoch), ..Claim::default() },
+        });
+        self.all().into_iter().filter_map(claim).chain(ended).collect()
     }
 
     /// Handles the report of a connection at another gateway.

@@ -82,6 +82,15 @@ impl Sessions {
         session.state.lock().end_fetching(&holders);
     }
 
+    /// Deletes the messages that `holder` has dropped while it stood in for this gateway, so that they are not counted again.
+    /// The spill must be paused.
+    pub(super) async fn learn_completed(self, session: Arc<Session>, holder: NodeId) {
+        if let Ok(Some(summary)) = self.replication().fetch(holder, &session.name, Part::Summary).await {
+            session.state.lock().merge_completed(&summary);
+        }
+        session.state.lock().resume_spill();
+    }
+
     /// Handles a replica's report that it has something which this gateway, the owner, lacks.
     pub(super) fn on_offer(&self, replica: NodeId, name: &SessionName, is_predecessor: bool) {
         let Some(session) = self.known(name) else { return };

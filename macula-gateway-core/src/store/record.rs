@@ -58,6 +58,9 @@ pub struct SavedSession {
     /// Whether messages are queued for the client.
     #[serde(default)]
     pub(crate) has_messages: bool,
+    /// Number of messages that the session's owners have dropped.
+    #[serde(default)]
+    pub(crate) dropped: u64,
     /// Time of the disconnection in Unix milliseconds, or `None` while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_since: Option<u64>,

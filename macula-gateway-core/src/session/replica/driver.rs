@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use macula::NodeId;
 use macula::pubsub::durable::Span;
+use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
 use super::{Replica, STUCK_AFTER};
@@ -75,12 +76,21 @@ impl Sessions {
     /// Creates or updates a replica from the owner's record.
     fn on_record(&self, from: NodeId, record: &SavedSession) {
         self.replication().observe_epoch(record.epoch());
-        let session = self.known_or_new(&record.name());
+        let name = record.name();
+        let ended = self.clean_starts().of(&name).filter(|epoch| record.precedes(Some(*epoch)));
+        if let Some(epoch) = ended.filter(|_| self.known(&name).is_none()) {
+            return self.replication().notify_one(&from, Note::ended(&name, epoch));
+        }
+        let session = self.known_or_new(&name);
         let mut state = session.state.lock();
         let has_moved = state.ownership.follows() != Some(from);
         let unreleased = state.unreleased(from);
         let before = state.standing();
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
+        if !state.ownership.is_copy() && record.inherited_from.is_some() && record.dropped > 0 {
+            state.spill.pause();
+            tokio::spawn(boxed(self.clone().learn_completed(session.clone(), from)));
+        }
         if decision == Decision::DiscardWill && record.will.is_some() {
             // The sender has yet to publish it, and is about to yield.
             return;
@@ -97,6 +107,7 @@ impl Sessions {
             state.age_subscriptions();
         }
         state.expires_after = Duration::from_secs(record.expires_after_secs);
+        state.losses.total = record.dropped;
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         if record.inherited_from.is_none() {
             self.wills().register(&state);

@@ -87,6 +87,7 @@ impl Sessions {
         state.since = Moment::now();
         state.reconnects_on_loss = false;
         let epoch = self.replication().next_epoch(state.ownership.claim().epoch.stamp);
+        state.ownership.inherit_clean_start(self.clean_starts().of(&session.name));
         state.ownership.connected(epoch, clean_start, self.replication().uptime());
         if was_there {
             state.exchanges.attach();
@@ -116,6 +117,9 @@ impl Sessions {
         let epoch = self.replication().next_epoch(previous);
         let queued = self.replication().end_elsewhere(name, epoch);
         let Some(old) = old else { return (epoch, queued) };
+        if old.is_persistent() {
+            self.clean_starts().record(name, epoch, self.replication().uptime());
+        }
         let writer = old.state.lock().stored.writer.clone();
         self.forget(&old);
         if let Some(writer) = writer {

@@ -203,8 +203,12 @@ impl SessionState {
         true
     }
 
+    /// Returns whether waiting can avoid a loss: the client is connected, or another gateway may have dropped the same
+    /// messages already.
     fn is_catching_up(&self) -> bool {
-        self.attachment.is_some() && !self.is_slow && self.is_persistent()
+        let awaits_peer =
+            (self.ownership.is_unconfirmed() || self.spill.is_paused()) && !self.ownership.is_copy();
+        (self.attachment.is_some() || awaits_peer) && !self.is_slow && self.is_persistent()
     }
 
     /// Returns the number of messages in the queue and the spill.

@@ -8,7 +8,9 @@ use macula::{Node, Publish};
 use macula_gateway::testing::TestGateway;
 use tokio::time::sleep;
 
-use super::outages::{MINUTE, SECOND, Sites, expect, expect_nothing, persistent, publish_from, subscriber};
+use super::outages::{
+    MINUTE, SECOND, Sites, clean, expect, expect_nothing, persistent, publish_from, subscriber,
+};
 
 async fn sensor(sites: &Sites) -> Node {
     let sensor = sites.mesh.node(sites.builder(9)).await;
@@ -135,4 +137,27 @@ async fn a_gateway_that_crashes_during_a_handover_finishes_it_in_order() {
     let new = sites.mesh.gateway(sites.builder(1)).await;
     sleep(SECOND).await;
     expect_only(&new, "database", 5..1_505).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clean_start_during_an_outage_ends_the_session_on_its_replica_too() {
+    let sites = Sites::new(10);
+    let [replica, home] = sites.start().await;
+    for id in ["gone", "renewed"] {
+        drop(subscriber(&home, persistent(id)).await);
+    }
+    publish_from(replica.node(), 0..3).await;
+    sites.split(&[&replica], &[&home]).await;
+    for id in ["gone", "renewed"] {
+        drop(clean(id).to(&home).await);
+    }
+    sleep(SECOND).await;
+    let mut renewed = persistent("renewed").to(&home).await;
+    assert_eq!(renewed.try_subscribe("other").await, 1);
+    publish_from(replica.node(), 3..6).await;
+
+    sites.mesh.network().heal_all();
+    sleep(MINUTE).await;
+    expect_nothing(&mut renewed).await;
+    assert!(!persistent("gone").to(&replica).await.has_session());
 }

@@ -138,6 +138,26 @@ async fn the_count_stays_exact_when_a_full_session_moves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_returning_owner_does_not_count_what_its_successor_has_dropped() {
+    let sites = Sites::new(10);
+    let old = with_quota(&sites, 0, SMALL_QUOTA).await;
+    let new = with_quota(&sites, 1, SMALL_QUOTA).await;
+    let sensor = offline_session(&sites, &old).await;
+    publish_from(&sensor, 0..100).await;
+    sleep(MINUTE).await;
+    let before = losses(&old);
+    sites.mesh.crash(old).await;
+    sleep(MINUTE).await;
+    publish_from(&sensor, 100..200).await;
+    sleep(MINUTE).await;
+
+    let old = with_quota(&sites, 0, SMALL_QUOTA).await;
+    sleep(MINUTE).await;
+    assert_eq!(losses(&old), before);
+    expect_only(&new, before + losses(&new)..200).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_counts_the_messages_that_it_had_no_room_for_when_it_takes_over() {
     let sites = Sites::new(10);
     let [owner] = sites.start().await;
