@@ -87,7 +87,9 @@ impl Sessions {
         let unreleased = state.unreleased(from);
         let before = state.standing();
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
-        if !state.ownership.is_copy() && record.inherited_from.is_some() && record.dropped > 0 {
+        let has_stood_in =
+            record.inherited_from.is_some() && !record.precedes(state.ownership.claim().clean_start);
+        if has_stood_in && record.dropped > 0 && !state.ownership.is_copy() {
             state.spill.pause();
             tokio::spawn(boxed(self.clone().learn_completed(session.clone(), from)));
         }
