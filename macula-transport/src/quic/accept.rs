@@ -186,10 +186,11 @@ impl Inner {
         let admit = |peer_hello: PeerHello| async move {
             self.refuse_duplicate(peer, &peer_hello, from).await?;
             *guard = Some(self.crossings.begin_accepting(peer).ok_or(Refusal::Crossed)?);
-            let reservation = self.reserve(Some(&peer)).map_err(|error| match error {
-                TransportError::Closed => Refusal::Policy("this node is shutting down".into()),
-                _full => Refusal::Full,
-            })?;
+            let reservation =
+                self.reserve(|pool, now| pool.reserve_accepted(&peer, now)).map_err(|error| match error {
+                    TransportError::Closed => Refusal::Policy("this node is shutting down".into()),
+                    _full => Refusal::Full,
+                })?;
             self.book.learn(&peer_hello.contact);
             let origin = Origin::Accepted { remote, source: slot.filter(|_| is_counted) };
             *taken_in = Some(self.add(reservation, peer, connected, peer_hello, origin));

@@ -159,7 +159,7 @@ impl Inner {
     }
 
     async fn attempt(self: &Arc<Self>, target: &DialTarget, addrs: Vec<SocketAddr>) -> Outcome {
-        let reservation = self.reserve(target.peer().as_ref())?;
+        let reservation = self.reserve(|pool, now| pool.reserve(target.peer().as_ref(), now))?;
         let waited = self.config.handshake_timeout;
         let attempt = Attempt::new(self, target.peer());
         let mut established = pin!(self.establish(reservation, target, attempt.clone(), addrs.clone()));

@@ -119,12 +119,21 @@ impl<L: Pooled> Pool<L> {
     /// [`release`](Self::release). Always succeeds for a connected peer, whose new connection will replace
     /// the old one.
     pub(crate) fn reserve(&mut self, id: Option<&NodeId>, now: Timestamp) -> Room<L> {
+        self.reserve_beside(self.reserved, id, now)
+    }
+
+    /// Like [`reserve`](Self::reserve), for a connection that is established. It takes precedence over pending dials, most of
+    /// which fail if there are many.
+    pub(crate) fn reserve_accepted(&mut self, id: &NodeId, now: Timestamp) -> Room<L> {
+        self.reserve_beside(0, Some(id), now)
+    }
+
+    fn reserve_beside(&mut self, pending: usize, id: Option<&NodeId>, now: Timestamp) -> Room<L> {
         if id.is_some_and(|id| self.current(id).is_some()) {
             self.reserved += 1;
             return Room::Yes;
         }
-        let in_use = self.peers.values().filter(|peer| peer.slots.iter().any(Slot::is_counted)).count();
-        if in_use + self.reserved < self.connections_max {
+        if self.in_use() + pending < self.connections_max {
             self.reserved += 1;
             return Room::Yes;
         }
@@ -135,6 +144,16 @@ impl<L: Pooled> Pool<L> {
             }
             None => Room::Full,
         }
+    }
+
+    /// Returns a connection to drain if there are too many, since accepted ones have taken the room of dials, or have lost
+    /// their exemption.
+    pub(crate) fn evict_surplus(&mut self, now: Timestamp) -> Option<L> {
+        if self.in_use() > self.connections_max { self.evict(now) } else { None }
+    }
+
+    fn in_use(&self) -> usize {
+        self.peers.values().filter(|peer| peer.slots.iter().any(Slot::is_counted)).count()
     }
 
     /// Cancels a reservation.

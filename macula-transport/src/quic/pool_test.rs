@@ -96,6 +96,20 @@ fn eviction_is_lru_and_skips_busy_connections() {
 }
 
 #[test]
+fn pending_dials_do_not_keep_an_accepted_connection_out() {
+    let mut pool = pool(1, 1, Vec::new());
+    assert_eq!(
+        (pool.reserve(Some(&id(2)), at(0)), pool.reserve(Some(&id(4)), at(0))),
+        (Room::Yes, Room::Full)
+    );
+    assert_eq!(pool.reserve_accepted(&id(3), at(0)), Room::Yes);
+    pool.add(id(3), 1, fake(3, 0));
+    assert_eq!(pool.evict_surplus(at(0)), None);
+    pool.add(id(2), 1, fake(2, 1));
+    assert_eq!((pool.evict_surplus(at(1)), pool.evict_surplus(at(1))), (Some(fake(3, 0)), None));
+}
+
+#[test]
 fn idle_excludes_busy_and_recent_connections() {
     let pool = pool(1, 9, vec![(2, busy(1, 0)), (3, fake(2, 0)), (4, fake(3, 8))]);
     assert_eq!(pool.idle(at(10), Duration::from_secs(5)), [fake(2, 0)]);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use macula_proto::{Capabilities, Contact, Frame, NodeId};
+use macula_proto::{Capabilities, Contact, Frame, NodeId, Timestamp};
 use parking_lot::{Mutex, RwLock};
 use quinn::{Connection, Endpoint, SendDatagramError, ServerConfig, TransportConfig};
 use rand::SeedableRng as _;
@@ -484,12 +484,15 @@ impl Inner {
         }
     }
 
-    /// Reserves pool capacity, evicting a connection if necessary.
-    pub(crate) fn reserve(self: &Arc<Self>, id: Option<&NodeId>) -> Result<PoolReservation, TransportError> {
+    /// Reserves pool capacity with one of the pool's methods, evicting a connection if necessary.
+    pub(crate) fn reserve(
+        self: &Arc<Self>,
+        reserve: impl FnOnce(&mut Pool<Arc<Link>>, Timestamp) -> Room<Arc<Link>>,
+    ) -> Result<PoolReservation, TransportError> {
         if self.stopping.is_cancelled() {
             return Err(TransportError::Closed);
         }
-        let room = self.pool.lock().reserve(id, self.config.clock.now());
+        let room = reserve(&mut self.pool.lock(), self.config.clock.now());
         match room {
             Room::Yes => {}
             Room::Evict(link) => self.begin_drain(&link, CloseReason::Evicted),
@@ -528,6 +531,7 @@ impl Inner {
             shown: self.credentials.identity(),
             older: OlderLinks::new(&older),
         });
+        self.await_reservation(&link);
         reservation.taken = true;
         let added = {
             let mut pool = self.pool.lock();
@@ -549,6 +553,7 @@ impl Inner {
         self.on_path_added(&link, remote, &older);
         self.tasks.spawn_on(boxed(run(self.clone(), link.clone())), &self.runtime);
         added.superseded.iter().for_each(|link| self.begin_drain(link, CloseReason::Evicted));
+        self.evict_surplus();
         if self.stopping.is_cancelled() {
             self.begin_drain(&link, CloseReason::Shutdown);
         }
@@ -559,6 +564,12 @@ impl Inner {
         self.deliver_events();
         self.added.notify_waiters();
         link
+    }
+
+    /// Drains idle connections while the pool exceeds its limit.
+    pub(crate) fn evict_surplus(self: &Arc<Self>) {
+        let next = || self.pool.lock().evict_surplus(self.config.clock.now());
+        std::iter::from_fn(next).for_each(|link| self.begin_drain(&link, CloseReason::Evicted));
     }
 
     fn begin(&self, receiver: Arc<dyn Receiver>) {

@@ -34,6 +34,8 @@ pub(crate) struct LinkPath {
     pub(super) is_held: AtomicBool,
     /// Whether the peer holds a reservation at this node.
     pub(super) is_reserved: AtomicBool,
+    /// Whether the peer is likely to ask for a reservation, and still has time to.
+    pub(super) awaits_reservation: AtomicBool,
     pub(super) state: Mutex<PathState>,
 }
 
@@ -76,6 +78,7 @@ impl LinkPath {
             is_replaced: AtomicBool::new(false),
             is_held: AtomicBool::new(false),
             is_reserved: AtomicBool::new(false),
+            awaits_reservation: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }
@@ -87,7 +90,9 @@ impl LinkPath {
 
     /// Returns whether the link is exempt from the pool's size limit and idle timeout.
     pub(crate) fn is_pinned(&self) -> bool {
-        self.is_held.load(Relaxed) || self.is_reserved.load(Relaxed) || self.is_replaced.load(Relaxed)
+        [&self.is_held, &self.is_reserved, &self.awaits_reservation, &self.is_replaced]
+            .iter()
+            .any(|it| it.load(Relaxed))
     }
 }
 

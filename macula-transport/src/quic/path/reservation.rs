@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use macula_proto::{Capabilities, FrameKind, IdPrefix, NodeId, RateLimit, wire};
+use macula_proto::{Capabilities, FrameKind, IdPrefix, NodeId, RateLimit, Timestamp, wire};
 use rand::seq::IteratorRandom as _;
 use tokio::time::{Instant, sleep};
 
@@ -43,6 +43,9 @@ const LEGACY_PEERS_MAX: usize = 32;
 
 /// Maximum number of reservations per source address in an open mesh, where anyone can create identities.
 const OPEN_RESERVATIONS_PER_SOURCE_MAX: usize = 256;
+
+/// Time in which a private peer asks for its reservation after connecting.
+const RESERVATION_WAIT: Duration = Duration::from_secs(5);
 
 /// Retry delays after a relay times out and after it refuses.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -222,6 +225,24 @@ impl Inner {
                 Reservation::Refused { until: self.config.clock.now() + REFUSED_DELAY }
             }
         };
+    }
+
+    /// Exempts a new link from the pool's limit for a short time, if its peer has dialled from behind a NAT. All sites return
+    /// to a restarted relay at once, and would otherwise evict each other before they have their reservations.
+    pub(crate) fn await_reservation(&self, link: &Link) {
+        let from = link.path.first_hop.ip();
+        let is_translated = is_global(from) && link.peer.contact.addrs.iter().all(|addr| addr.ip() != from);
+        let is_private = is_translated || self.is_private_member(link.id);
+        let may_reserve = self.config.is_relay() && link.dialled.is_none() && link.path.leg().is_some();
+        link.path.awaits_reservation.store(may_reserve && is_private, Relaxed);
+    }
+
+    /// Ends the exemptions that have expired.
+    pub(super) fn stop_awaiting_reservations(self: &Arc<Self>, links: &[Arc<Link>], now: Timestamp) {
+        for link in links.iter().filter(|link| now.since(link.path.opened_at) >= RESERVATION_WAIT) {
+            link.path.awaits_reservation.store(false, Relaxed);
+        }
+        self.evict_surplus();
     }
 
     pub(super) fn on_reserve(&self, link: &Link) -> Result<(), Refusal> {

@@ -165,6 +165,7 @@ impl Inner {
         self.test_reachability(&legs);
         self.choose_relays(&legs, conclusion.relays_at);
         self.hold_legs(&links, conclusion.relays_at.is_some());
+        self.stop_awaiting_reservations(&links, now);
         for link in &links {
             self.follow_migration(link);
             self.punch_if_due(link);
