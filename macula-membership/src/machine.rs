@@ -514,7 +514,8 @@ impl Machine {
             self.links.iter().copied().partition(|id| neighbours.binary_search(id).is_ok());
         sample(&mut near, wanted, &mut self.rng);
         let missing = wanted - near.len();
-        far.retain(|id| self.roster.get(id).is_none_or(|entry| entry.state().is_present()));
+        // A connected node decides for itself when it joins.
+        far.retain(|id| self.roster.get(id).is_some_and(|entry| entry.state().is_present()));
         sample(&mut far, missing, &mut self.rng);
         near.extend(far);
         near

@@ -116,7 +116,9 @@ fn builder(network: &MemoryUdp, directory: &TempDir, name: &str) -> NodeBuilder 
 }
 
 async fn start_server(internet: &MemoryUdp, directory: &TempDir, has_listener: bool) -> TestGateway {
-    let node = builder(internet, directory, "server").listen(SERVER).start().await.unwrap();
+    // Like a real server's, its pool is smaller than a large fleet.
+    let builder = builder(internet, directory, "server").set("quic.connections_max", "12");
+    let node = builder.listen(SERVER).start().await.unwrap();
     if has_listener { TestGateway::start(node).await } else { TestGateway::without_listeners(node).await }
 }
 
@@ -282,4 +284,16 @@ async fn a_member_that_may_not_serve_sessions_is_not_taken_for_a_gateway() {
     let gateway = mesh.gateway(Node::builder().gate(Arc::new(Excludes(excluded.node().node_id())))).await;
     sleep(MINUTE).await;
     assert_eq!((gateway.node().members().len(), gateway.other_gateways()), (3, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sites_that_join_together_do_not_connect_to_each_other() {
+    let mut fleet = Fleet::start(1).await;
+    for _ in 0..8 {
+        fleet.add_site().await;
+        sleep(SECOND / 20).await;
+    }
+    sleep(2 * MINUTE).await;
+    assert!(fleet.sites.iter().all(|site| site.gateway.other_gateways() == 9));
+    assert_eq!(fleet.sites.iter().map(Site::connections_opened).collect::<Vec<_>>(), [1; 9]);
 }

@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use crate::Error;
 use crate::error::JoinError;
 use crate::node::core::Core;
-use crate::node::wiring::anchors;
 use crate::node::wiring::groups::Groups;
+use crate::node::wiring::{anchors, network};
 
 /// Time allowed for discovering nodes by multicast and joining through them.
 const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -302,6 +302,9 @@ impl Mesh for Layers {
             return Ok(());
         }
         let was_alone = self.peer_count() == 0;
+        if was_alone {
+            network::wait_for_first_test(&self.core, peer).await;
+        }
         self.core.membership.join(vec![Target::Id(peer)]).await.map_err(|error| error.to_string())?;
         self.core.directory.bootstrap(peer).await.map_err(|error| error.to_string())?;
         // Otherwise a message that is published right after joining could miss durable subscriptions.

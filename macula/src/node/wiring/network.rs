@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use macula_discovery::{Advertiser, Seed};
 use macula_membership::{Member, Membership as _};
-use macula_proto::{NETWORK_TAG, NetworkInfo};
-use macula_transport::{HangUp as _, QuicTransport, RelayConfig};
+use macula_proto::{Capabilities, NETWORK_TAG, NetworkInfo, NodeId, Reachability};
+use macula_transport::{HangUp as _, QuicTransport, RelayConfig, Transport as _, is_global};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
@@ -24,6 +24,10 @@ const RELAYED_DELAY: Duration = Duration::from_secs(240);
 
 /// Time after a start in which findings are published at once.
 const START_PERIOD: Duration = Duration::from_secs(15);
+
+/// Maximum time for which joining waits for the first reachability test, and the interval between checks of its result.
+const FIRST_TEST_TIMEOUT: Duration = Duration::from_secs(3);
+const FIRST_TEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the transport's settings for relaying.
 pub(crate) fn relay_config(config: &Config) -> RelayConfig {
@@ -52,6 +56,22 @@ pub(crate) fn learn_member(core: &Core, member: &Member) {
         quic.learn_member(member.id(), member.network());
     } else {
         quic.forget_member(member.id());
+    }
+}
+
+/// Waits until this node has published its reachability, if the connected `peer` can test it from the internet.
+///
+/// Every layer takes an untested member for a server. Sites that join at the same time, as after a regional power cut,
+/// would therefore connect to each other.
+pub(crate) async fn wait_for_first_test(core: &Core, peer: NodeId) {
+    let can_test = core.transport.peers().iter().any(|it| {
+        it.id == peer && it.capabilities.contains(Capabilities::PATHS) && is_global(it.remote.ip())
+    });
+    let is_untested =
+        || core.membership.local().network().is_some_and(|info| info.reachability == Reachability::Local);
+    let deadline = Instant::now() + FIRST_TEST_TIMEOUT;
+    while can_test && is_untested() && Instant::now() < deadline {
+        sleep(FIRST_TEST_POLL_INTERVAL).await;
     }
 }
 
