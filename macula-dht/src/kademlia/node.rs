@@ -337,6 +337,7 @@ impl Node {
         self.table.remove(id);
         self.silent.remove(id);
         self.connections.mark_lost(id);
+        self.skew.forget(id);
         self.store.hide(id);
         self.hide_watched(id, now, out);
         self.owe_reminder(now, id, Duration::ZERO);

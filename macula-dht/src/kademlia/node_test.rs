@@ -351,6 +351,38 @@ fn records_expire_unless_republished() {
 }
 
 #[test]
+fn watcher_keeps_a_record_that_is_announced_again_before_the_restart_is_known() {
+    for (back_ms, holders_know) in [(0, false), (25_000, false), (25_000, true)] {
+        let mut mesh = SimulatedMesh::joined(17, 30);
+        let announcer = mesh.ids[2];
+        let watcher = mesh.ids[4];
+        let holders: Vec<NodeId> =
+            mesh.ids.iter().copied().filter(|id| ![announcer, watcher].contains(id)).collect();
+        let set_instance = |mesh: &mut SimulatedMesh, ids: &[NodeId], life: u64| {
+            for id in ids {
+                mesh.with(*id, |node, now, out| node.set_peer_instance(now, &announcer, life, out));
+            }
+        };
+        set_instance(&mut mesh, &holders, 1);
+        set_instance(&mut mesh, &[watcher], 1);
+        mesh.live(announcer, 1);
+        mesh.announce(announcer, key(1), "same").unwrap();
+        mesh.watch(watcher, key(1));
+        mesh.run_for(seconds(2));
+
+        mesh.restart(announcer, back_ms);
+        mesh.live(announcer, 2);
+        mesh.meet(announcer, holders[0]);
+        if holders_know {
+            set_instance(&mut mesh, &holders, 2);
+        }
+        mesh.announce(announcer, key(1), "same").unwrap();
+        set_instance(&mut mesh, &[watcher], 2);
+        assert_eq!(mesh.values(watcher, key(1)), ["same"], "{back_ms} ms, {holders_know}");
+    }
+}
+
+#[test]
 fn records_from_previous_instance_are_ignored() {
     let mut mesh = SimulatedMesh::joined(17, 30);
     let announcer = mesh.ids[2];

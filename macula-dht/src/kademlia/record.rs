@@ -166,6 +166,17 @@ impl SignedRecord {
             && a.value == b.value
             && a.announcer == b.announcer
     }
+
+    /// Returns whether both records are regular ones from different instances of their announcer. Their sequence numbers
+    /// then say nothing about their order if its clock has gone back.
+    pub(super) const fn is_from_other_instance(&self, other: &RecordBody) -> bool {
+        self.body.life != other.life && !self.body.lasting && !other.lasting
+    }
+
+    /// Returns whether a record that was just pushed takes this one's place.
+    pub(super) const fn is_replaced_by(&self, pushed: &RecordBody) -> bool {
+        self.body.sequence < pushed.sequence || self.is_from_other_instance(pushed)
+    }
 }
 
 impl RecordBody {

@@ -38,7 +38,7 @@ impl Skew {
         if theirs.0 == 0 {
             return false;
         }
-        self.peers.retain(|(known, _)| *known != peer);
+        self.forget(&peer);
         if self.peers.len() >= PEERS_MAX {
             self.peers.pop_front();
         }
@@ -50,6 +50,11 @@ impl Skew {
             self.warn();
         }
         has_changed
+    }
+
+    /// Removes the sample of a peer that is gone, so that it cannot outvote the remaining ones.
+    pub(super) fn forget(&mut self, peer: &NodeId) {
+        self.peers.retain(|(known, _)| known != peer);
     }
 
     /// Applies the correction to a local time.
@@ -75,7 +80,8 @@ impl Skew {
         let low = sorted[(sorted.len() - 1) / 2];
         let high = sorted[sorted.len() / 2];
         let median = if low.abs() < high.abs() { low } else { high };
-        if median.abs() <= SLACK_MS || (median < 0 && sorted.len() < 2) { 0 } else { median }
+        let median = if sorted.len() < 2 { median.max(self.correction.min(0)) } else { median };
+        if median.abs() <= SLACK_MS { 0 } else { median }
     }
 
     fn warn(&mut self) {
@@ -121,6 +127,22 @@ mod tests {
         assert!(!skew.observe(peer(1), behind, NOW), "a repeated peer should count once");
         assert!(skew.observe(peer(2), behind, NOW));
         assert_eq!(skew.correct(NOW), behind);
+    }
+
+    #[test]
+    fn last_peer_can_move_the_clock_forward_and_keeps_it_back() {
+        let ahead = UnixMillis(NOW.0 + YEAR);
+        let mut skew = Skew::default();
+        skew.observe(peer(1), NOW, NOW);
+        skew.forget(&peer(1));
+        assert!(skew.observe(peer(2), ahead, NOW));
+
+        let mut skew = Skew::default();
+        skew.observe(peer(1), NOW, ahead);
+        skew.observe(peer(2), NOW, ahead);
+        skew.forget(&peer(1));
+        assert!(!skew.observe(peer(2), NOW, ahead));
+        assert_eq!(skew.correct(ahead), NOW);
     }
 
     #[test]

@@ -212,7 +212,10 @@ impl Store {
             Some(held) if held.body().sequence > record.body().sequence => return Err(Refusal::Outdated),
             // If two records have the same sequence number, the first one wins.
             Some(held) if held.body().sequence == record.body().sequence => return Ok(Put::Refreshed),
-            Some(held) if held.has_same_content(&record) => Put::Refreshed,
+            // Watchers discard the record of an earlier instance, so they need its replacement.
+            Some(held) if held.has_same_content(&record) && !held.is_from_other_instance(record.body()) => {
+                Put::Refreshed
+            }
             // An address change must not bypass the subnet quotas.
             Some(held) if has_moved(held) => {
                 self.check_subnets(&key, &record)?;

@@ -150,7 +150,7 @@ impl Node {
                 continue;
             }
             let held = self.record_watched(&body.key, &body.announcer.id);
-            if held.is_some_and(|held| held.body().sequence >= body.sequence) {
+            if held.is_some_and(|held| !held.is_replaced_by(&body)) {
                 // Skip duplicates from other holders and changes that arrive out of order.
                 continue;
             }

@@ -203,7 +203,7 @@ impl Node {
         let records_max = 2 * self.config.quotas.per_key;
         let Some(watched) = self.watched.get_mut(&key) else { return false };
         let held = watched.records.get(&announcer);
-        let is_newer = held.is_none_or(|held| held.body().sequence < record.body().sequence);
+        let is_newer = held.is_none_or(|held| held.is_replaced_by(record.body()));
         let has_room = held.is_some() || watched.records.len() < records_max;
         if is_newer && has_room {
             watched.records.insert(announcer, record.clone());
@@ -277,7 +277,13 @@ impl Node {
             let is_valid = !record.body().lasting && !record.is_expired(now.unix);
             pushed.contains(announcer) || (may_be_incomplete && is_valid)
         });
-        merge(&mut watched.records, outcome.records);
+        // A holder that has missed a restart may still return the record of the earlier instance.
+        let mut found = outcome.records;
+        found.retain(|announcer, record| {
+            let held = watched.records.get(announcer).filter(|_| pushed.contains(announcer));
+            held.is_none_or(|held| !held.is_from_other_instance(record.body()))
+        });
+        merge(&mut watched.records, found);
         merge(&mut watched.records, local);
         watched.lost.retain(|announcer, _| watched.records.contains_key(announcer));
         watched.holders = outcome.closest.into_iter().map(|contact| (contact.id, contact)).collect();
