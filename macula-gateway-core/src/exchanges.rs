@@ -15,7 +15,7 @@
 //! Counts can go back: on a replica that was cut off, or on a restored disk. Each connection therefore uses the inherited ids
 //! only for retransmissions, and [switches](Exchanges::switch_ids) to new ones with its first new message. If a client
 //! keeps reusing one identifier, a retransmission could be mistaken for an earlier message too. Each of its messages
-//! therefore gets a random id, which is stored and replicated before it is used.
+//! therefore gets a random id, which is stored before it is used, and is valid only on this gateway or after a handover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,6 +126,15 @@ impl Exchanges {
     /// its id, and it is published again.
     pub(super) fn doubt(&mut self) {
         self.under_way.clear();
+    }
+
+    /// Discards the ids of unfinished messages whose packet identifiers the client keeps reusing. A replica that was cut off
+    /// cannot tell their retransmission from that of a later message with the same content.
+    pub(super) fn forget_reused(&mut self) {
+        let mut unfinished = std::mem::take(&mut self.ends.unfinished);
+        unfinished.retain(|packet, _| !self.ends.is_reused(*packet));
+        self.under_way.retain(|packet, _| !self.ends.is_reused(*packet));
+        self.ends.unfinished = unfinished;
     }
 
     /// Handles a PUBLISH, where `dup` is the DUP flag. Some clients omit the flag when resending, while others
@@ -351,6 +360,11 @@ mod tests {
         let original = id(owner.begin(1, false));
         assert_eq!(resent_at(owner.ends()), original);
         assert_ne!(resent_at(&outdated), original);
+
+        let mut cut_off = Exchanges::new(0);
+        cut_off.restore([1], owner.ends());
+        cut_off.forget_reused();
+        assert_ne!(resent_at(cut_off.ends()), original, "the client may have finished that exchange");
     }
 
     #[test]

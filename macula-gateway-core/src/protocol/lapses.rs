@@ -43,6 +43,8 @@ struct Gateway {
     wills_reported: Duration,
     unresolved_reported: Duration,
     is_reporting: bool,
+    /// Time by which the messages that the gateway has yet to confirm are known to have arrived or not.
+    doubted_until: Option<Duration>,
 }
 
 /// Start of the period that must be reported to a gateway, for each kind of event.
@@ -132,6 +134,14 @@ impl Lapses {
         let messages = Some(now.saturating_sub(DETECTION_DELAY));
         self.extend(&node, Lapse { messages, ..Lapse::default() });
         self.begin_lapse(&node, now);
+    }
+
+    /// Records that a message was acknowledged without an answer from `node`. It is reported if this gateway restarts before
+    /// the outcome is known.
+    pub(crate) fn doubted(&mut self, node: &NodeId, now: Duration) {
+        let Some(gateway) = self.gateways.get_mut(node) else { return };
+        gateway.doubted_until = Some(now + DETECTION_DELAY);
+        self.begin_lapse(node, now);
     }
 
     /// Records that a client was served although `gateway` did not answer.
@@ -234,9 +244,13 @@ impl Lapses {
                 continue;
             }
             let lapse = std::mem::take(&mut gateway.lapse);
+            let has_doubt_ended = gateway.doubted_until.take_if(|until| *until <= now).is_some();
             let (mut wills, mut topics) = self.ledger.restored(id, now);
             topics.merge(self.unresolved.since(Some(gateway.unresolved_reported), now, Name::to_string));
             if lapse == Lapse::default() && topics.is_empty() && wills.is_empty() {
+                if has_doubt_ended {
+                    self.ledger.end_lapse(id);
+                }
                 continue;
             }
             topics.merge(self.published.since(lapse.messages, now, Name::to_string));
@@ -281,7 +295,10 @@ impl Lapses {
         if report.lapse.wills.is_some() {
             gateway.wills_reported = report.at;
         }
-        if gateway.absent_since.is_none() && gateway.lapse == Lapse::default() {
+        if gateway.absent_since.is_none()
+            && gateway.doubted_until.is_none()
+            && gateway.lapse == Lapse::default()
+        {
             self.ledger.end_lapse(&report.gateway);
         }
     }
@@ -373,6 +390,22 @@ mod tests {
         lapses.reported(first, Processed::All);
         assert!(lapses.due(at(2)).is_empty());
         lapses
+    }
+
+    #[test]
+    fn an_unconfirmed_message_is_reported_only_after_an_early_restart() {
+        let topics_after_restart = |lapses: &Lapses| {
+            let mut lapses = Lapses::restore(lapses.ledger().unreported().clone());
+            lapses.update(&[(other(), 1)].into(), at(1));
+            lapses.due(at(1))[0].topics.keys.len()
+        };
+        let mut lapses = met();
+        lapses.published(&topic("unconfirmed"), at(10));
+        lapses.doubted(&other(), at(11));
+        assert!(lapses.due(at(12)).is_empty());
+        assert_eq!(topics_after_restart(&lapses), 1);
+        assert!(lapses.due(at(30)).is_empty());
+        assert_eq!(topics_after_restart(&lapses), 0);
     }
 
     #[test]

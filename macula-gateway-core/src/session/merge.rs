@@ -114,6 +114,9 @@ impl SessionState {
         }
         // A replica may have missed the release of an identifier. A resent message is then published again under its id.
         self.exchanges.restore(seen.iter().copied().filter(|_| record.is_first_hand()), &record.exchanges);
+        if !record.is_first_hand() {
+            self.exchanges.forget_reused();
+        }
         let is_at_home = *is_own && record.is_first_hand();
         if !is_at_home {
             self.ownership.set_original(false);
@@ -123,8 +126,10 @@ impl SessionState {
             self.release_later(unreleased(former.queue.iter().map(|saved| &saved.delivery)));
         }
         self.refill(&found, !record.is_copy);
-        if !is_own && found[0].spilled > 0 {
-            self.spill_queue_after(&found[0].queue);
+        // The messages of a subscription that this gateway lacked belong between its own ones.
+        let sources = if changes.are_new { &found[..] } else { &found[..1] };
+        if let Some(source) = sources.iter().find(|it| !it.is_own && it.spilled > 0) {
+            self.spill_queue_after(&source.queue);
         }
         is_at_home
     }
@@ -132,6 +137,7 @@ impl SessionState {
     /// Turns a replica's queue into an owner's.
     pub(super) fn take_over(&mut self) {
         self.age_subscriptions();
+        self.exchanges.forget_reused();
         let own = self.snapshot();
         self.refill(&[own], false);
         let shortfall = self.queue.remember().take_shortfall();
@@ -215,12 +221,19 @@ fn combine(snapshots: &[Snapshot]) -> (Vec<SavedDelivery>, Vec<SavedDelivery>) {
         is_received: received.contains(&saved.delivery.message.key()),
         ..saved.clone()
     };
+    // Replicas learn a number before it is used, so only an owner knows that it never was.
+    let owned = snapshots.iter().filter(|it| has_numbers(it) && !it.record.is_copy && !it.may_be_stale);
+    let owned = owned.flat_map(|it| &it.queue);
+    let unsent = owned.filter(|saved| !saved.is_received && !saved.delivery.repeated);
+    let unsent: BTreeSet<_> =
+        unsent.map(|saved| (saved.delivery.number, saved.delivery.message.key())).collect();
     let mut keys = BTreeSet::new();
     let mut given = BTreeMap::new();
     // One replica may know a delivery's number before the other.
     for saved in snapshots.iter().filter(has_numbers).flat_map(|it| &it.queue) {
         let Delivery { number, message, repeated, .. } = &saved.delivery;
-        if (saved.is_received || *repeated) && !given.contains_key(number) && keys.insert(message.key()) {
+        let may_be_known = saved.is_received || (*repeated && !unsent.contains(&(*number, message.key())));
+        if may_be_known && !given.contains_key(number) && keys.insert(message.key()) {
             given.insert(*number, updated(saved));
         }
     }
@@ -284,6 +297,15 @@ mod tests {
         let numbers: Vec<u64> = given.iter().map(|saved| saved.delivery.number).collect();
         assert_eq!((sequences(&given), numbers), (vec![2, 5], vec![5, 6]));
         assert_eq!(sequences(&waiting), [3, 4, 6, 7]);
+    }
+
+    #[test]
+    fn a_number_that_the_owner_has_not_used_gives_no_precedence() {
+        let mut owner = snapshot(7, &[(2, 5)]);
+        owner.record.is_copy = false;
+        owner.queue[0].delivery.repeated = false;
+        let (given, waiting) = combine(&[owner, snapshot(7, &[(1, 0), (2, 5)])]);
+        assert_eq!((given.len(), sequences(&waiting)), (0, vec![1, 2]));
     }
 
     #[test]

@@ -301,7 +301,8 @@ impl Queue {
 
     fn next_one(&mut self) -> Option<Delivery> {
         if let Some(&number) = self.out_of_turn.again.front() {
-            return match self.in_flight < usize::from(self.limits.in_flight) {
+            let has_room = self.in_flight < usize::from(self.limits.in_flight);
+            return match has_room && !self.out_of_turn.unreplicated.contains(&number) {
                 true => self.give_again(number),
                 // QoS 0 is not subject to the in-flight window.
                 false => self.next_plain(),

@@ -110,16 +110,17 @@ impl Replication {
     pub(crate) fn new(node: Node, has_older: Arc<AtomicBool>) -> Self {
         let started = Instant::now();
         let lapses = Arc::new(StoredLapses::open(node.operator().data_dir()));
-        let recorder = lapses.clone();
+        let [misses, doubts] = [lapses.clone(), lapses.clone()];
         Self(Arc::new(Inner {
             has_older,
             needs_legacy_ranges: AtomicBool::new(false),
             started,
             epochs: Mutex::new(EpochClock::new(&node.node_id())),
             lapses,
-            on_miss: MissHandler::new(move |topic, node| {
-                recorder.with(|lapses| lapses.missed(topic, node, started.elapsed()));
-            }),
+            on_miss: MissHandler::with_doubts(
+                move |topic, node| misses.with(|lapses| lapses.missed(topic, node, started.elapsed())),
+                move |node| doubts.with(|lapses| lapses.doubted(&node, started.elapsed())),
+            ),
             node,
             gateways: watch::Sender::default(),
             seen: Mutex::default(),

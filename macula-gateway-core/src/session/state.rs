@@ -592,18 +592,7 @@ impl SessionState {
         let is_owner = self.ownership.follows().is_none();
         // A QoS 2 delivery must keep its number even if the gateway is killed.
         let is_held = is_owner && delivery.quality == QoS::ExactlyOnce;
-        // A restored session reports its numbers when it turns out to be the owner.
-        if self.ownership.is_owner()
-            && self.is_persistent()
-            && self.replicates_number(&delivery)
-            && self.replication.has_replicas()
-        {
-            if is_held {
-                self.queue.hold_unreplicated(number);
-            }
-            let message = delivery.message.key();
-            self.replication.notify(|| Note::Numbered { of: Of::from(&self.name), message, number });
-        }
+        self.replicate_number(&delivery);
         if let Some(writer) = &self.stored.writer {
             if is_held {
                 self.queue.hold(number);
@@ -612,18 +601,32 @@ impl SessionState {
         }
     }
 
-    /// Returns whether replicas need a delivery's number. Numbered deliveries are resent first, so a QoS 2
-    /// delivery would overtake earlier ones without a number.
-    pub(super) fn replicates_number(&self, delivery: &Delivery) -> bool {
-        self.has_exactly_once || delivery.quality == QoS::ExactlyOnce
+    /// Returns whether replicas need a delivery's number. Numbered deliveries are resent first, so a QoS 2 delivery would
+    /// overtake earlier ones without a number, and so would any that is numbered long before it is sent.
+    pub(super) fn replicates_number(&self, delivery: &Delivery, is_attached: bool) -> bool {
+        (self.has_exactly_once || delivery.quality == QoS::ExactlyOnce) && (is_attached || delivery.repeated)
+    }
+
+    /// Sends a delivery's number to the replicas if they need it. An unsent QoS 2 delivery waits until they have it.
+    fn replicate_number(&mut self, delivery: &Delivery) {
+        let Delivery { number, quality, repeated, .. } = *delivery;
+        // A restored session reports its numbers when it turns out to be the owner.
+        if self.ownership.is_owner()
+            && self.is_persistent()
+            && self.replicates_number(delivery, self.attachment.is_some())
+            && self.replication.has_replicas()
+        {
+            if quality == QoS::ExactlyOnce && !repeated {
+                self.queue.hold_unreplicated(number);
+            }
+            self.notify(|of| Note::Numbered { of, message: delivery.message.key(), number });
+        }
     }
 
     /// Sends the numbers of all queued deliveries to the replicas, which may have missed some of them.
-    pub(super) fn replicate_numbers(&self) {
-        for (delivery, _) in self.queue.to_confirm().filter(|(delivery, _)| self.replicates_number(delivery))
-        {
-            self.notify(|of| Note::Numbered { of, message: delivery.message.key(), number: delivery.number });
-        }
+    pub(super) fn replicate_numbers(&mut self) {
+        let queued: Vec<Delivery> = self.queue.to_confirm().map(|(delivery, _)| delivery.clone()).collect();
+        queued.iter().for_each(|delivery| self.replicate_number(delivery));
     }
 
     /// Starts persisting the session and its queue, if there is a `writer`.

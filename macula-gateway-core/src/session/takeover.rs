@@ -147,7 +147,8 @@ impl Sessions {
         let mut holders: Vec<NodeId> = sources.clone().map(|(id, _)| *id).collect();
         let adopted = holders.iter().copied().chain(followed).collect();
         let has_spill = sources.clone().any(|(_, snapshot)| snapshot.spilled > 0);
-        if state.stored.writer.is_none() && has_spill {
+        // Messages may overflow the queue before the client is attached.
+        if state.stored.writer.is_none() {
             state.persist_with(self.writer(session.id));
         }
         state.await_backlogs();

@@ -336,11 +336,11 @@ impl Sessions {
             }
             let summary = Summary {
                 held: state.queue.backlog()?.holdings(state.queue.messages()),
-                numbers: state.replicated_numbers(&std::mem::take(&mut snapshot.queue)),
+                numbers: state.replicated_numbers(&snapshot),
                 is_self_sufficient: self.inbox().is_complete() && state.losses.missed == 0,
                 is_stored: false,
             };
-            (snapshot, summary)
+            (Snapshot { queue: Vec::new(), ..snapshot }, summary)
         };
         summary.is_stored = self.is_stored().await;
         snapshot.summary = Some(summary);

@@ -365,6 +365,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 self.note(&mut acknowledged, peer, outcome);
             } else if let Some(misses) = misses.cloned() {
                 acknowledged.note(peer, Err(MissReason::Silent));
+                misses.handler.doubt(peer);
                 let inner = self.clone();
                 tokio::spawn(async move {
                     let (peer, outcome) = inner.trace_copy(unacked_copy, deadline).await;

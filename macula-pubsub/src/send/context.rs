@@ -32,9 +32,14 @@ pub struct SendContext {
 
 /// Callback for acknowledged messages that may not have reached a subscribing node.
 #[derive(Clone)]
-pub struct MissHandler(Arc<Callback>);
+pub struct MissHandler(Arc<Callbacks>);
 
-type Callback = dyn Fn(&Name, Option<NodeId>) + Send + Sync;
+struct Callbacks {
+    on_miss: Box<MissCallback>,
+    on_doubt: Box<dyn Fn(NodeId) + Send + Sync>,
+}
+
+type MissCallback = dyn Fn(&Name, Option<NodeId>) + Send + Sync;
 
 impl SendContext {
     /// Creates a context with only a turn.
@@ -54,12 +59,25 @@ impl MissHandler {
     /// Creates a handler. `callback` gets the topic and the node, or `None` if the subscribers are unknown. It
     /// must not block.
     pub fn new(callback: impl Fn(&Name, Option<NodeId>) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(callback))
+        Self::with_doubts(callback, |_| {})
+    }
+
+    /// Like [`new`](Self::new), and calls `on_doubt` for a node that the publish stops waiting for. `on_miss` follows at
+    /// the publish's timeout, unless the node has answered by then.
+    pub fn with_doubts(
+        on_miss: impl Fn(&Name, Option<NodeId>) + Send + Sync + 'static,
+        on_doubt: impl Fn(NodeId) + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(Callbacks { on_miss: Box::new(on_miss), on_doubt: Box::new(on_doubt) }))
+    }
+
+    pub(crate) fn doubt(&self, node: NodeId) {
+        (self.0.on_doubt)(node);
     }
 
     /// Invokes the callback.
     pub fn report(&self, topic: &Name, node: Option<NodeId>) {
-        (self.0)(topic, node);
+        (self.0.on_miss)(topic, node);
     }
 }
 

@@ -18,7 +18,7 @@ use crate::session::sessions::Sessions;
 use crate::session::state::{Session, SessionState};
 use crate::session::subscriptions::{Changes, Provenance, Subscribed};
 use crate::session::takeover::leave_groups;
-use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill};
+use crate::store::{SavedSession, SavedSubscription, SavedWill};
 use crate::users::Rights;
 
 /// Number of times that [`STUCK_AFTER`] doubles while the oldest message stays the same.
@@ -242,16 +242,18 @@ impl SessionState {
         self.replica.get_or_insert_default()
     }
 
-    /// Returns the numbers that replicas need among those of a `queue`.
-    pub(in crate::session) fn replicated_numbers(&self, queue: &[SavedDelivery]) -> Vec<Numbered> {
-        let replicated = queue.iter().filter(|saved| self.replicates_number(&saved.delivery));
+    /// Returns the numbers that replicas need among those in the owner's snapshot.
+    pub(in crate::session) fn replicated_numbers(&self, owner: &Snapshot) -> Vec<Numbered> {
+        let is_attached = owner.record.away_since.is_none();
+        let replicated =
+            owner.queue.iter().filter(|saved| self.replicates_number(&saved.delivery, is_attached));
         replicated.map(|it| (it.delivery.message.key(), it.delivery.number, it.is_received)).collect()
     }
 
     /// Records the delivery numbers in the owner's snapshot, so that the client sees the same ones here.
     pub(in crate::session) fn adopt_numbers(&mut self, owner: &Snapshot) {
         let listed = owner.summary.iter().flat_map(|summary| summary.numbers.iter().copied());
-        for (message, number, is_received) in listed.chain(self.replicated_numbers(&owner.queue)) {
+        for (message, number, is_received) in listed.chain(self.replicated_numbers(owner)) {
             self.replica().number(message, number);
             self.replica().received.extend(is_received.then_some(number));
         }

@@ -142,7 +142,8 @@ impl Replication {
         sessions.remember_gateways(&listed.keys().copied().collect::<Vec<_>>());
         reported.extend(listed);
         // A node that is leaving loses its members, which must not count as an outage.
-        if !node.operator().is_shutting_down() {
+        let is_leaving = node.operator().is_shutting_down();
+        if !is_leaving {
             self.0.lapses.with(|lapses| lapses.update(&reported, self.uptime()));
         }
         let live = listed.keys().copied().chain([me]);
@@ -178,7 +179,9 @@ impl Replication {
             duty => duty,
         };
         let has_new_contact = roster.has_new_contact(self.0.contacts.lock().unrelated());
-        sessions.review_owners(duty, has_new_contact);
+        if !is_leaving {
+            sessions.review_owners(duty, has_new_contact);
+        }
         sessions.end_retired(false);
         has_found
     }

@@ -37,6 +37,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const HOLD_CHECKS: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(4), Duration::from_secs(19), Duration::from_secs(60)];
 
+/// Time within which a restarted gateway gets the reports of the gateways that it can reach.
+const REPORT_DELAY_MAX: Duration = Duration::from_secs(3);
+
 /// Age below which a backlog counts as ordinary traffic.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(2);
 
@@ -266,6 +269,13 @@ fn on_missed_messages(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<St
     }
 }
 
+/// Returns whether a client with a retained will has probably announced itself before this gateway could see that will. A
+/// clock that is behind, as on a board that starts without its uplink, then leaves the will as the retained value.
+fn has_announced_unseen(session: &Session) -> bool {
+    let state = session.state.lock();
+    state.will.as_ref().is_some_and(|will| will.message.retain) && state.since.elapsed() > REPORT_DELAY_MAX
+}
+
 /// Discards the restored wills that the sender has already published, and disconnects the clients whose wills it has
 /// published within `period`.
 fn apply_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>, period: Option<Duration>) {
@@ -277,6 +287,7 @@ fn apply_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>, peri
     for session in sessions.all() {
         let age_ms = ages.get(&session.name.digest()).copied();
         let is_affected = age_ms.is_some_and(is_recent)
+            || (age_ms.is_some() && period.is_some() && has_announced_unseen(&session))
             || (wills.any.is_some_and(is_recent) && session.state.lock().will.is_some());
         if (age_ms.is_none() && !is_affected) || !sender.may_change(sessions, &session.name) {
             continue;

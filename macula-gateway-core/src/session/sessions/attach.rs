@@ -101,8 +101,9 @@ impl Sessions {
             *state.revisions = Revisions::since(epoch.stamp);
         }
         let received = state.queue.attach(limits);
-        state.refill_from_spill();
         self.update_persistence(&session, &mut state);
+        state.replicate_numbers();
+        state.refill_from_spill();
         self.resume_deferred(&session, &mut state);
         drop(state);
         let attached = Attached { sessions: self.clone(), session, attachment, ending };

@@ -6,8 +6,10 @@
 //!    A machine that stops while its disk is full loses the progress of its sessions in the same way, but no messages.
 //! 2. A gateway stores messages only for the subscriptions that it knows. While it is cut off, it does not learn that a
 //!    session has moved to a gateway without a replica. Its messages then arrive through the replicas, and may be late.
+//!    No gateway learns of a move to a gateway whose disk is full.
 //! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
-//!    old one is down and a replica has the session, QoS 2 deduplication does. Nor does order span a publisher's move
+//!    old one is down and a replica has the session, QoS 2 deduplication does, unless the publisher keeps
+//!    reusing a packet identifier. Nor does order span a publisher's move
 //!    while an outage holds up its earlier messages. No message may be lost. Each side of a partition counts the messages that
 //!    it drops, although the other may deliver them.
 
@@ -17,6 +19,7 @@ use std::time::Duration;
 use super::client::WORKERS;
 use super::facts::{Facts, Message, SeparatedMove, Subscription};
 use super::history::{Cause, Event, History, MessageId, Outage};
+use super::session::SWITCH_TOPIC;
 use crate::report::{ALLOWED, Report};
 
 /// Prefix of the counters of violations.
@@ -132,7 +135,9 @@ impl<'a> Checker<'a> {
                 self.allow(UNKNOWN_SUBSCRIPTION, 1);
                 continue;
             }
-            if self.was_on_lost_disk(message) {
+            if self.was_on_lost_disk(message)
+                || (WORKERS.contains(&client) && self.was_with_lost_worker(message))
+            {
                 self.allow(LOST_DISK, 1);
                 continue;
             }
@@ -212,7 +217,10 @@ impl<'a> Checker<'a> {
                 self.allow(UNKNOWN_SUBSCRIPTION, 1);
                 continue;
             }
-            if kind == Kind::Reordered && self.has_moved_unseen(subscription, message) {
+            if kind == Kind::Reordered
+                && (self.has_moved_unseen(subscription, message)
+                    || self.has_moved_unannounced(subscription, message, at))
+            {
                 self.allow(UNKNOWN_MOVE, 1);
                 continue;
             }
@@ -221,6 +229,10 @@ impl<'a> Checker<'a> {
                 continue;
             }
             let mut moves = self.publisher_moves(id, later);
+            if kind == Kind::Duplicated && message.topic == SWITCH_TOPIC && !moves.is_empty() {
+                self.allow(ACROSS_MOVE, 1);
+                continue;
+            }
             moves.extend(facts.moves.iter().filter(|moved| {
                 moved.client == client && moved.at <= at && message.first_sent <= moved.healed_at
             }));
@@ -303,6 +315,18 @@ impl<'a> Checker<'a> {
         })
     }
 
+    /// Returns whether a gateway lost its disk while it may have had the message for a member of the shared subscription.
+    /// Only that gateway stores such a message.
+    fn was_with_lost_worker(&self, message: &Message) -> bool {
+        let workers = self.facts.subscriptions.iter().filter(|it| WORKERS.contains(&it.client));
+        let arrivals: Vec<_> = workers.flat_map(|it| &it.arrivals).collect();
+        self.history.outages.iter().any(|loss| {
+            loss.cause == Cause::DiskLost
+                && message.first_sent <= loss.from
+                && arrivals.iter().any(|(at, gateway)| *at <= loss.from && loss.side == [*gateway])
+        })
+    }
+
     /// Returns whether a publisher has moved between two messages, and a gateway was out of reach before the earlier one was
     /// delivered. Subscribers do not wait long for a backlog that cannot come.
     fn was_stranded(&self, earlier: &Message, later: &Message, delivered_at: Duration) -> bool {
@@ -327,6 +351,22 @@ impl<'a> Checker<'a> {
         self.facts.gateways.len() > SESSION_HOLDERS
             && outages
                 .any(|outage| (outage.from..=outage.until).contains(&message.first_sent) && has_moved(outage))
+    }
+
+    /// Returns whether the session moved to a gateway whose full disk kept it from announcing that, while the message was
+    /// on its way.
+    fn has_moved_unannounced(
+        &self,
+        subscription: &Subscription,
+        message: &Message,
+        delivered_at: Duration,
+    ) -> bool {
+        self.history.full_disks.iter().any(|(full, period)| {
+            let is_affected = |&(at, gateway): &(Duration, usize)| {
+                gateway == *full && period.contains(&at) && at <= delivered_at
+            };
+            message.first_sent <= *period.end() && subscription.arrivals.iter().any(is_affected)
+        })
     }
 
     /// Returns the publisher's moves between its first transmission of `earlier` and its last one of `later`.

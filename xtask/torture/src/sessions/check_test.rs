@@ -154,6 +154,17 @@ fn a_move_that_the_publisher_cannot_see_allows_reordering_only_among_many_gatewa
 }
 
 #[test]
+fn a_move_to_a_full_disk_allows_reordering_but_no_loss() {
+    let moved = |full, after: &[u32]| History {
+        full_disks: vec![(full, Duration::from_secs(4)..=Duration::from_secs(60))],
+        ..persistent(&[connect("sub", 2, Presence::Present), deliver(after)])
+    };
+    assert!(kinds(&moved(2, &[3, 1, 2])).is_empty());
+    assert_eq!(kinds(&moved(2, &[3, 1])), [Kind::Lost]);
+    assert_eq!(kinds(&moved(3, &[1, 3, 2])), [Kind::Reordered]);
+}
+
+#[test]
 fn publisher_move_allows_reordering_only_across_it() {
     let moved = |order: &[u32]| {
         isolated(persistent(&[connect("pub", 2, Presence::Absent), publish(&[4, 5]), deliver(order)]), 0, 10)
