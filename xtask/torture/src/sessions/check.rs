@@ -318,13 +318,15 @@ impl<'a> Checker<'a> {
     /// Returns whether a gateway lost its disk while it may have had the message for a member of the shared subscription.
     /// Only that gateway stores such a message.
     fn was_with_lost_worker(&self, message: &Message) -> bool {
-        let workers = self.facts.subscriptions.iter().filter(|it| WORKERS.contains(&it.client));
-        let arrivals: Vec<_> = workers.flat_map(|it| &it.arrivals).collect();
-        self.history.outages.iter().any(|loss| {
-            loss.cause == Cause::DiskLost
-                && message.first_sent <= loss.from
-                && arrivals.iter().any(|(at, gateway)| *at <= loss.from && loss.side == [*gateway])
-        })
+        let had_worker = |loss: &Outage| {
+            let mut earlier =
+                self.history.entries.iter().filter(|it| it.at <= loss.from && WORKERS.contains(&it.client));
+            earlier.any(|it| matches!(it.event, Event::Connected { gateway, .. } if loss.side == [gateway]))
+        };
+        self.history
+            .outages
+            .iter()
+            .any(|loss| loss.cause == Cause::DiskLost && message.first_sent <= loss.from && had_worker(loss))
     }
 
     /// Returns whether a publisher has moved between two messages, and a gateway was out of reach before the earlier one was
