@@ -303,6 +303,7 @@ mod tests {
     fn a_number_that_the_owner_has_not_used_gives_no_precedence() {
         let mut owner = snapshot(7, &[(2, 5)]);
         owner.record.is_copy = false;
+        owner.record.inherited_from = Some(6);
         owner.queue[0].delivery.repeated = false;
         let (given, waiting) = combine(&[owner, snapshot(7, &[(1, 0), (2, 5)])]);
         assert_eq!((given.len(), sequences(&waiting)), (0, vec![1, 2]));
