@@ -4,6 +4,8 @@
 //!  DATA_DIR/                  created with mode 0700
 //!  ├── lock                   locked while a node runs; contains its process id
 //!  ├── node.key               the private key, which determines the node's id
+//!  ├── node.name              the name of the last run, for a backup of the stopped node
+//!  ├── restored.json          the backup from which the node was restored, and whether it has resumed
 //!  ├── peers.json             peers saved for the next run
 //!  ├── members                the saved member list, in a mesh with private sites
 //!  ├── routing.table          the saved routing table
@@ -54,7 +56,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use macula_transport::file::create_private;
-use macula_transport::file::{adopt, create_adopted};
+use macula_transport::file::{adopt, create_adopted, replace_own};
 use macula_transport::sys::DiskSpace;
 use macula_trust::last_good::LastGood;
 
@@ -264,6 +266,22 @@ impl DataDir {
         Ok(Self { path, lock })
     }
 
+    /// Locks an existing directory in order to read it, even on a disk that is read-only or full.
+    ///
+    /// # Errors
+    /// As for [`open`](Self::open).
+    pub fn open_to_read(path: impl Into<PathBuf>) -> Result<Self, DataDirError> {
+        let path = path.into();
+        match Self::open(&path) {
+            Err(DataDirError::Io { .. }) if !transient::is_restore_unfinished(&path) => {
+                let lock = FileLock::acquire_read_only(&path.join("lock"))
+                    .map_err(|error| lock_error(&path, error))?;
+                Ok(Self { path, lock })
+            }
+            opened => opened,
+        }
+    }
+
     /// Moves the synced files in [`RESTORE_SCRATCH`] into the directory. After a crash, the next
     /// [`open`](Self::open) finds all of them or none.
     ///
@@ -293,6 +311,20 @@ impl DataDir {
     /// Returns the path of the node's private key.
     pub fn key_file(&self) -> PathBuf {
         self.path.join("node.key")
+    }
+
+    /// Returns the name under which the node last ran, unless that was an earlier release.
+    pub fn last_name(&self) -> Option<String> {
+        std::fs::read_to_string(self.path.join("node.name")).ok().filter(|name| !name.is_empty())
+    }
+
+    /// Records the name under which the node runs. A failure is only logged.
+    pub fn record_name(&self, name: &str) {
+        if self.last_name().as_deref() != Some(name)
+            && let Err(error) = replace_own(&self.path.join("node.name"), name.as_bytes())
+        {
+            tracing::debug!(%error, "could not record the node's name");
+        }
     }
 
     /// Returns the directory of the outbox and the durable subscriptions.
@@ -365,10 +397,15 @@ fn lock(dir: &Path) -> Result<FileLock, DataDirError> {
     let path = dir.join("lock");
     let locked = FileLock::acquire(&path, write_pid);
     adopt(&path);
-    locked.map_err(|error| match error {
+    locked.map_err(|error| lock_error(dir, error))
+}
+
+fn lock_error(dir: &Path, error: TryLockError) -> DataDirError {
+    let path = dir.join("lock");
+    match error {
         TryLockError::WouldBlock => DataDirError::InUse { path: dir.into(), pid: read_pid(&path) },
         TryLockError::Error(cause) => failed(&path, cause),
-    })
+    }
 }
 
 fn read_pid(lock: &Path) -> Option<u32> {

@@ -150,6 +150,10 @@ schema! {
         /// or directory records only if no other node can. See docs/NETWORKS.md for the trade-offs.
         metered: bool = Kind::Flag, Some("false"), STARTUP;
 
+        /// Whether the node neither opens nor accepts connections to other nodes, links or bridges. Use it to inspect a
+        /// restored backup while the original runs. See docs/BACKUP.md.
+        isolated: bool = Kind::Flag, Some("false"), STARTUP;
+
         /// Directory for the node's key, saved peers and coordination data. If unset, it is
         /// `$XDG_STATE_HOME/macula/NAME`, or else `~/.local/state/macula/NAME` (`%LOCALAPPDATA%\macula\NAME` on
         /// Windows). Two running nodes cannot share a directory.

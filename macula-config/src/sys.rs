@@ -45,6 +45,16 @@ impl FileLock {
         Ok(Self(Mutex::new(Some(file))))
     }
 
+    /// Locks a file that cannot be written. A missing one needs no lock, since no process can create it either.
+    pub(crate) fn acquire_read_only(path: &Path) -> Result<Self, TryLockError> {
+        match open_locked(OpenOptions::new().read(true), path) {
+            Err(TryLockError::Error(error)) if error.kind() == io::ErrorKind::NotFound => {
+                Ok(Self(Mutex::new(None)))
+            }
+            locked => Ok(Self(Mutex::new(Some(locked?)))),
+        }
+    }
+
     pub(crate) fn release(&self) -> io::Result<()> {
         let file = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         // On Unix, a child process that is being spawned may hold a copy of the descriptor.

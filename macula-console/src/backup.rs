@@ -1,4 +1,4 @@
-//! The handler that streams a backup.
+//! The handlers that stream a backup, and let a restored node resume.
 
 use std::io::{self, ErrorKind, Write};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use crate::answer::{Document, json};
 use crate::api::ErrorCode;
 use crate::failure::Failure;
 use crate::request::Request;
@@ -47,6 +48,12 @@ pub(crate) async fn backup(request: Request) -> Result<Archive, Failure> {
     let caller = request.caller.name.clone();
     tokio::task::spawn_blocking(move || write(backup, client, &caller));
     Ok(Archive(Body::from_stream(futures_util::stream::poll_fn(move |context| to_send.poll_recv(context)))))
+}
+
+/// Responds with whether the node was waiting.
+pub(crate) async fn resume(request: Request) -> Document<bool> {
+    let resumed = request.node.operator().resume_after_restore().await;
+    json(resumed.map_err(|error| Failure::new(ErrorCode::Internal, error))?)
 }
 
 fn write(backup: Backup, mut client: Client, caller: &str) {

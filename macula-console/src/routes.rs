@@ -112,6 +112,12 @@ fn node_routes() -> Vec<Route> {
         post("/v1/stop", LOCAL, node::stop, "Stops the node."),
         post("/v1/restart", OPERATOR, config::restart, "Shuts the node down and starts it again."),
         get("/v1/backup", LOCAL, crate::backup::backup, "Streams a backup, with the node's secrets."),
+        post(
+            "/v1/resume",
+            OPERATOR,
+            crate::backup::resume,
+            "Lets a restored node stop waiting for other members.",
+        ),
         get("/v1/health", VIEWER, health::report, "Returns the health report."),
         get(
             "/health",

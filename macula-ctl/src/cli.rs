@@ -288,6 +288,11 @@ pub(crate) enum Command {
     /// The directory is the one that `start` would use for the node's name in the backup, unless --node, --data-dir
     /// or --config selects another.
     Restore(Restore),
+    /// Let a restored node stop waiting for the members that it may have had
+    ///
+    /// This confirms that the original node is off, and that the absent members are gone or had no vote. Otherwise, entries
+    /// that they have confirmed since the backup are lost.
+    Resume,
     /// Print messages on matching topics until Ctrl-C
     Subscribe(Subscribe),
     /// Publish a message

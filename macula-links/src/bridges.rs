@@ -200,6 +200,7 @@ async fn stay_connected(bridge: &Arc<Bridge>, end: LinkEndpoint, is_unreachable:
         let began = Instant::now();
         let dialling = async {
             context.permit.check()?;
+            context.hub.node.operator().copy_warning().map_or(Ok(()), Err)?;
             route.dial(dialler.open(bridge)).await
         };
         let dialled = session.end.outbox.while_down(dialling).await;

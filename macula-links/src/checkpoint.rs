@@ -5,6 +5,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use macula::data_dir::file::replace_unsynced;
 use macula_gateway_core::hash::hash;
 
 use crate::endpoint::LinkContext;
@@ -51,7 +52,8 @@ impl CheckpointFile {
     pub(crate) fn write(&self, Checkpoint { run, number }: Checkpoint) {
         // Ignore errors: the directory usually exists already, and any other failure also fails the write below.
         let _ = self.path.parent().map(fs::create_dir);
-        if let Err(error) = fs::write(&self.path, format!("{} {run} {number}\n", self.settings)) {
+        let text = format!("{} {run} {number}\n", self.settings);
+        if let Err(error) = replace_unsynced(&self.path, text.as_bytes()) {
             tracing::debug!(%error, path = %self.path.display(), "could not write a link's checkpoint");
         }
     }

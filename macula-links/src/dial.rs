@@ -64,6 +64,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
         let hello = end.hello(Hello { link_id: link_id(&hub.node, &link), ..link.hello() });
         let dialling = async {
             context.permit.check()?;
+            hub.node.operator().copy_warning().map_or(Ok(()), Err)?;
             route.dial(dial(&hub.node, &link, hello, addresses.clone())).await
         };
         let why = match end.outbox.while_down(dialling).await {
@@ -96,7 +97,7 @@ pub(crate) async fn open(context: &Arc<LinkContext>) -> LinkEndpoint {
 /// Asks the remote gateway to delete its queue for a removed link. If this fails or the queue has messages, it expires.
 pub(crate) async fn announce_removal(hub: Arc<Hub>, link: Link) {
     let link_id = link_id(&hub.node, &link);
-    if link_id != 0 {
+    if link_id != 0 && hub.node.operator().copy_warning().is_none() {
         let hello = Hello { link_id, is_removed: true, ..Hello::default() };
         // Ignore the result, since the gateway always responds with a refusal.
         let _ = hub.stop.run_until_cancelled(dial(&hub.node, &link, hello, Addresses::default())).await;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::data_dir::file::replace_unsynced;
 use macula::pubsub::{DeferredValue, SubscribeOptions};
 use macula::{Answer, Message, Name, Node};
 use tokio::time::Instant;
@@ -68,7 +69,7 @@ impl Snapshot {
         let Some(path) = path.filter(|path| is_durable && !path.exists()) else { return };
         // Ignore errors: the directory usually exists already, and any other failure also fails the write below.
         let _ = path.parent().map(fs::create_dir);
-        if let Err(error) = fs::write(&path, "") {
+        if let Err(error) = replace_unsynced(&path, b"") {
             tracing::debug!(%error, path = %path.display(), "could not record that a link owes retained values");
         }
     }

@@ -61,6 +61,18 @@ pub fn replace_own(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, ForeignOwner::TakeOver)
 }
 
+/// Replaces or creates a file of this program without waiting for the disk. After a power cut, it may be empty.
+///
+/// # Errors
+/// Returns any I/O error.
+pub fn replace_unsynced(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut temporary = Temporary::beside(path)?;
+    temporary.file.write_all(content)?;
+    let Temporary { file, path: written } = temporary;
+    drop(file);
+    sys::rename(&written.0, path)
+}
+
 /// Creates a file atomically. Never replaces an existing file.
 ///
 /// # Errors

@@ -42,7 +42,7 @@ pub use self::error::BackupError;
 pub use self::manifest::{ExternalFile, Manifest};
 pub use self::reader::BackupReader;
 pub use self::restore::{RestoreOptions, Restored};
-use crate::config::Config;
+use crate::config::{Config, Origin};
 use crate::data_dir::{BaseDirs, DataDir};
 use crate::{Node, NodeId, Operator};
 
@@ -88,10 +88,16 @@ impl Backup {
         if !exists(&directory)? || !exists(&key)? {
             return Err(BackupError::NoNode(directory));
         }
-        let data = DataDir::open(&directory)?;
+        let data = DataDir::open_to_read(&directory)?;
         let identity = credentials::identity(&credentials::files(config, Some(&data)), Some(&data));
         let id = identity.map_err(|error| BackupError::File(error.to_string()))?.id();
-        let backup = Self::take(config, id, &directory, SnapshotDraft::freeze)?;
+        let mut backup = Self::take(config, id, &directory, SnapshotDraft::freeze)?;
+        if config.entry("node.name").is_ok_and(|entry| entry.origin == Origin::Default) {
+            data.last_name()
+                .or_else(|| implied_name(&directory))
+                .into_iter()
+                .for_each(|name| backup.manifest.node_name = name);
+        }
         Ok(Self { _lock: Some(data), ..backup })
     }
 
@@ -143,6 +149,14 @@ impl Backup {
         }
         Ok(self.manifest)
     }
+}
+
+/// Returns the name of the node that has `directory` by default, on any machine.
+fn implied_name(directory: &Path) -> Option<String> {
+    let directory = std::path::absolute(directory).ok()?;
+    let name = directory.file_name()?.to_str()?;
+    let is_valid = Config::builder().set("node.name", name).build().is_ok();
+    (is_valid && directory.parent()?.ends_with("macula")).then(|| name.to_owned())
 }
 
 #[cfg(test)]

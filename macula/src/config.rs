@@ -11,6 +11,8 @@ pub mod saved;
 use std::sync::Arc;
 
 pub use edit::ConfigEdit;
+#[cfg(feature = "backup")]
+pub(crate) use file::SavedFile;
 pub(crate) use ledger::ConfigLedger;
 pub use macula_config::check::Findings;
 pub use macula_config::{

@@ -117,6 +117,7 @@ pub(crate) struct Inner {
     #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination uses it"))]
     pub(crate) groups: Groups,
     pub(crate) supervisor: Supervisor,
+    pub(crate) restoration: Option<Arc<wiring::restoration::Restoration>>,
     pub(crate) runtime_probes: RuntimeProbes,
     pub(crate) config: ArcSwap<Config>,
     /// The first configured realm.

@@ -47,6 +47,11 @@ pub(super) fn commit_restore(directory: &Path) -> io::Result<()> {
     clean_up(directory)
 }
 
+/// Returns whether a restore was committed, and some of its files have yet to be moved into place.
+pub(super) fn is_restore_unfinished(directory: &Path) -> bool {
+    directory.join(RESTORE_VERIFIED).exists()
+}
+
 /// Removes the leftovers of an interrupted backup or restore, and completes a restore that was committed.
 pub(super) fn clean_up(directory: &Path) -> io::Result<()> {
     for scratch in [BACKUP_SCRATCH, RESTORE_SCRATCH].map(|name| directory.join(name)) {

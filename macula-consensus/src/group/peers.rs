@@ -23,6 +23,18 @@ pub trait Peers: Liveness {
         None
     }
 
+    /// Returns whether this node's data comes from a backup, so that any peer may know of a group or of voters that this
+    /// node does not. Defaults to `false`.
+    fn is_restored(&self) -> bool {
+        false
+    }
+
+    /// Returns the reason why this restored node must not found a group or resume as its only voter yet, with the remedy.
+    /// Defaults to `None`.
+    fn restore_wait(&self) -> Option<String> {
+        None
+    }
+
     /// Requests an immediate connection attempt, skipping the backoff, to a node that is considered alive but
     /// is unreachable from this node.
     fn insist(&self, id: &NodeId) {

@@ -121,6 +121,7 @@ pub(super) fn open(location: &StoreLocation, options: StoreOptions) -> Result<Da
 pub(super) fn create_marker(path: &Path) -> io::Result<()> {
     let made = with_suffix(path, MARKER_SUFFIX);
     if !fs::exists(&made)? {
+        // tidy: allow(in-place): the file is new
         fs::write(&made, MARKER_TEXT)?;
         adopt(&made);
     }
@@ -175,6 +176,7 @@ fn has_room_for_copy(location: &StoreLocation) -> io::Result<()> {
 /// files.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let mut from = File::open(from)?;
+    // tidy: allow(in-place): the copy is renamed once it is complete
     let mut to = File::create(to)?;
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
     let mut length = 0;

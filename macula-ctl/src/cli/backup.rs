@@ -9,7 +9,7 @@ use super::values::path;
 
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
-    /// File to create, or `-` for stdout
+    /// File to create, or `-` for stdout; a name that ends in `.gz` or `.tgz` selects gzip
     #[arg(value_parser = path)]
     pub(crate) file: PathBuf,
     /// Replace the file if it exists
@@ -30,6 +30,9 @@ pub(crate) struct Restore {
     /// Keep the node's open tickets valid, even those that were used or withdrawn after the backup
     #[arg(long, conflicts_with = "check")]
     pub(crate) keep_tickets: bool,
+    /// Let the node resume without waiting for other members, like `resume`
+    #[arg(long, conflicts_with = "check")]
+    pub(crate) alone: bool,
     #[command(flatten)]
     pub(crate) target: StoppedNodeArgs,
 }

@@ -19,7 +19,10 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Shared state and coordination", &["state", "lock", "election", "log", "raft"]),
     (
         "Nodes and membership",
-        &["nodes", "sites", "join", "leave", "seeds", "tags", "config", "restart", "backup", "restore"],
+        &[
+            "nodes", "sites", "join", "leave", "seeds", "tags", "config", "restart", "backup", "restore",
+            "resume",
+        ],
     ),
     ("Security", &["mesh", "invite", "cert", "authz", "token"]),
     ("Gateway", &["clients", "user", "links", "import"]),

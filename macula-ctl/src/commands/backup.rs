@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use macula::backup::{Backup, BackupError, BackupReader, Manifest};
@@ -72,8 +74,11 @@ async fn write(node: TargetNode, destination: &Destination) -> Result<Manifest, 
         TargetNode::Stopped(config) => match Backup::of_stopped(&config) {
             Ok(backup) => {
                 check_outside(directory.as_deref(), backup.manifest())?;
-                let written =
-                    spawn_blocking(move || backup.write_to(file)).await.map_err(CliError::broken)?;
+                let write = move || {
+                    let manifest = backup.write_to(&mut file)?;
+                    file.finish().map_err(BackupError::Stream).map(|()| manifest)
+                };
+                let written = spawn_blocking(write).await.map_err(CliError::broken)?;
                 return written.map_err(|error| explain(error, &name));
             }
             Err(error) => owner(&config, error).await?,
@@ -91,7 +96,9 @@ async fn write(node: TargetNode, destination: &Destination) -> Result<Manifest, 
         };
         let reader = BackupReader::open(download).map_err(explain)?;
         check_outside(directory.as_deref(), reader.manifest())?;
-        reader.verify().map_err(explain)
+        let manifest = reader.verify().map_err(explain)?;
+        file.finish().map_err(CliError::io(&name))?;
+        Ok(manifest)
     };
     spawn_blocking(copy).await.map_err(CliError::broken)?
 }
@@ -183,11 +190,15 @@ impl Destination {
         temporary.path().parent().map(Path::to_owned)
     }
 
-    fn writer(&self) -> io::Result<File> {
-        match self {
-            Self::Stdout => sys::file::stdout(),
-            Self::File { temporary, .. } => temporary.as_file().try_clone(),
-        }
+    fn writer(&self) -> io::Result<Writer> {
+        let Self::File { temporary, path, .. } = self else { return sys::file::stdout().map(Writer::Plain) };
+        let file = temporary.as_file().try_clone()?;
+        let has_extension =
+            |wanted: &&str| path.extension().is_some_and(|it| it.eq_ignore_ascii_case(wanted));
+        Ok(match ["gz", "tgz"].iter().any(has_extension) {
+            true => Writer::Gzip(Box::new(GzEncoder::new(file, Compression::default()))),
+            false => Writer::Plain(file),
+        })
     }
 
     /// Syncs the file and gives it its name.
@@ -206,6 +217,38 @@ impl Destination {
     }
 }
 
+/// A destination's file, with the compression that its name asks for.
+enum Writer {
+    Plain(File),
+    Gzip(Box<GzEncoder<File>>),
+}
+
+impl Writer {
+    fn finish(self) -> io::Result<()> {
+        match self {
+            Self::Plain(_) => Ok(()),
+            Self::Gzip(encoder) => encoder.finish().map(drop),
+        }
+    }
+
+    fn inner(&mut self) -> &mut dyn Write {
+        match self {
+            Self::Plain(file) => file,
+            Self::Gzip(encoder) => encoder,
+        }
+    }
+}
+
+impl Write for Writer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.inner().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner().flush()
+    }
+}
+
 fn exists(path: &Path) -> CliError {
     let hint = "choose another name, or replace the file with --force".into();
     CliError::Local {
@@ -220,7 +263,7 @@ struct Download<'a> {
     body: Incoming,
     runtime: Handle,
     received: Bytes,
-    copy: &'a mut File,
+    copy: &'a mut Writer,
 }
 
 impl Read for Download<'_> {

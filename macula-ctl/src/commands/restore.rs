@@ -1,14 +1,15 @@
-//! `restore`: verifies a backup, and makes it a new data directory.
+//! `restore`, which verifies a backup and makes it a new data directory, and `resume`.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hyper::Method;
 use macula::backup::{BackupError, BackupReader, ExternalFile, Manifest, RestoreOptions, Restored};
 use macula::config::{Config, Origin};
 use macula::data_dir::{BaseDirs, DataDirError};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -16,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::mesh::stopped_config;
 use super::names::short;
 use crate::cli::{self, Global, StoppedNodeArgs};
+use crate::client::Client;
 use crate::error::{CliError, Kind};
 use crate::output::{self, count, size};
 use crate::{context, signals};
@@ -43,6 +45,13 @@ pub(crate) async fn restore(global: &Global, args: cli::Restore) -> Result<(), C
             }
         }
     }
+}
+
+pub(crate) async fn resume(client: &Client) -> Result<(), CliError> {
+    let was_waiting: bool = client.send(Method::POST, "/v1/resume", &Value::Null).await?;
+    let text =
+        if was_waiting { "the node no longer waits for other members" } else { "the node was not waiting" };
+    output::done(&json!({ "resumed": was_waiting }), text)
 }
 
 /// Opens the backup, and returns it with its name.
@@ -86,6 +95,7 @@ fn install(
         BaseDirs::from_environment().data_dir(&config).map_err(|error| explain(error.into(), name))?;
     let mut options = RestoreOptions::default();
     options.keeps_tickets = args.keep_tickets;
+    options.resumes_alone = args.alone;
     let progress = super::progress("restoring the backup");
     let restored = reader.restore(&directory, options).map_err(|error| explain(error, name))?;
     progress.finish_and_clear();
@@ -109,6 +119,10 @@ fn install(
         "\n  next: make sure that the original node stays off, then `{}` with your usual options",
         start_command(&config, &args.target, &manifest)
     );
+    if !args.alone {
+        text += "\n  links, bridges, locks and logs wait until it has heard from the other members; if there are none, run \
+                 `macula_ctl resume` once it is up";
+    }
     let document = json!({
         "node": config.node.name,
         "data_dir": directory.display().to_string(),

@@ -40,7 +40,7 @@ fn a_backup_under_load_has_everything_that_was_acknowledged() {
     let old = User::with_relaxed_timing();
     let node = old.start("node", &[]);
     run(&old, &["subscribe", "--durable", "archive", "meter.#", "--count", "0"]);
-    let file = path(&old, "node.tar");
+    let file = path(&old, "node.tar.gz");
     let acknowledged = AtomicU64::new(0);
     let is_done = AtomicBool::new(false);
     let before = thread::scope(|scope| {
@@ -76,6 +76,9 @@ fn a_backup_under_load_has_everything_that_was_acknowledged() {
         expected
     );
     assert!(payloads(&["retained", "meter.hall"])[0] >= before);
+    assert!(std::fs::read(&file).unwrap().starts_with(b"\x1f\x8b"));
+    assert!(new.ctl(&["health"]).stdout().contains("macula_ctl resume"));
+    assert_eq!([(); 2].map(|()| new.json(&["resume"])["resumed"] == true), [true, false]);
     assert!(
         run(&new, &["log", "read", "orders"]).lines().count() as u64 > before,
         "a heading and the entries"
@@ -120,6 +123,32 @@ fn a_restored_server_revives_neither_tickets_nor_revoked_nodes() {
     assert!(needs_backup(&user, "cloud"));
     run(&user, &["--node", "cloud", "cert", "export", "--key", &path(&user, "authority")]);
     assert!(!needs_backup(&user, "cloud"));
+}
+
+#[test]
+fn an_isolated_copy_shows_its_data_and_keeps_its_saved_files() {
+    let user = User::with_relaxed_timing();
+    let hub = user.start("hub", &[]);
+    let directory = path(&user, "site");
+    let start = ["start", "--name", "site", "--listen", "127.0.0.1:0", "--join", &hub.addr(), "-o", "ndjson"];
+    let _site = user.launch("site", &start, &[("MACULA_NODE_DATA_DIR", &directory)]);
+    let links = std::path::Path::new(&directory).join("links.toml");
+    std::fs::write(&links, "[garden]\nurl = \"http://127.0.0.1:1\"\nsend = [\"garden.#\"]\n").unwrap();
+    run(&user, &["--node", "site", "config", "set", "gateway.links_file", links.to_str().unwrap(), "--save"]);
+    run(&user, &["--node", "site", "publish", "door", "open", "--retain", "--ack"]);
+    let file = path(&user, "site.tar");
+    run(&user, &["--node", "site", "backup", &file]);
+    std::fs::remove_file(&links).unwrap();
+
+    run(&user, &["--node", "copy", "restore", &file]);
+    let start = ["start", "--name", "copy", "--listen", "127.0.0.1:0", "--join", &hub.addr(), "-o", "ndjson"];
+    let _copy = user.launch("copy", &start, &[("MACULA_NODE_ISOLATED", "true")]);
+    wait_until("the link is held back", || {
+        run(&user, &["--node", "copy", "links"]).contains("node.isolated")
+    });
+    assert!(run(&user, &["--node", "copy", "retained", "door"]).contains("open"));
+    assert!(user.ctl(&["--node", "copy", "join", &hub.addr()]).stderr().contains("isolated"));
+    assert_eq!(user.json(&["--node", "copy", "peers"]), serde_json::json!([]));
 }
 
 #[test]

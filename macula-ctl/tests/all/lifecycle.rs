@@ -41,7 +41,7 @@ fn data_survives_a_restart_a_kill_and_a_restore() {
     assert_eq!(node.wait(), Some(0));
 
     let heir = User::with_relaxed_timing();
-    heir.json(&["restore", backup.to_str().unwrap()]);
+    heir.json(&["restore", backup.to_str().unwrap(), "--alone"]);
     let restored = heir.start("node", &[]);
     assert_eq!(restored.id(), id);
     let entries = heir.json(&["log", "read", "orders"]);

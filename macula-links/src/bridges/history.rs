@@ -9,6 +9,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
+use macula::data_dir::file::replace_unsynced;
 use macula_gateway_core::clock;
 use macula_gateway_core::hash::hash;
 
@@ -219,10 +220,7 @@ impl HistoryFile {
         self.lines = Some(entries.map(|entry| writeln!(text, "{entry}")).filter(Result::is_ok).count());
         // Ignore errors: the directory usually exists already, and any other failure also fails the write below.
         let _ = self.path.parent().map(fs::create_dir);
-        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
-        let temporary = self.path.with_file_name(format!(".macula-{name}.tmp"));
-        fs::write(&temporary, text)?;
-        fs::rename(&temporary, &self.path)
+        replace_unsynced(&self.path, text.as_bytes())
     }
 }
 

@@ -74,7 +74,7 @@ impl Drop for HalfOpen {
 impl Inner {
     /// Applies the admission limits to a connection attempt, and spawns its handshake if it passes.
     pub(crate) fn on_incoming(self: &Arc<Self>, incoming: Incoming) {
-        if self.original().is_some() {
+        if self.may_connect().is_err() {
             return incoming.refuse();
         }
         let half_open = self.sources.half_open.load(Relaxed);

@@ -35,6 +35,8 @@ pub struct QuicConfig {
     /// Whether the node pays for its traffic. It tells other members so, and tests its reachability and redials
     /// less often. Defaults to `false`.
     pub is_metered: bool,
+    /// Whether the transport neither dials nor accepts connections. Defaults to `false`.
+    pub is_isolated: bool,
     /// The peers to trust. Defaults to [`Trust::Open`].
     pub trust: Trust,
     /// The realms to join, at least one. Peers must share a realm. Defaults to the default realm.
@@ -189,6 +191,7 @@ impl QuicConfig {
             advertise: Vec::new(),
             is_reachable: true,
             is_metered: false,
+            is_isolated: false,
             trust: Trust::Open,
             realms: vec![Realm::default()],
             capabilities: Capabilities::default(),

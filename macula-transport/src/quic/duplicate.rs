@@ -96,8 +96,12 @@ impl Inner {
         self.duplicates.lock().original
     }
 
-    /// Returns an error if this process is on standby.
+    /// Returns an error if this process is on standby or isolated.
     pub(crate) fn may_connect(&self) -> Result<(), TransportError> {
+        if self.config.is_isolated {
+            let refusal = Refusal::Policy("this node is isolated".into());
+            return Err(TransportError::Refused { addr: self.bound, refusal });
+        }
         self.original().map_or(Ok(()), |at| Err(duplicate(at)))
     }
 

@@ -76,7 +76,7 @@ fn unknown_files_are_restored_and_transient_ones_are_not() {
     assert_eq!(fs::metadata(target.join("node.key")).unwrap().permissions().mode() & 0o777, 0o600);
     let mut names: Vec<_> = fs::read_dir(&target).unwrap().map(|it| it.unwrap().file_name()).collect();
     names.sort();
-    assert_eq!(names, ["deep", "later.json", "lock", "node.key"]);
+    assert_eq!(names, ["deep", "later.json", "lock", "node.key", "restored.json"]);
 }
 
 #[test]
@@ -104,7 +104,8 @@ fn a_failed_restore_names_the_cause_and_leaves_nothing() {
         (damaged, "data/payload does not match its checksum"),
         (file[..file.len() - 2_000].to_vec(), "truncated"),
         (Vec::new(), "it is empty"),
-        (b"\x1f\x8b\x08".to_vec(), "gzip"),
+        (b"\x1f\x8b\x08".to_vec(), "truncated"),
+        (b"BZh".to_vec(), "bzip2"),
         (b"hello".repeat(200), "not a tar archive"),
         (archive(&Manifest { format: 2, ..manifest.clone() }, &[]), "newer release"),
         (archive(&Manifest { version: "99.0.0".into(), ..manifest.clone() }, &[]), "Macula 99.0.0"),
@@ -117,6 +118,32 @@ fn a_failed_restore_names_the_cause_and_leaves_nothing() {
         assert!(error.contains(cause), "{cause}: {error}");
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1, "{cause}");
     }
+}
+
+#[test]
+fn a_compressed_backup_is_verified_to_its_last_byte() {
+    let (_temp, file) = backup_of(&["a"]);
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(&file).unwrap();
+    let mut compressed = encoder.finish().unwrap();
+    assert_eq!(verify(&compressed).unwrap(), verify(&file).unwrap());
+    for length in 2..compressed.len() {
+        assert!(matches!(verify(&compressed[..length]), Err(BackupError::Truncated(_))), "{length}");
+    }
+    *compressed.last_mut().unwrap() ^= 1;
+    assert!(matches!(verify(&compressed), Err(BackupError::Damaged(_))));
+}
+
+#[test]
+fn a_stopped_node_is_backed_up_under_its_last_name() {
+    let (temp, _) = backup_of(&[]);
+    let name = |directory: &Path| Backup::of_stopped(&config(directory)).unwrap().manifest.node_name;
+    let directory = temp.path().join("macula/server");
+    fs::create_dir(temp.path().join("macula")).unwrap();
+    fs::rename(temp.path().join("old"), &directory).unwrap();
+    assert_eq!(name(&directory), "server");
+    DataDir::open(&directory).unwrap().record_name("cloud");
+    assert_eq!(name(&directory), "cloud");
 }
 
 #[test]

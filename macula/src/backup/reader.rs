@@ -6,6 +6,7 @@
 use std::io::{self, BufReader, ErrorKind, Read};
 use std::path::{Component, Path, PathBuf};
 
+use flate2::read::MultiGzDecoder;
 use macula_config::data_dir::is_transient;
 use sha2::{Digest as _, Sha256};
 use tar::{EntryType, Header};
@@ -20,9 +21,10 @@ const BLOCK_BYTES: usize = 512;
 const NAME_BYTES_MAX: u64 = 4_096;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
+const GZIP_SIGNATURE: &[u8] = b"\x1f\x8b";
+
 /// The first bytes of files that are likely to be passed by mistake, each with its description.
-const SIGNATURES: [(&[u8], &str); 8] = [
-    (b"\x1f\x8b", "it is compressed with gzip, so decompress it first"),
+const SIGNATURES: [(&[u8], &str); 7] = [
     (b"\x28\xb5\x2f\xfd", "it is compressed with zstd, so decompress it first"),
     (b"\xfd7zXZ", "it is compressed with xz, so decompress it first"),
     (b"BZh", "it is compressed with bzip2, so decompress it first"),
@@ -63,15 +65,16 @@ struct Input<'a> {
 }
 
 impl<'a> BackupReader<'a> {
-    /// Reads the manifest at the start of a backup. All methods block on I/O.
+    /// Reads the manifest at the start of a backup, which may be compressed with gzip. All methods block on I/O.
     ///
     /// # Errors
     /// [`BackupError`] if the input is not a backup, or if its start is unusable.
-    pub fn open(mut input: impl Read + 'a) -> Result<Self, BackupError> {
-        let mut start = Vec::new();
-        input.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut start).map_err(BackupError::Stream)?;
+    pub fn open(input: impl Read + 'a) -> Result<Self, BackupError> {
+        let (mut start, mut input) = peek(Box::new(input))?;
+        if start.starts_with(GZIP_SIGNATURE) {
+            (start, input) = peek(Box::new(MultiGzDecoder::new(input)))?;
+        }
         check_start(&start)?;
-        let input: Box<dyn Read + 'a> = Box::new(io::Cursor::new(start).chain(input));
         let mut input = Input { reader: BufReader::with_capacity(BUFFER_BYTES, input), position: 0 };
         let entry = input.entry()?;
         let json = input.small_content(entry.bytes, MANIFEST_BYTES_MAX)?;
@@ -126,6 +129,25 @@ impl<'a> BackupReader<'a> {
 impl std::fmt::Debug for BackupReader<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("BackupReader").field("manifest", &self.manifest).finish_non_exhaustive()
+    }
+}
+
+/// Returns the first block of `input`, and a reader that starts with it again.
+fn peek<'a>(mut input: Box<dyn Read + 'a>) -> Result<(Vec<u8>, Box<dyn Read + 'a>), BackupError> {
+    let mut start = Vec::new();
+    input.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut start).map_err(|error| read_error(error, 0))?;
+    Ok((start.clone(), Box::new(io::Cursor::new(start).chain(input))))
+}
+
+/// Converts an error at `position`, which may come from the decompression.
+fn read_error(error: io::Error, position: u64) -> BackupError {
+    match error.kind() {
+        _ if error.raw_os_error().is_some() => BackupError::Stream(error),
+        ErrorKind::UnexpectedEof => BackupError::Truncated(position),
+        ErrorKind::InvalidInput | ErrorKind::InvalidData => {
+            BackupError::Damaged(format!("gzip reports: {error}"))
+        }
+        _ => BackupError::Stream(error),
     }
 }
 
@@ -248,7 +270,7 @@ impl Input<'_> {
             Some(Ok(_)) => {
                 Err(BackupError::Damaged(format!("other data follows its end at byte {}", self.position)))
             }
-            Some(Err(error)) => Err(BackupError::Stream(error)),
+            Some(Err(error)) => Err(read_error(error, self.position)),
         }
     }
 
@@ -271,7 +293,7 @@ impl Input<'_> {
                     buffer = &mut buffer[read..];
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(BackupError::Stream(error)),
+                Err(error) => return Err(read_error(error, self.position)),
             }
         }
         Ok(())

@@ -17,7 +17,9 @@ use macula_trust::{MeshError, MeshFiles};
 
 use super::reader::{Entry, Extractor};
 use super::{BackupError, BackupReader, Manifest};
+use crate::config::SavedFile;
 use crate::data_dir::DataDir;
+use crate::node::wiring::restoration::RestoreRecord;
 use crate::sys;
 
 /// Options of [`BackupReader::restore`].
@@ -27,6 +29,9 @@ pub struct RestoreOptions {
     /// Whether the node's open tickets stay valid. By default they are withdrawn, because nothing records whether they
     /// were used or withdrawn after the backup.
     pub keeps_tickets: bool,
+    /// Whether the node [resumes](crate::Operator::resume_after_restore) as soon as it starts, because the original and
+    /// all other members are gone, or because it has never had any.
+    pub resumes_alone: bool,
 }
 
 /// The result of a restore.
@@ -72,6 +77,15 @@ impl BackupReader<'_> {
         if groups.exists() {
             macula_platform::consensus::mark_restored(&groups).map_err(BackupError::file(&groups))?;
         }
+        let target = std::path::absolute(data.path()).map_err(BackupError::file(data.path()))?;
+        SavedFile::move_paths(&scratch, &manifest.data_dir, &target)
+            .map_err(|error| BackupError::File(error.to_string()))?;
+        let record = RestoreRecord {
+            taken_ms: manifest.created_ms,
+            restored_ms: SystemClock::default().unix().0,
+            has_resumed: options.resumes_alone,
+        };
+        record.write(&scratch).map_err(BackupError::file(&scratch))?;
         let withdrawn = prepare_issuer(&MeshFiles::of(&scratch), options);
         let withdrawn_tickets = withdrawn.map_err(|error| BackupError::File(error.to_string()))?;
 

@@ -68,6 +68,25 @@ impl SavedFile {
             .map_err(|error| ConfigError::Storage { cause: format!("{}: {error}", file.path().display()) })
     }
 
+    /// Changes the saved paths inside the data directory `from` to point into `to`. The file is in `directory`.
+    #[cfg(feature = "backup")]
+    pub(crate) fn move_paths(directory: &Path, from: &Path, to: &Path) -> Result<(), ConfigError> {
+        let file = Self::in_directory(directory);
+        // The node reports a damaged file when it starts.
+        let Ok(Some(Mirrored { value: before, .. })) = Self::read(&file) else { return Ok(()) };
+        let mut saved = before.clone();
+        let previous =
+            saved.trials.iter_mut().filter_map(|(key, trial)| Some((key, trial.previous.as_mut()?)));
+        let defaults = super::Config::default();
+        for (key, value) in saved.values.iter_mut().chain(previous) {
+            let is_path = defaults.entry(key).is_ok_and(|entry| matches!(entry.key.kind, super::Kind::Path));
+            if let Some(inside) = Path::new(value).strip_prefix(from).ok().filter(|_| is_path) {
+                *value = to.join(inside).display().to_string();
+            }
+        }
+        if saved == before { Ok(()) } else { saved.write(&file) }
+    }
+
     fn checksum(&self) -> u32 {
         crc32fast::hash(&serde_json::to_vec(&self.values).expect("all keys are strings"))
     }

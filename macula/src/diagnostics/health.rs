@@ -5,6 +5,7 @@ mod durable;
 mod facts;
 mod network;
 mod policy;
+mod restore;
 mod scope;
 
 use macula_diagnostics::Finding;
@@ -21,7 +22,7 @@ use crate::diagnostics::Verdict;
 pub struct HealthCheck {
     /// Name of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`, `rpc`,
     /// `mesh`, `files`, `policy`, `network`, `relay`, `compatibility`, `disk`, `store`, `group`, `state`,
-    /// `gateway`, `scope`, `plugins`, `config`, `port_certificate` or `certificate`. Future versions may add more.
+    /// `gateway`, `scope`, `restore`, `plugins`, `config`, `port_certificate` or `certificate`. Future versions may add more.
     pub name: &'static str,
     /// Severity of the result.
     pub verdict: Verdict,

@@ -74,6 +74,7 @@ use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::network;
+use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
 use crate::node::wiring::{durable, enrolment, tags};
@@ -297,7 +298,16 @@ fn open(
     tags::check_supported(&core, &config)?;
     let advertiser = network::advertiser(&core, &config);
     core.feed.follow(Layer::Node, credentials.events());
-    let groups = Groups::new(&core, &config, &mut start_options, data.as_ref(), seed.wrapping_add(5))?;
+    data.iter().for_each(|data| data.record_name(&config.node.name));
+    let restoration = data.as_ref().and_then(|data| Restoration::open(data.path(), config.node.isolated));
+    let groups = Groups::new(
+        &core,
+        &config,
+        &mut start_options,
+        data.as_ref(),
+        restoration.clone(),
+        seed.wrapping_add(5),
+    )?;
     tags::apply(&core, &config, groups.replica_tag());
     tags::follow_policy(&core, &authorization);
     let discovery = discovery(&config, &core, &groups, clock.clone(), data.as_ref(), seed.wrapping_add(2));
@@ -334,6 +344,7 @@ fn open(
         credentials,
         certificates,
         sites,
+        restoration,
         clock: clock.clone(),
         data,
         started: StartTime::now(),
@@ -346,7 +357,9 @@ fn open(
     };
     spawn_tasks(&inner).expect("the supervisor is new and task names are unique");
     let config = inner.config.load_full();
-    MulticastNode::spawn(&config, &inner.discovery, &clock, seed.wrapping_add(6), &inner.supervisor);
+    if !config.node.isolated {
+        MulticastNode::spawn(&config, &inner.discovery, &clock, seed.wrapping_add(6), &inner.supervisor);
+    }
     let listen = inner.core.transport.local_addr();
     report!(events, Info, "node_started", "node is up", id = id, name = config.node.name, listen = listen);
     Ok(inner)
@@ -387,11 +400,12 @@ fn discovery(
     data: Option<&DataDir>,
     seed: u64,
 ) -> Arc<Discovery> {
-    let files = data.map(saved_files);
-    let seeds = seeds(config, &core.transport.local());
+    let is_isolated = config.node.isolated;
+    let files = data.filter(|_| !is_isolated).map(saved_files);
+    let seeds = if is_isolated { SeedList::default() } else { seeds(config, &core.transport.local()) };
     let mut discovery = Discovery::new(core.clone(), groups.clone(), clock, seeds, files, seed);
     discovery.resolver = Resolver::new(&config.bootstrap.dns_servers);
-    discovery.nearby = MulticastPeers::new(config.bootstrap.multicast);
+    discovery.nearby = MulticastPeers::new(config.bootstrap.multicast && !is_isolated);
     Arc::new(discovery)
 }
 
@@ -413,6 +427,10 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     })?;
     let sites = inner.sites.clone();
     supervisor.spawn(task::SITES, move |stop| sites.clone().run(stop))?;
+    if let Some(restoration) = inner.restoration.clone() {
+        let sites = inner.sites.clone();
+        supervisor.spawn(task::RESTORE, move |stop| restoration.clone().run(sites.clone(), stop))?;
+    }
     if let Some(scope) = inner.core.scope.clone() {
         let discovery = inner.discovery.clone();
         supervisor.spawn(task::SCOPE, move |stop| scope.clone().run(discovery.clone(), stop))?;
@@ -462,6 +480,7 @@ fn bind(
     quic.events = feed.events(Layer::Transport);
     quic.advertise.clone_from(&config.node.advertise);
     quic.is_metered = config.node.metered;
+    quic.is_isolated = config.node.isolated;
     quic.relay = network::relay_config(config);
     quic.realms.clone_from(&config.node.realms);
     quic.capabilities = Capabilities::CURRENT;

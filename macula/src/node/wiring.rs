@@ -14,6 +14,7 @@ pub(crate) mod gossip;
 pub(crate) mod groups;
 pub(crate) mod multicast;
 pub(crate) mod network;
+pub(crate) mod restoration;
 #[cfg(feature = "coordination")]
 mod retained;
 pub(crate) mod saved_members;

@@ -20,6 +20,10 @@ const LOCAL_PATHS: [&str; 5] = [
 /// Parts of the paths that may spawn unboxed futures: test support, and code that spawns for each message or call.
 const UNBOXED_TASKS: [&str; 4] = ["/conformance", "/mock.rs", "macula-pubsub/src/send/", "macula-rpc/src/"];
 
+/// Parts of the paths whose code writes no file of a running node.
+const WITHOUT_DATA_DIRECTORY: [&str; 5] =
+    ["macula-ctl/", "macula-testkit/", "macula-simulated-os/", "/testing", "/tests.rs"];
+
 /// The name of a violated rule and the suggested fix.
 type Violation = (&'static str, String);
 
@@ -37,7 +41,7 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
         if is_rust {
             let code = code(line);
             let of_kind = if at < tests {
-                decoding(&code).or_else(|| spawn(path, &code))
+                decoding(&code).or_else(|| spawn(path, &code)).or_else(|| in_place(path, &code))
             } else {
                 sleep(&code, is_paused)
             };
@@ -130,6 +134,16 @@ fn spawn(path: &str, code: &str) -> Option<Violation> {
     let advice =
         "each type of future compiles tokio's task code again: wrap it in `macula_proto::erase::boxed`";
     (is_product && !future.is_empty() && !future.starts_with("boxed(")).then(|| ("spawn", advice.to_owned()))
+}
+
+/// Flags calls that rewrite a file in place, in the crates that use the data directory.
+fn in_place(path: &str, code: &str) -> Option<Violation> {
+    let is_exempt = WITHOUT_DATA_DIRECTORY.iter().any(|part| path.contains(part));
+    let is_product = path.starts_with("macula") && path.contains("/src/") && !is_exempt;
+    let rewrites = ["fs::write(", "fs::copy(", "File::create("].iter().any(|call| code.contains(call));
+    let advice =
+        "a backup in progress would fail: use `macula_transport::file::replace_own` or `replace_unsynced`";
+    (is_product && rewrites).then(|| ("in-place", advice.to_owned()))
 }
 
 pub(super) fn is_test_file(path: &str) -> bool {

@@ -143,6 +143,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             self.give_up(&replica, Some(info)).await?;
             return Ok(false);
         }
+        if voters.iter().all(|voter| voter.node == self.me()) && !self.may_start_alone().await? {
+            let text = "this node was restored as the only voter, but the group has gained others since. If they will not \
+                        return, run `macula_ctl raft recover`";
+            return Err(StoreError::Doubted(text.into()).into());
+        }
         let gap = match self.compare(&replica, sets, &voters).await {
             Ok(agreed) => self.rely_on(agreed, &voters).await?,
             Err(gap) => Some(gap),
@@ -161,6 +166,25 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
              (see `macula_ctl raft status` on each)"
         );
         Err(StoreError::Doubted(text.into()).into())
+    }
+
+    /// Returns `false` if this node was restored, and a peer knows of other voters.
+    ///
+    /// # Errors
+    /// [`StoreError::Doubted`] while such a peer may be absent.
+    pub(crate) async fn may_start_alone(&self) -> Result<bool> {
+        if !self.env.peers.is_restored() {
+            return Ok(true);
+        }
+        if let Some(wait) = self.env.peers.restore_wait() {
+            return Err(StoreError::Doubted(wait.into()).into());
+        }
+        let has_others =
+            || self.known().is_some_and(|info| info.voters.iter().any(|it| it.node != self.me()));
+        if !has_others() {
+            self.discover(self.env.peers.others(&self.realm).into_iter().collect()).await;
+        }
+        Ok(!has_others())
     }
 
     /// Returns the group information of a leader that has a quorum without this node.

@@ -357,7 +357,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     async fn found(self: &Arc<Self>, voters: BTreeSet<VoterId>) -> Result<Option<Running<S>>> {
-        let replica = Replica::new(self.random_group_id(), self.my_voter().storage, Vec::new());
+        if !Box::pin(self.may_start_alone()).await? || self.env.peers.is_restored() && self.known().is_some()
+        {
+            return Ok(None);
+        }
+        let mut replica = Replica::new(self.random_group_id(), self.my_voter().storage, Vec::new());
+        // The node may have granted tokens in a group that it founded after the backup.
+        replica.starts.had_copies = self.env.peers.is_restored();
         // Write the metadata and the first log entry atomically. A replica without voters would wait forever
         // to be admitted.
         let running = self.open(self.create(replica, Some(Replica::founded_by(&voters))).await?).await?;

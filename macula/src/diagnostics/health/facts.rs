@@ -36,6 +36,7 @@ impl Node {
             .chain(self.durable_checks())
             .chain(self.gateway_checks())
             .chain(self.scope_check())
+            .chain(self.restore_check())
             .chain(self.plugin_checks())
             .chain(self.config_checks())
             .chain(self.unsaved_restriction_checks())

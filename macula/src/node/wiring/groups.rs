@@ -26,6 +26,7 @@ use crate::node::core::{Core, PeerView, Platform, Streams, task};
 use crate::node::startup::StartOptions;
 use crate::node::wiring::capture::Captures;
 use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::state::ReplicaRole;
 use crate::node::wiring::{retained, state};
 use crate::supervisor::{SpawnError, Supervisor};
@@ -56,9 +57,16 @@ impl Groups {
         config: &Config,
         start_options: &mut StartOptions,
         data: Option<&DataDir>,
+        restoration: Option<Arc<Restoration>>,
         seed: u64,
     ) -> Result<Self, StartError> {
         let metrics = StoreMetrics::default();
+        // An isolated start may have confirmed the groups.
+        let waiting = data.filter(|_| restoration.as_ref().is_some_and(|it| !it.has_resumed()));
+        if let Some(file) = waiting.map(DataDir::groups_file).filter(|file| file.exists()) {
+            macula_platform::consensus::mark_restored(&file)
+                .map_err(|error| macula_platform::consensus::StoreError::Failed(error.to_string().into()))?;
+        }
         let store = Arc::new(store(data, start_options, metrics.clone())?);
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
@@ -66,6 +74,7 @@ impl Groups {
             peers: Arc::new(GroupPeers {
                 view: core.peer_view.clone(),
                 adapts_timing: config.platform.timing == GroupTiming::Auto,
+                restoration,
             }),
             clock: boot_clock(core, start_options),
             gate: start_options.gate.clone(),
@@ -249,6 +258,7 @@ impl Peers for PeerView {
 struct GroupPeers {
     view: Arc<PeerView>,
     adapts_timing: bool,
+    restoration: Option<Arc<Restoration>>,
 }
 
 impl Liveness for GroupPeers {
@@ -276,6 +286,14 @@ impl Peers for GroupPeers {
 
     fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
         self.view.networks()
+    }
+
+    fn is_restored(&self) -> bool {
+        self.restoration.is_some()
+    }
+
+    fn restore_wait(&self) -> Option<String> {
+        self.restoration.as_ref()?.group_wait()
     }
 
     fn round_trip(&self, id: &NodeId) -> Option<Duration> {

@@ -97,7 +97,9 @@ pub(crate) fn spawn_port_mapping(inner: &crate::node::Inner) -> Result<(), Spawn
     use macula_discovery::{MappedPort, PortMapper};
 
     let core = &inner.core;
-    let Some(quic) = core.transport.as_quic().filter(|_| inner.config.load().node.port_mapping).cloned()
+    let config = inner.config.load();
+    let Some(quic) =
+        core.transport.as_quic().filter(|_| config.node.port_mapping && !config.node.isolated).cloned()
     else {
         return Ok(());
     };

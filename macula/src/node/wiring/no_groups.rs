@@ -18,11 +18,12 @@ use crate::{Node, StartError};
 pub(crate) struct Groups;
 
 impl Groups {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         _core: &Core,
         _config: &Config,
         _start_options: &mut StartOptions,
         _data: Option<&DataDir>,
+        _restoration: Option<std::sync::Arc<super::restoration::Restoration>>,
         _seed: u64,
     ) -> Result<Self, StartError> {
         Ok(Self)

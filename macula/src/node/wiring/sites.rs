@@ -5,12 +5,14 @@
 
 pub(crate) mod roster;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_membership::{EventError, Membership as _};
-use macula_proto::{Clock, RateLimit, RateLimiter, Reachability};
+use macula_membership::{EventError, MemberState, Membership as _};
+use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis};
+use macula_transport::Transport as _;
 use macula_transport::file::{load_or_quarantine, replace_own};
 use macula_trust::CertificateManager;
 use parking_lot::{Mutex, MutexGuard};
@@ -112,6 +114,24 @@ impl SiteKeeper {
                 roster.merge(&used.node, seen);
             }
         }
+    }
+
+    /// Returns the nodes that have not left the mesh and have not enrolled here after `since`, each with whether it is alive.
+    pub(crate) fn enrolled_before(&self, since: UnixMillis) -> Vec<(NodeId, bool)> {
+        let invitations = self.manager.iter().flat_map(|manager| manager.invitations());
+        let uses = invitations.flat_map(|invitation| invitation.used);
+        let mut excluded: BTreeSet<NodeId> =
+            uses.filter(|used| used.at >= since).map(|used| used.node).collect();
+        excluded.insert(self.core.transport.local().id);
+        let store = &self.core.peer_view.trust_store;
+        let roster = self.updated();
+        let entries = roster.entries().iter();
+        let others = entries.filter(|(id, it)| {
+            !excluded.contains(id)
+                && !store.is_retired(id)
+                && (it.presence.is_some() || !it.sighting.has_left)
+        });
+        others.map(|(id, it)| (*id, it.presence == Some(MemberState::Alive))).collect()
     }
 
     /// Returns whether this node has the authority's key, even if it is locked.

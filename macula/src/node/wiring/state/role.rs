@@ -368,11 +368,11 @@ impl StatePeers for ReplicaRole {
     }
 }
 
-/// Writes or removes the role file. A torn write is harmless, since the next review corrects the role.
+/// Writes or removes the role file. A lost write is harmless, since the next review corrects the role.
 fn write(file: &Path, standby: Option<BTreeSet<Realm>>) -> io::Result<()> {
     let Some(standby) = standby else { return std::fs::remove_file(file) };
     let lines: Vec<_> = standby.iter().map(ToString::to_string).collect();
-    std::fs::write(file, lines.join("\n"))
+    macula_transport::file::replace_unsynced(file, lines.join("\n").as_bytes())
 }
 
 /// Returns whether the `failed` replicas could hold a whole shard and outnumber the `live` ones. Replicas

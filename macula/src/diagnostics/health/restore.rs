@@ -1,0 +1,43 @@
+//! The health check of a node that was restored from a backup.
+
+use std::time::Duration;
+
+use macula_diagnostics::Finding;
+use macula_diagnostics::health::HealthFinding;
+use macula_diagnostics::health::name::RESTORE;
+use macula_proto::{Clock as _, SystemClock};
+use time::UtcDateTime;
+
+use crate::Node;
+use crate::node::wiring::restoration::ADVICE;
+
+/// Time for which a restore is reported after the node has resumed.
+const REPORTED_FOR: Duration = Duration::from_hours(7 * 24);
+
+impl Node {
+    pub(super) fn restore_check(&self) -> Option<HealthFinding> {
+        if self.operator().config().node.isolated {
+            let message = "the node is isolated from its mesh, its links and its bridges";
+            return Some(Finding::warning(
+                RESTORE,
+                message,
+                "to connect it, restart it without `node.isolated`",
+            ));
+        }
+        let restoration = self.inner.restoration.as_ref()?;
+        let record = restoration.record();
+        let taken = UtcDateTime::from_unix_timestamp((record.taken_ms / 1_000).cast_signed())
+            .unwrap_or(UtcDateTime::MAX);
+        let taken = format!("{} {:02}:{:02} UTC", taken.date(), taken.hour(), taken.minute());
+        let gap = format!(
+            "It may lack the messages, sessions and settings that only it received after {taken}, and has the users and \
+             tokens of that time"
+        );
+        if let Some(wait) = restoration.member_wait() {
+            return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), ADVICE));
+        }
+        let age = Duration::from_millis(SystemClock::default().unix().0.saturating_sub(record.restored_ms));
+        (age < REPORTED_FOR)
+            .then(|| Finding::ok(RESTORE, format!("this node was restored from a backup. {gap}")))
+    }
+}

@@ -1,0 +1,216 @@
+//! Holds back a node that was restored from a backup, until it knows what has happened since.
+//!
+//! | The node has | It may |
+//! |---|---|
+//! | met no other member | serve its clients, and store their messages |
+//! | been admitted by a member, which would have refused a second copy | also connect its links and bridges |
+//! | seen every member alive, or been told to resume | also found a Raft group, or lead one as its only voter |
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::{NodeId, UnixMillis};
+use macula_transport::QuicTransport;
+use macula_transport::file::replace_own;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::sites::SiteKeeper;
+use crate::Operator;
+
+const FILE: &str = "restored.json";
+
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time in which the first member passes on its knowledge of the others.
+const LEARNING_TIME: Duration = Duration::from_secs(3);
+
+/// Number of absent members that a message names.
+const NAMED_MAX: usize = 5;
+
+pub(crate) const ADVICE: &str =
+    "if the original node is off and no other member will return, run `macula_ctl resume`";
+
+/// The content of [`FILE`]. Its times are in Unix milliseconds.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct RestoreRecord {
+    pub(crate) taken_ms: u64,
+    pub(crate) restored_ms: u64,
+    pub(crate) has_resumed: bool,
+}
+
+/// The state of a restored node.
+pub(crate) struct Restoration {
+    directory: PathBuf,
+    is_isolated: bool,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    record: RestoreRecord,
+    /// The members that have been alive since the start, and the time of the first.
+    seen: BTreeSet<NodeId>,
+    first_seen_at: Option<Instant>,
+    unseen: Vec<NodeId>,
+}
+
+impl RestoreRecord {
+    pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
+        replace_own(&directory.join(FILE), &serde_json::to_vec(self)?)
+    }
+}
+
+impl Progress {
+    /// Records the known members and whether they are alive. Returns whether the node may resume.
+    fn observe(&mut self, members: &[(NodeId, bool)], now: Instant) -> bool {
+        self.seen.extend(members.iter().filter(|(_, is_alive)| *is_alive).map(|(id, _)| *id));
+        self.unseen = members.iter().map(|(id, _)| *id).filter(|id| !self.seen.contains(id)).collect();
+        if self.seen.is_empty() {
+            return false;
+        }
+        now >= *self.first_seen_at.get_or_insert(now) + LEARNING_TIME && self.unseen.is_empty()
+    }
+}
+
+impl Restoration {
+    /// Returns `None` unless the data directory comes from a backup. A damaged record makes the node wait.
+    pub(crate) fn open(directory: &Path, is_isolated: bool) -> Option<Arc<Self>> {
+        let record = match std::fs::read(directory.join(FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return None,
+            read => read.ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default(),
+        };
+        let progress = Mutex::new(Progress { record, ..Progress::default() });
+        Some(Arc::new(Self { directory: directory.to_owned(), is_isolated, progress }))
+    }
+
+    pub(crate) fn record(&self) -> RestoreRecord {
+        self.progress.lock().record
+    }
+
+    pub(crate) fn has_resumed(&self) -> bool {
+        self.record().has_resumed
+    }
+
+    /// Describes the members that the node is waiting for, if it is.
+    pub(crate) fn member_wait(&self) -> Option<String> {
+        let Progress { record, unseen, .. } = &*self.progress.lock();
+        if record.has_resumed || self.is_isolated {
+            return None;
+        }
+        let mut names: Vec<String> = unseen.iter().take(NAMED_MAX).map(|id| id.short().to_string()).collect();
+        names.extend((unseen.len() > NAMED_MAX).then(|| format!("{} more", unseen.len() - NAMED_MAX)));
+        let members =
+            if names.is_empty() { "the members that it may have had".into() } else { names.join(", ") };
+        Some(format!("this node was restored from a backup, and has yet to hear from {members}"))
+    }
+
+    /// Returns the reason why the node must not start a group on its own, with the remedy.
+    #[cfg(feature = "coordination")]
+    pub(crate) fn group_wait(&self) -> Option<String> {
+        use macula_proto::{Clock as _, SystemClock};
+        // The fencing tokens that follow a restore derive from the wall clock.
+        let is_clock_behind = SystemClock::default().unix().0 < self.record().taken_ms && !self.is_isolated;
+        let clock = "this node was restored from a backup, and its clock shows an earlier time than that; set the clock";
+        self.member_wait().map(|wait| format!("{wait}; {ADVICE}")).or(is_clock_behind.then(|| clock.into()))
+    }
+
+    /// Resumes once all members have been alive.
+    pub(crate) async fn run(self: Arc<Self>, sites: Arc<SiteKeeper>, stop: CancellationToken) {
+        let wait = async {
+            while !self.has_resumed() {
+                // A node that has enrolled since the restore knows nothing of the time before.
+                let members = sites.enrolled_before(UnixMillis(self.record().restored_ms));
+                let may_resume = self.progress.lock().observe(&members, Instant::now());
+                if may_resume && self.resume().await.is_ok() {
+                    tracing::info!("all members have returned since the restore");
+                }
+                sleep(REVIEW_INTERVAL).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        stop.run_until_cancelled(wait).await;
+    }
+
+    async fn resume(&self) -> io::Result<()> {
+        let record = RestoreRecord { has_resumed: true, ..self.record() };
+        let directory = self.directory.clone();
+        spawn_blocking(move || record.write(&directory)).await??;
+        self.progress.lock().record = record;
+        Ok(())
+    }
+}
+
+/// Restored and copied nodes.
+impl Operator<'_> {
+    /// Lets a restored node stop waiting for the members that it may have had, and returns whether it was waiting.
+    ///
+    /// The caller confirms that the original node is off, and that the absent members are gone or had no vote. Otherwise,
+    /// entries that they have confirmed since the backup are lost.
+    ///
+    /// # Errors
+    /// The system's error if the decision cannot be saved.
+    pub async fn resume_after_restore(self) -> io::Result<bool> {
+        match self.node.inner.restoration.as_ref().filter(|it| it.member_wait().is_some()) {
+            Some(restoration) => restoration.resume().await.map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    /// Returns the reason why this node may be a copy of one that is running, if there is any. It must then not connect to
+    /// other systems, which would take it for the original.
+    pub fn copy_warning(self) -> Option<String> {
+        let inner = &self.node.inner;
+        if inner.config.load().node.isolated {
+            return Some("`node.isolated` is set".into());
+        }
+        if let Some(original) = inner.core.transport.as_quic().and_then(QuicTransport::stands_by_for) {
+            return Some(format!("another process with this node's key runs at {original}"));
+        }
+        let restoration = inner.restoration.as_ref().filter(|it| it.progress.lock().seen.is_empty())?;
+        restoration.member_wait().map(|wait| format!("{wait}; {ADVICE}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_resumes_once_it_has_seen_every_member_that_it_learns_of() {
+        let [anna, ben] = [1, 2].map(|n| NodeId::from_bytes([n; 32]));
+        let start = Instant::now();
+        let mut progress = Progress::default();
+        let mut observe = |members: &[_], secs| progress.observe(members, start + Duration::from_secs(secs));
+        assert!(!observe(&[], 60), "members may have joined after the backup");
+        assert!(!observe(&[(anna, true)], 61));
+        assert!(!observe(&[(anna, true), (ben, false)], 90));
+        assert!(observe(&[(anna, false), (ben, true)], 91));
+    }
+
+    #[test]
+    fn damaged_record_makes_the_node_wait() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(Restoration::open(directory.path(), false).is_none());
+        std::fs::write(directory.path().join(FILE), "{").unwrap();
+        assert!(Restoration::open(directory.path(), false).unwrap().member_wait().is_some());
+    }
+
+    #[cfg(feature = "coordination")]
+    #[test]
+    fn groups_wait_for_a_clock_that_precedes_the_backup() {
+        let directory = tempfile::tempdir().unwrap();
+        let wait = |taken_ms| {
+            RestoreRecord { taken_ms, restored_ms: 0, has_resumed: true }.write(directory.path()).unwrap();
+            Restoration::open(directory.path(), false).unwrap().group_wait()
+        };
+        assert_eq!(wait(1), None);
+        assert!(wait(u64::MAX).unwrap().contains("set the clock"));
+    }
+}
