@@ -15,7 +15,8 @@
 //! Counts can go back: on a replica that was cut off, or on a restored disk. Each connection therefore uses the inherited ids
 //! only for retransmissions, and [switches](Exchanges::switch_ids) to new ones with its first new message. If a client
 //! keeps reusing one identifier, a retransmission could be mistaken for an earlier message too. Each of its messages
-//! therefore gets a random id, which is stored before it is used, and is valid only on this gateway or after a handover.
+//! therefore gets a random id, which is stored and replicated before it is used. If the client also repeats its
+//! messages, that id does not survive a failover, since a duplicate is better than a loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +27,9 @@ use crate::bugs::SessionBug;
 /// Maximum number of run-length entries in [`Ends`]. Sequential packet identifiers need only two or three.
 const RUNS_MAX: usize = 1_024;
 
+/// Number of messages within which a repeated one is noticed.
+const RECENT_MAX: usize = 16;
+
 /// The QoS 2 exchanges of one session.
 #[derive(Debug)]
 pub(super) struct Exchanges {
@@ -33,6 +37,8 @@ pub(super) struct Exchanges {
     ends: Ends,
     /// Whether the connection still uses the ids of an earlier one.
     is_inherited: bool,
+    /// Hashes of the latest messages with reused identifiers, until one of them is repeated.
+    recent: Vec<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +78,9 @@ pub struct Ends {
     /// Release counts, each applying from its key up to the next key. Identifiers below the first key have count 0.
     #[serde(default)]
     runs: BTreeMap<u16, u32>,
+    /// Whether the client has sent the same topic and payload twice while it was reusing identifiers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    repeats: bool,
 }
 
 impl Exchange {
@@ -90,13 +99,18 @@ impl Exchange {
 impl Exchanges {
     /// Creates the state for a new session. `session` must be random.
     pub(super) fn new(session: u64) -> Self {
-        Self { under_way: BTreeMap::new(), ends: Ends { session, ..Ends::default() }, is_inherited: false }
+        Self {
+            under_way: BTreeMap::new(),
+            ends: Ends { session, ..Ends::default() },
+            is_inherited: false,
+            recent: Vec::new(),
+        }
     }
 
     /// Precedes [`begin`](Self::begin), and returns whether the message gets an id that has yet to be stored. `fresh` must
     /// be random. A client sends all its retransmissions first (MQTT 5 §4.6).
     pub(super) fn switch_ids(&mut self, packet: u16, dup: bool, fresh: u64) -> bool {
-        let Self { under_way, ends, is_inherited } = self;
+        let Self { under_way, ends, is_inherited, .. } = self;
         if under_way.contains_key(&packet) || SessionBug::ReuseIds.is_planted() {
             return false;
         }
@@ -128,9 +142,23 @@ impl Exchanges {
         self.under_way.clear();
     }
 
-    /// Discards the ids of unfinished messages whose packet identifiers the client keeps reusing. A replica that was cut off
-    /// cannot tell their retransmission from that of a later message with the same content.
+    /// Records the `content` of a message that is not a retransmission. Returns whether the session's record has changed.
+    pub(super) fn note_content(&mut self, packet: u16, content: u64) -> bool {
+        if self.ends.repeats || !self.ends.is_reused(packet) {
+            return false;
+        }
+        self.ends.repeats = self.recent.contains(&content);
+        self.recent.insert(0, content);
+        self.recent.truncate(RECENT_MAX);
+        self.ends.repeats
+    }
+
+    /// Discards the ids of unfinished messages if the client repeats both packet identifiers and messages. A replica that was
+    /// cut off cannot tell their retransmission from that of a later message.
     pub(super) fn forget_reused(&mut self) {
+        if !self.ends.repeats {
+            return;
+        }
         let mut unfinished = std::mem::take(&mut self.ends.unfinished);
         unfinished.retain(|packet, _| !self.ends.is_reused(*packet));
         self.under_way.retain(|packet, _| !self.ends.is_reused(*packet));
@@ -181,7 +209,7 @@ impl Exchanges {
     pub(super) fn apply_end(&mut self, next: &Exchange) {
         self.under_way.remove(&next.packet);
         if next.session != self.ends.session {
-            self.ends = Ends { session: next.session, ..Ends::default() };
+            self.ends = Ends { session: next.session, repeats: self.ends.repeats, ..Ends::default() };
         }
         self.ends.set(next.packet, next.ends);
     }
@@ -209,11 +237,13 @@ impl Exchanges {
 
     /// Merges release counts. Within one session they only grow, so the highest is the latest.
     pub(super) fn merge_ends(&mut self, ends: &Ends) {
+        let repeats = self.ends.repeats || ends.repeats;
         if ends.session == self.ends.session {
             self.ends.keep_highest(ends);
         } else if ends.session != 0 {
             self.ends = ends.clone();
         }
+        self.ends.repeats = repeats;
     }
 }
 
@@ -361,10 +391,14 @@ mod tests {
         assert_eq!(resent_at(owner.ends()), original);
         assert_ne!(resent_at(&outdated), original);
 
-        let mut cut_off = Exchanges::new(0);
-        cut_off.restore([1], owner.ends());
-        cut_off.forget_reused();
-        assert_ne!(resent_at(cut_off.ends()), original, "the client may have finished that exchange");
+        let mut after_failover = |content| {
+            owner.note_content(1, content);
+            let mut replica = Exchanges::new(0);
+            replica.restore([], owner.ends());
+            replica.forget_reused();
+            resent_at(replica.ends()) == original
+        };
+        assert_eq!([5, 6, 5, 7].map(&mut after_failover), [true, true, false, false]);
     }
 
     #[test]

@@ -317,6 +317,15 @@ impl Attached {
         has_switched
     }
 
+    /// Records a hash of the topic and payload of a new QoS 2 message.
+    pub fn note_content(&self, packet: u16, content: u64) {
+        if let Some(mut state) = self.state()
+            && state.exchanges.note_content(packet, content)
+        {
+            state.changed();
+        }
+    }
+
     /// Records that a message was published, so that it need not be republished even if this gateway fails.
     pub fn published(&self, exchange: &Exchange) {
         self.session.published(exchange);

@@ -342,6 +342,9 @@ impl ClientConnection {
                 if let Some(exchange) = exchange.filter(|_| !has_id && self.attached.is_persistent()) {
                     let content = hash(&[topic.as_str().as_bytes(), &[0], &payload.bytes]);
                     payload = payload.id(&exchange.id(content));
+                    if !dup {
+                        self.attached.note_content(packet_id, content);
+                    }
                 }
                 let turn = self.attached.turn(&topic);
                 let session = self.attached.session();

@@ -9,7 +9,7 @@
 //!    No gateway learns of a move to a gateway whose disk is full.
 //! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
 //!    old one is down and a replica has the session, QoS 2 deduplication does, unless the publisher keeps
-//!    reusing a packet identifier. Nor does order span a publisher's move
+//!    repeating a packet identifier and a payload. Nor does order span a publisher's move
 //!    while an outage holds up its earlier messages. No message may be lost. Each side of a partition counts the messages that
 //!    it drops, although the other may deliver them.
 
