@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, NodeId, decode_addrs, encode_addrs};
 use macula_transport::{AnyRx, AnyTransport, AnyTx, ResetCode, StreamError, StreamRx, StreamTx, Transport};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::Semaphore;
 
 use crate::layers::reject_stream;
@@ -26,6 +26,9 @@ const PROBES_MAX: usize = 4;
 
 /// Maximum number of bytes that are buffered in each direction, and that one frame carries.
 const BUFFER_BYTES: usize = 32 * 1024;
+
+/// Time for which a caller's writes are discarded after the other node has closed the connection.
+const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Maximum length of a peer's reason that is passed on.
 const REASON_CHARS_MAX: usize = 512;
@@ -123,8 +126,13 @@ pub(crate) async fn connect(transport: AnyTransport, to: NodeId) -> Result<Duple
     if !reason.is_empty() {
         return Err(RemoteAdminError::Refused(printable(&reason)));
     }
-    let (ours, theirs) = duplex(BUFFER_BYTES);
-    tokio::spawn(boxed(relay(ours, tx, rx)));
+    let (mut ours, theirs) = duplex(BUFFER_BYTES);
+    tokio::spawn(boxed(async move {
+        relay(&mut ours, tx, rx).await;
+        // A caller whose write fails would not read the response to a request that was refused early.
+        let _ = ours.shutdown().await;
+        let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut ours, &mut tokio::io::sink())).await;
+    }));
     Ok(theirs)
 }
 
@@ -149,7 +157,7 @@ fn printable(reason: &[u8]) -> String {
 }
 
 /// Copies bytes in both directions until one side closes the connection.
-async fn relay(local: DuplexStream, mut tx: AnyTx, mut rx: AnyRx) {
+async fn relay(local: impl AsyncRead + AsyncWrite, mut tx: AnyTx, mut rx: AnyRx) {
     let (mut reader, mut writer) = split(local);
     let outbound = async {
         loop {
