@@ -1,7 +1,7 @@
 //! Saved values, which an operator sets on a running node and which override all other sources.
 
 use std::collections::BTreeMap;
-use std::path::absolute;
+use std::path::{Path, absolute};
 
 use crate::check::{self, Scrutiny};
 use crate::constraint::CONSTRAINTS;
@@ -43,6 +43,14 @@ impl Config {
         };
         let path = absolute(path).map_or_else(|_| path.clone(), |path| path.display().to_string());
         Ok(Value::Text(path).to_string())
+    }
+
+    /// Returns the text to save in place of `text`, if that is a path inside the directory `from`, which has moved to `to`.
+    pub fn moved_path(&self, key: &str, text: &str, from: &Path, to: &Path) -> Option<String> {
+        let entry = self.parse(key, &text.into(), Origin::Saved).ok()?;
+        let (Kind::Path, Value::Text(path)) = (entry.key.kind, &entry.value) else { return None };
+        let moved = to.join(Path::new(path).strip_prefix(from).ok()?);
+        Some(Value::Text(moved.display().to_string()).to_string())
     }
 
     /// Returns this configuration with the `saved` values on top. A value that is invalid, conflicts with another key

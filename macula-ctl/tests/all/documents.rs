@@ -59,6 +59,7 @@ const COMMANDS: &[&str] = &[
     "config set rpc.default_timeout 5s",
     "config unset rpc.default_timeout",
     "restart",
+    "resume",
     "config check none.toml",
     "authz check none.toml",
     "authz explain node publish a.b",

@@ -79,9 +79,8 @@ impl SavedFile {
             saved.trials.iter_mut().filter_map(|(key, trial)| Some((key, trial.previous.as_mut()?)));
         let defaults = super::Config::default();
         for (key, value) in saved.values.iter_mut().chain(previous) {
-            let is_path = defaults.entry(key).is_ok_and(|entry| matches!(entry.key.kind, super::Kind::Path));
-            if let Some(inside) = Path::new(value).strip_prefix(from).ok().filter(|_| is_path) {
-                *value = to.join(inside).display().to_string();
+            if let Some(moved) = defaults.moved_path(key, value, from, to) {
+                *value = moved;
             }
         }
         if saved == before { Ok(()) } else { saved.write(&file) }
