@@ -23,7 +23,7 @@ impl Groups {
         _config: &Config,
         _start_options: &mut StartOptions,
         _data: Option<&DataDir>,
-        _restoration: Option<std::sync::Arc<super::restoration::Restoration>>,
+        _restoration: Option<Arc<super::restoration::Restoration>>,
         _seed: u64,
     ) -> Result<Self, StartError> {
         Ok(Self)
