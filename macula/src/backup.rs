@@ -92,11 +92,10 @@ impl Backup {
         let identity = credentials::identity(&credentials::files(config, Some(&data)), Some(&data));
         let id = identity.map_err(|error| BackupError::File(error.to_string()))?.id();
         let mut backup = Self::take(config, id, &directory, SnapshotDraft::freeze)?;
-        if config.entry("node.name").is_ok_and(|entry| entry.origin == Origin::Default) {
-            data.last_name()
-                .or_else(|| implied_name(&directory))
-                .into_iter()
-                .for_each(|name| backup.manifest.node_name = name);
+        if config.entry("node.name").is_ok_and(|entry| entry.origin == Origin::Default)
+            && let Some(name) = data.last_name().or_else(|| implied_name(&directory))
+        {
+            backup.manifest.node_name = name;
         }
         Ok(Self { _lock: Some(data), ..backup })
     }

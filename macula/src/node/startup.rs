@@ -298,7 +298,9 @@ fn open(
     tags::check_supported(&core, &config)?;
     let advertiser = network::advertiser(&core, &config);
     core.feed.follow(Layer::Node, credentials.events());
-    data.iter().for_each(|data| data.record_name(&config.node.name));
+    if let Some(data) = &data {
+        data.record_name(&config.node.name);
+    }
     let restoration = data.as_ref().and_then(|data| Restoration::open(data.path(), config.node.isolated));
     let groups = Groups::new(
         &core,
