@@ -75,6 +75,9 @@ pub enum Parked {
     Unknown,
     /// An operator has stopped the capture. The log's next capture gets the backlog.
     Stopped,
+    /// The messages were stored for patterns that this node has lost, as after a restore. They are delivered when their
+    /// consumer subscribes again.
+    Unclaimed,
 }
 
 impl Parked {
@@ -84,6 +87,7 @@ impl Parked {
             Self::Forbidden => "the policy forbids the subscription",
             Self::Unknown => "its node no longer has the subscription, but has not deleted it",
             Self::Stopped => "the capture was stopped",
+            Self::Unclaimed => "it is for subscriptions that this node has lost, as after a restore",
         }
     }
 }
@@ -141,6 +145,7 @@ impl Backlog {
             Some(Parked::Unknown) if name == GATEWAY_SUBSCRIPTION => self.redirection("that node"),
             Some(Parked::Unknown) => format!("create the subscription on that node again, or {discard}"),
             Some(Parked::Stopped) => format!("capture into the log again, or {discard}"),
+            Some(Parked::Unclaimed) => format!("let the clients subscribe again, or {discard}"),
             None if self.is_local || self.is_active || name == GATEWAY_SUBSCRIPTION => {
                 remedy(name, owner, &realm)
             }
@@ -176,8 +181,10 @@ impl Shared {
     pub(crate) fn backlogs(&self) -> Vec<Backlog> {
         let table = self.table.lock();
         let ledger = self.store.ledger();
+        let listed =
+            ledger.readers().filter(|(_, it)| it.destination.claims.is_none() || it.owed_messages() > 0);
         let mut backlogs: Vec<Backlog> =
-            ledger.readers().map(|(id, reader)| self.backlog(&table, &ledger, id, reader)).collect();
+            listed.map(|(id, reader)| self.backlog(&table, &ledger, id, reader)).collect();
         backlogs.sort_by(|a, b| (&a.realm, &a.name, a.owner).cmp(&(&b.realm, &b.name, b.owner)));
         backlogs
     }
@@ -208,7 +215,7 @@ impl Shared {
                 crate::boundary::chosen_patterns(definition)
             },
             filter: Some(definition.filter.clone()).filter(|filter| !filter.is_empty()),
-            messages: reader.queued_messages(),
+            messages: reader.owed_messages(),
             matched: progress.ordinal,
             sequence_base: destination.base_ordinal,
             delivered: progress.delivered_ordinal.max(progress.cursor.ordinal),
@@ -227,6 +234,9 @@ impl Shared {
     }
 
     fn parked(&self, destination: &Destination) -> Option<Parked> {
+        if destination.claims.is_some() {
+            return Some(Parked::Unclaimed);
+        }
         if destination.is_closed && destination.successor.is_none() {
             return Some(if destination.is_stopped { Parked::Stopped } else { Parked::Unknown });
         }

@@ -62,6 +62,7 @@ mod spans;
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "tests use its in-memory disk"))]
 mod store;
 mod subscription;
+mod unclaimed;
 
 pub use backlog::{Backlog, LogUsage, Loss, Parked};
 pub use config::{DurableConfig, Limits, Storage};

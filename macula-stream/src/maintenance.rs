@@ -64,6 +64,7 @@ impl Shared {
     fn expire(&self, has_peers: bool) -> Vec<ReaderId> {
         let mut ledger = self.store.ledger();
         self.expire_discarded(&mut ledger);
+        self.expire_unclaimed(&mut ledger);
         let idle_secs = |id, reader: &Reader| match self.is_active(id, reader) {
             true => 0,
             false if has_peers || reader.destination.is_local() => {

@@ -12,6 +12,9 @@ pub const CAPTURE_PREFIX: &str = "_capture.";
 /// Prefix of the subscriptions of links and bridges, which drop their oldest messages by default.
 pub const LINK_PREFIX: &str = "macula-link.";
 
+/// Prefix of the queue for the messages that match no pattern of a subscription, which is followed by its name.
+pub(crate) const UNCLAIMED_PREFIX: &str = "_unclaimed.";
+
 /// Returns the advice for an operator whose backlog `name` of node `owner` does not drain. `realm` is the flag that
 /// selects its realm, if one is needed.
 pub(crate) fn remedy(name: &str, owner: &NodeId, realm: &str) -> String {

@@ -86,6 +86,8 @@ pub(crate) struct Shared {
     pub(crate) refused_batches: Mutex<BTreeMap<(ReaderId, NodeId), usize>>,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
+    /// Notified when [unclaimed](crate::unclaimed) messages are requested.
+    pub(crate) has_claims: Notify,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
     pub(crate) peer_connected: Notify,
     pub(crate) metrics: DurableMetrics,
@@ -135,6 +137,7 @@ impl<T: Transport> Durable<T> {
             mark_timeouts: MarkTimeouts::default(),
             refused_batches: Mutex::default(),
             needs_forwarder: Notify::new(),
+            has_claims: Notify::new(),
             peer_connected: Notify::new(),
             metrics,
             events: Events::default(),
@@ -180,6 +183,8 @@ impl<T: Transport> Durable<T> {
             self.inherit_limits(realm, &options, &mut wanted);
         }
         let (reader, announcement) = self.shared.define(realm, wanted)?;
+        let patterns = [std::slice::from_ref(&pattern), &options.more_patterns].concat();
+        self.shared.claim(realm, options.name.as_str(), &patterns);
         let is_announced = options.is_announced;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, options);
         self.publish_definition(reader, announcement).await?;
@@ -258,6 +263,12 @@ impl<T: Transport> Durable<T> {
         let patterns = self.shared.matcher.boundary.patterns(realm, patterns);
         self.define_proxy(realm, wire::DurableDefinition { patterns, ..self.shared.proxy_definition(realm) })
             .await
+    }
+
+    /// Passes the [unclaimed](crate::Parked::Unclaimed) messages that match `patterns` to the proxy's subscription, as
+    /// [inherited](crate::DurableCopy::INHERITED) copies.
+    pub fn claim_for_proxy(&self, realm: &Realm, patterns: &[Pattern]) {
+        self.shared.claim(realm, GATEWAY_SUBSCRIPTION, patterns);
     }
 
     /// Announces the queue groups in which the proxy has a persistent member, as part of the
@@ -624,6 +635,7 @@ impl<T: Transport> Durable<T> {
             () = self.gossip.run() => {}
             () = forward::run(&self.transport, &self.shared) => {}
             () = self.shared.maintain(&self.gossip) => {}
+            () = self.shared.serve_claims() => {}
         }
     }
 

@@ -57,7 +57,7 @@ pub(crate) use self::losses::StoredLoss;
 pub use self::memory::MemoryDisk;
 pub(crate) use self::read::Position;
 pub(crate) use self::record::{
-    Barrier, Destination, Entry, Offset, Origin, Reader, ReaderId, Successor, node_key,
+    Barrier, Claims, Destination, Entry, Offset, Origin, Reader, ReaderId, Successor, node_key,
 };
 pub(crate) use self::space::Refusal;
 pub(crate) use self::state::RUNS_MAX;

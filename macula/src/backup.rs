@@ -25,6 +25,7 @@ mod format;
 mod manifest;
 mod reader;
 mod restore;
+mod service_files;
 
 use std::io::{ErrorKind, Write};
 use std::path::Path;

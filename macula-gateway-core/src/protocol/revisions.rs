@@ -26,13 +26,17 @@ pub(crate) struct Revisions {
     since: u64,
     /// The stamp of the last connection that has subscribed.
     until: u64,
+    /// Whether the client has ended a subscription in this session.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_unsubscribed: bool,
     /// The author under which this copy issues revisions.
     #[serde(skip)]
     author: u32,
 }
 
 impl Empty for Revisions {
-    const EMPTY: &'static Self = &Self { seen: Vec::new(), since: 0, until: 0, author: 0 };
+    const EMPTY: &'static Self =
+        &Self { seen: Vec::new(), since: 0, until: 0, has_unsubscribed: false, author: 0 };
 }
 
 impl Revisions {
@@ -59,6 +63,15 @@ impl Revisions {
         }
     }
 
+    pub(crate) const fn record_unsubscribe(&mut self) {
+        self.has_unsubscribed = true;
+    }
+
+    /// Returns whether other copies may have queued messages for a subscription after the client has ended it.
+    pub(crate) const fn has_unsubscribed(&self) -> bool {
+        self.has_unsubscribed
+    }
+
     pub(crate) fn has_seen(&self, Revision(author, count): Revision) -> bool {
         self.count(author) >= count
     }
@@ -82,6 +95,7 @@ impl Revisions {
     pub(crate) fn follow(&mut self, other: &Self, current: impl Iterator<Item = Revision>) {
         self.merge(other, current);
         self.since = other.since;
+        self.has_unsubscribed = other.has_unsubscribed;
     }
 
     /// Forgets the oldest authors, except those of the `current` subscriptions. A copy that is older still may then bring

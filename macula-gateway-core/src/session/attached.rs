@@ -33,6 +33,8 @@ pub struct Attached {
     pub(super) attachment: Arc<Attachment>,
     /// Set after a clean start. See [`end_elsewhere`](super::replication::Replication::end_elsewhere).
     pub(super) ending: Option<CancellationToken>,
+    /// Whether the client has asked for its earlier session, whose subscriptions this gateway may have lost with its disk.
+    pub(super) is_resuming: bool,
 }
 
 /// The result of [`Attached::next_or_unreleased`].
@@ -113,6 +115,7 @@ impl Attached {
         let wanted = Arc::new(wanted);
         self.may_subscribe(&wanted.place())?;
         let interest = self.sessions.router().subscribe(self.session.clone(), &wanted).await?;
+        let is_new = !self.session.state.lock().subscriptions.contains_key(&wanted.place());
         let start = self.subscribed(wanted.clone(), interest)?;
         let retained = async {
             if let Some(start) = start {
@@ -127,6 +130,10 @@ impl Attached {
         let durable = async {
             if wanted.is_durable() && self.session.is_persistent() {
                 self.sessions.inbox().include(std::slice::from_ref(&wanted.pattern)).await;
+                if self.is_resuming && is_new {
+                    let patterns = self.sessions.router().namespace.mesh_patterns(&wanted.pattern);
+                    self.sessions.node().operator().proxy().claim(&patterns.unwrap_or_default());
+                }
             } else if let Some(group) = wanted.durable_group().filter(|_| self.session.is_persistent()) {
                 self.sessions.inbox().include_group(&group).await;
             }
@@ -211,6 +218,9 @@ impl Attached {
         let place = (pattern.clone(), group.cloned());
         let Some(mut state) = self.state() else { return false };
         let Some(Subscribed { wanted, interest, .. }) = state.unsubscribe(&place) else { return false };
+        if state.is_persistent() {
+            state.revisions.record_unsubscribe();
+        }
         state.notify_subscription(&wanted, true);
         drop(state);
         self.sessions.router().unsubscribe(self.session.id, &wanted, interest);

@@ -1,6 +1,6 @@
 //! Remembers the persistent sessions that a clean start has ended, so that a copy on an absent gateway cannot revive them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -19,17 +19,18 @@ struct Recent {
     /// The epoch of each session's latest clean start, and the gateway's uptime then.
     by_name: BTreeMap<SessionName, (Epoch, Duration)>,
     /// The keys of `by_name`, oldest first.
-    order: VecDeque<SessionName>,
+    order: BTreeSet<(Duration, SessionName)>,
 }
 
 impl CleanStarts {
     pub(super) fn record(&self, name: &SessionName, epoch: Epoch, now: Duration) {
         let Recent { by_name, order } = &mut *self.0.lock();
-        if by_name.insert(name.clone(), (epoch, now)).is_none() {
-            order.push_back(name.clone());
+        if let Some((_, earlier)) = by_name.insert(name.clone(), (epoch, now)) {
+            order.remove(&(earlier, name.clone()));
         }
+        order.insert((now, name.clone()));
         if order.len() > STARTS_MAX
-            && let Some(oldest) = order.pop_front()
+            && let Some((_, oldest)) = order.pop_first()
         {
             by_name.remove(&oldest);
         }
@@ -45,5 +46,20 @@ impl CleanStarts {
         let recent = self.0.lock();
         let starts = recent.by_name.iter().filter(|(_, (_, at))| *at >= since);
         starts.map(|(name, (epoch, _))| (name.clone(), *epoch)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_recent_start_is_forgotten() {
+        let name = |number: usize| SessionName { user: "".into(), id: number.to_string().into() };
+        let starts = CleanStarts::default();
+        for (number, secs) in (0..STARTS_MAX).chain([0, STARTS_MAX]).zip(0..) {
+            starts.record(&name(number), Epoch::default(), Duration::from_secs(secs));
+        }
+        assert_eq!([0, 1, 2].map(|number| starts.of(&name(number)).is_some()), [true, false, true]);
     }
 }

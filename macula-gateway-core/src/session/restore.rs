@@ -161,6 +161,7 @@ impl Sessions {
     /// Publishes a [restored will](Self::restore_will) after [`RESTORED_WILL_DELAY`], and ends its session.
     async fn publish_restored_will(self, session: Arc<Session>) {
         tokio::time::sleep(RESTORED_WILL_DELAY).await;
+        self.wait_while_copy().await;
         // Dropping the timer aborts this task, so hold it until the end.
         let timer = session.state.lock().timer.take();
         let has_will = session.state.lock().will.is_some();
@@ -171,6 +172,15 @@ impl Sessions {
             self.replication().will_was_late(&session.name);
         }
         drop(timer);
+    }
+
+    /// Delays a stored will while this node may be a copy, whose original has the client.
+    pub(super) async fn wait_while_copy(&self) {
+        let mut was_copy = false;
+        // One more delay follows, in which other gateways can report the client.
+        while std::mem::replace(&mut was_copy, self.node().operator().copy_warning().is_some()) || was_copy {
+            tokio::time::sleep(RESTORED_WILL_DELAY).await;
+        }
     }
 
     /// Discards a [restored will](Self::restore_will) that another gateway published `age_ms` ago.

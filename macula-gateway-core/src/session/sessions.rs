@@ -397,8 +397,12 @@ impl Sessions {
 
     /// Publishes a disconnected session's will when it is due, and ends the session when it expires.
     async fn wait(self, session: Arc<Session>, will_after: Option<Duration>, expires_after: Duration) {
+        let has_stored_will = will_after.is_some() && session.state.lock().ownership.is_unconfirmed();
         let will_after = will_after.unwrap_or(expires_after).min(expires_after);
         tokio::time::sleep(will_after).await;
+        if has_stored_will {
+            self.wait_while_copy().await;
+        }
         {
             let mut state = session.state.lock();
             if let Some(will) = state.will.take() {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
+use macula::pubsub::Trie;
 use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
@@ -42,6 +43,8 @@ struct Transfer<'a> {
     sessions: &'a Sessions,
     session: &'a Arc<Session>,
     holder: NodeId,
+    /// Whether the holder has offered the messages, which it may have queued without knowing the current subscriptions.
+    is_offer: bool,
     /// See [`Pending::transfers`](super::state::Pending::transfers).
     turn: Arc<Mutex<()>>,
     /// The spans under which the holder lists its messages.
@@ -56,12 +59,17 @@ struct Transfer<'a> {
 impl Sessions {
     /// Fetches from `holder` what this gateway lacks of a session, and returns whether that has succeeded. Not cancel-safe.
     pub(super) async fn transfer(&self, session: &Arc<Session>, holder: NodeId) -> bool {
+        self.run_transfer(session, holder, false).await
+    }
+
+    async fn run_transfer(&self, session: &Arc<Session>, holder: NodeId, is_offer: bool) -> bool {
         let turn = session.state.lock().pending.transfers.get_or_insert_default().clone();
         let _guard = turn.clone().lock_owned().await;
         let mut transfer = Transfer {
             sessions: self,
             session,
             holder,
+            is_offer,
             turn,
             listed: Holdings::default(),
             keys: Vec::new(),
@@ -106,7 +114,7 @@ impl Sessions {
         }
         if !is_busy {
             let sessions = self.clone();
-            tokio::spawn(boxed(async move { sessions.transfer(&session, replica).await }));
+            tokio::spawn(boxed(async move { sessions.run_transfer(&session, replica, true).await }));
         }
     }
 }
@@ -209,6 +217,10 @@ impl<'a> Transfer<'a> {
     async fn fetch(&self, part: Part) -> Option<Snapshot> {
         for _ in 0..ATTEMPTS_MAX {
             match self.sessions.replication().fetch(self.holder, &self.session.name, part).await {
+                Ok(Some(found)) if self.is_offer => {
+                    self.state()?.complete_unsubscribed(&found.queue);
+                    return Some(found);
+                }
                 Ok(found) => return found,
                 Err(_) => sleep(RETRY_DELAY).await,
             }
@@ -235,6 +247,24 @@ impl SessionState {
             self.pending.fetching_from.retain(|id| !holders.contains(id));
             self.stored.changed();
             self.resume_spill();
+        }
+    }
+
+    /// Completes the offered messages for subscriptions that the client has ended (MQTT 5, section 3.10.4).
+    fn complete_unsubscribed(&mut self, offered: &[SavedDelivery]) {
+        if !self.revisions.has_unsubscribed() || !self.ownership.is_owner() {
+            return;
+        }
+        let mut patterns = Trie::new();
+        for (pattern, _) in self.subscriptions.keys() {
+            patterns.insert(pattern, (), ());
+        }
+        for message in offered.iter().map(|saved| &saved.delivery.message) {
+            let mut is_wanted = message.mesh_group().is_some();
+            patterns.matching(&message.topic, |(), ()| is_wanted = true);
+            if !is_wanted && self.queue.remember().lacks(message) {
+                self.complete_message(message);
+            }
         }
     }
 

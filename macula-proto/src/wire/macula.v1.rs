@@ -2910,6 +2910,9 @@ pub struct DurableDefinition {
     /// those of the patterns and groups that only the owner's scope may match
     #[prost(string, repeated, tag = "9")]
     pub internal_patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the gateway stores entries that match none of its patterns
+    #[prost(bool, tag = "10")]
+    pub keeps_unclaimed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableGroup {

@@ -9,11 +9,11 @@ use tokio::sync::watch;
 
 use super::SessionError;
 use super::batch::Batch;
-use crate::DropReason;
 use crate::access::ReadRights;
 use crate::message::Content;
 use crate::service::Shared;
 use crate::store::{Ledger, Origin, ReaderId, hash_id};
+use crate::{DropReason, unclaimed};
 
 pub(super) struct Receiver<'a> {
     shared: &'a Shared,
@@ -36,7 +36,9 @@ enum Checked {
     Accepted(Content),
     /// It only reports a gap, is invalid, or has a topic that the subscriber may not read.
     Skipped,
-    /// It matches none of the patterns, or its publisher may not publish it.
+    /// It matches none of the patterns.
+    Unclaimed,
+    /// Its publisher may not publish it.
     Rejected,
 }
 
@@ -208,6 +210,10 @@ impl<'a> Receiver<'a> {
             self.shared.refused_batches.lock().insert((self.reader, self.from), bytes);
             return Ok(false);
         }
+        // If the proxy has lost all its clients, further ones may return for the messages that already match.
+        let is_for_lost_proxy = self.is_proxy && self.open.predecessor != 0;
+        let mut unclaimed_queue = None;
+        let mut claimed = 0;
         for (checked, entry) in checked {
             let wire::DurableEntry { run, sequence, ordinal, message, publisher, is_inherited, is_shared } =
                 entry;
@@ -226,7 +232,7 @@ impl<'a> Receiver<'a> {
             let counts = !message.is_empty();
             let Some(reader) = ledger.reader(self.reader) else { break };
             let is_known = reader.has_received(&origin);
-            if (is_inherited && self.is_proxy) || (is_shared && is_known) {
+            if (is_inherited && self.is_proxy) || (is_shared && is_known) || is_for_lost_proxy {
                 // Sessions that have moved here may lack the entry. The proxy detects duplicates by position.
                 origin.predecessor = Origin::INHERITED;
                 origin.ordinal = 0;
@@ -239,17 +245,27 @@ impl<'a> Receiver<'a> {
             let gap = origin.ordinal.saturating_sub(expected);
             let mut id_hash = None;
             let mut is_stored = false;
-            match checked {
+            match &checked {
                 Checked::Accepted(content) => {
                     id_hash = hash_id(&content.topic, &content.payload);
                     is_stored = is_shared || !ledger.is_duplicate(self.reader, id_hash);
                     if is_stored { &metrics.received } else { &metrics.duplicates }.inc();
                 }
                 Checked::Rejected => ledger.count_dropped(self.reader, 1, DropReason::Forbidden),
-                Checked::Skipped => {}
+                Checked::Skipped | Checked::Unclaimed => {}
+            }
+            if matches!(checked, Checked::Unclaimed) || (is_stored && is_for_lost_proxy) {
+                unclaimed_queue =
+                    unclaimed_queue.or_else(|| unclaimed::queue_of(&mut ledger, &self.realm, self.reader));
+                let queue = unclaimed_queue.ok_or(SessionError::Refused)?;
+                ledger.receive(queue, origin.clone(), 0, message.clone(), None, now);
+                claimed += u64::from(is_stored);
             }
             let message = if is_stored { message } else { Bytes::new() };
             missed += ledger.receive(self.reader, origin, gap, message, id_hash, now);
+        }
+        if let Some(queue) = unclaimed_queue {
+            unclaimed::record_claim(&mut ledger, queue, &self.patterns.lock().0, claimed);
         }
         if let Some(reader) = ledger.reader(self.reader).filter(|_| missed > 0) {
             metrics.missed.inc_by(missed);
@@ -298,8 +314,11 @@ impl<'a> Receiver<'a> {
         let access = Access { peer, realm: &self.realm, action: Action::Publish(&content.topic) };
         let mut is_matched = false;
         self.patterns.lock().1.matching(&content.topic, |(), ()| is_matched = true);
-        if !is_matched || gate.admit(access).is_err() {
+        if gate.admit(access).is_err() {
             return Checked::Rejected;
+        }
+        if !is_matched {
+            return Checked::Unclaimed;
         }
         let is_readable = self.rights.lock().allows(self.shared, &content.topic);
         if is_readable { Checked::Accepted(content) } else { Checked::Skipped }

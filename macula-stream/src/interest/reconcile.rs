@@ -199,6 +199,9 @@ impl Shared {
         orders: &Orders<'_>,
         closed: &Destination,
     ) -> Option<Successor> {
+        if closed.is_inherited() {
+            return None;
+        }
         let mut last = (closed.remote_owner()?, closed.subscription);
         for _ in 0..MOVES_MAX {
             let Some(next) = orders.verdict(last.0, last.1, closed).moved_to else { break };
@@ -208,7 +211,8 @@ impl Shared {
             let open = &reader.destination;
             let node = open.remote_owner().unwrap_or(self.me);
             let is_candidate = !open.is_closed
-                && !open.definition.is_proxy()
+                && !open.is_inherited()
+                && (!open.definition.is_proxy() || open.definition.keeps_unclaimed)
                 && open.definition.name == closed.definition.name
                 && open.realm == closed.realm
                 && (node == last.0 || self.may_capture(node, open))

@@ -123,6 +123,7 @@ impl Shared {
             name: GATEWAY_SUBSCRIPTION.into(),
             filter: String::new(),
             is_gateway: true,
+            keeps_unclaimed: true,
             ..current
         }
     }

@@ -195,6 +195,23 @@ pub(crate) struct Destination {
     /// Whether an operator has ordered that a full backlog refuses no publisher while the owner is absent.
     #[prost(bool, tag = "19")]
     pub(crate) is_released: bool,
+    /// Set if this local reader holds the [unclaimed](crate::unclaimed) messages of a subscription.
+    #[prost(message, optional, tag = "20")]
+    pub(crate) claims: Option<Claims>,
+}
+
+/// The claims on a queue of [unclaimed](crate::unclaimed) messages.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Claims {
+    /// The patterns whose messages have yet to be copied.
+    #[prost(string, repeated, tag = "1")]
+    pub(crate) requested: Vec<String>,
+    /// The patterns whose messages have been copied.
+    #[prost(string, repeated, tag = "2")]
+    pub(crate) granted: Vec<String>,
+    /// Number of those messages.
+    #[prost(uint64, tag = "3")]
+    pub(crate) messages: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use macula_proto::Realm;
-use macula_stream::{DurableError, GATEWAY_SUBSCRIPTION, Parked};
+use macula_stream::{DropReason, DurableError, GATEWAY_SUBSCRIPTION, Parked};
 use macula_testkit::wait_until;
 use tokio::time::sleep;
 
@@ -85,28 +85,82 @@ async fn a_server_with_its_old_key_gets_the_parked_backlog() {
 
 #[tokio::test(start_paused = true)]
 async fn the_messages_for_lost_sessions_are_copied_to_the_rebuilt_gateway() {
-    for rebuilt in [NEW, OLD] {
+    let (mut mesh, site, old) = fleet().await;
+    let realm = Realm::default();
+    let name = GATEWAY_SUBSCRIPTION.parse().unwrap();
+    old.set_proxy_patterns(&realm, &["meter.#".parse().unwrap()]).await.unwrap();
+    lose_old_server(&mut mesh, &["meter.a", "meter.b"]).await;
+    let new = rebuild(&mut mesh, NEW).await;
+    assert!(new.take_over(&realm, id(OLD), &name).await.is_err(), "no client has subscribed");
+
+    new.set_proxy_patterns(&realm, &["meter.b".parse().unwrap()]).await.unwrap();
+    let mut sessions = new.attach_proxy(&realm).unwrap();
+    new.take_over(&realm, id(OLD), &name).await.unwrap();
+    assert_eq!(next(&mut sessions).await, "meter.b");
+    let is_forwarded = || site.backlogs().iter().map(|it| it.messages).sum::<u64>() == 2;
+    wait_until("the acknowledgement of the copy", is_forwarded).await;
+    assert!(site.backlogs().iter().any(|it| it.messages == 2), "other clients may still return");
+
+    site.discard(&realm, id(OLD), &name).await.unwrap();
+    assert!(site.backlogs().iter().all(|it| it.messages == 0));
+    publish(&site, "meter.b", "later").await.unwrap();
+    assert_eq!(next(&mut sessions).await, "later");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_gateway_keeps_the_messages_of_forgotten_sessions_until_they_are_claimed() {
+    for had_sessions in [true, false] {
         let (mut mesh, site, old) = fleet().await;
         let realm = Realm::default();
-        let name = GATEWAY_SUBSCRIPTION.parse().unwrap();
-        old.set_proxy_patterns(&realm, &["meter.#".parse().unwrap()]).await.unwrap();
-        lose_old_server(&mut mesh, &["meter.a", "meter.b"]).await;
-        let new = rebuild(&mut mesh, rebuilt).await;
-        assert!(new.take_over(&realm, id(OLD), &name).await.is_err(), "no client has subscribed");
+        let patterns = ["alarm", "meter.a", "meter.b"].map(|it| it.parse().unwrap());
+        if had_sessions {
+            old.set_proxy_patterns(&realm, &patterns[..1]).await.unwrap();
+        }
+        let backup = mesh.disks[&OLD].after_power_cut(&mut mesh.rng);
+        old.set_proxy_patterns(&realm, &patterns).await.unwrap();
+        lose_old_server(&mut mesh, &["meter.a", "alarm", "meter.b"]).await;
+        mesh.disks.insert(OLD, backup);
+        let restored = rebuild(&mut mesh, OLD).await;
+        restored.set_proxy_patterns(&realm, &patterns[..1]).await.unwrap();
+        assert_eq!(next(&mut restored.attach_proxy(&realm).unwrap()).await, "alarm");
+        wait_until("the site is drained", || site.backlogs().iter().all(|it| it.messages == 0)).await;
+        restored.sync().await.unwrap();
+        mesh.cut_power(OLD).await;
 
-        new.set_proxy_patterns(&realm, &["meter.b".parse().unwrap()]).await.unwrap();
-        let mut sessions = new.attach_proxy(&realm).unwrap();
-        new.take_over(&realm, id(OLD), &name).await.unwrap();
-        assert_eq!(next(&mut sessions).await, "meter.b");
-        let is_forwarded = || site.backlogs().iter().map(|it| it.messages).sum::<u64>() == 2;
-        wait_until("the acknowledgement of the copy", is_forwarded).await;
-        assert!(site.backlogs().iter().any(|it| it.messages == 2), "other clients may still return");
-
-        site.discard(&realm, id(OLD), &name).await.unwrap();
-        assert!(site.backlogs().iter().all(|it| it.messages == 0));
-        publish(&site, "meter.b", "later").await.unwrap();
-        assert_eq!(next(&mut sessions).await, "later");
+        let restored = rebuild(&mut mesh, OLD).await;
+        let unclaimed =
+            || backlog(&restored, "_unclaimed.gateway-sessions").map(|it| (it.messages, it.parked));
+        assert_eq!(unclaimed(), Some((2, Some(Parked::Unclaimed))));
+        let mut sessions = restored.attach_proxy(&realm).unwrap();
+        // Two clients have had the first pattern.
+        for (pattern, left) in [(1, Some(1)), (2, None), (1, None)] {
+            restored.claim_for_proxy(&realm, &patterns[pattern..=pattern]);
+            assert_eq!(next(&mut sessions).await, patterns[pattern].as_str());
+            wait_until("the claim is counted", || unclaimed().map(|it| it.0) == left).await;
+        }
+        assert!(restored.losses().is_empty() && site.losses().is_empty());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_subscription_gets_its_later_pattern_s_messages_once_and_the_rest_expires() {
+    let (mut mesh, _site, old) = fleet().await;
+    let mut limits = mesh.limits;
+    limits.expiry = Duration::from_secs(300);
+    old.set_limits(limits);
+    subscribe(&old, "archive", "alarm").await;
+    let backup = mesh.disks[&OLD].after_power_cut(&mut mesh.rng);
+    subscribe(&old, "archive", "meter.#").await;
+    lose_old_server(&mut mesh, &["meter.a", "meter.b"]).await;
+    mesh.disks.insert(OLD, backup);
+    let restored = rebuild(&mut mesh, OLD).await;
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(next(&mut subscribe(&restored, "archive", "meter.a").await).await, "meter.a");
+
+    let archive = subscribe(&restored, "archive", "meter.a").await;
+    sleep(2 * limits.expiry).await;
+    let losses = Vec::from_iter(restored.losses().iter().map(|it| (it.reason, it.messages)));
+    assert_eq!((archive.queued(), losses), (0, vec![(DropReason::Expired, 1)]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -50,6 +50,9 @@ pub enum DeployError {
     /// The deployment could not be written to the data directory.
     #[error("the deployed policy cannot be stored: {0}")]
     Storage(#[from] io::Error),
+    /// The clock, which determines the version, is wrong for the given reason.
+    #[error("{0}")]
+    Clock(&'static str),
 }
 
 /// The deployment that a node keeps.

@@ -145,7 +145,7 @@ fn read_error(error: io::Error, position: u64) -> BackupError {
         _ if error.raw_os_error().is_some() => BackupError::Stream(error),
         ErrorKind::UnexpectedEof => BackupError::Truncated(position),
         ErrorKind::InvalidInput | ErrorKind::InvalidData => {
-            BackupError::Damaged(format!("gzip reports: {error}"))
+            BackupError::Damaged(format!("its data cannot be decoded: {error}"))
         }
         _ => BackupError::Stream(error),
     }

@@ -16,7 +16,7 @@ use macula_transport::sys::{private_options, sync_all, sync_directory};
 use macula_trust::{MeshError, MeshFiles};
 
 use super::reader::{Entry, Extractor};
-use super::{BackupError, BackupReader, Manifest};
+use super::{BackupError, BackupReader, Manifest, service_files};
 use crate::config::SavedFile;
 use crate::data_dir::DataDir;
 use crate::node::wiring::restoration::RestoreRecord;
@@ -80,10 +80,17 @@ impl BackupReader<'_> {
         let target = std::path::absolute(data.path()).map_err(BackupError::file(data.path()))?;
         SavedFile::move_paths(&scratch, &manifest.data_dir, &target)
             .map_err(|error| BackupError::File(error.to_string()))?;
+        if target != manifest.data_dir {
+            service_files::move_link_paths(&scratch, &manifest.data_dir)
+                .map_err(BackupError::file(&scratch))?;
+        }
         let record = RestoreRecord {
             taken_ms: manifest.created_ms,
             restored_ms: SystemClock::default().unix().0,
             has_resumed: options.resumes_alone,
+            was_admitted: false,
+            users: service_files::users(&scratch),
+            tokens: service_files::tokens(&scratch),
         };
         record.write(&scratch).map_err(BackupError::file(&scratch))?;
         let withdrawn = prepare_issuer(&MeshFiles::of(&scratch), options);

@@ -431,7 +431,10 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     supervisor.spawn(task::SITES, move |stop| sites.clone().run(stop))?;
     if let Some(restoration) = inner.restoration.clone() {
         let sites = inner.sites.clone();
-        supervisor.spawn(task::RESTORE, move |stop| restoration.clone().run(sites.clone(), stop))?;
+        let directory = inner.core.directory.clone();
+        supervisor.spawn(task::RESTORE, move |stop| {
+            restoration.clone().run(sites.clone(), directory.clone(), stop)
+        })?;
     }
     if let Some(scope) = inner.core.scope.clone() {
         let discovery = inner.discovery.clone();

@@ -163,6 +163,12 @@ impl Proxy<'_> {
         self.node.on_node(async move { Ok(durable.set_proxy_patterns(&realm, &patterns).await?) })
     }
 
+    /// Requests the [unclaimed](super::durable::Parked::Unclaimed) messages that match `patterns`, for a client whose session
+    /// this node may have lost.
+    pub fn claim(self, patterns: &[Pattern]) {
+        self.node.inner.core.durable.claim_for_proxy(&self.node.realm(), patterns);
+    }
+
     /// Announces the queue groups in which the proxy has a persistent member. Publishers store each acknowledged
     /// message that no member of such a group takes, and retry it until one does.
     ///

@@ -18,6 +18,8 @@ mod faults;
 pub(crate) mod history;
 mod link;
 mod plan;
+mod platform;
+mod records;
 pub(crate) mod session;
 
 use std::cell::{Cell, RefCell};
@@ -42,6 +44,7 @@ use client::{Client, PROFILES};
 use cluster::Cluster;
 use history::{Event, MESH, Recorder};
 use plan::{PlannedFault, SessionFault};
+use records::Records;
 
 /// Time for the clients to connect and subscribe before the first fault.
 const SETUP_PERIOD: Duration = Duration::from_secs(5);
@@ -115,6 +118,7 @@ enum Phase {
 struct World {
     cluster: Cluster,
     recorder: Recorder,
+    records: RefCell<Records>,
     phase: Cell<Phase>,
     faults: Vec<SessionFault>,
     took_effect: RefCell<Vec<SessionFault>>,
@@ -130,6 +134,16 @@ struct Setup {
     settings: Vec<(&'static str, &'static str)>,
     faults: Vec<SessionFault>,
     plan: Vec<PlannedFault>,
+}
+
+impl World {
+    /// Returns whether the run also uses the [`platform`]. Its group may need an operator after other losses of disks, and no
+    /// node can notice that all clocks have gone back to a time after the backup.
+    fn has_platform(&self) -> bool {
+        use SessionFault::{Clock, Replace, Restore, Rollback};
+        self.faults.contains(&Restore)
+            && ![Replace, Rollback, Clock].iter().any(|it| self.faults.contains(it))
+    }
 }
 
 impl Options {
@@ -152,6 +166,7 @@ impl Setup {
         let has_scope = rng.random_bool(0.25);
         let mut settings = vec![("gateway.queue_messages_max", queue_messages_max)];
         settings.extend(rng.random_bool(0.15).then_some(("gateway.queue_disk_bytes_max", SMALL_QUOTA)));
+        settings.push(("platform.eligible", "true"));
         Self { gateways, has_scope, has_link: rng.random_bool(0.15), settings, faults, plan }
     }
 }
@@ -232,6 +247,7 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
     let world = Rc::new(World {
         cluster: Cluster::new(seed, gateways).with_settings(settings).with_scope(has_scope),
         recorder: recorder.clone(),
+        records: RefCell::default(),
         phase: Cell::new(Phase::Setup),
         faults,
         took_effect: RefCell::default(),
@@ -249,10 +265,13 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
     history.has_quota = has_quota;
     history.without_replicas = (0..gateways).filter(|it| world.cluster.partners(*it).is_empty()).collect();
     let (mut report, violations) = check::all(&history);
+    if world.has_platform() {
+        report.add(world.records.borrow().check(&history, gateways));
+    }
     let took_effect = world.took_effect.take();
     took_effect.iter().for_each(|fault| report.count(&format!("fault `{}`", name(fault)), 1));
     report.count("faults", took_effect.len());
-    if options.verbose || !violations.is_empty() {
+    if options.verbose || !report.problems.is_empty() {
         println!("seed {seed}\n{}", explain::run(&history, &violations, options.verbose));
     }
     report
@@ -266,8 +285,9 @@ async fn run_scenario(
     seed: u64,
 ) {
     // A durable subscription and a link have no replica.
-    let loses_disk =
-        |fault: &PlannedFault| matches!(fault.kind, SessionFault::Replace | SessionFault::Rollback);
+    let loses_disk = |fault: &PlannedFault| {
+        matches!(fault.kind, SessionFault::Replace | SessionFault::Rollback | SessionFault::Restore)
+    };
     let has_archive = !plan.iter().any(|fault| loses_disk(fault) && fault.victims == [archive::GATEWAY]);
     if has_link && has_archive {
         link::start(world, seed).await;
@@ -278,6 +298,11 @@ async fn run_scenario(
         world.recorder.record(MESH, Event::Note(format!("g{gateway} starts as {}", id.short())));
     }
     faults::wait_until(world, || world.cluster.is_whole()).await;
+    if let Some((first, _)) = world.cluster.node(0).filter(|_| world.has_platform()) {
+        platform::write(world, 0, &first).await.expect("the group should be founded");
+        (0..world.cluster.size())
+            .for_each(|gateway| drop(spawn_local(platform::work(world.clone(), gateway))));
+    }
     let mut rng = StdRng::seed_from_u64(seed);
     let mut clients = JoinSet::new();
     for profile in PROFILES {
@@ -299,6 +324,9 @@ async fn run_scenario(
 
     for gateway in world.cluster.running() {
         client::read_statuses(world, gateway).await;
+    }
+    if world.has_platform() {
+        platform::read_all(world).await;
     }
     for profile in PROFILES {
         world.recorder.record(profile.name, Event::Counted(world.cluster.dropped_for(profile.name)));

@@ -106,7 +106,8 @@ impl Sessions {
         state.refill_from_spill();
         self.resume_deferred(&session, &mut state);
         drop(state);
-        let attached = Attached { sessions: self.clone(), session, attachment, ending };
+        let is_resuming = clean_start.is_none();
+        let attached = Attached { sessions: self.clone(), session, attachment, ending, is_resuming };
         (attached, Resumed { was_there, received })
     }
 

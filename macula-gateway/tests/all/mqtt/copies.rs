@@ -161,3 +161,21 @@ async fn a_clean_start_during_an_outage_ends_the_session_on_its_replica_too() {
     expect_nothing(&mut renewed).await;
     assert!(!persistent("gone").to(&replica).await.has_session());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_delivers_nothing_for_a_subscription_that_ended_during_an_outage() {
+    let sites = Sites::new(10);
+    let [replica, home] = sites.start().await;
+    let mut client = subscriber(&home, persistent("database")).await;
+    assert_eq!(client.try_subscribe("n/30").await, 1);
+    sleep(10 * SECOND).await;
+    sites.split(&[&replica], &[&home]).await;
+    client.send(0xA2, b"\0\x09\0\0\x03n/#").await;
+    assert_eq!(client.next().await[0], 0xB0);
+    publish_from(replica.node(), 0..40).await;
+
+    sites.mesh.network().heal_all();
+    expect(&mut client, 30..31).await;
+    sleep(MINUTE).await;
+    expect_nothing(&mut client).await;
+}

@@ -14,6 +14,9 @@ use crate::node::wiring::restoration::ADVICE;
 /// Time for which a restore is reported after the node has resumed.
 const REPORTED_FOR: Duration = Duration::from_hours(7 * 24);
 
+/// Maximum number of users, and of tokens, that the check names.
+const NAMED_MAX: usize = 20;
+
 impl Node {
     pub(super) fn restore_check(&self) -> Option<HealthFinding> {
         if self.operator().config().node.isolated {
@@ -29,15 +32,29 @@ impl Node {
         let taken = UtcDateTime::from_unix_timestamp((record.taken_ms / 1_000).cast_signed())
             .unwrap_or(UtcDateTime::MAX);
         let taken = format!("{} {:02}:{:02} UTC", taken.date(), taken.hour(), taken.minute());
-        let gap = format!(
-            "It may lack the messages, sessions and settings that only it received after {taken}, and has the users and \
-             tokens of that time"
-        );
+        let mut gap =
+            format!("It may lack the messages, sessions and settings that only it received after {taken}");
+        for (kind, names) in [("users", &record.users), ("tokens", &record.tokens)] {
+            if !names.is_empty() {
+                gap +=
+                    &format!(". The backup had these {kind}, so repeat any later removal: {}", listed(names));
+            }
+        }
+        if let Some(wait) = restoration.clock_wait() {
+            return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), "synchronize the clock"));
+        }
         if let Some(wait) = restoration.member_wait() {
             return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), ADVICE));
         }
         let age = Duration::from_millis(SystemClock::default().unix().0.saturating_sub(record.restored_ms));
         (age < REPORTED_FOR)
             .then(|| Finding::ok(RESTORE, format!("this node was restored from a backup. {gap}")))
+    }
+}
+
+fn listed(names: &[String]) -> String {
+    match names.split_at(names.len().min(NAMED_MAX)) {
+        (all, []) => all.join(", "),
+        (first, rest) => format!("{} and {} more in restored.json", first.join(", "), rest.len()),
     }
 }

@@ -3,8 +3,11 @@
 //! | The node has | It may |
 //! |---|---|
 //! | met no other member | serve its clients, and store their messages |
-//! | been admitted by a member, which would have refused a second copy | also connect its links and bridges |
+//! | been admitted by a member, which would have refused a second copy | also connect its links and bridges, and publish stored wills |
 //! | seen every member alive, or been told to resume | also found a Raft group, or lead one as its only voter |
+//!
+//! Any counter on the disk goes back with it, so numbers that must grow continue from the wall clock instead.
+//! [`Restoration::clock_wait`] holds them back while that clock is evidently behind.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -12,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{NodeId, UnixMillis};
+use macula_proto::{Clock as _, NodeId, SystemClock, UnixMillis};
 use macula_transport::QuicTransport;
 use macula_transport::file::replace_own;
 use parking_lot::Mutex;
@@ -23,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::sites::SiteKeeper;
 use crate::Operator;
+use crate::layers::AnyDirectory;
 
 const FILE: &str = "restored.json";
 
@@ -38,11 +42,20 @@ pub(crate) const ADVICE: &str =
     "if the original node is off and no other member will return, run `macula_ctl resume`";
 
 /// The content of [`FILE`]. Its times are in Unix milliseconds.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RestoreRecord {
     pub(crate) taken_ms: u64,
     pub(crate) restored_ms: u64,
     pub(crate) has_resumed: bool,
+    /// Whether a member has admitted the node since the restore.
+    #[serde(default)]
+    pub(crate) was_admitted: bool,
+    /// Names of the gateway's users in the backup.
+    #[serde(default)]
+    pub(crate) users: Vec<String>,
+    /// Names of the access tokens in the backup.
+    #[serde(default)]
+    pub(crate) tokens: Vec<String>,
 }
 
 /// The state of a restored node.
@@ -50,6 +63,8 @@ pub(crate) struct Restoration {
     directory: PathBuf,
     is_isolated: bool,
     progress: Mutex<Progress>,
+    /// Locked while the record is written.
+    saving: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -59,6 +74,8 @@ struct Progress {
     seen: BTreeSet<NodeId>,
     first_seen_at: Option<Instant>,
     unseen: Vec<NodeId>,
+    /// Number of seconds by which the members' clocks are ahead of this node's.
+    clock_lag_secs: i64,
 }
 
 impl RestoreRecord {
@@ -75,7 +92,9 @@ impl Progress {
         if self.seen.is_empty() {
             return false;
         }
-        now >= *self.first_seen_at.get_or_insert(now) + LEARNING_TIME && self.unseen.is_empty()
+        now >= *self.first_seen_at.get_or_insert(now) + LEARNING_TIME
+            && self.unseen.is_empty()
+            && self.clock_lag_secs <= 0
     }
 }
 
@@ -87,22 +106,32 @@ impl Restoration {
             read => read.ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default(),
         };
         let progress = Mutex::new(Progress { record, ..Progress::default() });
-        Some(Arc::new(Self { directory: directory.to_owned(), is_isolated, progress }))
+        Some(Arc::new(Self {
+            directory: directory.to_owned(),
+            is_isolated,
+            progress,
+            saving: Default::default(),
+        }))
     }
 
     pub(crate) fn record(&self) -> RestoreRecord {
-        self.progress.lock().record
+        self.progress.lock().record.clone()
     }
 
     pub(crate) fn has_resumed(&self) -> bool {
-        self.record().has_resumed
+        self.progress.lock().record.has_resumed
     }
 
     /// Describes the members that the node is waiting for, if it is.
     pub(crate) fn member_wait(&self) -> Option<String> {
-        let Progress { record, unseen, .. } = &*self.progress.lock();
+        let Progress { record, unseen, clock_lag_secs, .. } = &*self.progress.lock();
         if record.has_resumed || self.is_isolated {
             return None;
+        }
+        if unseen.is_empty() && *clock_lag_secs > 0 {
+            return Some(format!(
+                "this node was restored from a backup, and waits for its clock, which is {clock_lag_secs} s behind the members'"
+            ));
         }
         let mut names: Vec<String> = unseen.iter().take(NAMED_MAX).map(|id| id.short().to_string()).collect();
         names.extend((unseen.len() > NAMED_MAX).then(|| format!("{} more", unseen.len() - NAMED_MAX)));
@@ -114,22 +143,32 @@ impl Restoration {
     /// Returns the reason why the node must not start a group on its own, with the remedy.
     #[cfg(feature = "coordination")]
     pub(crate) fn group_wait(&self) -> Option<String> {
-        use macula_proto::{Clock as _, SystemClock};
-        // The fencing tokens that follow a restore derive from the wall clock.
-        let is_clock_behind = SystemClock::default().unix().0 < self.record().taken_ms && !self.is_isolated;
-        let clock = "this node was restored from a backup, and its clock shows an earlier time than that; set the clock";
-        self.member_wait().map(|wait| format!("{wait}; {ADVICE}")).or(is_clock_behind.then(|| clock.into()))
+        let member_wait = self.member_wait().map(|wait| format!("{wait}; {ADVICE}"));
+        member_wait.or_else(|| self.clock_wait().map(String::from))
+    }
+
+    /// Returns the reason why the node must not derive epochs or versions from its clock, with the remedy.
+    pub(crate) fn clock_wait(&self) -> Option<&'static str> {
+        let is_behind = SystemClock::default().unix().0 < self.progress.lock().record.taken_ms;
+        let wait = "this node was restored from a backup, and its clock shows an earlier time than that; set the clock";
+        (is_behind && !self.is_isolated).then_some(wait)
     }
 
     /// Resumes once all members have been alive.
-    pub(crate) async fn run(self: Arc<Self>, sites: Arc<SiteKeeper>, stop: CancellationToken) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        sites: Arc<SiteKeeper>,
+        directory: AnyDirectory,
+        stop: CancellationToken,
+    ) {
+        let restored_at = UnixMillis(self.record().restored_ms);
         let wait = async {
             while !self.has_resumed() {
                 // A node that has enrolled since the restore knows nothing of the time before.
-                let members = sites.enrolled_before(UnixMillis(self.record().restored_ms));
-                let may_resume = self.progress.lock().observe(&members, Instant::now());
-                if may_resume && self.resume().await.is_ok() {
-                    tracing::info!("all members have returned since the restore");
+                let members = sites.enrolled_before(restored_at);
+                let clock_lag_secs = directory.as_kademlia().map_or(0, |it| it.metrics().clock_skew.get());
+                if let Err(error) = self.review(&members, clock_lag_secs).await {
+                    tracing::debug!(%error, "could not save the progress since the restore; retrying");
                 }
                 sleep(REVIEW_INTERVAL).await;
             }
@@ -138,10 +177,26 @@ impl Restoration {
         stop.run_until_cancelled(wait).await;
     }
 
-    async fn resume(&self) -> io::Result<()> {
-        let record = RestoreRecord { has_resumed: true, ..self.record() };
+    async fn review(&self, members: &[(NodeId, bool)], clock_lag_secs: i64) -> io::Result<()> {
+        self.progress.lock().clock_lag_secs = clock_lag_secs;
+        let may_resume = self.progress.lock().observe(members, Instant::now());
+        let was_admitted = self.progress.lock().record.was_admitted;
+        if !was_admitted && members.iter().any(|(_, is_alive)| *is_alive) {
+            self.save(|record| record.was_admitted = true).await?;
+        }
+        if may_resume {
+            self.save(|record| record.has_resumed = true).await?;
+            tracing::info!("all members have returned since the restore");
+        }
+        Ok(())
+    }
+
+    async fn save(&self, change: fn(&mut RestoreRecord)) -> io::Result<()> {
+        let _saving = self.saving.lock().await;
+        let mut record = self.record();
+        change(&mut record);
         let directory = self.directory.clone();
-        spawn_blocking(move || record.write(&directory)).await??;
+        let record = spawn_blocking(move || record.write(&directory).map(|()| record)).await??;
         self.progress.lock().record = record;
         Ok(())
     }
@@ -158,7 +213,7 @@ impl Operator<'_> {
     /// The system's error if the decision cannot be saved.
     pub async fn resume_after_restore(self) -> io::Result<bool> {
         match self.node.inner.restoration.as_ref().filter(|it| it.member_wait().is_some()) {
-            Some(restoration) => restoration.resume().await.map(|()| true),
+            Some(restoration) => restoration.save(|record| record.has_resumed = true).await.map(|()| true),
             None => Ok(false),
         }
     }
@@ -173,7 +228,7 @@ impl Operator<'_> {
         if let Some(original) = inner.core.transport.as_quic().and_then(QuicTransport::stands_by_for) {
             return Some(format!("another process with this node's key runs at {original}"));
         }
-        let restoration = inner.restoration.as_ref().filter(|it| it.progress.lock().seen.is_empty())?;
+        let restoration = inner.restoration.as_ref().filter(|it| !it.progress.lock().record.was_admitted)?;
         restoration.member_wait().map(|wait| format!("{wait}; {ADVICE}"))
     }
 }
@@ -195,6 +250,26 @@ mod tests {
     }
 
     #[test]
+    fn node_does_not_resume_while_its_clock_is_behind_the_members() {
+        let members = [(NodeId::from_bytes([1; 32]), true)];
+        let start = Instant::now();
+        let mut progress = Progress { clock_lag_secs: 3_600, ..Progress::default() };
+        assert!(!progress.observe(&members, start) && !progress.observe(&members, start + LEARNING_TIME));
+        progress.clock_lag_secs = 0;
+        assert!(progress.observe(&members, start + LEARNING_TIME));
+    }
+
+    #[tokio::test]
+    async fn admission_survives_a_restart_while_a_member_is_absent() {
+        let directory = tempfile::tempdir().unwrap();
+        RestoreRecord::default().write(directory.path()).unwrap();
+        let open = || Restoration::open(directory.path(), false).unwrap();
+        let members = [(NodeId::from_bytes([1; 32]), true), (NodeId::from_bytes([2; 32]), false)];
+        open().review(&members, 0).await.unwrap();
+        assert!(open().record().was_admitted && !open().has_resumed());
+    }
+
+    #[test]
     fn damaged_record_makes_the_node_wait() {
         let directory = tempfile::tempdir().unwrap();
         assert!(Restoration::open(directory.path(), false).is_none());
@@ -207,7 +282,9 @@ mod tests {
     fn groups_wait_for_a_clock_that_precedes_the_backup() {
         let directory = tempfile::tempdir().unwrap();
         let wait = |taken_ms| {
-            RestoreRecord { taken_ms, restored_ms: 0, has_resumed: true }.write(directory.path()).unwrap();
+            RestoreRecord { taken_ms, has_resumed: true, ..RestoreRecord::default() }
+                .write(directory.path())
+                .unwrap();
             Restoration::open(directory.path(), false).unwrap().group_wait()
         };
         assert_eq!(wait(1), None);

@@ -14,6 +14,7 @@
 //!    it drops, although the other may deliver them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use super::client::WORKERS;
@@ -37,6 +38,12 @@ const ACROSS_MOVE: &str = "limit 3, duplicates and reorderings across such a mov
 
 /// Time within which a clean client is disconnected once its gateway can learn of a gap.
 const DISCONNECT_TIME: Duration = Duration::from_secs(10);
+
+/// Time within which a connected client gets its backlog.
+const DRAIN_TIME: Duration = Duration::from_secs(10);
+
+/// Minimum length of an outage, as recorded, in which a gateway is declared dead.
+const DETECTION_TIME: Duration = Duration::from_secs(6);
 
 /// Number of gateways that hold a session: its owner and two replicas.
 const SESSION_HOLDERS: usize = 3;
@@ -170,8 +177,11 @@ impl<'a> Checker<'a> {
         let missing = messages
             .filter(|(id, it)| subscription.topics.contains(&it.topic) && !received.contains(id))
             .count();
-        let may_have_had_two_owners =
-            self.history.outages.iter().any(|outage| outage.cause == Cause::Network);
+        // A replica stands in only for an owner that it has declared dead, or for a client that comes to it.
+        let may_have_had_two_owners = self.facts.moves.iter().any(|it| it.client == subscription.client)
+            || self.history.outages.iter().any(|outage| {
+                outage.cause == Cause::Network && outage.until.saturating_sub(outage.from) > DETECTION_TIME
+            });
         if may_have_had_two_owners {
             self.allow(COUNTED_TWICE, subscription.counted.saturating_sub(missing));
         } else if subscription.counted > missing {
@@ -299,7 +309,7 @@ impl<'a> Checker<'a> {
         message.gateways.iter().any(|gateway| message.first_sent <= known_at(gateway))
     }
 
-    /// Returns whether a gateway that got the message lost its disk before it could reach all the others.
+    /// Returns whether a gateway that got the message lost its disk before all the others could store it.
     fn was_on_lost_disk(&self, message: &Message) -> bool {
         let mut losses = self
             .history
@@ -309,7 +319,7 @@ impl<'a> Checker<'a> {
         losses.any(|loss| {
             let source = loss.side[0];
             let contact =
-                |other: &usize| self.history.next_contact(source, *other, message.last_sent, ANNOUNCE_TIME);
+                |other: &usize| self.history.next_transfer(source, *other, message.last_sent, ANNOUNCE_TIME);
             message.gateways.contains(&source)
                 && self.facts.gateways.iter().any(|other| contact(other) > loss.from)
         })
@@ -318,15 +328,26 @@ impl<'a> Checker<'a> {
     /// Returns whether a gateway lost its disk while it may have had the message for a member of the shared subscription.
     /// Only that gateway stores such a message.
     fn was_with_lost_worker(&self, message: &Message) -> bool {
-        let had_worker = |loss: &Outage| {
-            let mut earlier =
-                self.history.entries.iter().filter(|it| it.at <= loss.from && WORKERS.contains(&it.client));
-            earlier.any(|it| matches!(it.event, Event::Connected { gateway, .. } if loss.side == [gateway]))
-        };
-        self.history
-            .outages
-            .iter()
-            .any(|loss| loss.cause == Cause::DiskLost && message.first_sent <= loss.from && had_worker(loss))
+        let history = self.history;
+        let mut losses = history.outages.iter().filter(|it| it.cause == Cause::DiskLost);
+        losses.any(|loss| {
+            message.first_sent <= loss.from && !self.could_drain_workers(message.last_sent..loss.from)
+        })
+    }
+
+    /// Returns whether all members of the shared subscription were connected to a healthy mesh for some time in `period`.
+    fn could_drain_workers(&self, period: Range<Duration>) -> bool {
+        let history = self.history;
+        let mut disturbances: Vec<_> = history.outages.iter().map(|it| it.from..=it.until).collect();
+        disturbances.extend(history.full_disks.iter().map(|(_, period)| period.clone()));
+        disturbances.extend(WORKERS.iter().flat_map(|worker| history.absences(worker)));
+        let mut starts = disturbances.iter().map(|it| *it.end()).chain([period.start]);
+        starts.any(|start| {
+            let end = start.saturating_add(DRAIN_TIME);
+            period.start <= start
+                && end <= period.end
+                && disturbances.iter().all(|it| *it.end() <= start || end <= *it.start())
+        })
     }
 
     /// Returns whether a publisher has moved between two messages, and a gateway was out of reach before the earlier one was

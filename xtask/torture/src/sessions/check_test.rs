@@ -119,6 +119,24 @@ fn a_destroyed_disk_excuses_only_the_messages_that_could_not_leave_it() {
     };
     assert_eq!(destroyed(persistent(&[deliver(&[1, 2])])), [Kind::Lost]);
     assert!(destroyed(isolated(persistent(&[deliver(&[1, 2])]), 0, 4)).is_empty());
+    let full_until = |secs| History {
+        full_disks: vec![(1, Duration::from_secs(4)..=Duration::from_secs(secs))],
+        ..persistent(&[deliver(&[1, 2])])
+    };
+    assert_eq!((destroyed(full_until(20)), destroyed(full_until(40))), (vec![Kind::Lost], vec![]));
+}
+
+#[test]
+fn a_destroyed_disk_excuses_only_the_shared_messages_that_may_have_been_queued() {
+    let destroyed = |last: Vec<Step>| {
+        let mut history = persistent(&[deliver(&[1, 2]), last]);
+        history.entries.iter_mut().filter(|it| it.client == "sub").for_each(|it| it.client = "worker-a");
+        let from = Duration::from_secs(30);
+        history.outages.push(Outage { side: vec![1], from, until: 2 * from, cause: Cause::DiskLost });
+        kinds(&history)
+    };
+    assert_eq!(destroyed(Vec::new()), [Kind::Lost]);
+    assert!(destroyed(vec![("sub", Event::Closed(String::new()))]).is_empty());
 }
 
 #[test]

@@ -188,6 +188,14 @@ impl Cluster {
         });
     }
 
+    /// Returns a backup of a running gateway, unless a fault prevents it.
+    pub(crate) async fn backup(&self, index: usize) -> Option<Vec<u8>> {
+        let (node, exited) = self.node(index)?;
+        let backup = node.operator().backup().await.ok().filter(|_| !exited.is_cancelled())?;
+        let mut file = Vec::new();
+        backup.write_to(&mut file).ok().map(|_| file)
+    }
+
     /// Stops a gateway gracefully.
     pub(crate) async fn shut_down(&self, index: usize) {
         let Some(running) = self.take(index) else { return };

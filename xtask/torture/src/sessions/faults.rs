@@ -1,10 +1,11 @@
 //! Injects and repairs the planned faults, and records the outages that they cause.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::rc::Rc;
 use std::time::Duration;
 
+use macula::backup::{BackupReader, RestoreOptions};
 use macula_simulated_os::{Unsynced, step_wall_clock};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -30,17 +31,25 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 const DISK_RETRY_TIME: Duration = Duration::from_secs(6);
 
 const CLOCK_STEP_MAX_MS: i64 = 3_600_000;
+/// Time after which a restored gateway with a wrong clock gets the right time.
+const TIME_SYNC_DELAY: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 struct Injector {
     world: Rc<World>,
     /// The faults of the network that have begun and not ended.
     active: RefCell<Vec<(Fault, PlannedFault)>>,
+    /// Whether a restored gateway has yet to get the right time.
+    is_clock_behind: Cell<bool>,
 }
 
 /// Injects all faults, and returns when they are repaired.
 pub(super) async fn inject(world: &Rc<World>, plan: Vec<PlannedFault>) {
-    let injector = Rc::new(Injector { world: world.clone(), active: RefCell::default() });
+    let injector = Rc::new(Injector {
+        world: world.clone(),
+        active: RefCell::default(),
+        is_clock_behind: Cell::new(false),
+    });
     let mut tasks = JoinSet::new();
     for fault in plan {
         tasks.spawn_local(injector.clone().run(fault));
@@ -72,6 +81,7 @@ impl Injector {
             Late => self.disturb_network(Fault::Late, &fault).await,
             Kill | PowerCut | Restart | Replace => self.stop_machine(&fault).await,
             Rollback => self.roll_back(&fault).await,
+            Restore => self.restore(&fault).await,
             FullDisk => self.fill_disk(&fault).await,
             Clock => {
                 let millis =
@@ -144,6 +154,43 @@ impl Injector {
                 .and_then(|()| fs::rename(image, current))
                 .expect("the image should be restored");
             self.start_machine(fault, outage).await;
+        }
+    }
+
+    async fn restore(&self, fault: &PlannedFault) {
+        let cluster = &self.world.cluster;
+        let victim = fault.victims[0];
+        let taken_at = now();
+        let Some(backup) = cluster.backup(victim).await.filter(|_| !self.is_clock_behind.get()) else {
+            return;
+        };
+        self.note(format!("{fault} has its backup"));
+        let mut rng = StdRng::seed_from_u64(fault.seed);
+        for _ in 0..rng.random_range(1..=2) {
+            sleep(fault.length / 2).await;
+            if !cluster.running().contains(&victim) {
+                continue;
+            }
+            let outage = self.begin_outage(fault, Cause::DiskLost);
+            cluster.kill(victim).await;
+            self.world.records.borrow_mut().undone.push((victim, taken_at..=now()));
+            let is_behind = rng.random_bool(0.3) && !self.is_clock_behind.replace(true);
+            if is_behind {
+                self.note("the wall clock falls behind".to_owned());
+                step_wall_clock(-CLOCK_STEP_MAX_MS);
+            }
+            let directory = cluster.data_dir(victim);
+            fs::remove_dir_all(&directory).expect("the directory should be deleted");
+            BackupReader::open(backup.as_slice())
+                .and_then(|reader| reader.restore(&directory, RestoreOptions::default()))
+                .expect("the backup should be restored");
+            self.start_machine(fault, outage).await;
+            if is_behind {
+                sleep(TIME_SYNC_DELAY).await;
+                self.note("the wall clock is right again".to_owned());
+                step_wall_clock(CLOCK_STEP_MAX_MS);
+                self.is_clock_behind.set(false);
+            }
         }
     }
 

@@ -153,6 +153,21 @@ impl History {
         self.outages.iter().find(interrupts).map_or(since, |it| self.next_contact(one, other, it.until, span))
     }
 
+    /// Like [`next_contact`](Self::next_contact), at a time at which `receiver` could also write to its disk.
+    pub(super) fn next_transfer(
+        &self,
+        sender: usize,
+        receiver: usize,
+        since: Duration,
+        span: Duration,
+    ) -> Duration {
+        let contact = self.next_contact(sender, receiver, since, span);
+        let full = self.full_disks.iter().find(|(gateway, period)| {
+            *gateway == receiver && *period.start() <= contact.saturating_add(span) && contact < *period.end()
+        });
+        full.map_or(contact, |(_, period)| self.next_transfer(sender, receiver, *period.end(), span))
+    }
+
     /// Returns the outages that began with the loss of a gateway's data: its disk, or the writes that a full one had refused.
     pub(super) fn data_losses(&self) -> impl Iterator<Item = &Outage> {
         self.outages.iter().filter(|outage| {
@@ -162,6 +177,21 @@ impl History {
                 .any(|(gateway, period)| outage.side == [*gateway] && period.contains(&outage.from));
             outage.cause == Cause::DiskLost || (outage.cause == Cause::Down && was_full)
         })
+    }
+
+    /// Returns the periods between a client's connections.
+    pub(super) fn absences(&self, client: &str) -> Vec<RangeInclusive<Duration>> {
+        let mut absences = Vec::new();
+        let mut since = None;
+        for entry in self.entries.iter().filter(|entry| entry.client == client) {
+            match entry.event {
+                Event::Closed(_) => since = Some(entry.at),
+                Event::Connected { .. } => absences.extend(since.take().map(|since| since..=entry.at)),
+                _ => {}
+            }
+        }
+        absences.extend(since.map(|since| since..=Duration::MAX));
+        absences
     }
 
     /// Returns the gateway of each client that is connected at the end of the history.

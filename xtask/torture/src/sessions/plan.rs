@@ -23,6 +23,8 @@ pub(super) enum SessionFault {
     Replace,
     /// A gateway restarts with an earlier state of its disk
     Rollback,
+    /// A gateway is restored from a backup, possibly twice or while the clock is behind
+    Restore,
     /// A gateway's disk rejects all writes
     FullDisk,
     /// One or two gateways are partitioned from the others

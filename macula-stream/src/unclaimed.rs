@@ -1,0 +1,183 @@
+//! Keeps the messages that publishers have stored for patterns which a subscription has lost with its disk.
+//!
+//! They wait in a local queue beside the subscription's own. A *claim* copies those that match its patterns into the
+//! subscription. Several clients of a proxy may have had the same pattern, so a claim removes nothing: the queue is deleted a
+//! day after all of it has been claimed, or when it expires.
+
+use macula_proto::{Name, Realm, wire};
+use macula_pubsub::{Pattern, Trie};
+use tokio::time::{Duration, sleep};
+
+use crate::interest::find_subscription;
+use crate::message::Content;
+use crate::names::UNCLAIMED_PREFIX;
+use crate::service::Shared;
+use crate::store::{Claims, Destination, Entry, Ledger, Origin, Position, Reader, ReaderId};
+use crate::{DropReason, DurableError};
+
+/// Time for which further clients can claim the messages, once each has been claimed.
+const GRACE_SECS: u64 = 24 * 60 * 60;
+
+/// Target size of each read from the queue.
+const READ_BYTES: usize = 256 * 1024;
+
+/// Delay before a claim is repeated after a disk error.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Returns the queue for the unclaimed messages of a local subscription, and creates it if necessary.
+pub(crate) fn queue_of(ledger: &mut Ledger, realm: &Realm, subscription: ReaderId) -> Option<ReaderId> {
+    let Destination { definition, expiry_secs, .. } = &ledger.reader(subscription)?.destination;
+    let name = format!("{UNCLAIMED_PREFIX}{}", definition.name);
+    if let Some(queue) = find_subscription(ledger, realm, &name) {
+        ledger.set_idle(queue, 0);
+        return Some(queue);
+    }
+    let destination = Destination {
+        subscription: rand::random::<u64>().max(1),
+        realm: realm.to_wire(),
+        definition: wire::DurableDefinition { name, drops_oldest: Some(true), ..Default::default() },
+        expiry_secs: *expiry_secs,
+        is_unannounced: true,
+        claims: Some(Claims::default()),
+        ..Destination::default()
+    };
+    Some(ledger.add_reader(destination))
+}
+
+/// Records that a further number of the queue's `messages` have reached the subscription, as they match `patterns`.
+pub(crate) fn record_claim(ledger: &mut Ledger, queue: ReaderId, patterns: &[String], messages: u64) {
+    if messages > 0 {
+        ledger.set_idle(queue, 0);
+        change_claims(ledger, queue, |claims| {
+            claims.messages += messages;
+            claims.granted.extend_from_slice(patterns);
+            claims.granted.sort_unstable();
+            claims.granted.dedup();
+        });
+    }
+}
+
+impl Reader {
+    /// Returns the number of queued messages, without those that have been claimed.
+    pub(crate) fn owed_messages(&self) -> u64 {
+        let claimed = self.destination.claims.as_ref().map_or(0, |claims| claims.messages);
+        self.queued_messages().saturating_sub(claimed)
+    }
+}
+
+impl Shared {
+    /// Requests the unclaimed messages of the local subscription `name` that match `patterns`, if it has any.
+    pub(crate) fn claim(&self, realm: &Realm, name: &str, patterns: &[Pattern]) {
+        let mut ledger = self.store.ledger();
+        if let Some(queue) = find_subscription(&ledger, realm, &format!("{UNCLAIMED_PREFIX}{name}")) {
+            let patterns = patterns.iter().map(Pattern::to_string);
+            change_claims(&mut ledger, queue, |claims| claims.requested.extend(patterns));
+            self.has_claims.notify_one();
+        }
+    }
+
+    /// Carries out the claims. Never returns.
+    pub(crate) async fn serve_claims(&self) {
+        loop {
+            let next = self.store.ledger().readers().find_map(|(id, Reader { destination, .. })| {
+                let is_requested = !destination.claims.as_ref()?.requested.is_empty();
+                is_requested.then(|| (id, destination.clone()))
+            });
+            let Some((queue, destination)) = next else {
+                self.has_claims.notified().await;
+                continue;
+            };
+            if let Err(error) = self.grant(queue, destination).await {
+                tracing::warn!(%error, "could not deliver unclaimed messages; retrying");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Copies the requested messages of a queue into its subscription.
+    async fn grant(&self, queue: ReaderId, destination: Destination) -> Result<(), DurableError> {
+        let Claims { requested, granted, .. } = destination.claims.unwrap_or_default();
+        let is_requested = matcher(&requested);
+        let is_granted = matcher(&granted);
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        let name = destination.definition.name.strip_prefix(UNCLAIMED_PREFIX).unwrap_or_default();
+        let subscription = find_subscription(&self.store.ledger(), &realm, name);
+        // Only the entries that are on disk can be read.
+        self.store.sync().await?;
+        let mut position = Position::front(queue);
+        let mut messages = 0;
+        while let Some(subscription) = subscription {
+            let entries = self.store.read(&mut position, READ_BYTES).await?;
+            if entries.is_empty() {
+                break;
+            }
+            for entry in entries {
+                if let Some(content) = Content::decode(&entry.message).filter(|it| is_requested(&it.topic)) {
+                    let is_first = !is_granted(&content.topic);
+                    self.copy_entry(&entry, subscription, is_first).await?;
+                    messages += u64::from(is_first);
+                }
+            }
+        }
+        let mut ledger = self.store.ledger();
+        record_claim(&mut ledger, queue, &requested, messages);
+        change_claims(&mut ledger, queue, |claims| _ = claims.requested.drain(..requested.len()));
+        ledger.request_sync();
+        self.store.wake_writer();
+        Ok(())
+    }
+
+    /// Queues an entry for a subscription once that has room. Only a proxy, which detects duplicates, gets it a second time.
+    async fn copy_entry(&self, entry: &Entry, to: ReaderId, is_first: bool) -> Result<(), DurableError> {
+        let has_room = |ledger: &Ledger| {
+            let refusal = ledger.reader(to).and_then(|it| ledger.refusal_of(it, entry.message.len()));
+            (refusal.is_none() && !ledger.is_congested()).then_some(())
+        };
+        self.store.wait_for(has_room).await?;
+        let mut ledger = self.store.ledger();
+        if is_first || ledger.reader(to).is_some_and(|it| it.destination.definition.is_proxy()) {
+            let origin = Origin {
+                predecessor: Origin::INHERITED,
+                ordinal: 0,
+                is_shared: false,
+                adoption: 0,
+                ..entry.origin.clone().unwrap_or_default()
+            };
+            ledger.receive(to, origin, 0, entry.message.clone(), None, self.clock.unix());
+            self.store.wake_writer();
+        }
+        Ok(())
+    }
+
+    /// Deletes the queues that are no longer needed or are about to expire, and counts only their unclaimed messages as lost.
+    pub(crate) fn expire_unclaimed(&self, ledger: &mut Ledger) {
+        let is_due = |reader: &Reader| {
+            let idle_secs = reader.progress.idle_secs.saturating_add(1);
+            idle_secs >= reader.destination.expiry_secs
+                || (idle_secs >= GRACE_SECS && reader.owed_messages() == 0)
+        };
+        let due = ledger.readers().filter(|(_, it)| it.destination.claims.is_some() && is_due(it));
+        for (id, tail, lost) in Vec::from_iter(due.map(|(id, it)| (id, it.tail, it.owed_messages()))) {
+            ledger.advance(id, tail, 0);
+            ledger.count_dropped(id, lost, DropReason::Expired);
+            ledger.remove_reader(id, DropReason::Expired);
+        }
+    }
+}
+
+fn change_claims(ledger: &mut Ledger, queue: ReaderId, change: impl FnOnce(&mut Claims)) {
+    ledger.change_destination(queue, |destination| _ = destination.claims.as_mut().map(change));
+}
+
+/// Returns a function that tells whether any of `patterns` matches a topic.
+fn matcher(patterns: &[String]) -> impl Fn(&Name) -> bool {
+    let mut index = Trie::new();
+    for pattern in patterns.iter().filter_map(|text| text.parse().ok()) {
+        index.insert(&pattern, (), ());
+    }
+    move |topic| {
+        let mut is_matched = false;
+        index.matching(topic, |(), ()| is_matched = true);
+        is_matched
+    }
+}
