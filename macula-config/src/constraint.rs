@@ -1,7 +1,7 @@
 //! Validation rules that go beyond the type and range of a single value.
 
 use crate::Sections;
-use crate::value::tag;
+use crate::value::{service, tag};
 
 /// A validation rule that may involve several keys.
 pub(crate) struct Constraint {
@@ -21,6 +21,11 @@ pub(crate) const CONSTRAINTS: &[Constraint] = &[
         keys: &["node.tags"],
         holds: |all| tag::fit_size_limit(&all.node.tags),
         rule: "names and values must have at most 512 bytes in total",
+    },
+    Constraint {
+        keys: &["forward.services"],
+        holds: |all| service::have_distinct_names(&all.forward.services),
+        rule: "no name may be given twice",
     },
     Constraint {
         keys: &["node.port_mapping"],

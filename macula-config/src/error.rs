@@ -124,6 +124,11 @@ pub enum ConfigError {
         /// The name of the key.
         key: &'static str,
     },
+    /// Another node has asked for a new service or address in `forward.services`.
+    #[error(
+        "the service `{0}` can only be added at the site itself, unless the site sets `forward.remote_additions`"
+    )]
+    ServiceAddition(String),
 }
 
 fn did_you_mean(hint: &Option<String>) -> String {

@@ -29,10 +29,13 @@ const ADDRESSES: [&str; 9] = [
 ];
 
 /// The other keys that decide who is admitted, or where messages go.
-const ACCESS: [&str; 21] = [
+const ACCESS: [&str; 24] = [
     "admin.http_names",
     "admin.remote",
+    "admin.site_metrics",
     "bootstrap.multicast",
+    "forward.remote_additions",
+    "forward.services",
     "gateway.anonymous",
     "gateway.filter_subscriptions",
     "gateway.links_file",

@@ -63,15 +63,17 @@ pub use schema::field::{
 pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;
 pub use schema::{
-    AdminSection, BootstrapSection, DurableSection, GatewaySection, KEYS, LogSection, MembershipSection,
-    NodeSection, PlatformSection, PluginsSection, PubsubSection, QuicSection, RelaySection, RoutingSection,
-    RpcSection, ScopeSection, Sections, SecuritySection, StateSection, SupervisionSection, TunnelSection,
+    AdminSection, BootstrapSection, DurableSection, ForwardSection, GatewaySection, KEYS, LogSection,
+    MembershipSection, NodeSection, PlatformSection, PluginsSection, PubsubSection, QuicSection,
+    RelaySection, RoutingSection, RpcSection, ScopeSection, Sections, SecuritySection, StateSection,
+    SupervisionSection, TunnelSection,
 };
 pub use source::RawConfig;
 pub use source::encoding::{TextError, decoded, first_line};
 pub use source::path::expanded;
 pub use value::ip_range::{IpRange, IpRangeError};
 pub use value::listener::{AuthMethods, ListenerSetting};
+pub use value::service::ServiceSetting;
 pub use value::tag::{Tag, TagError};
 pub use value::{Kind, Raw, Rule, Value};
 

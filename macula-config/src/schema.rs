@@ -25,6 +25,7 @@ use self::field::{
 use self::key::{Change, Key};
 use crate::value::ip_range::IpRange;
 use crate::value::listener::ListenerSetting;
+use crate::value::service::ServiceSetting;
 use crate::value::tag::Tag;
 use crate::value::{Kind, Rule, Value};
 
@@ -578,6 +579,21 @@ schema! {
         /// also lets them make changes, which are logged, and `off` refuses them. In an open mesh, the key
         /// applies only if it is set. See docs/FLEET.md.
         remote: RemoteAdmin = Kind::Choice(RemoteAdmin::WORDS), Some("read"), Change::Live;
+
+        /// Whether viewers of this node, such as Prometheus, may read the metrics of other sites through it.
+        /// Otherwise only operators may. See docs/MONITORING.md.
+        site_metrics: bool = Kind::Flag, Some("false"), Change::Live;
+    }
+
+    /// TCP services that other members can reach through this node. See docs/FORWARDING.md.
+    forward: ForwardSection {
+        /// Services that this node offers, such as `ssh=127.0.0.1:22` or `inverter=192.168.1.50:80`. A bare
+        /// port means loopback. Removing a service, or changing its address, ends its connections.
+        services: Vec<ServiceSetting> = list(rule::SERVICE, 0, 256), Some(""), Change::Live;
+
+        /// Whether a remote change may add a service or change its address, and so reach any host that this
+        /// node can. This key can only be changed at the site itself.
+        remote_additions: bool = Kind::Flag, Some("false"), Change::Live;
     }
 
     /// The gateway for MQTT, HTTP and WebSocket clients such as devices, scripts and web pages. See

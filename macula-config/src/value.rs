@@ -5,6 +5,7 @@ pub(crate) mod ip_range;
 pub(crate) mod listener;
 mod missing_unit;
 pub(crate) mod quantity;
+pub(crate) mod service;
 pub(crate) mod tag;
 pub(crate) mod web_origin;
 

@@ -51,12 +51,15 @@ type SetLog = dyn Fn(&str) -> Result<(), String> + Send + Sync;
 
 type LastLines = dyn Fn() -> Vec<String> + Send + Sync;
 
+type LinesAfter = dyn Fn(u64) -> (Vec<String>, u64) + Send + Sync;
+
 /// Hooks through which the admin API controls the process that hosts the node.
 #[derive(Clone)]
 pub struct Control {
     pub(crate) stop: CancellationToken,
     pub(crate) set_log: Arc<SetLog>,
     pub(crate) last_lines: Arc<LastLines>,
+    pub(crate) lines_after: Option<Arc<LinesAfter>>,
 }
 
 impl Control {
@@ -68,7 +71,17 @@ impl Control {
         stop: CancellationToken,
         set_log: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        Self { stop, set_log: Arc::new(set_log), last_lines: Arc::new(Vec::<String>::new) }
+        Self { stop, set_log: Arc::new(set_log), last_lines: Arc::new(Vec::<String>::new), lines_after: None }
+    }
+
+    /// Lets operators follow the log. `lines_after` takes a number of lines to skip since the start of the process. It returns
+    /// those of the later ones that it still has, and the number of all lines so far.
+    #[must_use]
+    pub fn with_live_log(
+        self,
+        lines_after: impl Fn(u64) -> (Vec<String>, u64) + Send + Sync + 'static,
+    ) -> Self {
+        Self { lines_after: Some(Arc::new(lines_after)), ..self }
     }
 
     /// Sets the source of the recent log lines that bug reports include. By default there are none.

@@ -73,7 +73,7 @@ pub use queues::{
     Capture, CapturedMessage, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, Job, JobBatch,
     JobReceipt, OpenConsumer, StartCapture, StopCapture,
 };
-pub use sites::{RetireSite, RetiredSubscription, Site, SiteBacklog, SiteRetired};
+pub use sites::{RetireSite, RetiredSubscription, ScrapeTarget, Site, SiteBacklog, SiteRetired};
 pub use state::*;
 pub use survey::{NodeEntry, SurveyEntry, SurveyedNode};
 pub use topics::*;

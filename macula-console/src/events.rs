@@ -1,5 +1,7 @@
 //! Handlers for the node's event log and the process log.
 
+use std::time::Duration;
+
 use macula::diagnostics::Layer;
 use macula::membership::EventError;
 use schemars::JsonSchema;
@@ -10,6 +12,9 @@ use crate::api::{EventLevel, NodeEvent};
 use crate::failure::Failure;
 use crate::input::Query;
 use crate::request::{Request, now_ms};
+
+/// Interval at which new log lines are sent. It bounds the traffic if sending them is logged too.
+const LOG_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Query of `GET /v1/events`.
 #[derive(Deserialize, JsonSchema)]
@@ -74,6 +79,37 @@ pub(crate) async fn events(
 /// Returns the last lines of the process's log.
 pub(crate) async fn log(request: Request) -> Document<Vec<String>> {
     json((request.shared.control.last_lines)())
+}
+
+/// Query of `GET /v1/log/follow`.
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct LogQuery {
+    /// Maximum number of past lines.
+    #[serde(default)]
+    last: usize,
+}
+
+pub(crate) async fn follow_log(
+    request: Request,
+    Query(LogQuery { last }): Query<LogQuery>,
+) -> Stream<String> {
+    let lines_after = request.shared.control.lines_after.clone();
+    let lines_after = lines_after.ok_or_else(|| Failure::not_found("this program does not share its log"))?;
+    request.stream(LINES_MAX, move |output| async move {
+        let (mut lines, mut count) = lines_after(0);
+        lines.drain(..lines.len().saturating_sub(last));
+        loop {
+            for line in &lines {
+                send(&output, line).await?;
+            }
+            tokio::time::sleep(LOG_INTERVAL).await;
+            let previous = count;
+            (lines, count) = lines_after(previous);
+            if let skipped @ 1.. = count.saturating_sub(previous + lines.len() as u64) {
+                lines.insert(0, format!("({skipped} lines were skipped)"));
+            }
+        }
+    })
 }
 
 /// Returns the event that replaces events which a slow client missed.

@@ -9,7 +9,7 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{CONTENT_TYPE, HOST};
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
@@ -52,15 +52,21 @@ const LOOPBACK_BUFFER_BYTES: usize = 32 * 1024;
 pub(crate) async fn forward(shared: Arc<Shared>, request: Request) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
-    caller.admit(Access::LOCAL)?;
+    caller.admit(Access::VIEWER.only_local())?;
     let (site, path) = split_path(head.uri.path_and_query().map_or("", |path| path.as_str()))?;
+    let node = shared.node.upgrade().ok_or(Error::Closed)?;
+    if head.method != Method::GET || path != "/metrics" {
+        caller.admit(Access::LOCAL)?;
+    } else if !node.operator().config().admin.site_metrics {
+        let hint = "to let viewers read the sites' metrics, run `macula_ctl config set admin.site_metrics true --save`";
+        caller.admit(Access::LOCAL).map_err(|failure| failure.hint(Some(hint)))?;
+    }
     let user = utf8_percent_encode(&caller.name, NON_ALPHANUMERIC).to_string();
     let forwarded =
         Request::builder().method(&head.method).uri(path).header(HOST, "site").header(USER_HEADER, user);
     let mut forwarded = forwarded.body(body).map_err(Failure::invalid)?;
     copy_headers(&REQUEST_HEADERS, &head.headers, forwarded.headers_mut());
 
-    let node = shared.node.upgrade().ok_or(Error::Closed)?;
     let stream = match site == node.node_id() {
         true => connect_to_self(shared, &node, caller),
         false => node.operator().connect_admin(site).await.map_err(|error| failure(&node, site, error))?,

@@ -67,6 +67,7 @@ mod retained;
 mod routes;
 pub mod selection;
 mod serve;
+mod services;
 mod sites;
 mod socket_links;
 mod state;

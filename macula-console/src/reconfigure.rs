@@ -65,7 +65,9 @@ pub(crate) async fn edit(request: &Request, mut edit: ConfigEdit) -> Result<Vec<
 
 fn refusal(node: &Node, error: ConfigError) -> Failure {
     match error {
-        ConfigError::LocalOnly { .. } => Failure::new(ErrorCode::Forbidden, error),
+        ConfigError::LocalOnly { .. } | ConfigError::ServiceAddition(_) => {
+            Failure::new(ErrorCode::Forbidden, error)
+        }
         ConfigError::Storage { .. } => Failure::new(ErrorCode::Conflict, error),
         ConfigError::Fixed { key, .. } if can_be_saved_for_later(node, key) => {
             Failure::from(error).hint(Some("add `--save`, and then run `macula_ctl restart`"))

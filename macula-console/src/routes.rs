@@ -30,7 +30,7 @@ use crate::request::Request;
 use crate::serve::{self, Server};
 use crate::{
     authz, clients, config, durable, events, groups, health, members, mesh, mesh_clients, messages, node,
-    openapi, plugins, previews, queues, retained, sites, state, survey, web,
+    openapi, plugins, previews, queues, retained, services, sites, state, survey, web,
 };
 
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
@@ -108,6 +108,7 @@ fn node_routes() -> Vec<Route> {
             "Streams the node's recent events, and optionally new ones.",
         ),
         get("/v1/log", OPERATOR_READ, events::log, "Returns the last lines of the process's log."),
+        get("/v1/log/follow", OPERATOR_READ, events::follow_log, "Streams the process's log."),
         put("/v1/log", OPERATOR, config::set_log, "Sets the log level."),
         post("/v1/stop", LOCAL, node::stop, "Stops the node."),
         post("/v1/restart", OPERATOR, config::restart, "Shuts the node down and starts it again."),
@@ -148,6 +149,13 @@ fn members_routes() -> Vec<Route> {
         get("/v1/members", VIEWER, members::members, "Lists the members of the mesh."),
         get("/v1/members/events", VIEWER, members::events, "Streams the member list and its changes."),
         get("/v1/sites", VIEWER, sites::list, "Lists every enrolled node that has not been retired."),
+        get("/v1/sites/targets", VIEWER, sites::targets, "Lists the sites as scrape targets for Prometheus."),
+        get(
+            "/v1/forward",
+            LOCAL,
+            services::connect,
+            "Connects to a site's TCP service. Only available on the Unix socket.",
+        ),
         post("/v1/sites/{site}/retire", OPERATOR, sites::retire, "Retires a site, given by name or id."),
         get("/v1/names", VIEWER, members::names, "Returns the members' names by id."),
         get("/v1/tags", VIEWER, members::tags, "Returns the node's tags."),

@@ -1,7 +1,10 @@
 //! Handlers for the list of sites.
 
+use std::collections::BTreeMap;
+
 use macula::sites::{BacklogSize, Site, SiteHealth, SiteState};
 use macula::{Node, NodeId};
+use macula_http::headers::text;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -26,6 +29,26 @@ pub(crate) async fn list(
     let operator = request.node.operator();
     let sites = if cached { operator.known_sites() } else { operator.sites().await? };
     json(sites.into_iter().map(|site| to_api(&request.node, site)).collect())
+}
+
+/// Lists absent sites too, so that Prometheus reports them as down.
+pub(crate) async fn targets(request: Request) -> Document<Vec<api::ScrapeTarget>> {
+    let host = text(&request.head.headers, "host").unwrap_or_default();
+    let target = |site: Site| {
+        let name = site.name.unwrap_or_else(|| site.id.short());
+        let mut labels = BTreeMap::from([
+            ("__metrics_path__".to_owned(), format!("{}{}/metrics", api::REMOTE_PREFIX, site.id)),
+            ("instance".to_owned(), name),
+            ("node_id".to_owned(), site.id.short()),
+        ]);
+        for (tag, value) in site.tags {
+            let tag = tag.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+            labels.insert(format!("__meta_macula_tag_{tag}"), value);
+        }
+        api::ScrapeTarget { targets: vec![host.to_owned()], labels }
+    };
+    let sites = request.node.operator().known_sites().into_iter();
+    json(sites.filter(|site| site.state != SiteState::Revoked).map(target).collect())
 }
 
 /// Returns the sites without asking them, and without the times that would change with each poll.
@@ -116,6 +139,11 @@ fn to_api(node: &Node, site: Site) -> api::Site {
         failed_checks: report.map(|report| report.failed_checks.clone()).unwrap_or_default(),
         outbox: report.map(|report| size(report.outbox)),
         failing_plugins: report.map(|report| report.failing_plugins.clone()).unwrap_or_default(),
+        tags: site.tags,
+        disk_free_bytes: report.and_then(|report| report.disk_free_bytes),
+        memory_free_bytes: report.and_then(|report| report.memory_free_bytes),
+        clients: report.map(|report| report.clients),
+        lost_messages: report.map(|report| report.lost_messages),
         reported_ms: report.map(|report| report.at_ms).filter(|_| !is_self),
         error: site.query_error.map(|error| error.to_string()),
     }

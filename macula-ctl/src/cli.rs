@@ -47,11 +47,13 @@ use help::no_node;
 pub(crate) use import::{ImportCommand, ImportMosquitto, PathMapping};
 use macula_console::api;
 pub(crate) use mesh::{CertCommand, Invite, InviteCommand, MeshCommand, PassphraseSource, StoppedNodeArgs};
-pub(crate) use monitoring::{DebugCommand, Events, Top};
+pub(crate) use monitoring::{DebugCommand, Events, Logs, Top};
 pub(crate) use plugin::{PluginAdd, PluginCommand, PluginTest};
 pub(crate) use run::{Dev, Start, Stop};
 pub(crate) use settings::{ConfigCommand, ContextCommand, TagsCommand};
-pub(crate) use sites::{SitesArgs, SitesCommand};
+pub(crate) use sites::{
+    Forward, SiteFilter, SitesArgs, SitesCommand, SitesExport, SitesExportFormat, SitesRun,
+};
 pub(crate) use state::{Elements, Replication, StateCommand, StatePath};
 pub(crate) use trace::{TraceCall, TraceCommand, TracePublish};
 use usage_error::refuse;
@@ -139,7 +141,7 @@ impl Command {
     }
 
     /// Returns the reason why this command does not accept `--site`, if it does not.
-    fn site_option_conflict(&self) -> Option<&'static str> {
+    pub(crate) fn site_option_conflict(&self) -> Option<&'static str> {
         Some(match self {
             Self::Stop(_) | Self::Leave => "the site could not be reached afterwards",
             Self::Backup(_) | Self::Restore(_) => "a backup has secrets, which never leave a site",
@@ -147,6 +149,10 @@ impl Command {
             Self::Authz(AuthzCommand::Deploy { .. } | AuthzCommand::Withdraw) => {
                 "this command reaches all sites"
             }
+            Self::Forward(_) => "the first argument of `forward` is the site",
+            Self::Sites(SitesArgs {
+                command: Some(SitesCommand::Run(_) | SitesCommand::Export(_)), ..
+            }) => "select the sites with `--name` or `--tag`",
             Self::Bench(_) => "a benchmark runs on this machine",
             Self::Start(_) | Self::Dev(_) | Self::Nodes | Self::Context(_) => {
                 "this command acts on this machine"
@@ -241,11 +247,16 @@ pub(crate) enum Command {
     Trace(TraceCommand),
     /// List the members of the mesh, or watch for changes
     Members(Members),
-    /// List every enrolled node, including absent ones, or retire one
+    /// List every enrolled node, including absent ones, or act on many of them
     ///
     /// Live sites are asked for their health, backlog and failing plugins. BACKLOG HERE counts the messages that wait
     /// on this node for the site, and BACKLOG THERE those that wait on the site for other nodes.
     Sites(SitesArgs),
+    /// Connect to a TCP service of a site, such as its SSH server
+    ///
+    /// The site lists its services in `forward.services`. The mesh must be closed, and the local node must be an operator
+    /// or have the right `connect`. Connections survive changes of the path, and outages of up to two minutes.
+    Forward(Forward),
     /// List the node's open connections
     Peers,
     /// Show the directory's (Kademlia) routing table
@@ -363,6 +374,8 @@ pub(crate) enum Command {
     Top(Top),
     /// Print the node's recent events, or follow new ones
     Events(Events),
+    /// Print the last lines of the node's log, or follow new ones
+    Logs(Logs),
     /// Collect diagnostic information for a bug report
     #[command(subcommand)]
     Debug(DebugCommand),

@@ -11,11 +11,12 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::{Method, Request, Response};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
+use hyper::upgrade::Upgraded;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use macula::data_dir::SOCKET_PATH_BYTES_MAX;
-use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER, REMOTE_PREFIX, Status};
+use macula_console::api::{ErrorBody, ErrorCode, Group, INCOMPLETE_HEADER, REMOTE_PREFIX, Status};
 use macula_console::selection::Selected;
 use macula_proto::erase::{BoxFuture, boxed};
 use serde::Serialize;
@@ -36,6 +37,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Route used for liveness probes, chosen because it is cheap to serve.
 const PROBE_ROUTE: &str = "/v1/config/node.name";
+
+/// The only route that upgrades its connection.
+const FORWARD_ROUTE: &str = "/v1/forward?";
 
 /// The warning for a read of shared state or retained values that could not consult all replicas.
 const INCOMPLETE_WARNING: &str =
@@ -112,6 +116,12 @@ impl Client {
         Ok(self.request(Method::GET, path, Bytes::new()).await?.into_body())
     }
 
+    /// Connects to the TCP service that `query` selects.
+    pub(crate) async fn forward(&self, query: &str) -> Result<TokioIo<Upgraded>, CliError> {
+        let response = self.request(Method::GET, &format!("{FORWARD_ROUTE}{query}"), Bytes::new()).await?;
+        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(CliError::broken)
+    }
+
     /// Sends a GET request and returns the streaming NDJSON response.
     pub(crate) async fn lines(&self, path: &str) -> Result<Lines, CliError> {
         Ok(Lines::of(self.request(Method::GET, path, Bytes::new()).await?, self))
@@ -165,6 +175,19 @@ impl Client {
         }
     }
 
+    /// Fails if the site refuses this node. A site that withdraws its consent ends its streams without giving a reason.
+    async fn check_access(&self) -> Result<(), CliError> {
+        if !self.is_remote() {
+            return Ok(());
+        }
+        match tokio::time::timeout(PROBE_TIMEOUT, self.fetch(Method::GET, PROBE_ROUTE, Bytes::new())).await {
+            Ok(Err(CliError::Node(error))) if error.code == ErrorCode::Forbidden => {
+                Err(CliError::Node(error))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the reason why one of the node's Raft groups is unavailable, if any is.
     pub(crate) async fn group_outage(&self) -> Option<String> {
         let response = self.exchange(Method::GET, &self.route("/v1/groups"), Bytes::new()).await.ok()?;
@@ -206,12 +229,15 @@ impl Client {
             CliError::new(Kind::NodeLost, message)
         };
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        tokio::spawn(boxed(connection));
+        tokio::spawn(boxed(connection.with_upgrades()));
         let mut request = Request::builder()
             .method(method)
             .uri(path)
             .header(hyper::header::HOST, "node")
             .header(CONTENT_TYPE, "application/json");
+        if path.starts_with(FORWARD_ROUTE) {
+            request = request.header(CONNECTION, "upgrade").header(UPGRADE, "tcp");
+        }
         for (variable, header) in TRACE_VARIABLES {
             let value = std::env::var(variable).ok().and_then(|value| HeaderValue::try_from(value).ok());
             request = value.into_iter().fold(request, |request, value| request.header(header, value));
@@ -225,7 +251,7 @@ impl Client {
         })?;
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status();
-        if status.is_success() {
+        if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
             if response.headers().contains_key(INCOMPLETE_HEADER) {
                 Box::pin(self.warn_incomplete()).await;
             }
@@ -310,12 +336,12 @@ impl Site {
 pub(crate) struct Lines {
     body: Incoming,
     rest: BytesMut,
-    site: Option<Arc<Site>>,
+    client: Client,
 }
 
 impl Lines {
     fn of(response: Response<Incoming>, client: &Client) -> Self {
-        Self { body: response.into_body(), rest: BytesMut::new(), site: client.site.clone() }
+        Self { body: response.into_body(), rest: BytesMut::new(), client: client.clone() }
     }
 
     /// Returns the next document, or `None` at the end of the stream. An error line from the node becomes an
@@ -333,9 +359,12 @@ impl Lines {
                 return Err(CliError::broken("a response line is too long"));
             }
             match self.body.frame().await {
-                None => return Ok(None),
+                None => return self.client.check_access().await.map(|()| None),
                 // Without a site, a read error means that the node has exited.
-                Some(Err(_)) => return Err(self.site.as_deref().map_or_else(CliError::stopped, Site::lost)),
+                Some(Err(_)) => {
+                    self.client.check_access().await?;
+                    return Err(self.client.site.as_deref().map_or_else(CliError::stopped, Site::lost));
+                }
                 Some(Ok(frame)) => {
                     frame.data_ref().into_iter().for_each(|data| self.rest.extend_from_slice(data));
                 }

@@ -13,6 +13,7 @@ pub(crate) mod config;
 pub(crate) mod dev;
 pub(crate) mod durable;
 pub(crate) mod events;
+pub(crate) mod forward;
 pub(crate) mod generate;
 pub(crate) mod groups;
 pub(crate) mod health;

@@ -27,7 +27,9 @@ pub(crate) async fn run<F: Future<Output = Result<(), CliError>>>(
     let mut admins = Vec::new();
     for (node, stop) in &nodes {
         let log = log.clone();
-        let control = Control::new(stop.clone(), move |level| log.set(level)).with_log(log_buffer::last);
+        let control = Control::new(stop.clone(), move |level| log.set(level))
+            .with_log(log_buffer::last)
+            .with_live_log(log_buffer::after);
         let socket = node.operator().admin_socket().to_owned();
         let blame = |error: &CliError| reexec::set_requested(node.operator().report_start_failure(error));
         admins.push(

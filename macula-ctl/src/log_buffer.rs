@@ -1,6 +1,7 @@
-//! In-memory buffer of the most recent log lines, for `debug bundle`.
+//! In-memory buffer of the most recent log lines, for `logs` and `debug bundle`.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
@@ -12,6 +13,9 @@ const LINE_BYTES_MAX: usize = 2_000;
 
 static LINES: Mutex<VecDeque<Box<str>>> = Mutex::new(VecDeque::new());
 
+/// Number of all lines so far. It changes only while [`LINES`] is locked.
+static COUNT: AtomicU64 = AtomicU64::new(0);
+
 /// Appends a line, evicting the oldest one if the buffer is full.
 pub(crate) fn keep(line: &[u8]) {
     let line = String::from_utf8_lossy(&line[..line.len().min(LINE_BYTES_MAX)]);
@@ -20,11 +24,20 @@ pub(crate) fn keep(line: &[u8]) {
         lines.pop_front();
     }
     lines.push_back(line.trim_end().into());
+    COUNT.fetch_add(1, Relaxed);
 }
 
 /// Returns the buffered lines without colour codes.
 pub(crate) fn last() -> Vec<String> {
-    LINES.lock().iter().map(|line| plain(line)).collect()
+    after(0).0
+}
+
+/// Like [`last`], without the first `skipped` lines of the process. Also returns the number of all its lines.
+pub(crate) fn after(skipped: u64) -> (Vec<String>, u64) {
+    let lines = LINES.lock();
+    let count = COUNT.load(Relaxed);
+    let new = count.saturating_sub(skipped).min(lines.len() as u64) as usize;
+    (lines.range(lines.len() - new..).map(|line| plain(line)).collect(), count)
 }
 
 /// Strips `ESC [ … m` colour codes.

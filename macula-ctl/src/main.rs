@@ -139,6 +139,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Retained(args) => retained::retained(&node().await?, &args).await,
         Command::Durable(command) => durable::durable(&node().await?, command).await,
         Command::Sites(args) => commands::sites::sites(&node().await?, args).await,
+        Command::Forward(args) => commands::forward::forward(&node().await?, &args).await,
         Command::Outbox(args) => durable::outbox(&node().await?, args).await,
         Command::Call(args) => calls::call(&node().await?, &args).await,
         Command::Serve(args) => serve::serve(&node().await?, args).await,
@@ -162,6 +163,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::State(command) => state::state(&node().await?, command).await,
         Command::Top(args) => commands::top::top(&node().await?, &args).await,
         Command::Events(args) => commands::events::events(&node().await?, &args).await,
+        Command::Logs(args) => commands::events::logs(&node().await?, &args).await,
         Command::Debug(cli::DebugCommand::Bundle { file }) => {
             commands::bundle::bundle(&node().await?, file.as_deref()).await
         }

@@ -248,6 +248,8 @@ kinds! {
     ADMIN_PROBE = 93;
     /// Response to [`ADMIN_PROBE`](Self::ADMIN_PROBE).
     ADMIN_PROBED = 94;
+    /// Opens, resumes or carries a connection to a TCP service that the receiver offers.
+    FORWARD = 95;
 }
 
 impl FrameKind {

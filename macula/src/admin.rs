@@ -30,27 +30,29 @@ impl Operator<'_> {
     /// Returns the reason for a refusal, for the member's user to read.
     pub fn authorize(self, member: NodeId, request: AdminRequest) -> Result<(), String> {
         let decision = self.node.inner.authorization.gate.authorize(member, &self.node.realm(), request);
-        decision.map_err(|refusal| {
-            let name = self.name_of(&member).map_or_else(|| member.short(), |name| name.to_string());
-            match refusal {
-                AdminRefusal::OpenMesh => {
-                    "remote administration needs a closed mesh; see `macula_ctl mesh --help`".into()
-                }
-                AdminRefusal::NoRight(level) => {
-                    format!("the policy does not give node {name} the right `admin = \"{}\"`", level.word())
-                }
-                AdminRefusal::NoRole(level) => {
-                    let role = level.word();
-                    format!(
-                        "node {name} neither holds the mesh's key nor has the role `{role}`; `macula_ctl invite \
-                         --role {role}` admits a node that has it"
-                    )
-                }
-                AdminRefusal::NoConsent(Consent::Off) => "its `admin.remote` is `off`".into(),
-                AdminRefusal::NoConsent(_) => format!("site {} may only be read remotely", self.node.name()),
-                _ => format!("node {name} is revoked, or its certificate is not known"),
+        decision.map_err(|refusal| self.explain_refusal(member, refusal))
+    }
+
+    pub(crate) fn explain_refusal(self, member: NodeId, refusal: AdminRefusal) -> String {
+        let name = self.name_of(&member).map_or_else(|| member.short(), |name| name.to_string());
+        match refusal {
+            AdminRefusal::OpenMesh => {
+                "remote administration needs a closed mesh; see `macula_ctl mesh --help`".into()
             }
-        })
+            AdminRefusal::NoRight(level) => {
+                format!("the policy does not give node {name} the right `admin = \"{}\"`", level.word())
+            }
+            AdminRefusal::NoRole(level) => {
+                let role = level.word();
+                format!(
+                    "node {name} neither holds the mesh's key nor has the role `{role}`; `macula_ctl invite \
+                         --role {role}` admits a node that has it"
+                )
+            }
+            AdminRefusal::NoConsent(Consent::Off) => "its `admin.remote` is `off`".into(),
+            AdminRefusal::NoConsent(_) => format!("site {} may only be read remotely", self.node.name()),
+            _ => format!("node {name} is revoked, or its certificate is not known"),
+        }
     }
 
     /// Like [`authorize`](Self::authorize), and reports a refusal as the event `remote_admin_refused`, at most every 10 s.
@@ -58,20 +60,22 @@ impl Operator<'_> {
     /// # Errors
     /// As for [`authorize`](Self::authorize).
     pub fn admit(self, member: NodeId, request: AdminRequest) -> Result<(), String> {
-        self.authorize(member, request).inspect_err(|reason| {
-            let mut last = self.node.inner.authorization.last_refusal.lock();
-            if last.is_none_or(|last| last.elapsed() >= REFUSAL_REPORT_INTERVAL) {
-                *last = Some(Instant::now());
-                report!(
-                    self.node.inner.core.events,
-                    Warn,
-                    "remote_admin_refused",
-                    "refused remote administration",
-                    peer = member,
-                    reason = reason
-                );
-            }
-        })
+        self.authorize(member, request).inspect_err(|reason| self.report_refusal(member, reason))
+    }
+
+    pub(crate) fn report_refusal(self, member: NodeId, reason: &str) {
+        let mut last = self.node.inner.authorization.last_refusal.lock();
+        if last.is_none_or(|last| last.elapsed() >= REFUSAL_REPORT_INTERVAL) {
+            *last = Some(Instant::now());
+            report!(
+                self.node.inner.core.events,
+                Warn,
+                "remote_admin_refused",
+                "refused remote administration",
+                peer = member,
+                reason = reason
+            );
+        }
     }
 
     /// Reports a change that `member` has requested for `user` as the event `remote_change`. The texts must not contain

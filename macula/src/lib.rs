@@ -120,6 +120,7 @@ mod coordination;
 mod deprecated;
 pub mod diagnostics;
 pub mod error;
+pub mod forward;
 pub mod gateway;
 pub mod layers;
 pub mod membership;

@@ -190,6 +190,7 @@ impl Node {
         let inner = Opaque::new(inner);
         let node = Self { _lifetime: Some(LifetimeGuard::of(&inner)), inner };
         node.answer_site_queries();
+        node.offer_services();
         node.resume_trial();
         node
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use macula_membership::MemberState;
+use macula_membership::{MemberState, Tags};
 use macula_proto::{NodeId, UnixMillis};
 use macula_stream::Backlog;
 use macula_transport::PeerPath;
@@ -42,6 +42,8 @@ pub struct Site {
     pub version: Option<String>,
     /// The last known external address of the node's NAT, or else its own address.
     pub address: Option<IpAddr>,
+    /// The node's last known tags.
+    pub tags: Tags,
     /// The path from this node, if the two are connected.
     pub path: Option<PeerPath>,
     /// The messages that wait in this node's outbox for the site.
@@ -175,6 +177,7 @@ impl Operator<'_> {
                 is_last_seen_approximate: seen.is_approximate,
                 version: seen.version,
                 address: seen.address,
+                tags: seen.tags,
                 path: None,
                 backlog: BacklogSize::default(),
                 report: entry.report.clone(),

@@ -1,4 +1,4 @@
-//! The boot clock, and the names and modes of files in backups, which differ between operating systems.
+//! The boot clock, free memory, and the names and modes of files in backups, which differ between operating systems.
 
 use macula_proto::{SystemClock, Timestamp};
 
@@ -19,6 +19,13 @@ pub(crate) fn boot_time(_: &SystemClock) -> Timestamp {
 #[cfg(windows)]
 pub(crate) fn boot_time(clock: &SystemClock) -> Timestamp {
     macula_proto::Clock::now(clock)
+}
+
+/// Returns the memory that programs can use without swapping. Only Linux has this file.
+pub(crate) fn available_memory_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let kibibytes = text.split_whitespace().skip_while(|word| *word != "MemAvailable:").nth(1)?;
+    kibibytes.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 #[cfg(all(feature = "backup", unix))]

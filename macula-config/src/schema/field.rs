@@ -13,6 +13,7 @@ use crate::schema::rule::{http_addr, listen_addr};
 use crate::value::Value;
 use crate::value::ip_range::IpRange;
 use crate::value::listener::ListenerSetting;
+use crate::value::service::ServiceSetting;
 use crate::value::tag::Tag;
 
 /// The type of a field in a configuration section.
@@ -340,7 +341,7 @@ macro_rules! lists {
     )+};
 }
 
-lists!(String Realm Seed Tag NodeId IpRange ListenerSetting);
+lists!(String Realm Seed Tag NodeId IpRange ListenerSetting ServiceSetting);
 
 fn text(value: &Value) -> Option<&str> {
     match value {

@@ -9,6 +9,7 @@ use macula_trust::Ticket;
 use crate::value::Rule;
 use crate::value::ip_range::IpRange;
 use crate::value::listener::ListenerSetting;
+use crate::value::service::ServiceSetting;
 use crate::value::tag::Tag;
 use crate::value::{filter, web_origin};
 
@@ -117,6 +118,11 @@ pub(crate) const TAG: Rule = Rule {
     expects: "`name=value`, with a name of 1 to 64 letters, digits, `_`, `-` and dots, and a value without commas, control \
               characters or surrounding white space",
     check: |text| text.parse::<Tag>().map(drop).map_err(|error| error.to_string()),
+};
+
+pub(crate) const SERVICE: Rule = Rule {
+    expects: "`name=host:port`, with a name of 1 to 32 letters, digits, `_` and `-`",
+    check: |text| text.parse::<ServiceSetting>().map(drop),
 };
 
 pub(crate) const SEED: Rule = Rule {

@@ -1,5 +1,7 @@
 //! The list of sites, and their retirement.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,13 +25,16 @@ pub struct Site {
     pub version: Option<String>,
     /// The last known external address of the site's NAT, or else its own address.
     pub address: Option<String>,
+    /// The last known tags.
+    #[serde(default)]
+    pub tags: BTreeMap<String, String>,
     /// `direct`, `relayed` or `tunnelled`, if the site is connected to this node.
     pub path: Option<String>,
     /// Id of the relay on a relayed path.
     pub via: Option<String>,
     /// The messages that wait in this node's outbox for the site.
     pub backlog: SiteBacklog,
-    /// `healthy`, `degraded` or `unhealthy`. This and the next three fields are from the site's last answer.
+    /// `healthy`, `degraded` or `unhealthy`. This and the next seven fields are from the site's last answer.
     pub health: Option<String>,
     /// Names of the health checks that report a warning or a failure.
     pub failed_checks: Vec<String>,
@@ -37,6 +42,14 @@ pub struct Site {
     pub outbox: Option<SiteBacklog>,
     /// Names of the plugins that cannot start their latest version, or keep failing.
     pub failing_plugins: Vec<String>,
+    /// Free space on the disk of the site's data directory, in bytes.
+    pub disk_free_bytes: Option<u64>,
+    /// Memory that is available to programs on the site's machine, in bytes.
+    pub memory_free_bytes: Option<u64>,
+    /// Number of clients that are connected to the site's gateway.
+    pub clients: Option<u64>,
+    /// Number of messages in the site's list of losses.
+    pub lost_messages: Option<u64>,
     /// Time of the site's last answer in Unix milliseconds. Absent if it has never answered, and for this node.
     pub reported_ms: Option<u64>,
     /// The reason why a live site has not answered this request.
@@ -50,6 +63,16 @@ pub struct SiteBacklog {
     pub messages: u64,
     /// Size of the messages in bytes.
     pub bytes: u64,
+}
+
+/// An element of `GET /v1/sites/targets`, in the format of Prometheus's HTTP service discovery.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ScrapeTarget {
+    /// The host and port under which this node was asked.
+    pub targets: Vec<String>,
+    /// The path of the site's metrics, and its name, id and tags.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// Body of `POST /v1/sites/{site}/retire`.

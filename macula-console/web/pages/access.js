@@ -16,7 +16,8 @@ import { badge, card, empty, facts, field, prose } from '../lib/ui.js';
 const RIGHTS = /** @type {[string, string][]} */ ([
   ['publish', 'publish to'], ['subscribe', 'subscribe to'], ['durable', 'subscribe durably to'],
   ['call', 'call'], ['register', 'register the procedure'],
-  ['elect', 'campaign in the election'], ['lock', 'take the lock'], ['log', 'use the log'], ['state', 'use the shared state'], ['admin', 'administer as'],
+  ['elect', 'campaign in the election'], ['lock', 'take the lock'], ['log', 'use the log'], ['state', 'use the shared state'],
+  ['connect', 'connect to the service'], ['admin', 'administer as'],
 ]);
 
 /** @type {import('../types.d.ts').Page} */

@@ -21,12 +21,12 @@ const GROUPS: [(&str, &[&str]); 9] = [
         "Nodes and membership",
         &[
             "nodes", "sites", "join", "leave", "seeds", "tags", "config", "restart", "backup", "restore",
-            "resume",
+            "resume", "forward",
         ],
     ),
     ("Security", &["mesh", "invite", "cert", "authz", "token"]),
     ("Gateway", &["clients", "user", "links", "import"]),
-    ("Monitoring", &["top", "health", "events", "metrics", "bench"]),
+    ("Monitoring", &["top", "health", "events", "logs", "metrics", "bench"]),
     ("Troubleshooting", &["check", "trace", "peers", "routing-table", "lookup", "trees", "debug"]),
     ("Shell integration", &["context", "completions", "man"]),
 ];

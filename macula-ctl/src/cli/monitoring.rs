@@ -1,4 +1,4 @@
-//! Arguments of `events`, `debug` and `top`.
+//! Arguments of `events`, `logs`, `debug` and `top`.
 
 use std::path::PathBuf;
 
@@ -26,6 +26,16 @@ pub(crate) struct Events {
     ]))]
     pub(crate) level: EventLevel,
     /// Maximum number of past events [default: all that the node has buffered, or 10 with `--follow`]
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) last: Option<usize>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Logs {
+    /// Keep printing new lines until Ctrl-C
+    #[arg(long, short)]
+    pub(crate) follow: bool,
+    /// Maximum number of past lines [default: the 500 that the node has buffered, or 10 with `--follow`]
     #[arg(long, value_name = "COUNT")]
     pub(crate) last: Option<usize>,
 }

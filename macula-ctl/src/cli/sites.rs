@@ -1,12 +1,19 @@
-//! Arguments of `sites`.
+//! Arguments of `sites` and `forward`.
 
-use clap::{Args, Subcommand};
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum, value_parser};
+
+use super::values::{duration, pair};
 
 #[derive(Debug, Args)]
 pub(crate) struct SitesArgs {
     /// Show the sites' last answers, instead of asking the live ones
     #[arg(long)]
     pub(crate) cached: bool,
+    #[command(flatten)]
+    pub(crate) filter: SiteFilter,
     #[command(subcommand)]
     pub(crate) command: Option<SitesCommand>,
 }
@@ -25,4 +32,85 @@ pub(crate) enum SitesCommand {
         #[arg(long, visible_alias = "force")]
         yes: bool,
     },
+    /// Run a command on many sites, and print one row for each
+    ///
+    /// The command runs as with `--site`, on every selected site except this node. The exit code is 1 if it fails on any of
+    /// them, which it does on an absent site unless `--state alive` leaves that out.
+    Run(SitesRun),
+    /// Print an SSH configuration or an Ansible inventory that reaches the sites through the mesh
+    Export(SitesExport),
+}
+
+/// The conditions that a site must all meet.
+#[derive(Debug, Default, PartialEq, Eq, Args)]
+pub(crate) struct SiteFilter {
+    /// Select the sites that have this tag; may be repeated
+    #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = pair)]
+    pub(crate) tags: Vec<(String, String)>,
+    /// Select the sites that have one of these names; a final `*` matches any ending
+    #[arg(long = "name", value_name = "NAME", value_delimiter = ',')]
+    pub(crate) names: Vec<String>,
+    /// Select the sites that are in one of these states
+    #[arg(long = "state", value_name = "STATE", value_delimiter = ',')]
+    #[arg(value_parser = ["alive", "suspect", "missing", "left", "revoked"])]
+    pub(crate) states: Vec<String>,
+    /// Select the sites that are absent or not healthy
+    #[arg(long)]
+    pub(crate) problems: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SitesRun {
+    #[command(flatten)]
+    pub(crate) filter: SiteFilter,
+    /// Maximum number of sites on which the command runs at once
+    #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = value_parser!(u16).range(1..=128))]
+    pub(crate) parallel: u16,
+    /// Finish this number of sites before starting the next ones, and start no more after a failure
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(1..))]
+    pub(crate) batch: Option<u16>,
+    /// Time after which the command counts as failed on a site
+    #[arg(long, value_name = "TIME", default_value = "6m", value_parser = duration)]
+    pub(crate) timeout: Duration,
+    /// Read standard input, and pass it to the command for each site
+    #[arg(long)]
+    pub(crate) stdin: bool,
+    /// Command of `macula_ctl`, with its arguments
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SitesExport {
+    /// Kind of file to print
+    #[arg(value_enum, ignore_case = true)]
+    pub(crate) format: SitesExportFormat,
+    #[command(flatten)]
+    pub(crate) filter: SiteFilter,
+    /// Name under which the sites offer their SSH servers
+    #[arg(long, value_name = "NAME", default_value = "ssh")]
+    pub(crate) service: String,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum SitesExportFormat {
+    /// A `Host` section for each site, named SITE.macula
+    Ssh,
+    /// An inventory in JSON, with a group for each tag
+    Ansible,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Forward {
+    /// Site, given by name, id or unique id prefix
+    #[arg(value_name = "SITE")]
+    pub(crate) name: String,
+    /// Name of the service
+    pub(crate) service: String,
+    /// Port on 127.0.0.1 whose connections are forwarded; 0 picks a free one
+    #[arg(long, short, default_value_t = 0)]
+    pub(crate) port: u16,
+    /// Forward standard input and output instead, as OpenSSH's `ProxyCommand` needs
+    #[arg(long, conflicts_with = "port")]
+    pub(crate) stdio: bool,
 }

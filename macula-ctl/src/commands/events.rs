@@ -1,4 +1,4 @@
-//! `events`: prints a node's past and live events.
+//! `events` and `logs`: print a node's past and live events, and its log.
 
 use std::pin::pin;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ use crate::error::CliError;
 use crate::output::{self, Cell, Row};
 use crate::signals;
 
-/// Number of past events that `--follow` prints by default.
+/// Number of past events or lines that `--follow` prints by default.
 const LAST_FOLLOWED: usize = 10;
 
 pub(crate) async fn events(client: &Client, args: &cli::Events) -> Result<(), CliError> {
@@ -35,6 +35,28 @@ pub(crate) async fn events(client: &Client, args: &cli::Events) -> Result<(), Cl
             outcome = &mut stop_or_stdout_closed => return outcome,
         };
         output::next(&event, || line(&event))?;
+    }
+}
+
+pub(crate) async fn logs(client: &Client, args: &cli::Logs) -> Result<(), CliError> {
+    let print = |line: &String| output::next(line, || output::escape_controls(line).into_owned());
+    if !args.follow {
+        let mut lines: Vec<String> = client.get("/v1/log").await?;
+        lines.drain(..lines.len().saturating_sub(args.last.unwrap_or(usize::MAX)));
+        return match output::format() {
+            cli::Format::Json => output::one(&lines, String::new),
+            _ => lines.iter().try_for_each(print),
+        };
+    }
+    let mut lines =
+        client.lines(&format!("/v1/log/follow?last={}", args.last.unwrap_or(LAST_FOLLOWED))).await?;
+    let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
+    output::say("following the node's log; press Ctrl-C to stop");
+    loop {
+        tokio::select! {
+            line = lines.next() => print(&line?.ok_or_else(CliError::stopped)?)?,
+            outcome = &mut stop_or_stdout_closed => return outcome,
+        }
     }
 }
 

@@ -1,5 +1,9 @@
 //! `sites`: lists and retires the enrolled nodes.
 
+mod export;
+mod filter;
+mod run;
+
 use std::collections::BTreeMap;
 
 use hyper::Method;
@@ -8,10 +12,10 @@ use macula_console::api::{RetireSite, Site, SiteRetired};
 
 use super::messages::query;
 use super::{ids, names};
-use crate::cli::{SitesArgs, SitesCommand};
+use crate::cli::{SiteFilter, SitesArgs, SitesCommand};
 use crate::client::Client;
 use crate::error::CliError;
-use crate::output::{self, Cell, Row, count, seconds_since, span};
+use crate::output::{self, Cell, Row, count, seconds_since, size, span};
 
 /// Maximum number of sites that one note names.
 const NAMED_MAX: usize = 5;
@@ -21,26 +25,29 @@ const FRESH_SECS: u64 = 15;
 
 pub(crate) async fn sites(client: &Client, args: SitesArgs) -> Result<(), CliError> {
     match args.command {
+        Some(_) if args.filter != SiteFilter::default() => Err(CliError::usage(
+            "options before the subcommand select no sites for it",
+            "put them after it, as in `macula_ctl sites run --tag zone=north health`",
+        )),
+        Some(SitesCommand::Run(args)) => run::run(client, &args).await,
+        Some(SitesCommand::Export(args)) => export::export(client, &args).await,
         Some(SitesCommand::Retire { name, yes }) => retire(client, &name, yes).await,
-        None => list(client, args.cached).await,
+        None => list(client, &args.filter, args.cached).await,
     }
 }
 
-async fn list(client: &Client, cached: bool) -> Result<(), CliError> {
-    let mut sites: Vec<Site> = client.get(&format!("/v1/sites?cached={cached}")).await?;
-    if !output::is_human_readable() {
+async fn list(client: &Client, filter: &SiteFilter, cached: bool) -> Result<(), CliError> {
+    let mut sites = filter::all(client, cached).await?;
+    sites.iter().for_each(|site| names::note(&site.id, site.name.as_deref()));
+    sites.retain(|site| filter.matches(site));
+    if !output::is_human_readable() || sites.is_empty() {
         return output::rows(&sites);
     }
-    sites.iter().for_each(|site| names::note(&site.id, site.name.as_deref()));
     // Problems come last, where they remain visible after a long table.
-    sites.sort_by_key(|site| (site.state != "alive", has_problem(site)));
+    sites.sort_by_key(|site| (site.state != "alive", filter::has_problem(site)));
     output::rows(&sites)?;
     notes(&sites).iter().for_each(|note| output::say(note));
     Ok(())
-}
-
-fn has_problem(site: &Site) -> bool {
-    !site.failed_checks.is_empty() || !site.failing_plugins.is_empty() || site.error.is_some()
 }
 
 /// Returns the number of sites in each state, and one line for each reason why sites have not answered.
@@ -81,6 +88,8 @@ impl Row for Site {
             ("backlog here", or_dash((!self.is_self).then(|| self.backlog.messages.to_string()))),
             ("backlog there", or_dash(self.outbox.map(|outbox| outbox.messages.to_string()))),
             ("failing plugins", or_dash(Some(self.failing_plugins.join(",")))),
+            ("free disk", or_dash(self.disk_free_bytes.map(size))),
+            ("free memory", or_dash(self.memory_free_bytes.map(size))),
         ]
     }
 }

@@ -32,7 +32,7 @@ struct Ready {
 
 pub(crate) async fn start(args: Start) -> Result<(), CliError> {
     reexec::prepare().map_err(CliError::io("cannot start the node's process"))?;
-    let config = resolve(&args)?;
+    let config = sources(&args)?.build().map_err(|errors| misconfigured(&errors))?;
     let log = open_log(&saved::preview(&config)).or_else(|_| open_log(&config))?;
     if output::is_human_readable() {
         // Keep the startup log back until `announce` has printed its line.
@@ -90,10 +90,23 @@ fn can_be_read_again(file: &Path) -> bool {
 
 /// Fails if the node would not come back, for example because its configuration file has a new mistake.
 fn check_restart(args: &Start) -> Result<(), String> {
-    // The details may quote the file, which another site must not see.
-    let config = resolve(args)
-        .map_err(|_| "its configuration is no longer valid; `macula_ctl config check FILE` shows why")?;
+    let config = sources(args).map_err(|error| error.to_string())?.build().map_err(|errors| {
+        let mistakes: Vec<String> = errors.0.iter().map(locate).collect();
+        format!("its configuration is no longer valid: {}", mistakes.join("; "))
+    })?;
     saved::unusable_files(&config).first().map_or(Ok(()), |error| Err(error.to_string()))
+}
+
+/// Returns the place and the key of a mistake. Its full description may quote secrets, which another site must not see.
+fn locate(error: &ConfigError) -> String {
+    match error {
+        ConfigError::Syntax { origin, .. } => format!("{origin}: not valid TOML"),
+        ConfigError::Invalid { key, origin, .. } => format!("{origin}: `{key}` has an invalid value"),
+        ConfigError::Policy { origin, .. } => format!("{origin}: not a valid policy"),
+        // A key that resembles no real one may be a line of a secret.
+        ConfigError::Unknown { origin, hint: None, .. } => format!("{origin}: unknown key"),
+        other => other.to_string(),
+    }
 }
 
 /// Waits for a stop signal or for `restart`.
@@ -121,7 +134,7 @@ fn announce(ready: &Ready, reached_by: &str) -> Result<(), CliError> {
 }
 
 /// Builds the configuration. The command line overrides the environment, which overrides the file.
-fn resolve(args: &Start) -> Result<Config, CliError> {
+fn sources(args: &Start) -> Result<RawConfig, CliError> {
     let mut builder = RawConfig::new().env();
     if let Some(file) = &args.config {
         builder = read(builder, file)?;
@@ -166,7 +179,7 @@ fn resolve(args: &Start) -> Result<Config, CliError> {
     if let Some(format) = &args.log_format {
         builder = builder.set("log.format", format);
     }
-    builder.build().map_err(|errors| misconfigured(&errors))
+    Ok(builder)
 }
 
 /// Reads a configuration file, or stdin for `-`.

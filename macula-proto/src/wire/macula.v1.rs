@@ -988,6 +988,18 @@ pub struct SiteTold {
     /// for those of `absent` that the responder knows
     #[prost(message, repeated, tag = "7")]
     pub sightings: ::prost::alloc::vec::Vec<SiteSighting>,
+    /// on the disk of the data directory
+    #[prost(uint64, optional, tag = "8")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    /// available to programs
+    #[prost(uint64, optional, tag = "9")]
+    pub memory_free_bytes: ::core::option::Option<u64>,
+    /// connected to the gateway
+    #[prost(uint64, tag = "10")]
+    pub clients: u64,
+    /// since an operator last cleared the losses
+    #[prost(uint64, tag = "11")]
+    pub lost_messages: u64,
 }
 /// The details that a node had when the responder last saw it. Empty strings are unknown.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1010,6 +1022,34 @@ pub struct SiteSighting {
     /// it left in order
     #[prost(bool, tag = "7")]
     pub has_left: bool,
+}
+/// FORWARD, in both directions. A payload is one chunk of a TCP connection, of at most 32 KiB.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Forward {
+    /// first frame of the caller: a random id
+    #[prost(fixed64, tag = "1")]
+    pub connection: u64,
+    /// first frame of the caller: the service's name; empty to resume the connection
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// first frame of each side: the number of chunks that it has
+    #[prost(uint64, tag = "3")]
+    pub received: u64,
+    /// the number of chunks that the sender has passed on
+    #[prost(uint64, tag = "4")]
+    pub consumed: u64,
+    /// the payload is empty, and counts as the last chunk of this direction
+    #[prost(bool, tag = "5")]
+    pub is_end: bool,
+    /// the reason why the connection is closed in both directions, or is not opened
+    #[prost(string, tag = "6")]
+    pub closed: ::prost::alloc::string::String,
+    /// with `closed`: the caller lacks the right
+    #[prost(bool, tag = "7")]
+    pub is_forbidden: bool,
+    /// with `closed`: there is no such service
+    #[prost(bool, tag = "8")]
+    pub is_unknown: bool,
 }
 /// A position in a realm's replicated log. Positions are unique and increase by epoch, then by index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

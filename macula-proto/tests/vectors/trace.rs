@@ -65,6 +65,13 @@ fn frames_of_remote_administration() {
             frame("admin-probe", "Any path will do.", FrameKind::ADMIN_PROBE, (), b""),
             frame("admin-probed", "The handshake succeeded.", FrameKind::ADMIN_PROBED, (), b""),
             frame(
+                "forward-open",
+                "Connection 7 to the service `ssh`.",
+                FrameKind::FORWARD,
+                wire::Forward { connection: 7, service: "ssh".into(), ..Default::default() },
+                b"",
+            ),
+            frame(
                 "policy-offer",
                 "All 40 bytes of version and signer are 01.",
                 FrameKind::POLICY_OFFER,

@@ -150,7 +150,8 @@ fn advice(refusal: &Refusal) -> String {
             "it has expired, or is not valid yet. Renew it, or set the clock of the machine where it is wrong".into()
         }
         Refusal::Revoked => {
-            "it is revoked. Have the authority issue a new certificate, with a new key if the old one may be compromised"
+            "it is revoked: an operator has retired this site or shut it out. To return, it needs a new ticket or certificate, \
+             with a new key if the old one may be compromised"
                 .into()
         }
         Refusal::UnknownAuthority => {

@@ -35,6 +35,8 @@ pub enum AdminRequest {
     /// Stopping another node's capture, deleting or trimming its log, or removing another node from a Raft group. A
     /// policy decides these by its rights to the log or the group, which the caller must check as well.
     ManageGroup,
+    /// Connecting to a TCP service as an operator. The node consents by offering it.
+    UseService,
 }
 
 /// The requests about itself to which a node consents.
@@ -63,6 +65,8 @@ pub enum AdminRefusal {
     NoRole(AdminLevel),
     /// The node gives only this consent.
     NoConsent(Consent),
+    /// A deny rule of the policy applies.
+    Denied,
 }
 
 /// The conditions for one kind of request.
@@ -110,6 +114,7 @@ impl AdminRequest {
             Self::ChangeApi => (Operator, Standing::ClosedMesh, Consent::Change),
             Self::ManageBacklogs => (Operator, Standing::RoleIfClosed, Consent::Off),
             Self::ManageGroup => (Operator, Standing::RoleIfUnregulated, Consent::Off),
+            Self::UseService => (Operator, Standing::ClosedMesh, Consent::Off),
             Self::DeployPolicy => (Operator, Standing::Role, Consent::Off),
             Self::AtLevel(level) => (level, Standing::Certified, Consent::Off),
         };

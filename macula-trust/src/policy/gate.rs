@@ -181,6 +181,22 @@ impl NodeGate {
         self.authorizer(self.policy.load().as_deref()).authorize(node, Some(realm), request)
     }
 
+    /// Decides whether `node` may connect to `service`, which is named `SITE.SERVICE`. A rule for that right decides, or
+    /// else the node must be an operator.
+    ///
+    /// # Errors
+    /// Returns the reason for a refusal.
+    pub fn authorize_service(&self, node: NodeId, realm: &Realm, service: &str) -> Result<(), AdminRefusal> {
+        let as_operator = self.authorize(node, realm, AdminRequest::UseService);
+        let decision = self.explain(&Principal::Node(node), realm, Request::To(Right::Connect, service));
+        match as_operator {
+            Ok(()) | Err(AdminRefusal::NoRight(_)) if !decision.rules.is_empty() => {
+                decision.is_allowed.then_some(()).ok_or(AdminRefusal::Denied)
+            }
+            _ => as_operator,
+        }
+    }
+
     /// Returns an authorizer that goes by `policy` instead of the active one.
     pub(super) fn authorizer<'a>(&'a self, policy: Option<&'a Policy>) -> Authorizer<'a> {
         Authorizer { statuses: &*self.statuses, policy, consent: *self.consent.lock() }
@@ -262,7 +278,7 @@ impl NodeGate {
             (Right::Durable, _) => return check(Action::SubscribeDurably(names)),
             // Except for subscriptions, the application's gate takes only exact names, so skip it for
             // patterns.
-            (_, Err(_)) => return true,
+            (_, Err(_)) | (Right::Connect, _) => return true,
             (Right::Publish, Ok(name)) => return check(Action::Publish(name)),
             (Right::Call, Ok(name)) => return check(Action::Call(name)),
             (Right::Register, Ok(name)) => return check(Action::Register(name)),

@@ -22,11 +22,13 @@ pub enum Right {
     State,
     /// Have durable subscriptions to topics, which also requires [`Subscribe`](Self::Subscribe).
     Durable,
+    /// Connect to the TCP services that sites offer, each of which is named `SITE.SERVICE`.
+    Connect,
 }
 
 impl Right {
     /// Every right, in declaration order.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Publish,
         Self::Subscribe,
         Self::Call,
@@ -36,6 +38,7 @@ impl Right {
         Self::Log,
         Self::State,
         Self::Durable,
+        Self::Connect,
     ];
 
     /// Returns the key that grants this right in a policy file.
@@ -50,6 +53,7 @@ impl Right {
             Self::Log => "log",
             Self::State => "state",
             Self::Durable => "durable",
+            Self::Connect => "connect",
         }
     }
 
@@ -65,6 +69,7 @@ impl Right {
             Self::Log => "deny_log",
             Self::State => "deny_state",
             Self::Durable => "deny_durable",
+            Self::Connect => "deny_connect",
         }
     }
 

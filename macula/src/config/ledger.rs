@@ -25,8 +25,8 @@ const START_TRIAL: Duration = Duration::from_secs(180);
 /// Maximum number of starts with an unconfirmed change, which ends a crash loop.
 const STARTS_MAX: u8 = 3;
 
-/// The opt-in to remote changes.
-const REMOTE_KEY: &str = "admin.remote";
+/// The opt-ins to remote changes.
+const LOCAL_KEYS: [&str; 2] = ["admin.remote", "forward.remote_additions"];
 
 /// The only key that needs no trial. The process applies it, so the node could not roll it back.
 const LOG_LEVEL_KEY: &str = "log.level";
@@ -161,9 +161,11 @@ impl ConfigLedger {
         edit: &ConfigEdit,
         running: &mut Config,
     ) -> Result<Vec<&'static str>, ConfigError> {
-        if edit.requester.is_some() && edit.keys().any(|key| key == REMOTE_KEY) {
-            return Err(ConfigError::LocalOnly { key: REMOTE_KEY });
+        let local_key = LOCAL_KEYS.into_iter().find(|local| edit.keys().any(|key| key == *local));
+        if let Some(key) = local_key.filter(|_| edit.requester.is_some()) {
+            return Err(ConfigError::LocalOnly { key });
         }
+        let offered = [&*running, &self.next].map(|config| config.forward.services.clone());
         for (key, raw) in edit.assignments() {
             running.check_file_kind(key, raw, edit.requester.is_some())?;
         }
@@ -179,6 +181,13 @@ impl ConfigLedger {
             running.restore(&next)?;
         } else {
             running.set_all(edit.assignments().map(|(key, raw)| (key.to_owned(), raw.clone())).collect())?;
+        }
+        if edit.requester.is_some() && !running.forward.remote_additions {
+            for (config, before) in [&*running, &self.next].into_iter().zip(offered) {
+                if let Some(added) = config.forward.services.iter().find(|it| !before.contains(it)) {
+                    return Err(ConfigError::ServiceAddition(added.name.clone()));
+                }
+            }
         }
         match edit.requester {
             Some(requester) => self.begin_trials(requester, in_force),

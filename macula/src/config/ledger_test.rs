@@ -79,8 +79,8 @@ fn edits_are_validated_against_the_next_start() {
         (ConfigEdit::save([(LIVE, "2s"), (LIVE, "3s")]), "twice"),
         (ConfigEdit::unset(["rpc.default_timeot"]), "did you mean"),
         (ConfigEdit::set([(FIXED, "2s")]), "while the node runs"),
-        (remote(ConfigEdit::set([(REMOTE_KEY, "off")])), "at the site"),
-        (remote(ConfigEdit::unset([REMOTE_KEY])), "at the site"),
+        (remote(ConfigEdit::set([("admin.remote", "off")])), "at the site"),
+        (remote(ConfigEdit::unset(["admin.remote"])), "at the site"),
     ] {
         assert!(site.refusal(&edit).contains(cause), "{edit:?}: {}", site.refusal(&edit));
     }

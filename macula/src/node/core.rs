@@ -84,6 +84,8 @@ pub(crate) struct Core {
     pub(crate) admin: AdminService,
     /// Answers status queries, once the node has started.
     pub(crate) site_queries: Arc<OnceLock<Streams>>,
+    /// Serves connections to the node's TCP services.
+    pub(crate) forwarding: Arc<OnceLock<Streams>>,
     pub(crate) peer_view: Arc<PeerView>,
     pub(crate) names: Arc<Names>,
     /// Serialises changes to this node's tags, which several tasks make.
@@ -290,6 +292,7 @@ impl Core {
             traces,
             admin: AdminService::new(),
             site_queries: Arc::default(),
+            forwarding: Arc::default(),
             peer_view,
             names,
             tags_lock: Arc::default(),
@@ -375,6 +378,7 @@ impl Core {
             gossip: self.gossip.clone(),
             traces: self.traces.clone(),
             site_queries: self.site_queries.clone(),
+            forwarding: self.forwarding.clone(),
             admin: self.admin.clone(),
             transport: self.transport.clone(),
             deployed_policy: self.deployed_policy.clone(),

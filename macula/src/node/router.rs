@@ -28,6 +28,7 @@ pub(crate) struct Router {
     pub(crate) transport: AnyTransport,
     pub(crate) deployed_policy: Weak<DeployedPolicy>,
     pub(crate) site_queries: Arc<OnceLock<Streams>>,
+    pub(crate) forwarding: Arc<OnceLock<Streams>>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
     pub(crate) durable: Durable<AnyTransport>,
     pub(crate) scope: Option<Arc<ScopeMember>>,
@@ -111,6 +112,10 @@ impl Inbound<AnyTransport> for Router {
             (Service::Admin, _) if first.kind() == FrameKind::ADMIN_PROBE => {
                 Box::pin(self.admin.on_probe(&self.transport, from, &first, tx, rx)).await;
             }
+            (Service::Admin, _) if first.kind() == FrameKind::FORWARD => match self.forwarding.get() {
+                Some(serve) => serve(from, first, tx, rx).await,
+                None => reject_stream(tx, rx),
+            },
             (Service::Admin, _) => {
                 match self.deployed_policy.upgrade().filter(|_| first.kind() == FrameKind::POLICY_OFFER) {
                     Some(policy) => Box::pin(policy.on_stream(&first, tx, rx)).await,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_proto::{Clock as _, Frame, FrameKind, NodeId, SystemClock, wire};
+use macula_transport::sys::DiskSpace;
 use macula_transport::{AnyRx, AnyTx, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -16,7 +17,7 @@ use crate::admin::AdminRequest;
 use crate::diagnostics::{Health, Verdict};
 use crate::node::wiring::sites::roster::{Roster, Sighting};
 use crate::plugin::PluginStatus;
-use crate::{BoxFuture, Node};
+use crate::{BoxFuture, Node, sys};
 
 /// Timeout for one site, including the time to connect.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -184,6 +185,10 @@ fn answer(node: &Node, from: NodeId, first: &Frame) -> Result<wire::SiteTold, Re
         outbox_bytes: report.outbox.bytes,
         failing_plugins: report.failing_plugins,
         sightings: sightings.collect(),
+        disk_free_bytes: report.disk_free_bytes,
+        memory_free_bytes: report.memory_free_bytes,
+        clients: report.clients,
+        lost_messages: report.lost_messages,
     })
 }
 
@@ -201,12 +206,17 @@ pub(super) fn own_report(node: &Node) -> SiteReport {
     operator.backlogs().iter().filter(|backlog| !backlog.is_local).for_each(|backlog| outbox.add(backlog));
     let is_failing = |status: &PluginStatus| status.error.is_some() || status.failing.is_some();
     let plugins = operator.plugins().map(|host| host.statuses()).unwrap_or_default();
+    let clients = operator.gateway().map(|gateway| gateway.clients()).unwrap_or_default();
     SiteReport {
         at_ms: SystemClock::default().unix().0,
         health,
         failed_checks: words(failed.map(|check| check.name.to_owned())),
         outbox,
         failing_plugins: words(plugins.into_iter().filter(|(_, it)| is_failing(it)).map(|(name, _)| name)),
+        disk_free_bytes: operator.data_dir().and_then(|path| DiskSpace::of(path).ok()?.known_free_bytes()),
+        memory_free_bytes: sys::available_memory_bytes(),
+        clients: clients.iter().filter(|client| client.from.is_some()).count() as u64,
+        lost_messages: operator.losses().iter().map(|loss| loss.messages).sum(),
     }
 }
 
@@ -221,6 +231,10 @@ fn report_from_wire(told: wire::SiteTold) -> SiteReport {
         failed_checks: words(told.failed_checks),
         outbox: BacklogSize { messages: told.outbox_messages, bytes: told.outbox_bytes },
         failing_plugins: words(told.failing_plugins),
+        disk_free_bytes: told.disk_free_bytes,
+        memory_free_bytes: told.memory_free_bytes,
+        clients: told.clients,
+        lost_messages: told.lost_messages,
     }
 }
 
@@ -245,6 +259,7 @@ fn sighting_from_wire(seen: wire::SiteSighting) -> Option<(NodeId, Sighting)> {
         at_ms: Some(seen.at_ms.min(SystemClock::default().unix().0)),
         is_approximate: seen.is_approximate,
         has_left: seen.has_left,
+        ..Sighting::default()
     };
     (seen.at_ms > 0).then_some((id, sighting))
 }

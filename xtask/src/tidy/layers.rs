@@ -78,7 +78,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 34] = [
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 31] = [
+const FACADE: [&str; 32] = [
     "sys",
     "data_dir",
     "descriptors",
@@ -101,6 +101,7 @@ const FACADE: [&str; 31] = [
     "network",
     "mesh",
     "admin",
+    "forward",
     "pubsub Message Publish Subscription",
     "rpc Call CallRequest HandlerError Registration Reply",
     "state State",

@@ -9,12 +9,28 @@ use std::{env, io};
 use super::kernel;
 
 /// The program's path, read before an upgrade can replace the file.
-static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| env::current_exe().ok());
+static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(installed_path);
 
 /// Remembers the program's path. A later restart runs the release that is then installed there.
 pub(crate) fn prepare(_variable: &str) -> io::Result<()> {
     LazyLock::force(&PROGRAM);
     Ok(())
+}
+
+/// Returns the path under which the program was started, with its symbolic links, since an upgrade may move them.
+fn installed_path() -> Option<PathBuf> {
+    let running = env::current_exe().ok()?;
+    let running = running.canonicalize().unwrap_or(running);
+    let name = PathBuf::from(env::args_os().next().unwrap_or_default());
+    let directories: Vec<PathBuf> = match name.components().count() {
+        1 => env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect(),
+        // Unlike the kernel's working directory, the shell's has its links.
+        _ => env::var_os("PWD").map(PathBuf::from).into_iter().chain([PathBuf::new()]).collect(),
+    };
+    let mut candidates =
+        directories.iter().filter_map(|directory| std::path::absolute(directory.join(&name)).ok());
+    // The parent process may have passed any name.
+    candidates.find(|path| path.canonicalize().is_ok_and(|target| target == running)).or(Some(running))
 }
 
 /// Replaces the process, with `variable` set in its environment if `should_set`. Returns only if that fails.

@@ -151,7 +151,8 @@ pub(crate) async fn ask_for_probe(
     if answer.payload().is_empty() { Ok(()) } else { Err(printable(answer.payload())) }
 }
 
-fn printable(reason: &[u8]) -> String {
+/// Makes a peer's text fit for one line of a message.
+pub(crate) fn printable(reason: &[u8]) -> String {
     let reason = String::from_utf8_lossy(reason);
     reason.chars().filter(|character| !character.is_control()).take(REASON_CHARS_MAX).collect()
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use macula_membership::names::{check_name, claimed_name};
-use macula_membership::{Member, MemberState};
+use macula_membership::names::{check_name, claimed_name, configured_tags};
+use macula_membership::{Member, MemberState, Tags};
 use macula_proto::{NodeId, UnixMillis};
 use macula_transport::is_global;
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,14 @@ pub struct SiteReport {
     pub outbox: BacklogSize,
     /// Names of the plugins that cannot start their latest version, or keep failing.
     pub failing_plugins: Vec<String>,
+    /// Free space on the disk of the site's data directory.
+    pub disk_free_bytes: Option<u64>,
+    /// Memory that is available to programs on the site's machine. Only Linux reports it.
+    pub memory_free_bytes: Option<u64>,
+    /// Number of clients that are connected to the site's gateway.
+    pub clients: u64,
+    /// Number of messages in the site's list of losses.
+    pub lost_messages: u64,
 }
 
 /// The overall health of a site, without the reason.
@@ -64,6 +72,8 @@ pub(crate) struct Sighting {
     pub(crate) name: Option<String>,
     pub(crate) version: Option<String>,
     pub(crate) address: Option<IpAddr>,
+    #[serde(skip_serializing_if = "Tags::is_empty")]
+    pub(crate) tags: Tags,
     pub(crate) at_ms: Option<u64>,
     /// Whether the node may have been seen later, without a record of it.
     pub(crate) is_approximate: bool,
@@ -85,7 +95,7 @@ pub(crate) struct Entry {
 pub(crate) enum Unsaved {
     #[default]
     Nothing,
-    /// A node has come or gone, or has another address or version.
+    /// A node has come or gone, or has another address, version or tag.
     Presence,
     /// A node is new or has another name.
     Identity,
@@ -174,6 +184,7 @@ impl Roster {
             name: newer.name.or(older.name).filter(|name| check_name(name).is_ok()),
             version: newer.version.or(older.version),
             address: newer.address.or(older.address),
+            tags: entry.sighting.tags.clone(),
             ..newer
         };
         if merged.name != entry.sighting.name {
@@ -245,6 +256,9 @@ impl Entry {
                 seen.version = version.map(Into::into);
                 seen.address = address;
             }
+            let tags = configured_tags(&member.tags);
+            has_changed |= tags != seen.tags;
+            seen.tags = tags;
             if is_renamed {
                 return Unsaved::Identity;
             }

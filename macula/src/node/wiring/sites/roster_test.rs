@@ -53,6 +53,7 @@ fn a_dead_node_was_last_seen_when_it_became_suspect() {
         name: Some("van".into()),
         version: Some("1.2.3".into()),
         address: "8.8.4.4".parse().ok(),
+        tags: Default::default(),
         at_ms: Some(30),
         is_approximate: false,
         has_left: false,

@@ -1,0 +1,87 @@
+//! The handler that connects a local program to a TCP service of another node.
+
+use axum::http::StatusCode;
+use axum::http::header::{CONNECTION, UPGRADE};
+use axum::response::{IntoResponse as _, Response};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use macula::NodeId;
+use macula::forward::{ServiceError, copy_both_ways};
+use macula_http::answer::Answer;
+use macula_http::openapi::Operation;
+use macula_proto::erase::boxed;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::api::{ErrorCode, SignedInBy};
+use crate::failure::Failure;
+use crate::input::Query;
+use crate::request::Request;
+
+/// Query of `GET /v1/forward`.
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct ForwardQuery {
+    /// The site's full id.
+    site: String,
+    /// The name of its service.
+    service: String,
+}
+
+/// The response after which the connection carries the service's bytes.
+pub(crate) struct Switched;
+
+impl Answer for Switched {
+    fn respond(self) -> Response {
+        (StatusCode::SWITCHING_PROTOCOLS, [(CONNECTION, "upgrade"), (UPGRADE, "tcp")]).into_response()
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.switches("The connection is forwarded to the service.");
+    }
+}
+
+pub(crate) async fn connect(
+    mut request: Request,
+    Query(ForwardQuery { site, service }): Query<ForwardQuery>,
+) -> Result<Switched, Failure> {
+    // A token gives access to Macula, and not to the networks of its sites.
+    if request.caller.by != Some(SignedInBy::Socket) {
+        return Err(Failure::new(
+            ErrorCode::Forbidden,
+            "services can only be reached through the admin socket",
+        ));
+    }
+    let upgrade = request.head.extensions.remove::<OnUpgrade>();
+    let upgrade = upgrade.ok_or_else(|| Failure::invalid("the request needs the header `Upgrade: tcp`"))?;
+    let site: NodeId = site.parse().map_err(Failure::invalid)?;
+    if site == request.node.node_id() {
+        return Err(Failure::invalid("that site is this node, so connect to the service directly"));
+    }
+    let connected = request.node.operator().connect_service(site, &service).await;
+    let stream = connected.map_err(|error| failure(&request, site, &service, &error))?;
+    tokio::spawn(boxed(async move {
+        if let Ok(local) = upgrade.await
+            && let Err(error) = copy_both_ways(TokioIo::new(local), stream).await
+        {
+            tracing::info!(site = %site.short(), service, %error, "a forwarded connection ended early");
+        }
+    }));
+    Ok(Switched)
+}
+
+fn failure(request: &Request, site: NodeId, service: &str, error: &ServiceError) -> Failure {
+    let mut cause = error.to_string();
+    let (code, hint) = match error {
+        ServiceError::Forbidden(_) => (ErrorCode::Forbidden, None),
+        ServiceError::NotOffered(_) => {
+            (ErrorCode::NotFound, Some("a site lists its services in `forward.services`"))
+        }
+        ServiceError::Unsupported => (ErrorCode::Conflict, Some("upgrade that node")),
+        ServiceError::Unreachable(_) if request.node.members().iter().all(|member| member.id() != site) => {
+            cause = "it is offline".into();
+            (ErrorCode::Unreachable, Some("`macula_ctl sites` shows when it was last seen"))
+        }
+        _ => (ErrorCode::Unreachable, None),
+    };
+    Failure::new(code, format!("cannot connect to `{service}` on node {}: {cause}", site.short())).hint(hint)
+}

@@ -1,0 +1,70 @@
+//! `sites export`: prints an SSH configuration or an Ansible inventory.
+//!
+//! Sites choose their own names and tags. Commands therefore contain only ids, names get a suffix so that none can stand for
+//! another host, and tags become group names instead of variables, which Ansible would evaluate as templates.
+
+use macula_console::api::Site;
+use serde_json::{Value, json};
+
+use super::filter;
+use crate::cli::{SitesExport, SitesExportFormat};
+use crate::client::Client;
+use crate::commands::names;
+use crate::error::CliError;
+use crate::output;
+
+pub(super) async fn export(client: &Client, args: &SitesExport) -> Result<(), CliError> {
+    let all = filter::all(client, !args.filter.problems).await?;
+    let socket = std::path::absolute(client.socket()).map_err(CliError::io("the admin socket"))?;
+    let socket = quoted(&socket.to_string_lossy());
+    let service = quoted(&args.service);
+    // OpenSSH expands `%` before it passes the command to a shell.
+    let proxy = |site: &Site| {
+        format!("macula_ctl --node {socket} forward --stdio {} {service}", site.id).replace('%', "%%")
+    };
+    let hosts = args.filter.targets(&all)?.into_iter().map(|site| (host_name(site, &all), site));
+    match args.format {
+        SitesExportFormat::Ssh => {
+            let sections =
+                hosts.map(|(host, site)| format!("Host {host}\n    ProxyCommand {}\n", proxy(site)));
+            output::print(sections.collect::<Vec<_>>().join("\n").trim_end())
+        }
+        SitesExportFormat::Ansible => {
+            let mut inventory = Value::Null;
+            for (host, site) in hosts {
+                let arguments = format!("-o {}", quoted(&format!("ProxyCommand={}", proxy(site))));
+                inventory["macula"]["hosts"][&host] =
+                    json!({ "ansible_ssh_common_args": arguments, "macula_id": site.id });
+                for (name, value) in &site.tags {
+                    let group = format!("tag_{name}_{value}").replace(|it: char| !it.is_alphanumeric(), "_");
+                    inventory[group]["hosts"][&host] = Value::Null;
+                }
+            }
+            output::print(&format!("{inventory:#}"))
+        }
+    }
+}
+
+/// Returns `NAME.macula`. The id stands in for a name that is ambiguous, or could be taken for an option or an id.
+fn host_name(site: &Site, all: &[Site]) -> String {
+    let is_usable = |name: &&str| {
+        let is_rival = |other: &Site| {
+            let has_name = other.name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name));
+            other.id != site.id && (has_name || names::id_prefix(&other.id).eq_ignore_ascii_case(name))
+        };
+        name.starts_with(|it: char| it.is_ascii_alphanumeric())
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+            && !all.iter().filter(|other| other.state != "revoked").any(is_rival)
+    };
+    let name =
+        site.name.as_deref().filter(is_usable).map_or_else(|| names::id_prefix(&site.id), str::to_owned);
+    format!("{name}.macula")
+}
+
+/// Quotes a word for a POSIX shell, if it needs that.
+fn quoted(word: &str) -> String {
+    match word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}

@@ -1,0 +1,242 @@
+//! Connects a [`Window`] to its user on one side, and to a series of streams on the other.
+
+use std::io::{self, ErrorKind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_proto::wire::Forward;
+use macula_proto::{Frame, FrameKind};
+use macula_transport::{AnyRx, AnyTx, StreamRx as _, StreamTx as _};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
+
+use super::window::{CHUNK_BYTES_MAX, Window};
+use crate::node::wiring::admin::printable;
+
+/// Time for which a connection without a stream waits for the next one.
+pub(super) const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Size below which a received chunk is copied, so that it does not keep a larger buffer alive.
+const COPY_BYTES_MAX: usize = CHUNK_BYTES_MAX / 4;
+
+/// A connection to a TCP service of another node.
+///
+/// It survives changes of the path, and outages of up to two minutes. Writes wait while the other side has yet to read 512 KiB.
+/// `shutdown` ends only the sending direction. Dropping the stream ends both, after the written bytes have been sent.
+///
+/// A connection that fails returns [`ErrorKind::ConnectionAborted`] with the cause, and never a premature end.
+#[derive(Debug)]
+pub struct ServiceStream(Arc<Pipe>);
+
+/// The network's end of a [`ServiceStream`]. Dropping it aborts the connection.
+pub(super) struct Carrier(Arc<Pipe>);
+
+/// A stream of the transport, with the header of the peer's first frame.
+pub(super) struct Leg {
+    pub(super) tx: AnyTx,
+    pub(super) rx: AnyRx,
+    pub(super) greeting: Forward,
+}
+
+#[derive(Debug, Default)]
+struct Pipe {
+    state: Mutex<PipeState>,
+    has_frames: Notify,
+}
+
+#[derive(Debug, Default)]
+struct PipeState {
+    window: Window,
+    /// The reason to tell the peer after the last chunk, once the user has left.
+    closed_here: Option<String>,
+    /// The reason why nothing more will arrive or be sent.
+    failure: Option<String>,
+    reader: Option<Waker>,
+    writer: Option<Waker>,
+}
+
+pub(super) fn new() -> (ServiceStream, Carrier) {
+    let pipe = Arc::<Pipe>::default();
+    (ServiceStream(pipe.clone()), Carrier(pipe))
+}
+
+pub(super) fn frame(header: &Forward, payload: Bytes) -> Frame {
+    Frame::new(FrameKind::FORWARD, header, payload)
+        .expect("names, reasons and chunks are far below the limits")
+}
+
+impl ServiceStream {
+    /// Returns the number of bytes that have been written.
+    pub fn written_bytes(&self) -> u64 {
+        self.0.state.lock().window.written_bytes()
+    }
+
+    /// Returns the number of bytes that have arrived.
+    pub fn received_bytes(&self) -> u64 {
+        self.0.state.lock().window.received_bytes()
+    }
+
+    /// Returns a function that tells why the peer is gone, if it is. Bytes that have arrived can still be read.
+    pub(super) fn watch_failure(&self) -> impl Fn() -> Option<String> + use<> {
+        let pipe = self.0.clone();
+        move || pipe.state.lock().failure.clone()
+    }
+
+    /// Closes the connection without a regular end, so that the peer's reads fail with `reason`.
+    pub(super) fn abort(self, reason: String) {
+        self.0.state.lock().closed_here = Some(reason);
+    }
+}
+
+impl AsyncRead for ServiceStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut state = self.0.state.lock();
+        let Some(bytes) = state.window.read(buffer.remaining()) else {
+            state.check()?;
+            state.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        };
+        if state.window.must_report() {
+            self.0.has_frames.notify_one();
+        }
+        drop(state);
+        buffer.put_slice(&bytes);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ServiceStream {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let mut state = self.0.state.lock();
+        state.check()?;
+        if state.window.is_shut_down() {
+            return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
+        }
+        if !state.window.has_room() {
+            state.writer = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES_MAX)];
+        if !chunk.is_empty() {
+            state.window.write(Bytes::copy_from_slice(chunk));
+            self.0.has_frames.notify_one();
+        }
+        Poll::Ready(Ok(chunk.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.state.lock().window.write(Bytes::new());
+        self.0.has_frames.notify_one();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for ServiceStream {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        if state.closed_here.is_none() {
+            state.window.write(Bytes::new());
+            state.closed_here = Some("the other side has closed the connection".into());
+        }
+        self.0.has_frames.notify_one();
+    }
+}
+
+impl Carrier {
+    /// Returns the header of this side's first frame on a new stream.
+    pub(super) fn greeting(&self) -> Forward {
+        self.0.state.lock().window.greeting()
+    }
+
+    /// Exchanges frames until the stream fails or both sides have closed. Cancel-safe, if the next call has a new stream.
+    pub(super) async fn carry(&self, Leg { tx, rx, greeting }: Leg) {
+        // An invalid greeting may be an outdated one that has been overtaken.
+        if self.0.state.lock().window.on_greeting(&greeting).is_ok() {
+            self.0.state.lock().wake();
+            let _ = tokio::try_join!(self.send(tx), self.receive(rx));
+        }
+    }
+
+    /// Returns whether the connection needs no further stream.
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.state.lock().failure.is_some()
+    }
+
+    pub(super) fn fail(&self, reason: &str) {
+        let mut state = self.0.state.lock();
+        state.failure.get_or_insert_with(|| printable(reason.as_bytes()));
+        state.wake();
+        self.0.has_frames.notify_one();
+    }
+
+    async fn send(&self, mut tx: AnyTx) -> Result<(), ()> {
+        loop {
+            let next = self.0.state.lock().next_frame();
+            let Some((header, payload)) = next else {
+                self.0.has_frames.notified().await;
+                continue;
+            };
+            tx.send(frame(&header, payload)).await.map_err(drop)?;
+            if !header.closed.is_empty() {
+                return tx.finish().map_err(drop);
+            }
+        }
+    }
+
+    async fn receive(&self, mut rx: AnyRx) -> Result<(), ()> {
+        while !self.is_closed() {
+            let frame = rx.recv().await.map_err(drop)?.ok_or(())?;
+            let header: Forward = frame.header().map_err(drop)?;
+            let payload = match frame.into_payload() {
+                small if small.len() < COPY_BYTES_MAX => Bytes::copy_from_slice(&small),
+                large => large,
+            };
+            let applied = self.0.state.lock().window.on_frame(&header, payload);
+            match applied {
+                Ok(()) if header.closed.is_empty() => self.0.state.lock().wake(),
+                Ok(()) => self.fail(&header.closed),
+                Err(_) => self.fail("one side has violated the protocol"),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Carrier {
+    fn drop(&mut self) {
+        self.fail("the connection between the nodes was lost");
+    }
+}
+
+impl PipeState {
+    /// Returns the next frame. A side that learns of the peer's close confirms it with its own.
+    fn next_frame(&mut self) -> Option<(Forward, Bytes)> {
+        let close = |closed| (Forward { closed, ..Forward::default() }, Bytes::new());
+        match &self.failure {
+            Some(reason) => Some(close(format!("closed: {reason}"))),
+            None => self.window.next_frame().or_else(|| self.closed_here.clone().map(close)),
+        }
+    }
+
+    fn check(&self) -> io::Result<()> {
+        self.failure
+            .clone()
+            .map_or(Ok(()), |reason| Err(io::Error::new(ErrorKind::ConnectionAborted, reason)))
+    }
+
+    fn wake(&mut self) {
+        [self.reader.take(), self.writer.take()].into_iter().flatten().for_each(Waker::wake);
+    }
+}
