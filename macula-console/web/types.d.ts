@@ -566,6 +566,12 @@ export interface FleetSite {
   failed_checks: string[];
   outbox: { messages: number; bytes: number } | null;
   failing_plugins: string[];
+  /** This and the next four are absent if the console shows a site with an older release. */
+  tags?: Record<string, string>;
+  disk_free_bytes?: number | null;
+  memory_free_bytes?: number | null;
+  clients?: number | null;
+  lost_messages?: number | null;
   reported_ms: number | null;
   /** Never set in the live view. */
   error: string | null;

@@ -141,3 +141,6 @@ export function payload({ encoding, payload: value, text, bytes: size }, onOneLi
 
 /** @param {string} text */
 const base64Bytes = (text) => Math.floor((text.replace(/=+$/, '').length * 3) / 4);
+
+/** Returns the word for a member's state that the list of sites uses too. @param {string} state */
+export const presence = (state) => (state === 'dead' ? 'missing' : state);

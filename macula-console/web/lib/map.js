@@ -2,7 +2,7 @@
 // where.
 
 import { draw, h, svg, visible } from './dom.js';
-import { number } from './format.js';
+import { number, presence } from './format.js';
 import { HEADING_HEIGHT, layout, ROW_HEIGHT, rowCentre, THREE_COLUMNS_MIN } from './map/layout.js';
 import { modelOf } from './map/model.js';
 
@@ -148,7 +148,7 @@ function legend({ middle, sites }) {
     h('li', {}, svg('svg', { width, height: 12, 'aria-hidden': 'true' }, sample), text);
   return [
     LINE_NAMES.map(([kind, text]) => entry(line(kind, 'M0 6H28'), 28, text)),
-    marks.map((mark) => entry(shape(mark, 6, 6), 12, mark)),
+    marks.map((mark) => entry(shape(mark, 6, 6), 12, presence(mark))),
     h('li', {}, svg('svg', { width: 12, height: 12, 'aria-hidden': 'true' }, svg('rect', { class: 'own', width: 12, height: 12, rx: 3 })), 'this node'),
   ];
 }

@@ -1,7 +1,7 @@
 // Display names of nodes.
 
 import { draw, h } from './dom.js';
-import { id as short } from './format.js';
+import { id as short, presence } from './format.js';
 import { rows } from './live.js';
 import { to } from './route.js';
 
@@ -42,7 +42,7 @@ export function nodeLabel(id) {
  * @param {string} id
  */
 export function node(id) {
-  const link = h('a', { class: 'node', href: to('members', [id]), 'data-node': id, title: id });
+  const link = h('a', { class: 'node', href: to('sites', [id]), 'data-node': id, title: id });
   fill(link);
   return link;
 }
@@ -54,5 +54,5 @@ function fill(element) {
   const state = known?.state ?? 'unknown';
   const isSeen = state === 'alive' || state === 'unknown';
   draw(element, h('span', { class: 'dot', 'data-state': state }), h('span', { class: known?.name ? 'name' : 'name mono' }, nameOf(id)),
-    !isSeen && h('span', { class: 'sr-only' }, ` (${state})`));
+    !isSeen && h('span', { class: 'sr-only' }, ` (${presence(state)})`));
 }

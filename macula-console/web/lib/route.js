@@ -1,4 +1,4 @@
-// Hash routing: `#/members/ID?q=kitchen` is the page `members` with the path `['ID']` and the parameter `q`.
+// Hash routing: `#/sites/ID?q=kitchen` is the page `sites` with the path `['ID']` and the parameter `q`.
 
 /** @typedef {{page: string, path: string[], params: URLSearchParams}} Route */
 
@@ -6,7 +6,10 @@
 export function here() {
   const [path, query = ''] = location.hash.replace(/^#\/?/, '').split(/\?(.*)/s);
   const [page = '', ...rest] = path.split('/').map(decode);
-  return { page, path: rest.filter(Boolean), params: new URLSearchParams(query) };
+  const params = new URLSearchParams(query);
+  // Bookmarks may name the members as a page of their own.
+  if (page === 'members') params.set('show', 'connections');
+  return { page: page === 'members' ? 'sites' : page, path: rest.filter(Boolean), params };
 }
 
 /** @param {string} part */

@@ -9,8 +9,8 @@ import { icon } from './icons.js';
 /** Badge colour of each state. Unlisted states are neutral. */
 const TONES = new Map(Object.entries({
   alive: 'ok', ok: 'ok', healthy: 'ok', running: 'ok', leader: 'ok', arrived: 'ok', joined: 'ok',
-  suspect: 'warning', warning: 'warning', degraded: 'warning', restarting: 'warning', missing: 'warning', alone: 'warning', partly: 'warning', warn: 'warning',
-  dead: 'failed', failed: 'failed', failure: 'failed', unhealthy: 'failed', revoked: 'failed', lost: 'failed', error: 'failed',
+  suspect: 'warning', warning: 'warning', degraded: 'warning', restarting: 'warning', alone: 'warning', partly: 'warning', warn: 'warning',
+  missing: 'failed', failed: 'failed', failure: 'failed', unhealthy: 'failed', revoked: 'failed', lost: 'failed', error: 'failed',
 }));
 
 /**

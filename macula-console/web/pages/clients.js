@@ -24,7 +24,6 @@ const PROBLEMS_MAX = 3;
 export default {
   name: 'clients',
   title: 'Clients',
-  count: (status) => (status.doors ? status.clients : undefined),
   open(root, { signal }) {
     const note = h('div', { class: 'notices' });
     const listeners = h('div', {});

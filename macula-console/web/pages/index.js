@@ -5,7 +5,6 @@ import clients from './clients.js';
 import coordination from './coordination.js';
 import directory from './directory.js';
 import events from './events.js';
-import members from './members.js';
 import metrics from './metrics.js';
 import overview from './overview.js';
 import plugins from './plugins.js';
@@ -19,7 +18,7 @@ import users from './users.js';
 /** @type {{title?: string, pages: import('../types.d.ts').Page[]}[]} */
 export const groups = [
   { pages: [overview] },
-  { title: 'Mesh', pages: [members, sites, directory] },
+  { title: 'Mesh', pages: [sites, directory] },
   { title: 'Messages', pages: [topics, procedures, plugins, clients, users, trace] },
   { title: 'Shared', pages: [coordination, state] },
   { title: 'Node', pages: [metrics, events, access] },

@@ -1,19 +1,15 @@
-// Members page: the member list and the details of one member.
+// The parts of the sites page that come from the membership: paths, roles and certificates.
 
-import { inviteButton, mayAdmit, revokeButton } from '../lib/admission.js';
 import { followMembers } from '../lib/details.js';
 import { draw, h } from '../lib/dom.js';
-import { ago, count, duration, id as short, remaining } from '../lib/format.js';
-import { rows } from '../lib/live.js';
-import { knownNodes, nameOf, node, nodeLabel } from '../lib/names.js';
+import { ago, count, duration, presence, remaining } from '../lib/format.js';
+import { nameOf, node, nodeLabel } from '../lib/names.js';
 import { to } from '../lib/route.js';
 import { sitesOf } from '../lib/sites.js';
 import { table } from '../lib/table.js';
-import { badge, card, copy, empty, facts } from '../lib/ui.js';
-import { latest } from './events.js';
+import { badge, card, facts } from '../lib/ui.js';
 
 /** @typedef {import('../lib/details.js').DetailedMember} Member */
-/** @typedef {import('../types.d.ts').Access} Access */
 /** @typedef {import('../types.d.ts').Peer} Peer */
 /** @typedef {import('../types.d.ts').Context} Context */
 
@@ -23,29 +19,14 @@ const LOCATION_TAGS = ['zone', 'region', 'site', 'rack'];
 /** Maximum number of tag values offered as filters. */
 const ZONES_MAX = 12;
 
-/** Maximum number of events shown for a member. */
-const EVENTS_MAX = 20;
-
 /** Sort order of states. Members that need attention come first. */
 const URGENCY = { suspect: 0, dead: 1, alive: 2, left: 3 };
 
-/** @type {import('../types.d.ts').Page} */
-export default {
-  name: 'members',
-  title: 'Members',
-  count: (status) => status.members,
-  search: (text) => [...knownNodes()]
-    .filter(([id, { name }]) => id.startsWith(text.toLowerCase()) || name?.toLowerCase().includes(text.toLowerCase()))
-    .slice(0, 8)
-    .map(([id, { state }]) => ({ title: nameOf(id), hint: state === 'alive' ? short(id) : state, href: to('members', [id]), icon: 'members' })),
-  open: (root, context) => (context.path[0] ? openOne(root, context, context.path[0]) : openAll(root, context)),
-};
+/** @param {Record<string, string>} tags */
+export const shownTags = (tags) => Object.entries(tags).map(([name, value]) => h('span', { class: 'tag' }, value ? `${name}=${value}` : name));
 
 /** @param {Record<string, string>} tags */
-const shownTags = (tags) => Object.entries(tags).map(([name, value]) => h('span', { class: 'tag' }, value ? `${name}=${value}` : name));
-
-/** @param {Record<string, string>} tags */
-const textOf = (tags) => Object.entries(tags).map(([name, value]) => `${name}=${value}`).join(' ');
+export const textOf = (tags) => Object.entries(tags).map(([name, value]) => `${name}=${value}`).join(' ');
 
 /** Renders the path to a member, with its relay. @param {Member} member */
 const shownPath = ({ path, via, is_silent }) => (is_silent ? 'silent' : path === 'relayed' && via ? ['relayed via ', node(via)] : path);
@@ -68,8 +49,8 @@ const shownProblem = ({ certificate }) => certificate && badge(certificate, cert
 
 /** @type {import('../lib/table.js').Column<Member>[]} */
 const COLUMNS = [
-  { title: 'Node', by: ({ id, name }) => `${name ?? '~'} ${id}`, width: '11rem', show: ({ id, is_self }) => [nodeLabel(id), is_self && h('small', {}, ' this node')] },
-  { title: 'State', by: ({ state, certificate }) => `${URGENCY[state]} ${state} ${certificate ?? ''}`, width: '7.5rem', show: (member) => shownProblem(member) ?? badge(member.state) },
+  { title: 'Site', by: ({ id, name }) => `${name ?? '~'} ${id}`, width: '11rem', show: ({ id, is_self }) => [nodeLabel(id), is_self && h('small', {}, ' this node')] },
+  { title: 'State', by: ({ state, certificate }) => `${URGENCY[state]} ${presence(state)} ${certificate ?? ''}`, width: '7.5rem', show: (member) => shownProblem(member) ?? badge(presence(member.state)) },
   { title: 'Since', kind: 'number', wide: 'wider', by: ({ since_ms }) => -since_ms, width: '7rem', show: ({ since_ms }) => ago(since_ms) },
   { title: 'Path', by: ({ path, via }) => `${path ?? '~'} ${via ? `via ${nameOf(via)}` : ''}`, width: '8.5rem', show: pathCell },
   { title: 'RTT', kind: 'number', wide: 'wider', by: ({ rtt_us }) => rtt_us ?? -1, width: '5.75rem', show: ({ rtt_us }) => rtt_us !== undefined && duration(rtt_us / 1000) },
@@ -84,15 +65,15 @@ const COLUMNS = [
 /**
  * @param {HTMLElement} root
  * @param {Context} context
+ * @param {HTMLElement} invite
  */
-function openAll(root, { signal, params, heading }) {
+export function openConnections(root, { signal, params, heading }, invite) {
   const siteKey = params.get('site');
-  const invite = h('div', { class: 'summary' });
   const summary = h('div', { class: 'summary' });
   const members = table({
-    label: 'Members',
+    label: 'Connections',
     key: (/** @type {Member} */ member) => member.id,
-    href: (member) => to('members', [member.id]),
+    href: (member) => to('sites', [member.id]),
     filter: 'Filter by name, id, state, path, role, tag',
     sort: [1, 'ascending'],
     columns: COLUMNS,
@@ -102,14 +83,10 @@ function openAll(root, { signal, params, heading }) {
   root.append(members.element);
   followMembers((all) => {
     const site = siteKey ? sitesOf([...all.values()]).get(siteKey) : undefined;
-    if (siteKey) heading(h('a', { href: to('members') }, 'Members'), ' › ', site?.label ?? siteKey);
+    if (siteKey) heading(h('a', { href: to('sites') }, 'Sites'), ' › ', site?.label ?? siteKey);
     const shown = siteKey ? /** @type {Member[]} */ (site?.members ?? []) : [...all.values()];
     members.update(shown);
     draw(summary, zones(shown, members));
-  }, signal);
-  rows('node', (all) => {
-    const access = all.get('node')?.access;
-    draw(invite, mayAdmit(access) && inviteButton(access, signal));
   }, signal);
 }
 
@@ -134,68 +111,36 @@ function zones(all, members) {
 }
 
 /**
- * @param {HTMLElement} root
- * @param {Context} context
- * @param {string} id
+ * Returns the facts that only the membership has about a site.
+ * @param {Member} member
+ * @returns {[string, import('../lib/dom.js').Child][]}
  */
-function openOne(root, { signal, heading }, id) {
-  /** @type {Member | undefined} */
-  let member;
-  /** @type {Peer | undefined} */
-  let peer;
-  /** @type {Access | undefined} */
-  let access;
-  let isKnown = false;
-  /** @type {import('../types.d.ts').NodeEvent[]} */
-  let about = [];
-  const show = () => {
-    heading(h('a', { href: to('members') }, 'Members'), ' › ', nameOf(id));
-    if (!isKnown) return;
-    if (!member) return draw(root, empty(`No member has the id ${id}.`, 'Members that died or left are forgotten after some time.'));
-    const { addrs, state, since_ms, tags, is_self, certificate, granted, relays } = member;
-    const mayRevoke = !is_self && certificate !== 'revoked';
-    draw(root, h('div', { class: 'cards' },
-      card('Member', facts([
-        ['State', [badge(state), ' for ', ago(since_ms)]],
-        ['Id', h('span', { class: 'mono wrap' }, id, copy(id, 'the id'))],
-        ['Addresses', addrs.map((addr) => h('div', { class: 'mono' }, addr))],
-        ['Reachability', member.reachability ?? (state !== 'left' && 'unknown (older release)')],
-        ['Site', member.site && h('span', { class: 'mono' }, member.site)],
-        ['Relays', Boolean(relays?.length) && relays?.map((relay) => h('div', {}, node(relay)))],
-        ['Version', member.version],
-        ['Roles', rolesText(member) && shownRoles(member)],
-        ['Tags', Object.keys(tags).length > 0 && shownTags(tags)],
-        ['Certificate', certificate ? badge(certificate) : granted && remaining(granted.expires_ms)],
-      ]), mayRevoke && mayAdmit(access) && h('p', {}, revokeButton(id, access, signal))),
-      card('Connection', is_self ? h('p', {}, 'This is the node that serves this page.') : peer ? facts([
-        ['Path', shownPath(member)],
-        ['Not direct because', member.path_reason],
-        ['Round trip', duration(peer.rtt_us / 1000)],
-        ['Remote address', h('span', { class: 'mono' }, peer.remote)],
-        ['Opened by', peer.direction === 'out' ? 'this node' : 'the peer'],
-        ['Sent', count(peer.frames_sent, 'frame')],
-        ['Received', count(peer.frames_received, 'frame')],
-        ['Software', peer.agent],
-      ]) : h('p', {}, state === 'alive'
-        ? 'Not connected. This is normal in a large mesh, where nodes connect on demand.'
-        : 'Not connected.'))),
-      about.length > 0 && card('Recent events', latest(about)));
-  };
-  followMembers((all) => {
-    [member, isKnown] = [all.get(id), true];
-    show();
-  }, signal);
-  rows('node', (all) => {
-    access = all.get('node')?.access;
-    show();
-  }, signal);
-  rows('peers', (all) => {
-    peer = all.get(id);
-    show();
-  }, signal);
-  rows('events', (all) => {
-    about = [...all.values()].filter(({ fields }) => Object.values(fields).includes(id)).slice(-EVENTS_MAX);
-    show();
-  }, signal);
-  show();
+export function memberFacts(member) {
+  const { addrs, state, certificate, granted, relays } = member;
+  return [
+    ['Addresses', addrs.map((addr) => h('div', { class: 'mono' }, addr))],
+    ['Reachability', member.reachability ?? (state !== 'left' && 'unknown (older release)')],
+    ['External address', member.site && h('span', { class: 'mono' }, member.site)],
+    ['Relays', Boolean(relays?.length) && relays?.map((relay) => h('div', {}, node(relay)))],
+    ['Roles', rolesText(member) && shownRoles(member)],
+    ['Certificate', certificate ? certificate !== 'revoked' && badge(certificate) : granted && remaining(granted.expires_ms)],
+  ];
 }
+
+/**
+ * @param {Member} member
+ * @param {Peer} [peer]
+ */
+export const connectionCard = (member, peer) =>
+  card('Connection', member.is_self ? h('p', {}, 'This is the node that serves this page.') : peer ? facts([
+    ['Path', shownPath(member)],
+    ['Not direct because', member.path_reason],
+    ['Round trip', duration(peer.rtt_us / 1000)],
+    ['Remote address', h('span', { class: 'mono' }, peer.remote)],
+    ['Opened by', peer.direction === 'out' ? 'this node' : 'the peer'],
+    ['Sent', count(peer.frames_sent, 'frame')],
+    ['Received', count(peer.frames_received, 'frame')],
+    ['Software', peer.agent],
+  ]) : h('p', {}, member.state === 'alive'
+    ? 'Not connected. This is normal in a large mesh, where nodes connect on demand.'
+    : 'Not connected.'));

@@ -1,22 +1,24 @@
-// Overview page: health, key figures, the map and recent events.
+// Overview page: the state of all sites, this node's health, the map and recent events.
 
 import { inviteButton, mayAdmit } from '../lib/admission.js';
 import { draw, h } from '../lib/dom.js';
-import { ago, bytes, compact, count, duration, number } from '../lib/format.js';
+import { ago, bytes, compact, count, duration, id as short, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
 import { map } from '../lib/map.js';
-import { node as nodeLink, nodeLabel } from '../lib/names.js';
+import { node as nodeLink } from '../lib/names.js';
 import { to } from '../lib/route.js';
 import { isPlaced } from '../lib/sites.js';
 import { badge, card, copy, facts, prose } from '../lib/ui.js';
 import { latest } from './events.js';
 import { CHARTS, charts } from './metrics.js';
+import { ask, clientsOf, lastSeen } from './sites.js';
 
 /** @typedef {import('../types.d.ts').Status} Status */
 /** @typedef {import('../types.d.ts').Member} Member */
+/** @typedef {import('../types.d.ts').FleetSite} Site */
 
-/** Maximum number of unreachable members listed. The members page shows all of them. */
-const LOST_MAX = 20;
+/** Maximum number of sites listed. The sites page shows all of them. */
+const ATTENTION_MAX = 8;
 
 const EVENTS_MAX = 8;
 
@@ -31,13 +33,20 @@ export default {
   name: 'overview',
   title: 'Overview',
   open(root, { signal }) {
-    const [health, figures, node, events] = [h('div', { class: 'notices' }), h('div', { class: 'figures' }), h('div'), h('div')];
-    root.append(health, figures, meshCard(signal), charts(CHARTS.filter(([title]) => SHOWN.includes(title)), 'short', signal), h('div', { class: 'cards' }, events, node));
+    const [health, fleet, node, events] = [h('div', { class: 'notices' }), h('div', { class: 'stack' }), h('div'), h('div')];
+    root.append(health, fleet, meshCard(signal), charts(CHARTS.filter(([title]) => SHOWN.includes(title)), 'short', signal), h('div', { class: 'cards' }, events, node));
     rows('health', (all) => draw(health, [...all.values()].filter(({ status }) => status !== 'ok').map(notice)), signal);
+    rows('sites', (all) => {
+      const sites = [...all.values()].filter(({ state }) => state !== 'revoked');
+      draw(fleet, h('div', { class: 'figures' }, figuresOf(sites)), sites.length > 1 && h('p', { class: 'about' }, coverageOf(sites)), attentionCard(sites));
+    }, signal);
+    let isFirst = true;
     rows('node', (all) => {
       const status = all.get('node');
       if (!status) return;
-      draw(figures, figuresOf(status));
+      // A node behind a NAT would have to connect to every site. Missing answers are shown with the figures.
+      if (isFirst && status.reachability !== 'private') ask(signal).catch(() => {});
+      isFirst = false;
       draw(node, nodeCard(status));
     }, signal);
     rows(`events ${EVENTS_READ}`, (all) => draw(events, eventsCard([...all.values()].filter(matters).slice(-EVENTS_MAX))), signal);
@@ -55,17 +64,44 @@ const matters = ({ level, layer }) => level !== 'debug' || layer === 'membership
 const eventsCard = (events) => card(h('a', { href: to('events') }, 'Latest events'),
   events.length ? latest(events) : h('p', { class: 'about' }, 'No events yet.'));
 
-/** @param {Status} status */
-function figuresOf(status) {
-  const figure = (/** @type {string} */ name, /** @type {number | string} */ value, /** @type {string} */ page) =>
-    h('a', { class: 'figure', href: to(page) }, h('strong', {}, typeof value === 'number' ? compact(value) : value), h('span', {}, name));
+/** @param {Site[]} sites */
+function figuresOf(sites) {
+  const sum = (/** @type {(site: Site) => number} */ amount) => sites.reduce((total, site) => total + amount(site), 0);
+  const figure = (/** @type {string} */ value, /** @type {string} */ name, /** @type {string} */ page) =>
+    h('a', { class: 'figure', href: to(page) }, h('strong', {}, value), h('span', {}, name));
+  const amount = (/** @type {number} */ value, /** @type {string} */ noun, /** @type {string} */ state, /** @type {string} */ page) =>
+    figure(compact(value), `${noun}${value === 1 ? '' : 's'} ${state}`, page);
   return [
-    figure(status.members === 1 ? 'member' : 'members', status.members, 'members'),
-    figure(status.connections === 1 ? 'connection' : 'connections', status.connections, 'members'),
-    figure(status.routing_contacts === 1 ? 'contact in the directory' : 'contacts in the directory', status.routing_contacts, 'directory'),
-    figure(status.subscriptions === 1 ? 'local subscription' : 'local subscriptions', status.subscriptions, 'topics'),
-    figure(status.registrations === 1 ? 'local procedure' : 'local procedures', status.registrations, 'procedures'),
+    figure(`${number(sum(({ state }) => Number(state === 'alive')))} of ${number(sites.length)}`, 'sites online', 'sites'),
+    amount(sum(clientsOf), 'client', 'connected', 'clients'),
+    amount(sum(({ outbox }) => outbox?.messages ?? 0), 'message', 'waiting in outboxes', 'sites'),
+    amount(sum(({ lost_messages }) => lost_messages ?? 0), 'message', 'reported lost', 'sites'),
   ];
+}
+
+/** Says how current the figures are. @param {Site[]} sites */
+function coverageOf(sites) {
+  const others = sites.filter(({ is_self, state }) => !is_self && state === 'alive');
+  const times = others.flatMap(({ reported_ms }) => reported_ms ?? []);
+  return [
+    times.length > 0 && ['The oldest answer of a live site is ', ago(Math.min(...times)), ' old. '],
+    times.length < others.length && [h('a', { href: to('sites') }, count(others.length - times.length, 'live site')), ' without an answer.'],
+  ];
+}
+
+/** Lists the sites that have lost messages, are absent or are not healthy, in that order. @param {Site[]} sites */
+function attentionCard(sites) {
+  const urgency = (/** @type {Site} */ { lost_messages, state, failed_checks, is_self }) =>
+    [Boolean(lost_messages), state !== 'alive', !is_self && failed_checks.length > 0].indexOf(true);
+  const listed = sites.filter((site) => urgency(site) >= 0).sort((a, b) => urgency(a) - urgency(b) || b.backlog.messages - a.backlog.messages);
+  const item = (/** @type {Site} */ site) => h('li', { 'data-key': site.id },
+    h('a', { href: to('sites', [site.id]) }, site.name ?? short(site.id)),
+    h('span', {}, badge(site.state === 'alive' ? site.health ?? site.state : site.state)),
+    h('span', { class: 'about' }, site.state === 'alive' ? ['checks: ', site.failed_checks.join(', ')] : ['last seen ', lastSeen(site)],
+      site.backlog.messages > 0 && `; ${count(site.backlog.messages, 'message')} waiting for it`,
+      Boolean(site.lost_messages) && `; ${count(site.lost_messages ?? 0, 'message')} lost`));
+  return listed.length > 0 && card('Sites that need attention', h('ul', { class: 'attention' }, listed.slice(0, ATTENTION_MAX).map(item)),
+    listed.length > ATTENTION_MAX && h('p', {}, h('a', { href: to('sites') }, `and ${number(listed.length - ATTENTION_MAX)} more`)));
 }
 
 /** Renders the map, and keeps it up to date until `signal` is aborted. @param {AbortSignal} signal */
@@ -77,7 +113,7 @@ function meshCard(signal) {
   /** @type {import('../types.d.ts').Access | undefined} */
   let access;
   const drawNotes = () => {
-    if (members.length !== 1) return draw(notes, lostMembers(members));
+    if (members.length !== 1) return draw(notes);
     if (!access?.closed) return draw(notes, joinHint(members[0]));
     draw(notes, h('p', {}, 'This node is the only member. Another node needs a ticket to join.'), mayAdmit(access) && h('p', {}, inviteButton(access, signal)));
   };
@@ -91,14 +127,6 @@ function meshCard(signal) {
     drawNotes();
   }, signal);
   return card('Mesh', picture.element, notes);
-}
-
-/** Lists the members that do not respond, since the map of a large mesh only counts them. @param {Member[]} members */
-function lostMembers(members) {
-  const lost = members.filter(({ state }) => state === 'suspect' || state === 'dead');
-  const link = (/** @type {Member} */ { id }) => h('li', { 'data-key': id }, h('a', { href: to('members', [id]) }, nodeLabel(id)));
-  return lost.length > 0 && [h('p', {}, 'Not responding:'), h('ul', { class: 'faces' }, lost.slice(0, LOST_MAX).map(link)),
-    lost.length > LOST_MAX && h('p', {}, h('a', { href: to('members') }, `and ${number(lost.length - LOST_MAX)} others`))];
 }
 
 /** Explains how to add a second node. @param {Member} member the only member */

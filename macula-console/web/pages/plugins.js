@@ -193,7 +193,7 @@ function nodeTable(name) {
     filter: 'Filter nodes',
     sort: [1, 'ascending'],
     columns: /** @type {import('../lib/table.js').Column<NodeRow>[]} */ ([
-      { title: 'Node', width: '7rem', by: ({ node_name }) => node_name, show: ({ id, node_name }) => h('a', { href: to('members', [id]), title: id }, node_name) },
+      { title: 'Node', width: '7rem', by: ({ node_name }) => node_name, show: ({ id, node_name }) => h('a', { href: to('sites', [id]), title: id }, node_name) },
       {
         title: 'State', kind: 'wrap',
         by: ({ condition, node_name, error, failing }) => `${urgency.indexOf(condition)} ${node_name} ${condition} ${error ?? failing ?? ''}`,

@@ -1,24 +1,34 @@
 // Sites page: every enrolled node until it is retired, and the details of one site.
 //
-// The live view causes no traffic in the mesh. Sites are asked only when the list is opened or refreshed.
+// The live view causes no traffic in the mesh. Sites are asked only when the list or the overview is opened, or on request.
 
-import { mayAdmit, missingKey } from '../lib/admission.js';
+import { inviteButton, mayAdmit, missingKey, revokeButton } from '../lib/admission.js';
 import { get, post } from '../lib/api.js';
+import { followMembers } from '../lib/details.js';
 import { openDialog } from '../lib/dialog.js';
 import { draw, h } from '../lib/dom.js';
 import { form } from '../lib/form.js';
-import { ago, bytes, compact, count, id as short, number } from '../lib/format.js';
+import { ago, bytes, compact, count, id as short, number, presence } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { nameOf } from '../lib/names.js';
+import { knownNodes, nameOf } from '../lib/names.js';
 import { to } from '../lib/route.js';
 import { session } from '../lib/session.js';
 import { showSite } from '../lib/switcher.js';
 import { table } from '../lib/table.js';
+import { tabs } from '../lib/tabs.js';
 import { badge, button, card, copy, empty, facts, failure, prose } from '../lib/ui.js';
+import { latest } from './events.js';
+import { connectionCard, memberFacts, openConnections, shownTags, textOf } from './members.js';
 
 /** @typedef {import('../types.d.ts').Access} Access */
 /** @typedef {import('../types.d.ts').Context} Context */
 /** @typedef {import('../types.d.ts').FleetSite} Site */
+/** @typedef {import('../lib/details.js').DetailedMember} Member */
+/** @typedef {import('../types.d.ts').NodeEvent} NodeEvent */
+/** @typedef {import('../types.d.ts').Peer} Peer */
+
+/** Maximum number of events shown for a site. */
+const EVENTS_MAX = 20;
 
 /** Badge colour of each state, with the most urgent first. @type {Map<Site['state'], string>} */
 const STATES = new Map([['missing', 'failed'], ['suspect', 'warning'], ['revoked', 'failed'], ['left', 'none'], ['alive', 'ok']]);
@@ -36,11 +46,24 @@ let errors = new Map();
 export default {
   name: 'sites',
   title: 'Sites',
-  open: (root, context) => (context.path[0] ? openOne(root, context, context.path[0]) : openAll(root, context)),
+  search: (text) => [...knownNodes()]
+    .filter(([id, { name }]) => id.startsWith(text.toLowerCase()) || name?.toLowerCase().includes(text.toLowerCase()))
+    .slice(0, 8)
+    .map(([id, { state }]) => ({ title: nameOf(id), hint: state === 'alive' ? short(id) : presence(state), href: to('sites', [id]), icon: 'members' })),
+  open(root, context) {
+    if (context.path[0]) return openOne(root, context, context.path[0]);
+    const invite = h('div', { class: 'summary' });
+    rows('node', (all) => {
+      const access = all.get('node')?.access;
+      draw(invite, mayAdmit(access) && inviteButton(access, context.signal));
+    }, context.signal);
+    root.append(tabs('sites', context, [['status', 'Status'], ['connections', 'Connections']]));
+    (context.params.get('show') === 'connections' ? openConnections : openAll)(root, context, invite);
+  },
 };
 
 /** Asks the live sites. Their answers arrive through the live view. @param {AbortSignal} signal */
-async function ask(signal) {
+export async function ask(signal) {
   /** @type {Site[]} */
   const sites = await get('/v1/sites', {}, signal);
   errors = new Map(sites.flatMap(({ id, error }) => (error ? [[id, error]] : [])));
@@ -56,7 +79,7 @@ const stateBadge = ({ state }) => badge(STATES.get(state) ?? 'none', state);
 const healthRank = ({ health }) => HEALTH.indexOf(health ?? undefined);
 
 /** @param {Site} site */
-function lastSeen({ state, last_seen_ms, last_seen_is_approximate }) {
+export function lastSeen({ state, last_seen_ms, last_seen_is_approximate }) {
   if (state === 'alive') return 'now';
   if (!last_seen_ms) return 'unknown';
   return last_seen_is_approximate ? ['within ', ago(last_seen_ms)] : [ago(last_seen_ms), ' ago'];
@@ -73,6 +96,12 @@ function shownHealth(site) {
 /** @param {Site} site */
 const pathOf = ({ path, via }) => (via ? `via ${nameOf(via)}` : path);
 
+/** Returns the number of clients that are connected to a site, as far as this node can reach them. @param {Site} site */
+export const clientsOf = (site) => (site.state === 'alive' ? site.clients ?? 0 : 0);
+
+/** @param {number | null} [size] */
+const shownSize = (size) => (typeof size === 'number' ? bytes(size) : null);
+
 /** Renders the messages that wait on this node for the site, and on the site for others. @param {Site} site */
 function backlogCell({ backlog, outbox }) {
   const text = [backlog.messages && `${compact(backlog.messages)} here`, outbox?.messages && `${compact(outbox.messages)} there`].filter(Boolean).join(', ');
@@ -84,20 +113,22 @@ const COLUMNS = [
   { title: 'Site', by: ({ id, name }) => `${name ?? '~'} ${id}`,
     show: ({ id, name }) => [name, ' ', h('small', { class: 'mono' }, short(id))] },
   { title: 'State', width: '6.25rem', by: (site) => `${[...STATES.keys()].indexOf(site.state)}${healthRank(site)} ${site.state}`, show: stateBadge },
-  { title: 'Last seen', kind: 'number', wide: true, width: '7.5rem', by: ({ last_seen_ms, state }) => (state === 'alive' ? -Number.MAX_SAFE_INTEGER : -(last_seen_ms ?? 0)), show: lastSeen },
+  { title: 'Last seen', kind: 'number', wide: true, width: '10.25rem', by: ({ last_seen_ms, state }) => (state === 'alive' ? -Number.MAX_SAFE_INTEGER : -(last_seen_ms ?? 0)), show: lastSeen },
   { title: 'Health', width: '9.25rem', by: (site) => `${healthRank(site)} ${site.health ?? ''} ${site.failed_checks.join(' ')}`, show: shownHealth },
   { title: 'Backlog', kind: 'number', wide: 'wider', width: '8.5rem', by: ({ backlog, outbox }) => backlog.messages + (outbox?.messages ?? 0), show: backlogCell },
-  { title: 'Failing plugins', wide: true, width: '9.75rem', by: ({ failing_plugins }) => failing_plugins.join(' '), show: ({ failing_plugins }) => failing_plugins.join(', ') },
-  { title: 'Version', wide: 'wider', width: '5rem', by: ({ version }) => version ?? '', show: ({ version }) => version },
-  { title: 'Path', wide: 'wider', width: '6rem', by: (site) => pathOf(site) ?? '~', show: pathOf },
-  { title: 'Address', kind: 'mono', wide: 'wider', width: '8.5rem', by: ({ address }) => address ?? '', show: ({ address }) => address },
+  { title: 'Clients', kind: 'number', wide: true, width: '5.5rem', by: (site) => clientsOf(site), show: (site) => clientsOf(site) || null },
+  { title: 'Free disk', kind: 'number', wide: 'wider', width: '7.5rem', by: ({ disk_free_bytes }) => disk_free_bytes ?? -1, show: ({ disk_free_bytes }) => shownSize(disk_free_bytes) },
+  { title: 'Version', wide: 'widest', width: '5.5rem', by: ({ version }) => version ?? '', show: ({ version }) => version },
+  { title: 'Path', wide: 'wider', width: '6.5rem', by: (site) => pathOf(site) ?? '~', show: pathOf },
+  { title: 'Tags', wide: 'widest', by: ({ tags }) => textOf(tags ?? {}), show: ({ tags }) => shownTags(tags ?? {}) },
 ];
 
 /**
  * @param {HTMLElement} root
  * @param {Context} context
+ * @param {HTMLElement} invite
  */
-function openAll(root, { signal }) {
+function openAll(root, { signal }, invite) {
   const summary = h('div', { class: 'summary' });
   const notice = h('div', {});
   /** @type {Site[]} */
@@ -114,11 +145,11 @@ function openAll(root, { signal }) {
     label: 'Sites',
     key: (/** @type {Site} */ site) => site.id,
     href: (site) => to('sites', [site.id]),
-    filter: 'Filter by name, id, state, health',
+    filter: 'Filter by name, id, state, health, tag',
     sort: [1, 'ascending'],
     columns: COLUMNS,
     empty: 'No sites are known yet.',
-    tools: [refreshButton, summary],
+    tools: [refreshButton, invite, summary],
   });
   root.append(notice, sites.element);
   rows('sites', (found) => {
@@ -139,47 +170,55 @@ const shownBacklog = ({ messages, bytes: size }) => (messages > 0 ? `${count(mes
  * @param {string} id
  */
 function openOne(root, { signal, heading }, id) {
-  /** @type {Site | undefined} */
-  let site;
-  /** @type {Access | undefined} */
-  let access;
-  let isKnown = false;
+  /** @type {{site?: Site, member?: Member, peer?: Peer, access?: Access, events?: NodeEvent[]}} */
+  const known = {};
   let name = nameOf(id);
-  const show = () => {
-    name = site?.name ?? name;
+  const show = (/** @type {typeof known} */ news) => {
+    const { site, member, peer, access, events } = Object.assign(known, news);
+    name = site?.name ?? member?.name ?? name;
     heading(h('a', { href: to('sites') }, 'Sites'), ' › ', name);
-    if (!isKnown) return;
-    if (!site) return draw(root, empty(`No site has the id ${id}.`, 'A site leaves the list when it is retired.'));
-    const error = isPresent(site) && errors.get(id);
+    const either = site ?? member;
+    if (!either) return draw(root, 'site' in known && empty(`No site has the id ${id}.`, 'A site leaves the list when it is retired.'));
+    const state = member?.certificate === 'revoked' ? 'revoked' : presence(either.state);
     draw(root, h('div', { class: 'cards' },
       card('Site', facts([
-        ['State', [stateBadge(site), isPresent(site) && [' ', h('a', { href: to('members', [id]) }, 'Show the member')]]],
-        ['Last seen', lastSeen(site)],
+        ['State', [badge(state), member && state === 'alive' && [' for ', ago(member.since_ms)]]],
+        ['Last seen', site && state !== 'alive' && lastSeen(site)],
         ['Id', h('span', { class: 'mono wrap' }, id, copy(id, 'the id'))],
-        ['Version', site.version],
-        ['Address', site.address && h('span', { class: 'mono' }, site.address)],
-        ['Path', pathOf(site)],
-        ['Backlog here', !site.is_self && shownBacklog(site.backlog)],
-      ]), !site.is_self && h('p', {},
+        ['Version', either.version],
+        ['Tags', textOf(either.tags ?? {}) && shownTags(either.tags ?? {})],
+        ['Backlog here', site && !site.is_self && shownBacklog(site.backlog)],
+        ['Address', !member && site?.address && h('span', { class: 'mono' }, site.address)],
+        ...(member ? memberFacts(member) : []),
+      ]), site && !site.is_self && h('p', {},
         isPresent(site) && access?.closed && session.canSwitchSite && [button('Open its console', () => showSite(id)), ' '],
-        mayAdmit(access) && retireButton(site, access, signal))),
-      card('Last answer', error && h('p', {}, 'No current status: ', prose(error), '.'), site.health ? facts([
-        ['Age', site.reported_ms && ago(site.reported_ms)],
-        ['Health', badge(site.health)],
-        ['Failed checks', site.failed_checks.join(', ')],
-        ['Backlog there', site.outbox && shownBacklog(site.outbox)],
-        ['Failing plugins', site.failing_plugins.length > 0 && site.failing_plugins.map((plugin) => h('div', {}, h('a', { href: to('plugins', [plugin]) }, plugin)))],
-      ]) : !error && h('p', {}, 'This node has no answer from the site.'))));
+        mayAdmit(access) && [state !== 'revoked' && [revokeButton(id, access, signal), ' '], retireButton(site, access, signal)])),
+      site && answerCard(site),
+      member && connectionCard(member, peer)),
+    events && events.length > 0 && card('Recent events', latest(events)));
   };
-  rows('sites', (all) => {
-    [site, isKnown] = [all.get(id), true];
-    show();
-  }, signal);
-  rows('node', (all) => {
-    access = all.get('node')?.access;
-    show();
-  }, signal);
-  show();
+  rows('sites', (all) => show({ site: all.get(id) }), signal);
+  followMembers((all) => show({ member: all.get(id) }), signal);
+  rows('node', (all) => show({ access: all.get('node')?.access }), signal);
+  rows('peers', (all) => show({ peer: all.get(id) }), signal);
+  rows('events', (all) => show({ events: [...all.values()].filter(({ fields }) => Object.values(fields).includes(id)).slice(-EVENTS_MAX) }), signal);
+  show({});
+}
+
+/** @param {Site} site */
+function answerCard(site) {
+  const error = isPresent(site) && errors.get(site.id);
+  return card('Last answer', error && h('p', {}, 'No current status: ', prose(error), '.'), site.health ? facts([
+    ['Age', site.reported_ms && ago(site.reported_ms)],
+    ['Health', badge(site.health)],
+    ['Failed checks', site.failed_checks.join(', ')],
+    ['Clients', number(site.clients ?? 0)],
+    ['Backlog there', site.outbox && shownBacklog(site.outbox)],
+    ['Lost', site.lost_messages ? count(site.lost_messages, 'message') : 'none'],
+    ['Free disk', shownSize(site.disk_free_bytes)],
+    ['Free memory', shownSize(site.memory_free_bytes)],
+    ['Failing plugins', site.failing_plugins.length > 0 && site.failing_plugins.map((plugin) => h('div', {}, h('a', { href: to('plugins', [plugin]) }, plugin)))],
+  ]) : !error && h('p', {}, 'This node has no answer from the site.'));
 }
 
 /**

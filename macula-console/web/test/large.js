@@ -27,10 +27,26 @@ function topic(number, messages) {
   };
 }
 
+/**
+ * Returns a member as a site with three clients. The eighth has lost messages.
+ * @param {Member} member
+ * @param {number} at
+ */
+function site({ id, name, is_self, state, tags, path, via }, at) {
+  const isLossy = at === 7;
+  return {
+    id, name, is_self, tags, path, via, state: state === 'dead' ? 'missing' : state, last_seen_ms: Date.now() - at * 900_000, version: '0.3.0',
+    backlog: { messages: state === 'dead' ? at * 11 : 0, bytes: 0 }, outbox: { messages: is_self ? 14_443 : 0, bytes: 0 },
+    health: isLossy ? 'degraded' : 'healthy', failed_checks: isLossy ? ['durable'] : [], failing_plugins: [], reported_ms: Date.now(),
+    clients: 3, lost_messages: isLossy ? 42 : 0, disk_free_bytes: 9e9 + at * 1e8,
+  };
+}
+
 /** @type {Record<string, (members: Member[]) => [string, any][]>} initial rows of each view */
 const VIEWS = {
   members: (members) => members.map((member) => [member.id, member]),
   names: (members) => members.map(({ id, name, state }) => [id, { name, state }]),
+  sites: (members) => members.map((member, at) => [member.id, site(member, at)]),
   topics: () => [['', { messages: TOPICS, lost: 0, forgotten: 0, retained_omitted: 0, retained_failed: 0 }], ...changed(0)],
 };
 

@@ -500,7 +500,7 @@ test('the map shows a LAN mesh as one site', async () => {
   await map.getByRole('link', { name: 'kitchen, this node' }).waitFor();
   assert.equal(await map.locator('.site').count(), 1);
   await map.getByRole('link', { name: 'cellar, direct' }).click();
-  await tab.getByRole('heading', { name: 'Members › cellar' }).waitFor();
+  await tab.getByRole('heading', { name: 'Sites › cellar' }).waitFor();
   await tab.locator('.facts').getByText('direct', { exact: true }).waitFor();
   assert.deepEqual(faults, []);
   await close();
@@ -513,15 +513,15 @@ test('a dead member keeps its position', async (context) => {
   await shed.kill();
   await until('the node is declared dead', async () => (await server.get('/v1/members')).length === 1);
   const { tab, close } = await openConsole({}, server);
-  await tab.getByRole('group', { name: 'Map of sites' }).getByRole('link', { name: 'shed, dead' }).click();
+  await tab.getByRole('group', { name: 'Map of sites' }).getByRole('link', { name: 'shed, missing' }).click();
   await tab.locator('.facts').getByText('local', { exact: true }).waitFor();
   await close();
 });
 
 test('the map shows sites, relays and each kind of path', async (context) => {
   const { tab, faults, map } = await openMap(context, homes());
-  await tab.getByText('11 members: 2 public and 9 in 5 sites. From this node: 5 direct, 2 relayed, 1 tunnelled, 1 not connected, 1 not responding.').waitFor();
-  for (const name of ['cloud-1, relay, direct', 'van, relayed through cloud-1', 'printer, tunnelled', 'shed, dead', 'cabin, 2 members, reachable through cloud-1']) {
+  await tab.getByText('11 members: 2 public and 9 in 5 sites. From this node: 5 direct, 2 relayed, 1 tunnelled, 1 not connected, 1 missing.').waitFor();
+  for (const name of ['cloud-1, relay, direct', 'van, relayed through cloud-1', 'printer, tunnelled', 'shed, missing', 'cabin, 2 members, reachable through cloud-1']) {
     assert.equal(await map.getByRole('link', { name }).count(), 1, name);
   }
   const lines = await map.locator('.route').evaluateAll((all) => all.map((line) => line.getAttribute('data-kind')));
@@ -529,7 +529,7 @@ test('the map shows sites, relays and each kind of path', async (context) => {
   assert.deepEqual(drawn, [5, 2, 1, 6]);
   await reach(tab, 'cabin, 2 members');
   await tab.keyboard.press('Enter');
-  await tab.getByRole('heading', { name: 'Members › cabin' }).waitFor();
+  await tab.getByRole('heading', { name: 'Sites › cabin' }).waitFor();
   assert.equal(await tab.locator('tbody tr').count(), 2);
   await show(tab, 'members?q=relayed', 'via cloud-1');
   await tab.getByRole('link', { name: 'van' }).click();
@@ -574,6 +574,20 @@ for (const [name, options] of Object.entries(SCREENS)) {
     assert.deepEqual(faults, []);
   });
 }
+
+test('the overview and the list of 200 sites show what needs attention', async (context) => {
+  const { tab, faults } = await openMap(context, fleet(200).map((member, at) => ({ ...member, state: at % 16 === 5 ? 'dead' : 'alive' })));
+  for (const name of ['187 of 200 sites online', '561 clients connected', '42 messages reported lost']) await tab.getByRole('link', { name }).waitFor();
+  await tab.locator('.attention li').first().getByText('42 messages lost').waitFor();
+  await checkAccessibility(tab, 'overview-200');
+  await tab.getByRole('link', { name: 'and 6 more' }).click();
+  await tab.getByText('13 missing, 187 alive').waitFor();
+  await checkAccessibility(tab, 'sites-200');
+  await tab.getByRole('link', { name: 'Connections' }).click();
+  await tab.locator('tbody tr').getByText('missing').first().waitFor();
+  await checkAccessibility(tab, 'connections-200');
+  assert.deepEqual(faults, []);
+});
 
 test('an open mesh offers neither invitations nor revocation', async () => {
   const { tab, close } = await openConsole();

@@ -1,6 +1,6 @@
 // Reduces the member list to the boxes and lines of the map. Their number is bounded for any mesh size.
 
-import { count, id as short, number } from '../format.js';
+import { count, id as short, number, presence } from '../format.js';
 import { sortable, sorted } from '../order.js';
 import { to } from '../route.js';
 import { mainSites, PUBLIC, sitesOf } from '../sites.js';
@@ -32,13 +32,13 @@ const ROWS_MAX = { site: 5, middle: 8, alone: 10 };
 const OTHERS = 'others';
 
 /** Rows of the box `OTHERS`. All are always present, so that its height is constant. */
-const STATUSES = ['direct', 'relayed', 'tunnelled', 'not connected', 'not responding'];
+const STATUSES = ['direct', 'relayed', 'tunnelled', 'not connected', 'missing'];
 
 /** @param {Member} member */
 const isLost = ({ state }) => state === 'suspect' || state === 'dead';
 
 /** @param {Member} member */
-const statusOf = (member) => (isLost(member) ? 'not responding' : (member.path ?? 'not connected'));
+const statusOf = (member) => (isLost(member) ? 'missing' : (member.path ?? 'not connected'));
 
 /** @param {Member} member */
 const labelOf = ({ id, name }) => name ?? short(id);
@@ -89,7 +89,7 @@ class Builder {
    */
   box({ key: site, label, members }, rowsMax) {
     const key = `site ${site}`;
-    const href = to('members', [], { site });
+    const href = to('sites', [], { show: 'connections', site });
     const rank = (/** @type {Member} */ { is_self, is_relay }) => (is_self ? 0 : is_relay ? 1 : 2);
     const ordered = sorted(members, (member) => `${rank(member)} ${sortable(member.name ?? '~')} ${member.id}`);
     const rest = ordered.splice(members.length > rowsMax ? rowsMax - 1 : rowsMax);
@@ -99,7 +99,7 @@ class Builder {
     if (rest.length) {
       const more = `${number(rest.length)} more`;
       const lost = rest.filter(isLost).length;
-      const note = lost ? `${number(lost)} down` : '';
+      const note = lost ? `${number(lost)} missing` : '';
       rows.push({ key: `more ${site}`, label: more, note, description: `${more}: ${tally(rest)}`, href });
     }
     const relays = [...new Set(members.flatMap(({ relays }) => relays ?? []))].map((id) => this.nameOf(id)).sort();
@@ -115,14 +115,14 @@ class Builder {
   row(member, isPublic) {
     const { id, state, path, via, is_self } = member;
     const isRelay = isPublic && member.is_relay;
-    const note = is_self ? 'this node' : isLost(member) ? state : (path ?? '');
+    const note = is_self ? 'this node' : isLost(member) ? presence(state) : (path ?? '');
     const detail = note === 'relayed' && via ? `relayed through ${this.nameOf(via)}` : note || 'not connected';
     return {
       key: id,
       label: labelOf(member),
       note,
       description: [labelOf(member), isRelay && 'relay', detail].filter(Boolean).join(', '),
-      href: to('members', [id]),
+      href: to('sites', [id]),
       mark: state === 'suspect' || state === 'dead' ? state : isRelay ? 'relay' : 'node',
       isSelf: is_self,
     };
@@ -140,7 +140,7 @@ class Builder {
       ({ key: `${OTHERS} ${status}`, label: status, note: number(size), description: `${number(size)} ${status}` }));
     const label = count(sites.length, 'other site');
     const description = `${label}, ${count(members.length, 'member')}`;
-    return { key: OTHERS, label, description, href: to('members'), size: members.length, rows };
+    return { key: OTHERS, label, description, href: to('sites', [], { show: 'connections' }), size: members.length, rows };
   }
 
   /**
