@@ -27,6 +27,7 @@ jobs:
             run: |
               cargo xtask torture --minutes 20 --seed "$SEED"
               cargo xtask torture sessions --seeds "${SEED}00..$((SEED + 1))00" --jobs 4
+              cargo xtask torture sessions --seeds "${SEED}00..$((SEED + 1))00" --jobs 4 --faults restore,power-cut,partition,move
               cargo xtask torture backlogs --seeds "${SEED}00..${SEED}24" --jobs 4
           - name: planted
             run: |
