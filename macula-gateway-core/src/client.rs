@@ -9,7 +9,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use macula::authorization::Right;
-use macula::gateway::{ClientDetails, ClientInfo};
+use macula::gateway::{ClientDetails, ClientInfo, ClientSubscription};
+use macula::pubsub::Pattern;
 use macula_proto::UnixMillis;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -76,6 +77,8 @@ pub struct Client {
     revocation: OnceLock<Revocation>,
     /// Held while plugins validate a message, so that later messages do not overtake it.
     pub(crate) validating: tokio::sync::Mutex<()>,
+    /// The patterns of the durable subscriptions that the client consumes, which belong to no session.
+    consumed: Mutex<Vec<Weak<Pattern>>>,
     _connection: Charge,
     all: Arc<Clients>,
 }
@@ -176,6 +179,13 @@ impl Client {
     }
 
     /// Like [`info`](Self::info), with the connection's number, version, keep-alive and session id.
+    /// Lists a durable subscription among the client's until `pattern` is dropped.
+    pub fn add_consumer(&self, pattern: &Arc<Pattern>) {
+        let mut consumed = self.consumed.lock();
+        consumed.retain(|pattern| pattern.strong_count() > 0);
+        consumed.push(Arc::downgrade(pattern));
+    }
+
     fn details(&self) -> ClientDetails {
         let mut details = ClientDetails::from(self.info());
         details.connection = Some(self.number);
@@ -184,6 +194,10 @@ impl Client {
         if let Some(id) = self.session_id.get() {
             details.client = id.to_string();
         }
+        for pattern in self.consumed.lock().iter().filter_map(Weak::upgrade) {
+            details.subscriptions.push(ClientSubscription::new(pattern.as_str(), None, 1));
+        }
+        details.subscription_count = details.subscriptions.len();
         details
     }
 }
@@ -266,6 +280,7 @@ impl Clients {
             ended,
             revocation: OnceLock::new(),
             validating: tokio::sync::Mutex::default(),
+            consumed: Mutex::default(),
             _connection: connection,
             all,
         });

@@ -121,6 +121,7 @@ fn apply(hub: &Hub, request: &ClientRequest) -> Vec<ClientDetails> {
         ClientAction::List { subscriptions_max } => {
             for client in &mut clients {
                 hub.sessions.describe(&session_name(client), subscriptions_max, client);
+                client.subscriptions.truncate(subscriptions_max);
             }
         }
         ClientAction::Disconnect { forget } => {
@@ -170,7 +171,7 @@ fn add_session(client: &mut ClientDetails, session: &SessionInfo) {
     client.queued = session.queued;
     client.queued_bytes = session.queued_bytes;
     client.dropped = session.dropped;
-    client.subscription_count = session.subscriptions;
+    client.subscription_count += session.subscriptions;
 }
 
 #[cfg(test)]

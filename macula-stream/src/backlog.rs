@@ -167,7 +167,7 @@ impl Backlog {
         }
         format!(
             "once the MQTT clients have subscribed again, {redirect}. When they have their messages, run \
-             `macula_ctl outbox discard {id} {name}{realm} --everywhere` here"
+             `macula_ctl outbox discard {id} {name}{realm} --everywhere` as an operator"
         )
     }
 

@@ -39,6 +39,10 @@ const PROBES_MAX: u32 = 30;
 /// moment in which a session moves between proxies.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The same for a group that its proxy no longer announces when it returns from an absence. It may have been restored from a
+/// backup that predates the members.
+const FORGOTTEN_TIMEOUT: Duration = Duration::from_hours(24);
+
 /// A stored message that a queue group has yet to take.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -251,6 +255,7 @@ impl Redelivery {
         let mut subscription = self.attach().ok_or_else(|| DurableError::NotFound(self.group.to_string()))?;
         let mut failures = 0_u32;
         let mut last_needed = Instant::now();
+        let mut last_absence = None;
         loop {
             let was_empty = self.window.is_empty();
             self.fill(&mut subscription, Instant::now()).await?;
@@ -270,9 +275,15 @@ impl Redelivery {
                 last_needed = Instant::now();
                 continue;
             }
-            if self.is_announced() {
+            let may_be_forgotten = last_absence.is_some_and(|at| last_needed < at + UNUSED_TIMEOUT);
+            if let Some(proxy) = self.announcer() {
                 last_needed = Instant::now();
-            } else if last_needed.elapsed() >= UNUSED_TIMEOUT {
+                if proxy != self.shared.me && !self.shared.liveness.is_present(&proxy) {
+                    last_absence = Some(last_needed);
+                }
+            } else if last_needed.elapsed()
+                >= if may_be_forgotten { FORGOTTEN_TIMEOUT } else { UNUSED_TIMEOUT }
+            {
                 tracing::warn!(group = %self.group, "dropping the backlog of a queue group that has no persistent member");
                 self.remove_if(|_| true);
                 return Ok(());
@@ -366,11 +377,11 @@ impl Redelivery {
         }
     }
 
-    /// Returns whether a proxy still announces the group. This ignores the policy, because a node that has just
+    /// Returns a proxy that still announces the group. This ignores the policy, because a node that has just
     /// started may lack the proxies' certificates.
-    fn is_announced(&self) -> bool {
-        self.window.iter().any(|message| {
-            self.shared.persistent_groups(&self.realm, &message.0.topic, None).contains_key(&self.group)
+    fn announcer(&self) -> Option<NodeId> {
+        self.window.iter().find_map(|message| {
+            self.shared.persistent_groups(&self.realm, &message.0.topic, None).remove(&self.group)
         })
     }
 

@@ -3,6 +3,7 @@
 //! Expiry is based on uptime rather than wall-clock time, because many embedded boards have no real-time clock.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula_proto::report;
@@ -42,6 +43,9 @@ impl Shared {
             gossip.spread_later(self.remove_readers(&self.expire(has_peers)));
             if has_peers {
                 self.age_announcements(TICK.as_secs());
+                let _ = self
+                    .collection_secs
+                    .fetch_update(Relaxed, Relaxed, |secs| secs.checked_sub(TICK.as_secs()));
             }
             gossip.spread_later(self.succeed_namesakes(&mut namesakes, has_peers));
             gossip.spread_later(self.follow_assignments());

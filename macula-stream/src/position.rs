@@ -58,6 +58,9 @@ impl DurableCopy {
 }
 
 impl OutboxPosition {
+    /// The [adoption](Self::adoption_of) of a copy that the proxy has [claimed](crate::Durable::claim_for_proxy).
+    pub const CLAIMED: u64 = u64::MAX;
+
     /// Returns the position of `message` for `proxy`. Every durable delivery has one, and a live message has one
     /// if it is queued for any proxy.
     pub fn of(message: &Message, proxy: &NodeId) -> Option<Self> {

@@ -88,6 +88,8 @@ pub(crate) struct Shared {
     pub(crate) needs_forwarder: Notify,
     /// Notified when [unclaimed](crate::unclaimed) messages are requested.
     pub(crate) has_claims: Notify,
+    /// The time that remains of [`Durable::expect_forgotten_clients`].
+    pub(crate) collection_secs: AtomicU64,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
     pub(crate) peer_connected: Notify,
     pub(crate) metrics: DurableMetrics,
@@ -138,6 +140,7 @@ impl<T: Transport> Durable<T> {
             refused_batches: Mutex::default(),
             needs_forwarder: Notify::new(),
             has_claims: Notify::new(),
+            collection_secs: AtomicU64::new(0),
             peer_connected: Notify::new(),
             metrics,
             events: Events::default(),
@@ -184,7 +187,7 @@ impl<T: Transport> Durable<T> {
         }
         let (reader, announcement) = self.shared.define(realm, wanted)?;
         let patterns = [std::slice::from_ref(&pattern), &options.more_patterns].concat();
-        self.shared.claim(realm, options.name.as_str(), &patterns);
+        self.shared.claim(realm, options.name.as_str(), &patterns, false);
         let is_announced = options.is_announced;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, options);
         self.publish_definition(reader, announcement).await?;
@@ -266,9 +269,16 @@ impl<T: Transport> Durable<T> {
     }
 
     /// Passes the [unclaimed](crate::Parked::Unclaimed) messages that match `patterns` to the proxy's subscription, as
-    /// [inherited](crate::DurableCopy::INHERITED) copies.
-    pub fn claim_for_proxy(&self, realm: &Realm, patterns: &[Pattern]) {
-        self.shared.claim(realm, GATEWAY_SUBSCRIPTION, patterns);
+    /// [inherited](crate::DurableCopy::INHERITED) copies. Patterns that `are_new` to their client also get those that
+    /// others have claimed.
+    pub fn claim_for_proxy(&self, realm: &Realm, patterns: &[Pattern], are_new: bool) {
+        self.shared.claim(realm, GATEWAY_SUBSCRIPTION, patterns, are_new);
+    }
+
+    /// Records that this node was restored from a backup. For the next hour with peers, it keeps all messages for its proxy,
+    /// so that the clients that it has forgotten can [claim](Self::claim_for_proxy) them.
+    pub fn expect_forgotten_clients(&self) {
+        self.shared.collection_secs.store(crate::unclaimed::COLLECTION_SECS, Release);
     }
 
     /// Announces the queue groups in which the proxy has a persistent member, as part of the

@@ -3,6 +3,9 @@
 //! They wait in a local queue beside the subscription's own. A *claim* copies those that match its patterns into the
 //! subscription. Several clients of a proxy may have had the same pattern, so a claim removes nothing: the queue is deleted a
 //! day after all of it has been claimed, or when it expires.
+//!
+//! A proxy that has lost clients cannot tell for whom a message was stored, even if it matches. For a while, it therefore keeps
+//! those too. They count as claimed, and have [`Origin::is_shared`] set.
 
 use macula_proto::{Name, Realm, wire};
 use macula_pubsub::{Pattern, Trie};
@@ -13,10 +16,13 @@ use crate::message::Content;
 use crate::names::UNCLAIMED_PREFIX;
 use crate::service::Shared;
 use crate::store::{Claims, Destination, Entry, Ledger, Origin, Position, Reader, ReaderId};
-use crate::{DropReason, DurableError};
+use crate::{DropReason, DurableError, OutboxPosition};
 
 /// Time for which further clients can claim the messages, once each has been claimed.
 const GRACE_SECS: u64 = 24 * 60 * 60;
+
+/// Time with peers for which a restored proxy also keeps the messages that match.
+pub(crate) const COLLECTION_SECS: u64 = 60 * 60;
 
 /// Target size of each read from the queue.
 const READ_BYTES: usize = 256 * 1024;
@@ -44,7 +50,8 @@ pub(crate) fn queue_of(ledger: &mut Ledger, realm: &Realm, subscription: ReaderI
     Some(ledger.add_reader(destination))
 }
 
-/// Records that a further number of the queue's `messages` have reached the subscription, as they match `patterns`.
+/// Records that a further number of the queue's `messages` have reached the subscription, among them all that match
+/// `patterns`.
 pub(crate) fn record_claim(ledger: &mut Ledger, queue: ReaderId, patterns: &[String], messages: u64) {
     if messages > 0 {
         ledger.set_idle(queue, 0);
@@ -57,6 +64,14 @@ pub(crate) fn record_claim(ledger: &mut Ledger, queue: ReaderId, patterns: &[Str
     }
 }
 
+/// Returns whether a queue has room for messages that are kept only as a precaution.
+pub(crate) fn has_spare_room(ledger: &Ledger, queue: ReaderId) -> bool {
+    ledger.reader(queue).is_some_and(|it| {
+        it.queued_bytes() < ledger.limits().bytes_max_for(&it.destination.definition) / 4
+            && ledger.refusal(it).is_none()
+    })
+}
+
 impl Reader {
     /// Returns the number of queued messages, without those that have been claimed.
     pub(crate) fn owed_messages(&self) -> u64 {
@@ -66,12 +81,16 @@ impl Reader {
 }
 
 impl Shared {
-    /// Requests the unclaimed messages of the local subscription `name` that match `patterns`, if it has any.
-    pub(crate) fn claim(&self, realm: &Realm, name: &str, patterns: &[Pattern]) {
+    /// Requests the unclaimed messages of the local subscription `name` that match `patterns`, if it has any. Patterns that
+    /// `are_new` to their client also get the messages that others have claimed.
+    pub(crate) fn claim(&self, realm: &Realm, name: &str, patterns: &[Pattern], are_new: bool) {
         let mut ledger = self.store.ledger();
         if let Some(queue) = find_subscription(&ledger, realm, &format!("{UNCLAIMED_PREFIX}{name}")) {
-            let patterns = patterns.iter().map(Pattern::to_string);
-            change_claims(&mut ledger, queue, |claims| claims.requested.extend(patterns));
+            let is_owed = ledger.reader(queue).is_some_and(|reader| reader.owed_messages() > 0);
+            change_claims(&mut ledger, queue, |Claims { requested, granted, .. }| {
+                let patterns = patterns.iter().map(Pattern::to_string);
+                requested.extend(patterns.filter(|it| are_new || (is_owed && !granted.contains(it))));
+            });
             self.has_claims.notify_one();
         }
     }
@@ -113,7 +132,8 @@ impl Shared {
             }
             for entry in entries {
                 if let Some(content) = Content::decode(&entry.message).filter(|it| is_requested(&it.topic)) {
-                    let is_first = !is_granted(&content.topic);
+                    let has_matched = entry.origin.as_ref().is_some_and(|origin| origin.is_shared);
+                    let is_first = !has_matched && !is_granted(&content.topic);
                     self.copy_entry(&entry, subscription, is_first).await?;
                     messages += u64::from(is_first);
                 }
@@ -140,7 +160,7 @@ impl Shared {
                 predecessor: Origin::INHERITED,
                 ordinal: 0,
                 is_shared: false,
-                adoption: 0,
+                adoption: OutboxPosition::CLAIMED,
                 ..entry.origin.clone().unwrap_or_default()
             };
             ledger.receive(to, origin, 0, entry.message.clone(), None, self.clock.unix());

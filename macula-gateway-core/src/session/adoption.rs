@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use macula::pubsub::durable::OutboxPosition;
 use macula::{Name, NodeId};
 
 use super::sessions::Sessions;
@@ -39,6 +40,9 @@ impl Sessions {
 impl Session {
     pub(super) fn takes_adopted(&self, topic: &Name, arrival: Arrival, adoption: u64) -> bool {
         let state = self.state.lock();
+        if adoption == OutboxPosition::CLAIMED {
+            return !state.has_started_clean && !state.ownership.is_copy();
+        }
         let mut moved = state.subscriptions.values().filter(|it| it.provenance != Provenance::Client);
         // A rebuilt gateway inherits messages for the new sessions of its former clients.
         adoption >= state.pending.first_adoption

@@ -33,8 +33,6 @@ pub struct Attached {
     pub(super) attachment: Arc<Attachment>,
     /// Set after a clean start. See [`end_elsewhere`](super::replication::Replication::end_elsewhere).
     pub(super) ending: Option<CancellationToken>,
-    /// Whether the client has asked for its earlier session, whose subscriptions this gateway may have lost with its disk.
-    pub(super) is_resuming: bool,
 }
 
 /// The result of [`Attached::next_or_unreleased`].
@@ -115,7 +113,13 @@ impl Attached {
         let wanted = Arc::new(wanted);
         self.may_subscribe(&wanted.place())?;
         let interest = self.sessions.router().subscribe(self.session.clone(), &wanted).await?;
-        let is_new = !self.session.state.lock().subscriptions.contains_key(&wanted.place());
+        let is_new = self
+            .session
+            .state
+            .lock()
+            .subscriptions
+            .get(&wanted.place())
+            .is_none_or(|it| !it.wanted.is_durable());
         let start = self.subscribed(wanted.clone(), interest)?;
         let retained = async {
             if let Some(start) = start {
@@ -130,9 +134,9 @@ impl Attached {
         let durable = async {
             if wanted.is_durable() && self.session.is_persistent() {
                 self.sessions.inbox().include(std::slice::from_ref(&wanted.pattern)).await;
-                if self.is_resuming && is_new {
+                if !self.session.state.lock().has_started_clean {
                     let patterns = self.sessions.router().namespace.mesh_patterns(&wanted.pattern);
-                    self.sessions.node().operator().proxy().claim(&patterns.unwrap_or_default());
+                    self.sessions.node().operator().proxy().claim(&patterns.unwrap_or_default(), is_new);
                 }
             } else if let Some(group) = wanted.durable_group().filter(|_| self.session.is_persistent()) {
                 self.sessions.inbox().include_group(&group).await;

@@ -18,7 +18,7 @@ impl Sessions {
         // A disconnected client has no protocol, but only MQTT sessions are stored.
         let is_mqtt = client.protocol == Protocol::Mqtt.label() || state.promise == Promise::Written;
         let listed = state.subscriptions.values().take(subscriptions_max);
-        client.subscriptions = listed.map(|known| describe_subscription(&known.wanted, is_mqtt)).collect();
+        client.subscriptions.extend(listed.map(|known| describe_subscription(&known.wanted, is_mqtt)));
         client.session_expiry_secs = Some(state.expires_after.as_secs());
         client.will = state.will.as_ref().map(|will| describe_will(will, state.expires_after));
     }

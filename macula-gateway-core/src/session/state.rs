@@ -89,6 +89,8 @@ pub(super) struct SessionState {
     pub(super) reconnects_on_loss: bool,
     /// Whether the client has been too slow to [make room](Session::make_room), and has not emptied its queue since.
     pub(super) is_slow: bool,
+    /// Whether the client has discarded its earlier messages since this process began, including any unclaimed ones.
+    pub(super) has_started_clean: bool,
 }
 
 /// A session's charges against the quotas. Only the owner is charged, not the replicas.
@@ -200,6 +202,7 @@ impl Session {
             last_taken: 0,
             reconnects_on_loss: false,
             is_slow: false,
+            has_started_clean: false,
         };
         Arc::new_cyclic(|me| Self { id, name, state: Mutex::new(state(me)) })
     }

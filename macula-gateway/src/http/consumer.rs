@@ -24,7 +24,7 @@ const WINDOW_BYTES: usize = 1024 * 1024;
 pub(super) struct Consumer {
     client: Arc<Client>,
     namespace: Namespace,
-    pattern: Pattern,
+    pattern: Arc<Pattern>,
     window: Arc<Window>,
     subscription: DurableSubscription,
     /// Number of queued messages that may have reached the client on an earlier connection.
@@ -83,6 +83,8 @@ impl Consumer {
         let options = options.for_user(client.user()).with_patterns(patterns);
         let subscription = hub.node.subscribe_durable(hub.node.realm(), first.as_str(), options).await?;
         let backlog = admitted.backlog.as_ref().map_or(0, |backlog| backlog.messages);
+        let pattern = Arc::new(pattern);
+        client.add_consumer(&pattern);
         Ok(Self {
             client,
             namespace: hub.namespace.clone(),

@@ -1,5 +1,7 @@
 //! The subscriber's side: stores the entries of one stream, and acknowledges them once they are on disk.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use macula_proto::{Access, Action, Frame, FrameKind, NodeId, Realm, report, wire};
 use macula_pubsub::Trie;
@@ -210,8 +212,8 @@ impl<'a> Receiver<'a> {
             self.shared.refused_batches.lock().insert((self.reader, self.from), bytes);
             return Ok(false);
         }
-        // If the proxy has lost all its clients, further ones may return for the messages that already match.
         let is_for_lost_proxy = self.is_proxy && self.open.predecessor != 0;
+        let keeps_all = is_for_lost_proxy || (self.is_proxy && self.shared.collection_secs.load(Relaxed) > 0);
         let mut unclaimed_queue = None;
         let mut claimed = 0;
         for (checked, entry) in checked {
@@ -254,18 +256,21 @@ impl<'a> Receiver<'a> {
                 Checked::Rejected => ledger.count_dropped(self.reader, 1, DropReason::Forbidden),
                 Checked::Skipped | Checked::Unclaimed => {}
             }
-            if matches!(checked, Checked::Unclaimed) || (is_stored && is_for_lost_proxy) {
+            if matches!(checked, Checked::Unclaimed) || (is_stored && keeps_all) {
                 unclaimed_queue =
                     unclaimed_queue.or_else(|| unclaimed::queue_of(&mut ledger, &self.realm, self.reader));
                 let queue = unclaimed_queue.ok_or(SessionError::Refused)?;
-                ledger.receive(queue, origin.clone(), 0, message.clone(), None, now);
-                claimed += u64::from(is_stored);
+                if !is_stored || unclaimed::has_spare_room(&ledger, queue) {
+                    let origin = Origin { is_shared: is_stored, ..origin.clone() };
+                    ledger.receive(queue, origin, 0, message.clone(), None, now);
+                    claimed += u64::from(is_stored);
+                }
             }
             let message = if is_stored { message } else { Bytes::new() };
             missed += ledger.receive(self.reader, origin, gap, message, id_hash, now);
         }
         if let Some(queue) = unclaimed_queue {
-            unclaimed::record_claim(&mut ledger, queue, &self.patterns.lock().0, claimed);
+            unclaimed::record_claim(&mut ledger, queue, &[], claimed);
         }
         if let Some(reader) = ledger.reader(self.reader).filter(|_| missed > 0) {
             metrics.missed.inc_by(missed);

@@ -134,7 +134,7 @@ async fn a_restored_gateway_keeps_the_messages_of_forgotten_sessions_until_they_
         let mut sessions = restored.attach_proxy(&realm).unwrap();
         // Two clients have had the first pattern.
         for (pattern, left) in [(1, Some(1)), (2, None), (1, None)] {
-            restored.claim_for_proxy(&realm, &patterns[pattern..=pattern]);
+            restored.claim_for_proxy(&realm, &patterns[pattern..=pattern], true);
             assert_eq!(next(&mut sessions).await, patterns[pattern].as_str());
             wait_until("the claim is counted", || unclaimed().map(|it| it.0) == left).await;
         }

@@ -19,7 +19,7 @@ use super::reader::{Entry, Extractor};
 use super::{BackupError, BackupReader, Manifest, service_files};
 use crate::config::SavedFile;
 use crate::data_dir::DataDir;
-use crate::node::wiring::restoration::RestoreRecord;
+use crate::node::wiring::restoration::{RestoreRecord, STAMP_FILE};
 use crate::sys;
 
 /// Options of [`BackupReader::restore`].
@@ -88,11 +88,13 @@ impl BackupReader<'_> {
             taken_ms: manifest.created_ms,
             restored_ms: SystemClock::default().unix().0,
             has_resumed: options.resumes_alone,
+            is_copy: false,
             was_admitted: false,
             users: service_files::users(&scratch),
             tokens: service_files::tokens(&scratch),
         };
         record.write(&scratch).map_err(BackupError::file(&scratch))?;
+        let _ = fs::remove_file(scratch.join(STAMP_FILE));
         let withdrawn = prepare_issuer(&MeshFiles::of(&scratch), options);
         let withdrawn_tickets = withdrawn.map_err(|error| BackupError::File(error.to_string()))?;
 

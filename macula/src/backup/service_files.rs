@@ -24,10 +24,16 @@ pub(super) fn tokens(directory: &Path) -> Vec<String> {
     tokens.filter_map(|token| Some(token["name"].as_str()?.to_owned())).collect()
 }
 
-/// Makes the links file's paths into the `former` data directory relative, so that they refer to the new one.
+/// Makes the paths of links files into the `former` data directory relative, so that they refer to the new one.
 pub(super) fn move_link_paths(directory: &Path, former: &Path) -> io::Result<()> {
-    let file = directory.join("links.toml");
-    let text = read(&file);
+    let files = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
+    // `gateway.links_file` may give it any name.
+    let mut files = files.filter(|file| file.extension().is_some_and(|it| it == "toml"));
+    files.try_for_each(|file| move_paths(&file, former))
+}
+
+fn move_paths(file: &Path, former: &Path) -> io::Result<()> {
+    let text = read(file);
     let prefix = format!("{}{MAIN_SEPARATOR}", former.display());
     let basic = format!("\"{}", prefix.replace('\\', r"\\"));
     let literal = format!("'{prefix}");
@@ -36,7 +42,7 @@ pub(super) fn move_link_paths(directory: &Path, former: &Path) -> io::Result<()>
         false => line.to_owned(),
     };
     let moved: String = text.split_inclusive('\n').map(move_path).collect();
-    if moved == text { Ok(()) } else { replace_own(&file, moved.as_bytes()) }
+    if moved == text { Ok(()) } else { replace_own(file, moved.as_bytes()) }
 }
 
 fn read(file: &Path) -> String {

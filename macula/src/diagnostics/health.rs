@@ -84,7 +84,15 @@ impl HealthCheck {
 impl Node {
     /// Evaluates the node's health without waiting for the runtime probes.
     pub(crate) fn health_now(&self) -> HealthReport {
-        let HealthEvaluation { findings, not_live, not_ready } = health::evaluate(&self.health_facts());
+        let HealthEvaluation { mut findings, not_live, not_ready } = health::evaluate(&self.health_facts());
+        if self.operator().mesh().is_self_revoked() {
+            // The usual advice is to check the uplink and wait.
+            let advice = "an operator has retired or revoked this site, so it returns only with a new ticket or certificate";
+            let outages = findings
+                .iter_mut()
+                .filter(|it| [health::name::MESH, health::name::NETWORK].contains(&it.subject));
+            outages.filter(|it| it.is_problem()).for_each(|it| it.advice = Some(advice.into()));
+        }
         let named = findings.into_iter().map(|finding| self.name_nodes_in(finding));
         HealthReport { checks: named.map(HealthCheck::from_finding).collect(), not_live, not_ready }
     }

@@ -74,7 +74,7 @@ use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::network;
-use crate::node::wiring::restoration::Restoration;
+use crate::node::wiring::restoration::{Restoration, detect_copy};
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
 use crate::node::wiring::{durable, enrolment, tags};
@@ -300,14 +300,20 @@ fn open(
     core.feed.follow(Layer::Node, credentials.events());
     if let Some(data) = &data {
         data.record_name(&config.node.name);
+        if let Err(error) = detect_copy(data) {
+            tracing::warn!(%error, "could not record whether the data directory is a copy");
+        }
     }
     let restoration = data.as_ref().and_then(|data| Restoration::open(data.path(), config.node.isolated));
+    if restoration.as_ref().is_some_and(|it| it.is_recent()) {
+        core.durable.expect_forgotten_clients();
+    }
     let groups = Groups::new(
         &core,
         &config,
         &mut start_options,
         data.as_ref(),
-        restoration.clone(),
+        restoration.clone().filter(|it| !it.record().is_copy),
         seed.wrapping_add(5),
     )?;
     tags::apply(&core, &config, groups.replica_tag());

@@ -164,9 +164,9 @@ impl Proxy<'_> {
     }
 
     /// Requests the [unclaimed](super::durable::Parked::Unclaimed) messages that match `patterns`, for a client whose session
-    /// this node may have lost.
-    pub fn claim(self, patterns: &[Pattern]) {
-        self.node.inner.core.durable.claim_for_proxy(&self.node.realm(), patterns);
+    /// this node may have lost. Patterns that `are_new` to the client also get those that others have claimed.
+    pub fn claim(self, patterns: &[Pattern], are_new: bool) {
+        self.node.inner.core.durable.claim_for_proxy(&self.node.realm(), patterns, are_new);
     }
 
     /// Announces the queue groups in which the proxy has a persistent member. Publishers store each acknowledged

@@ -27,6 +27,7 @@ def build(release: Release) -> tuple[str, bytes]:
         File("usr/share/doc/macula/NEWS.gz", compressed(release.text("CHANGELOG.md"))),
         File("usr/share/doc/macula/changelog.gz", compressed(changelog(release).encode())),
         File("usr/share/doc/macula/copyright", (debian / "copyright").read_bytes()),
+        program("usr/share/macula/upgrade-sites", (debian / "upgrade-sites").read_bytes()),
     ]
     files += [
         File(path, (release.programs / "completions" / shell).read_bytes()) for shell, path in COMPLETIONS.items()

@@ -87,7 +87,9 @@ impl Sessions {
         state.since = Moment::now();
         state.reconnects_on_loss = false;
         let epoch = self.replication().next_epoch(state.ownership.claim().epoch.stamp);
-        state.ownership.inherit_clean_start(self.clean_starts().of(&session.name));
+        let earlier_clean_start = self.clean_starts().of(&session.name);
+        state.has_started_clean |= clean_start.or(earlier_clean_start).is_some();
+        state.ownership.inherit_clean_start(earlier_clean_start);
         state.ownership.connected(epoch, clean_start, self.replication().uptime());
         if was_there {
             state.exchanges.attach();
@@ -106,8 +108,7 @@ impl Sessions {
         state.refill_from_spill();
         self.resume_deferred(&session, &mut state);
         drop(state);
-        let is_resuming = clean_start.is_none();
-        let attached = Attached { sessions: self.clone(), session, attachment, ending, is_resuming };
+        let attached = Attached { sessions: self.clone(), session, attachment, ending };
         (attached, Resumed { was_there, received })
     }
 

@@ -29,6 +29,9 @@ impl Node {
         }
         let restoration = self.inner.restoration.as_ref()?;
         let record = restoration.record();
+        if record.is_copy {
+            return restoration.member_wait().map(|wait| Finding::warning(RESTORE, wait, ADVICE));
+        }
         let taken = UtcDateTime::from_unix_timestamp((record.taken_ms / 1_000).cast_signed())
             .unwrap_or(UtcDateTime::MAX);
         let taken = format!("{} {:02}:{:02} UTC", taken.date(), taken.hour(), taken.minute());

@@ -6,6 +6,8 @@
 //! | been admitted by a member, which would have refused a second copy | also connect its links and bridges, and publish stored wills |
 //! | seen every member alive, or been told to resume | also found a Raft group, or lead one as its only voter |
 //!
+//! A node of a closed mesh whose files were merely copied waits only for the first member, since groups detect copies themselves.
+//!
 //! Any counter on the disk goes back with it, so numbers that must grow continue from the wall clock instead.
 //! [`Restoration::clock_wait`] holds them back while that clock is evidently behind.
 
@@ -18,6 +20,7 @@ use std::time::Duration;
 use macula_proto::{Clock as _, NodeId, SystemClock, UnixMillis};
 use macula_transport::QuicTransport;
 use macula_transport::file::replace_own;
+use macula_transport::sys::file_generation;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -26,9 +29,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::sites::SiteKeeper;
 use crate::Operator;
+use crate::data_dir::DataDir;
 use crate::layers::AnyDirectory;
 
 const FILE: &str = "restored.json";
+
+/// Holds the [generation](file_generation) of the node's key, which a copy of that file does not have.
+pub(crate) const STAMP_FILE: &str = "node.key.stamp";
+
+/// Time after a restore in which each start expects clients that the backup lacks.
+const RECENT_MS: u64 = 24 * 60 * 60 * 1_000;
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -47,6 +57,9 @@ pub(crate) struct RestoreRecord {
     pub(crate) taken_ms: u64,
     pub(crate) restored_ms: u64,
     pub(crate) has_resumed: bool,
+    /// Whether the files were copied by another program, at an unknown time.
+    #[serde(default)]
+    pub(crate) is_copy: bool,
     /// Whether a member has admitted the node since the restore.
     #[serde(default)]
     pub(crate) was_admitted: bool,
@@ -84,11 +97,35 @@ impl RestoreRecord {
     }
 }
 
+/// Writes a record if the data directory has been copied since the last start.
+pub(crate) fn detect_copy(data: &DataDir) -> io::Result<()> {
+    let Some(generation) = file_generation(&data.key_file()) else { return Ok(()) };
+    let stamp = data.path().join(STAMP_FILE);
+    let recorded = std::fs::read_to_string(&stamp).ok().and_then(|text| text.parse::<u64>().ok());
+    if recorded == Some(generation) {
+        return Ok(());
+    }
+    if recorded.is_some() && data.sites_file().exists() {
+        let waiting =
+            Restoration::open(data.path(), false).map(|it| it.record()).filter(|it| !it.has_resumed);
+        let record = waiting.unwrap_or_else(|| RestoreRecord {
+            is_copy: true,
+            restored_ms: SystemClock::default().unix().0,
+            ..RestoreRecord::default()
+        });
+        RestoreRecord { was_admitted: false, ..record }.write(data.path())?;
+    }
+    replace_own(&stamp, generation.to_string().as_bytes())
+}
+
 impl Progress {
     /// Records the known members and whether they are alive. Returns whether the node may resume.
     fn observe(&mut self, members: &[(NodeId, bool)], now: Instant) -> bool {
         self.seen.extend(members.iter().filter(|(_, is_alive)| *is_alive).map(|(id, _)| *id));
         self.unseen = members.iter().map(|(id, _)| *id).filter(|id| !self.seen.contains(id)).collect();
+        if self.record.is_copy {
+            return !self.seen.is_empty() || members.is_empty();
+        }
         if self.seen.is_empty() {
             return false;
         }
@@ -122,11 +159,23 @@ impl Restoration {
         self.progress.lock().record.has_resumed
     }
 
+    /// Returns whether clients may yet return that the backup does not have.
+    pub(crate) fn is_recent(&self) -> bool {
+        let record = &self.progress.lock().record;
+        let age_ms = SystemClock::default().unix().0.abs_diff(record.restored_ms);
+        !record.is_copy && (age_ms < RECENT_MS || !(record.was_admitted || record.has_resumed))
+    }
+
     /// Describes the members that the node is waiting for, if it is.
     pub(crate) fn member_wait(&self) -> Option<String> {
         let Progress { record, unseen, clock_lag_secs, .. } = &*self.progress.lock();
         if record.has_resumed || self.is_isolated {
             return None;
+        }
+        if record.is_copy {
+            return Some(
+                "this node's files were copied, and no member has confirmed that the original is off".into(),
+            );
         }
         if unseen.is_empty() && *clock_lag_secs > 0 {
             return Some(format!(
@@ -186,7 +235,7 @@ impl Restoration {
         }
         if may_resume {
             self.save(|record| record.has_resumed = true).await?;
-            tracing::info!("all members have returned since the restore");
+            tracing::info!("no longer waiting for other members");
         }
         Ok(())
     }
@@ -267,6 +316,24 @@ mod tests {
         let members = [(NodeId::from_bytes([1; 32]), true), (NodeId::from_bytes([2; 32]), false)];
         open().review(&members, 0).await.unwrap();
         assert!(open().record().was_admitted && !open().has_resumed());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_copied_node_waits_for_one_member() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = DataDir::open(directory.path()).unwrap();
+        let start = || detect_copy(&data).map(|()| Restoration::open(data.path(), false)).unwrap();
+        for file in [data.key_file(), data.sites_file()] {
+            std::fs::write(file, "").unwrap();
+        }
+        assert!(start().is_none() && start().is_none());
+        std::fs::write(data.path().join(STAMP_FILE), "1").unwrap();
+        for is_alive in [false, true] {
+            let members = [(NodeId::from_bytes([1; 32]), is_alive), (NodeId::from_bytes([2; 32]), false)];
+            start().unwrap().review(&members, 0).await.unwrap();
+            assert_eq!(start().unwrap().member_wait().is_none(), is_alive);
+        }
     }
 
     #[test]
