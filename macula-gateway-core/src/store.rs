@@ -283,4 +283,9 @@ impl SessionWriter {
     pub(crate) async fn written(&self) {
         self.shared.written().await;
     }
+
+    /// Returns whether the store has stopped accepting changes.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.shared.is_closing()
+    }
 }

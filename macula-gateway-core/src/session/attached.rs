@@ -364,6 +364,10 @@ impl Attached {
         };
         if let Some(writer) = writer {
             writer.written().await;
+            if writer.is_closing() {
+                // The change may be lost, so the client must not get an answer before the gateway drops its connection.
+                std::future::pending::<()>().await;
+            }
         }
         if is_persistent {
             self.sessions.replication().flush(is_needed).await;

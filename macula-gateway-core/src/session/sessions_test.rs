@@ -246,6 +246,17 @@ async fn a_new_connection_resumes_the_session_and_displaces_the_old_one() {
 }
 
 #[tokio::test]
+async fn a_subscription_is_not_acknowledged_after_the_store_has_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let gateway = Gateway::at(dir.path()).await;
+    let (anna, _) = gateway.attach("a", persistent()).await;
+    gateway.sessions.close().await;
+    tokio::time::pause();
+    let subscribing = anna.subscribe(wanted("home.#", QoS::AtLeastOnce));
+    assert!(timeout(Duration::from_secs(60), subscribing).await.is_err());
+}
+
+#[tokio::test]
 async fn acknowledged_messages_of_a_persistent_session_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(dir.path()).await;

@@ -254,7 +254,11 @@ impl Shared {
 
     /// Returns whether the store is open and its last write has succeeded.
     pub(super) fn is_writable(&self) -> bool {
-        !self.has_failed.load(Relaxed) && !self.pending.lock().is_closing
+        !self.has_failed.load(Relaxed) && !self.is_closing()
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.pending.lock().is_closing
     }
 
     pub(super) fn past_failures(&self) -> Option<u64> {
