@@ -4,6 +4,7 @@
 //!  DATA_DIR/                  created with mode 0700
 //!  ├── lock                   locked while a node runs; contains its process id
 //!  ├── node.key               the private key, which determines the node's id
+//!  ├── node.key.stamp         records that file's identity, so that a copy is detected
 //!  ├── node.name              the name of the last run, for a backup of the stopped node
 //!  ├── restored.json          the backup from which the node was restored, and whether it has resumed
 //!  ├── peers.json             peers saved for the next run

@@ -53,6 +53,8 @@ fn a_backup_under_load_has_everything_that_was_acknowledged() {
         });
         wait_until("some writes are acknowledged", || acknowledged.load(SeqCst) >= 5);
         let before = acknowledged.load(SeqCst);
+        assert_eq!(old.ctl_with(&["user", "add", "dismissed"], b"a long secret\n").code(), 0);
+        run(&old, &["token", "create", "leaked"]);
         run(&old, &["backup", &file]);
         is_done.store(true, SeqCst);
         before
@@ -77,7 +79,8 @@ fn a_backup_under_load_has_everything_that_was_acknowledged() {
     );
     assert!(payloads(&["retained", "meter.hall"])[0] >= before);
     assert!(std::fs::read(&file).unwrap().starts_with(b"\x1f\x8b"));
-    assert!(new.ctl(&["health"]).stdout().contains("macula_ctl resume"));
+    let health = new.ctl(&["health"]).stdout();
+    assert!(["macula_ctl resume", "dismissed", "leaked"].iter().all(|it| health.contains(it)), "{health}");
     assert_eq!([(); 2].map(|()| new.json(&["resume"])["resumed"] == true), [true, false]);
     assert!(
         run(&new, &["log", "read", "orders"]).lines().count() as u64 > before,

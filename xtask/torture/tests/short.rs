@@ -50,6 +50,13 @@ fn clients_that_stay_lose_nothing_to_power_cuts_during_outages() {
 }
 
 #[test]
+fn restored_nodes_keep_messages_logs_tokens_and_shared_state() {
+    let run =
+        torture(&["sessions", "--seeds=1..3", "--seconds=30", "--jobs=2", "--faults=restore,partition"]);
+    assert!(run.status.success() && printed(&run).contains("fault `restore`"), "{}", printed(&run));
+}
+
+#[test]
 fn a_seed_determines_the_whole_history() {
     let run = |seeds| {
         printed(&torture(&["sessions", "--seeds", seeds, "--seconds=20", "--verbose", "--no-shrink"]))

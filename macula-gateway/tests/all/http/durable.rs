@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use macula::authorization::Policy;
+use macula::gateway::{ClientAction, ClientRequest};
 use macula::pubsub::Payload;
 use macula::{Name, Publish};
 use macula_gateway::UsersFile;
@@ -102,6 +103,9 @@ async fn a_websocket_resumes_without_loss_or_repeats() {
     assert_eq!(subscribe(&gateway, "meter.*", 7).await.1.unwrap_err()["code"], "not_found");
     let (mut client, created) = subscribe(&gateway, "meter.*", 0).await;
     assert_eq!(created.unwrap(), json!({ "resumed": false }));
+    let list = ClientRequest::new(ClientAction::List { subscriptions_max: 9 });
+    let report = gateway.node.operator().gateway().unwrap().request_clients(None, list).await;
+    assert!(format!("{report:?}").contains(r#"pattern: "meter.*""#), "{report:?}");
     client.ask(json!({ "id": 3, "do": "unsubscribe", "durable": "archive" })).await.unwrap();
     publish(&gateway, "meter.hall", &["a", "b", "c"]).await;
 

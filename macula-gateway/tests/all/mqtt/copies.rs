@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use macula::backup::BackupReader;
 use macula::pubsub::Payload;
 use macula::testing::Faults;
 use macula::{Node, Publish};
@@ -178,4 +179,33 @@ async fn a_replica_delivers_nothing_for_a_subscription_that_ended_during_an_outa
     expect(&mut client, 30..31).await;
     sleep(MINUTE).await;
     expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_gateway_gives_each_forgotten_client_its_messages_once() {
+    let sites = Sites::new(10);
+    let [server] = sites.start().await;
+    drop(subscriber(&server, persistent("known")).await);
+    let sensor = sensor(&sites).await;
+    let mut backup = Vec::new();
+    server.node().operator().backup().await.unwrap().write_to(&mut backup).unwrap();
+    assert_eq!(persistent("worker").to(&server).await.try_subscribe("$share/jobs/n/0").await, 1);
+    let directory = server.node().operator().data_dir().unwrap().to_owned();
+    sites.mesh.crash(server).await;
+    sleep(MINUTE).await;
+    publish_from(&sensor, 0..20).await;
+    std::fs::remove_dir_all(&directory).unwrap();
+    BackupReader::open(backup.as_slice()).unwrap().restore(&directory, Default::default()).unwrap();
+    let server = sites.mesh.gateway(sites.builder(0)).await;
+    sleep(2 * MINUTE).await;
+
+    expect(&mut subscriber(&server, persistent("first")).await, 0..20).await;
+    drop(clean("first").to(&server).await);
+    let mut first = subscriber(&server, persistent("first")).await;
+    expect(&mut subscriber(&server, persistent("second")).await, 0..20).await;
+    expect_nothing(&mut first).await;
+    expect_only(&server, "known", 0..20).await;
+    let mut worker = persistent("worker").to(&server).await;
+    assert_eq!(worker.try_subscribe("$share/jobs/n/0").await, 1);
+    expect(&mut worker, 0..1).await;
 }

@@ -60,6 +60,9 @@ async fn read(world: &World, node: &Node) -> Result<(), Error> {
     world.records.borrow_mut().final_sets.push(elements);
     let page = node.log(NAME)?.read(LogOffset(0)).await?;
     let entries: BTreeMap<_, _> = page.entries.into_iter().map(|it| (it.offset, it.entry)).collect();
-    world.records.borrow_mut().final_logs.push(entries);
+    let recoveries = node.log(NAME)?.info().await?.into_iter().flat_map(|info| info.recovered);
+    let mut records = world.records.borrow_mut();
+    records.recovered_from = recoveries.map(|recovery| recovery.from).min();
+    records.final_logs.push(entries);
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! The acknowledged writes to a lock, a log and a shared set, and their checks.
 //!
 //! A restore may undo a write only if no other node had to have it: a log entry of a sole voter or of a majority that is
-//! restored, and an element that its author could not pass on. It never lowers a token or reuses an offset.
+//! restored, and an element that its author could not pass on. It never lowers a token, and the log tells
+//! its readers which offsets it reuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -24,10 +25,12 @@ pub(super) struct Records {
     /// Each restored gateway, with the period from its backup to its restore.
     pub(super) undone: Vec<(usize, RangeInclusive<Duration>)>,
     pub(super) final_logs: Vec<BTreeMap<LogOffset, Bytes>>,
+    /// The lowest offset that the log reports as affected by a recovery.
+    pub(super) recovered_from: Option<LogOffset>,
     pub(super) final_sets: Vec<BTreeSet<Bytes>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) gateway: usize,
     pub(super) value: Bytes,
@@ -42,7 +45,11 @@ impl Records {
         report.count("log entries", self.entries.len());
         report.count("set elements", self.elements.len());
         report.problems.extend(first_regression(&self.tokens));
-        report.problems.extend(first_regression(&self.entries));
+        if !self.final_logs.is_empty() {
+            let unaffected =
+                self.entries.iter().filter(|it| self.recovered_from.is_none_or(|from| it.0 < from));
+            report.problems.extend(first_regression(&unaffected.cloned().collect::<Vec<_>>()));
+        }
         let late = history.outages.iter().filter(|it| it.cause == Cause::Join).count();
         self.check_log(if gateways - late < 3 { 1 } else { 2 }, gateways, &mut report);
         self.check_set(history, gateways, &mut report);
