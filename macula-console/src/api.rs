@@ -24,6 +24,7 @@ mod deprecated;
 mod discovery;
 mod durable;
 mod events;
+pub mod forwarded;
 mod groups;
 mod health;
 mod live;

@@ -203,3 +203,23 @@ async fn site_gets_no_credentials_and_cannot_serve_a_page() {
     let echo = String::from_utf8(to_bytes(echo, usize::MAX).await.unwrap().into()).unwrap();
     assert!(echo.starts_with(STATUS) && !echo.contains("secret"), "{echo}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn viewers_read_only_the_metrics_of_sites_and_only_with_an_opt_in() {
+    let (server, site) = Member::server_and_site().await;
+    let viewer = || Caller { level: Some(AdminLevel::Viewer), ..Caller::local() };
+    let status = async |line| server.open(viewer(), &site.node, line, &Value::Null).await.status().as_u16();
+    assert_eq!(status("GET /metrics").await, 403);
+    server.node.operator().set_config("admin.site_metrics", "true").unwrap();
+    assert_eq!(status("GET /metrics").await, 200);
+    for line in [STATUS, "POST /metrics", "GET /metrics/../v1/log"] {
+        assert_eq!(status(line).await, 403, "{line}");
+    }
+    let (_, targets) = server.ask(&server, "GET /v1/sites/targets", &Value::Null).await;
+    let labels = &serde_json::from_str::<Value>(&targets).unwrap()[1]["labels"];
+    assert_eq!(labels["__metrics_path__"], format!("/v1/remote/{}/metrics", site.node.node_id()));
+
+    let token = Caller { by: Some(crate::api::SignedInBy::Token), ..Caller::local() };
+    let line = format!("GET /v1/forward?site={}&service=ssh", site.node.node_id());
+    assert_eq!(server.open(token, &server.node, &line, &Value::Null).await.status(), 403);
+}

@@ -3,17 +3,19 @@
 use axum::http::StatusCode;
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::response::{IntoResponse as _, Response};
+use futures_util::FutureExt as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use macula::NodeId;
-use macula::forward::{ServiceError, copy_both_ways};
+use macula::forward::ServiceError;
 use macula_http::answer::Answer;
 use macula_http::openapi::Operation;
 use macula_proto::erase::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tokio::io::split;
 
-use crate::api::{ErrorCode, SignedInBy};
+use crate::api::{ErrorCode, SignedInBy, forwarded};
 use crate::failure::Failure;
 use crate::input::Query;
 use crate::request::Request;
@@ -27,7 +29,7 @@ pub(crate) struct ForwardQuery {
     service: String,
 }
 
-/// The response after which the connection carries the service's bytes.
+/// The response after which the connection carries the [service's bytes](forwarded).
 pub(crate) struct Switched;
 
 impl Answer for Switched {
@@ -60,9 +62,11 @@ pub(crate) async fn connect(
     let connected = request.node.operator().connect_service(site, &service).await;
     let stream = connected.map_err(|error| failure(&request, site, &service, &error))?;
     tokio::spawn(boxed(async move {
-        if let Ok(local) = upgrade.await
-            && let Err(error) = copy_both_ways(TokioIo::new(local), stream).await
-        {
+        let Ok(client) = upgrade.await else { return };
+        let (mut from_client, mut to_client) = split(TokioIo::new(client));
+        let (mut from_service, mut to_service) = split(stream);
+        let send = forwarded::pass_on(&mut from_client, &mut to_service).map(Ok);
+        if let Err(error) = tokio::try_join!(send, forwarded::encode(&mut from_service, &mut to_client)) {
             tracing::info!(site = %site.short(), service, %error, "a forwarded connection ended early");
         }
     }));

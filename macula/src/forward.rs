@@ -21,7 +21,6 @@ mod window;
 use macula_proto::NodeId;
 
 pub use self::caller::ServiceError;
-pub use self::copy::copy_both_ways;
 pub use self::pipe::ServiceStream;
 use crate::{BoxFuture, Operator};
 

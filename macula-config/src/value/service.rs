@@ -34,7 +34,9 @@ impl FromStr for ServiceSetting {
         if !port.parse::<u16>().is_ok_and(|port| port > 0) {
             return Err(format!("the address of `{name}` has no port from 1 to 65535"));
         }
-        if address.parse::<SocketAddr>().is_err() && !host.trim_end_matches('.').split('.').all(is_word) {
+        let is_name =
+            host.contains(char::is_alphabetic) && host.trim_end_matches('.').split('.').all(is_word);
+        if address.parse::<SocketAddr>().is_err() && !is_name {
             return Err(format!("the address of `{name}` has no valid host; an IPv6 address needs brackets"));
         }
         Ok(Self { name: name.to_owned(), address })
@@ -64,6 +66,7 @@ mod tests {
         for (text, cause) in [
             ("ssh", "no `=`"),
             ("a.b=22", "valid name"),
+            ("a=127.0.0.256:22", "no valid host"),
             ("a=0", "no port"),
             ("a=192.168.1.5", "no port"),
             ("a=::1:22", "brackets"),

@@ -1,25 +1,23 @@
 //! `forward`: connects a local port, or standard input and output, to a TCP service of a site.
 
 use std::future::pending;
+use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::time::Duration;
 
-use macula::forward::copy_both_ways;
+use macula_console::api::forwarded;
 use macula_proto::erase::boxed;
 use serde_json::json;
-use tokio::io::{AsyncWriteExt as _, BufReader, copy_buf, split, stdin, stdout};
+use tokio::io::{split, stdin, stdout};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
 use super::ids;
 use super::messages::query;
 use crate::client::Client;
-use crate::error::CliError;
+use crate::error::{CliError, Kind};
 use crate::{cli, output, signals};
-
-/// Size of the reads and writes on standard input and output, each of which passes through another thread.
-const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Delay after a failure to accept, as when the process has no file descriptor left.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -40,8 +38,9 @@ pub(crate) async fn forward(client: &Client, args: &cli::Forward) -> Result<(), 
     drop(client.forward(&target).await?);
     let mut stop = pin!(signals::stop_requested());
     output::next(&json!({ "listen": address, "site": site.id, "service": args.service }), || {
-        format!("forwarding {address} to `{}` on {site}; press Ctrl-C to stop", args.service)
+        format!("forwarding {address} to `{}` on {site}", args.service)
     })?;
+    output::say("press Ctrl-C to stop");
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -59,27 +58,42 @@ pub(crate) async fn forward(client: &Client, args: &cli::Forward) -> Result<(), 
     }
 }
 
-async fn forward_socket(client: Client, target: String, socket: TcpStream) {
+async fn forward_socket(client: Client, target: String, mut socket: TcpStream) {
+    let (mut from_node, mut to_node) = match client.forward(&target).await {
+        Ok(connection) => split(connection),
+        Err(error) => return output::say(&format!("warning: {error}")),
+    };
     let _ = socket.set_nodelay(true);
-    match client.forward(&target).await {
-        // Both nodes log why a connection has ended early.
-        Ok(service) => drop(copy_both_ways(socket, service).await),
-        Err(error) => output::say(&format!("warning: {error}")),
+    let (mut input, mut output) = socket.split();
+    let send = async {
+        forwarded::pass_on(&mut input, &mut to_node).await;
+        Ok(())
+    };
+    if let Err(error) = tokio::try_join!(send, forwarded::decode(&mut from_node, &mut output))
+        && error.kind() == ErrorKind::ConnectionAborted
+    {
+        output::say(&format!("warning: {}", ended_early(&error)));
     }
 }
 
 /// Runs until the service has ended its direction. The end of the input only ends the other one.
 async fn forward_stdio(client: &Client, target: &str) -> Result<(), CliError> {
-    let (from_service, mut to_service) = split(client.forward(target).await?);
+    let (mut from_node, mut to_node) = split(client.forward(target).await?);
     let send = async {
-        let _ = copy_buf(&mut BufReader::with_capacity(BUFFER_BYTES, stdin()), &mut to_service).await;
-        let _ = to_service.shutdown().await;
+        forwarded::pass_on(&mut stdin(), &mut to_node).await;
         pending().await
     };
-    let receive =
-        async { copy_buf(&mut BufReader::with_capacity(BUFFER_BYTES, from_service), &mut stdout()).await };
-    tokio::select! {
+    let mut output = stdout();
+    let received = tokio::select! {
         never = send => never,
-        received = receive => received.map(drop).map_err(CliError::io("the forwarded connection")),
+        received = forwarded::decode(&mut from_node, &mut output) => received,
+    };
+    match received {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(ended_early(&error)),
+        _ => Ok(()),
     }
+}
+
+fn ended_early(cause: &io::Error) -> CliError {
+    CliError::new(Kind::Unreachable, format!("the connection ended early: {cause}"))
 }

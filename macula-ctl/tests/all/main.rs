@@ -35,6 +35,7 @@ mod exactly_once;
 mod fanout;
 mod faults;
 mod files;
+mod fleet;
 mod gateway;
 mod gateway_tls;
 mod guards;

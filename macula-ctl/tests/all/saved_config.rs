@@ -31,7 +31,11 @@ fn saved_values_override_the_other_sources_until_they_are_unset() {
     assert_eq!(get("node.tags"), json!([["zone=a"], false]));
 
     fs::write(&file, "[quic]\nkeep_alive = soon\n").unwrap();
-    assert!(user.ctl(&["restart"]).stderr().contains("no longer valid"));
+    let refusal = user.ctl(&["restart"]).stderr();
+    assert!(
+        refusal.contains("no longer valid") && refusal.contains(".toml:2") && !refusal.contains("soon"),
+        "{refusal}"
+    );
     user.json(&["stop"]);
     assert_eq!(node.wait(), Some(0));
     assert_eq!(user.json(&["config", "unset", "quic.keep_alive"]), json!({ "removed": ["quic.keep_alive"] }));

@@ -256,7 +256,12 @@ impl Parser {
         value: &Spanned<DeValue<'_>>,
     ) -> Vec<Template> {
         let loader = self.loader;
+        let names_services = [Right::Connect.key(), Right::Connect.deny_key()].contains(&key);
         let read = |text: &str, line| match Template::parse(&loader, text, line) {
+            Ok(_) if names_services && text != "#" && !text.contains(['.', '/']) => Err(
+                "a service is named `SITE.SERVICE`, as in `van.ssh`, `*.ssh` or `van.*`, and `#` matches all"
+                    .into(),
+            ),
             Ok(template) => Ok((template, text.to_owned())),
             Err(error) => Err(with_correction(&loader, text, error)),
         };
@@ -285,7 +290,8 @@ impl Parser {
     fn check_deny_rules(&mut self) {
         let sections = std::mem::take(&mut self.sections);
         for (right, deny) in unneeded_deny_rules(&sections) {
-            if self.reported_rules.contains(&(deny.rule.line, deny.text.clone())) {
+            // Operators connect without an allow rule.
+            if right == Right::Connect || self.reported_rules.contains(&(deny.rule.line, deny.text.clone())) {
                 continue;
             }
             let warning = format!(

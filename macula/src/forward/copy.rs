@@ -10,10 +10,7 @@ use super::window::CHUNK_BYTES_MAX;
 ///
 /// Unlike [`tokio::io::copy_bidirectional`], this keeps reading from a side that accepts no more writes, since a server may
 /// send its response and close before it has read the whole request.
-///
-/// # Errors
-/// The error of a read or a write.
-pub async fn copy_both_ways(
+pub(super) async fn copy_both_ways(
     one: impl AsyncRead + AsyncWrite + Send,
     other: impl AsyncRead + AsyncWrite + Send,
 ) -> io::Result<()> {

@@ -13,12 +13,19 @@ use macula_transport::{AnyRx, AnyTx, StreamRx as _, StreamTx as _};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 use super::window::{CHUNK_BYTES_MAX, Window};
 use crate::node::wiring::admin::printable;
 
 /// Time for which a connection without a stream waits for the next one.
 pub(super) const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Minimum time in which a service can read the last bytes of a caller that is gone.
+const LINGER: Duration = Duration::from_secs(30);
+
+/// Silence after which a half-closed connection ends. TCP does not tell whether its client is still listening.
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Size below which a received chunk is copied, so that it does not keep a larger buffer alive.
 const COPY_BYTES_MAX: usize = CHUNK_BYTES_MAX / 4;
@@ -80,10 +87,25 @@ impl ServiceStream {
         self.0.state.lock().window.received_bytes()
     }
 
-    /// Returns a function that tells why the peer is gone, if it is. Bytes that have arrived can still be read.
-    pub(super) fn watch_failure(&self) -> impl Fn() -> Option<String> + use<> {
+    /// Completes with a reason once the peer is gone, or has ended its direction and got nothing for a long time.
+    pub(super) fn abandoned(&self) -> impl Future<Output = String> + use<> {
         let pipe = self.0.clone();
-        move || pipe.state.lock().failure.clone()
+        async move {
+            let mut progress = (0, Instant::now());
+            loop {
+                let failure = pipe.state.lock().failure.clone();
+                sleep(LINGER).await;
+                if let Some(reason) = failure {
+                    return reason;
+                }
+                let window = &pipe.state.lock().window;
+                if !window.is_awaited() || window.written_bytes() != progress.0 {
+                    progress = (window.written_bytes(), Instant::now());
+                } else if progress.1.elapsed() >= HALF_CLOSED_TIMEOUT {
+                    return "the service has been silent since the caller's last byte".into();
+                }
+            }
+        }
     }
 
     /// Closes the connection without a regular end, so that the peer's reads fail with `reason`.
@@ -104,11 +126,13 @@ impl AsyncRead for ServiceStream {
             state.reader = Some(context.waker().clone());
             return Poll::Pending;
         };
+        buffer.put_slice(&bytes);
+        while let Some(more) = state.window.read(buffer.remaining()).filter(|more| !more.is_empty()) {
+            buffer.put_slice(&more);
+        }
         if state.window.must_report() {
             self.0.has_frames.notify_one();
         }
-        drop(state);
-        buffer.put_slice(&bytes);
         Poll::Ready(Ok(()))
     }
 }
@@ -238,5 +262,21 @@ impl PipeState {
 
     fn wake(&mut self) {
         [self.reader.take(), self.writer.take()].into_iter().flatten().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_half_closed_connection_ends_when_it_is_silent() {
+        let (stream, _carrier) = new();
+        assert!(timeout(10 * HALF_CLOSED_TIMEOUT, stream.abandoned()).await.is_err());
+        let end = Forward { is_end: true, ..Forward::default() };
+        stream.0.state.lock().window.on_frame(&end, Bytes::new()).unwrap();
+        assert!(timeout(2 * HALF_CLOSED_TIMEOUT, stream.abandoned()).await.is_ok());
     }
 }

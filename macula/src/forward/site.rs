@@ -26,17 +26,14 @@ use crate::{Node, WeakNode};
 /// Maximum number of connections to all services. Further ones are refused.
 const CONNECTIONS_MAX: usize = 128;
 
-/// Maximum number of those that one node may have, so that it cannot lock the others out.
-const CALLER_CONNECTIONS_MAX: usize = 64;
+/// Maximum number of those that one node may have to one service, so that neither a caller nor a hung device locks SSH out.
+const CALLER_CONNECTIONS_MAX: usize = 48;
 
 /// Timeout for connecting to a service.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval at which an open connection's rights and service are checked.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Time in which a service can read the last bytes of a caller that is gone.
-const LINGER: Duration = Duration::from_secs(60);
 
 /// Maximum number of services that a refusal names.
 const NAMED_MAX: usize = 10;
@@ -45,8 +42,14 @@ struct Services {
     node: WeakNode,
     events: Events,
     closed: CancellationToken,
-    /// Passes further streams to each connection, by caller and id.
-    connections: Mutex<HashMap<(NodeId, u64), mpsc::Sender<Leg>>>,
+    /// The open connections, by caller and id.
+    connections: Mutex<HashMap<(NodeId, u64), Connection>>,
+}
+
+struct Connection {
+    service: String,
+    /// Takes further streams.
+    legs: mpsc::Sender<Leg>,
 }
 
 impl Node {
@@ -70,14 +73,14 @@ impl Services {
         let key = (caller, greeting.connection);
         let leg = Leg { tx, rx, greeting };
         if leg.greeting.service.is_empty() {
-            let connection = self.connections.lock().get(&key).cloned();
+            let connection = self.connections.lock().get(&key).map(|it| it.legs.clone());
             return match connection {
                 Some(legs) => drop(legs.send(leg).await),
                 None => refuse(leg, refusal("the site has closed the connection or has restarted")).await,
             };
         }
         let name = printable(leg.greeting.service.as_bytes());
-        match self.find(caller, &name).and_then(|service| Ok((service, self.register(key)?))) {
+        match self.find(caller, &name).and_then(|service| Ok((service, self.register(key, &name)?))) {
             // The connection outlives this stream.
             Ok((service, legs)) => drop(tokio::spawn(boxed(self.serve(caller, service, leg, legs)))),
             Err(refusal) => refuse(leg, refusal).await,
@@ -102,10 +105,11 @@ impl Services {
     }
 
     /// Takes a place among the connections until the result is dropped.
-    fn register(&self, key: (NodeId, u64)) -> Result<mpsc::Receiver<Leg>, Forward> {
+    fn register(&self, key: (NodeId, u64), service: &str) -> Result<mpsc::Receiver<Leg>, Forward> {
         let mut connections = self.connections.lock();
-        connections.retain(|_, legs| !legs.is_closed());
-        let own = connections.keys().filter(|(caller, _)| *caller == key.0).count();
+        connections.retain(|_, it| !it.legs.is_closed());
+        let own =
+            connections.iter().filter(|((caller, _), it)| *caller == key.0 && it.service == service).count();
         if connections.len() >= CONNECTIONS_MAX
             || own >= CALLER_CONNECTIONS_MAX
             || connections.contains_key(&key)
@@ -113,7 +117,7 @@ impl Services {
             return Err(refusal(format!("the site already forwards {} connections", connections.len())));
         }
         let (sender, legs) = mpsc::channel(1);
-        connections.insert(key, sender);
+        connections.insert(key, Connection { service: service.to_owned(), legs: sender });
         Ok(legs)
     }
 
@@ -158,10 +162,11 @@ impl Services {
         );
         let begun = Instant::now();
         let _ = socket.set_nodelay(true);
-        let failure = stream.watch_failure();
+        let abandoned = stream.abandoned();
         let outcome = tokio::select! {
             copied = copy_both_ways(socket, &mut stream) => copied.map_err(|error| error.to_string()),
-            reason = self.review(caller, service, failure) => Err(reason),
+            reason = self.review(caller, service) => Err(reason),
+            reason = abandoned => Err(reason),
             () = self.closed.cancelled() => Err("the site is shutting down".into()),
         };
         report!(
@@ -183,24 +188,13 @@ impl Services {
     }
 
     /// Waits for a reason to end a connection.
-    async fn review(
-        &self,
-        caller: NodeId,
-        service: &ServiceSetting,
-        failure: impl Fn() -> Option<String>,
-    ) -> String {
-        let mut deadline = None;
+    async fn review(&self, caller: NodeId, service: &ServiceSetting) -> String {
         loop {
             sleep(REVIEW_INTERVAL).await;
             match self.find(caller, &service.name) {
                 Ok(current) if current == *service => {}
                 Ok(_) => return format!("the address of `{}` has changed", service.name),
                 Err(refusal) => return refusal.closed,
-            }
-            if let Some(reason) = failure()
-                && *deadline.get_or_insert_with(|| Instant::now() + LINGER) <= Instant::now()
-            {
-                return reason;
             }
         }
     }

@@ -117,6 +117,11 @@ impl Window {
         self.on_frame(greeting, Bytes::new())
     }
 
+    /// Returns whether the peer has ended its direction, and this side is free to send.
+    pub(super) const fn is_awaited(&self) -> bool {
+        self.incoming.has_ended && self.has_room()
+    }
+
     pub(super) const fn written_bytes(&self) -> u64 {
         self.outgoing.total_bytes
     }

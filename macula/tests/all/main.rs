@@ -11,6 +11,7 @@ mod backlogs;
 mod calls;
 mod closed_mesh;
 mod examples;
+mod forward;
 mod health;
 mod hostile;
 mod leader_calls;

@@ -7,6 +7,7 @@
 //!      ├───► floor    one node, many peers, packet loss
 //!      ├───► coordination   writes compared with etcd; failover times
 //!      ├───► durable  durable delivery compared with NATS JetStream
+//!      ├───► forward  a forwarded TCP connection compared with socat
 //!      ├───► mqtt     the gateway compared with other brokers
 //!      ├───► peers    the default calls compared with NATS and Zenoh
 //!      ├───► plugins  WebAssembly plugins compared with native code
@@ -22,6 +23,7 @@ mod child;
 mod coordination;
 mod durable;
 mod floor;
+mod forward;
 #[cfg(test)]
 mod growth;
 mod mqtt;
@@ -106,6 +108,8 @@ enum Role {
     MqttNode(mqtt::GatewayArgs),
     /// Measure the throughput of plugins, compared with native code
     Plugins(plugins::Options),
+    /// Measure a download through `macula_ctl forward`, compared with socat and TLS
+    Forward(forward::Options),
     /// Hub process of `floor`
     #[command(hide = true)]
     FloorHub,
@@ -135,6 +139,7 @@ fn main() -> ExitCode {
         Some(Role::Mqtt(options)) => role::run(mqtt::run(&options)),
         Some(Role::MqttNode(serving)) => role::run(mqtt::serve(&serving)),
         Some(Role::Plugins(options)) => role::run(plugins::run(&options)),
+        Some(Role::Forward(options)) => forward::run(&options).map_err(|error| error.to_string()),
         Some(Role::FloorHub) => role::run(floor::hub()),
         Some(Role::FloorPeers(peers)) => role::run(floor::peers(peers)),
         Some(Role::Sink(sink)) => role::sink(&sink),

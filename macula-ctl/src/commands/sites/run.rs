@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::filter;
-use crate::cli::{Cli, SitesRun};
+use crate::cli::{Cli, Format, SitesRun};
 use crate::client::Client;
 use crate::commands::names;
 use crate::error::{CliError, Kind};
@@ -74,6 +74,9 @@ fn check_command(words: &[OsString]) -> Result<(), CliError> {
             let text = error.to_string();
             CliError::usage(text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default(), hint)
         })?;
+    if parsed.global.output != Format::Table {
+        return Err(CliError::usage("`--output` is misplaced", hint));
+    }
     let names_site = parsed.global.site.is_some() || parsed.global.at.is_some();
     match parsed.command.site_option_conflict().or(names_site.then_some("it names a site itself")) {
         Some(why) => Err(CliError::new(Kind::Usage, format!("this command cannot run on many sites: {why}"))),
