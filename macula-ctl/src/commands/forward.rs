@@ -48,7 +48,7 @@ pub(crate) async fn forward(client: &Client, args: &cli::Forward) -> Result<(), 
         };
         match accepted {
             Ok((socket, _)) => {
-                drop(tokio::spawn(boxed(forward_socket(client.clone(), target.clone(), socket))))
+                drop(tokio::spawn(boxed(forward_socket(client.clone(), target.clone(), socket))));
             }
             Err(error) => {
                 output::say(&format!("warning: cannot accept a connection: {error}"));

@@ -23,6 +23,7 @@ pub(super) struct Record {
 }
 
 #[derive(Clone, PartialEq, Oneof)]
+#[allow(clippy::large_enum_variant, reason = "records are encoded and applied one at a time")]
 pub(super) enum Change {
     /// Replaces the whole state. Each segment starts with one.
     #[prost(message, tag = "1")]

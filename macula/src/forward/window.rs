@@ -175,7 +175,7 @@ mod tests {
                 let bytes = rng.random_range(1..=CHUNK_BYTES_MAX);
                 match rng.random_range(0..81) {
                     0..20 if ends[at].has_room() => {
-                        ends[at].write(unwritten[at].split_to(bytes.min(unwritten[at].len())))
+                        ends[at].write(unwritten[at].split_to(bytes.min(unwritten[at].len())));
                     }
                     0..40 => in_flight[1 - at].extend(ends[at].next_frame()),
                     40..60 => read[at].extend_from_slice(&ends[at].read(bytes).unwrap_or_default()),
