@@ -6,7 +6,7 @@ use crate::support::User;
 use serde_json::Value;
 
 /// Commands that do not print a single document, with the reason.
-const OTHERS: [(&str, &str); 18] = [
+const OTHERS: [(&str, &str); 21] = [
     ("import-mosquitto", "needs a broker's files, and is tested with them"),
     ("start", "one line when ready, which every test reads"),
     ("dev", "one row per node"),
@@ -18,6 +18,9 @@ const OTHERS: [(&str, &str); 18] = [
     ("log-tail", "a line for each entry"),
     ("state-watch", "a line for each change"),
     ("lock-run", "stdout belongs to the program"),
+    ("forward", "a line once it listens"),
+    ("sites-run", "needs sites, and is tested with them"),
+    ("sites-export", "the formats of other programs"),
     ("completions", "a script"),
     ("metrics", "text formats only"),
     ("bench-pubsub", "slow; covered by the `bench` tests"),
@@ -34,6 +37,7 @@ const COMMANDS: &[&str] = &[
     "check",
     "top",
     "events",
+    "logs",
     "debug bundle",
     "members",
     "peers",
