@@ -129,6 +129,12 @@ impl Store {
         has_progress
     }
 
+    /// Makes the disk appear nearly full.
+    #[cfg(test)]
+    pub(crate) fn remove_headroom(&self) {
+        self.0.headroom_bytes.store(0, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Flushes pending changes and closes the file.
     pub(crate) async fn close(&self) {
         self.0.close().await;
@@ -185,7 +191,7 @@ impl SessionWriter {
         });
     }
 
-    /// Deletes a delivery whose message has just been stored in another place. Its publisher waits for that write instead.
+    /// Deletes a delivery that has moved, or has made room for another. Its publisher waits for that write instead.
     pub(crate) fn superseded(&self, number: u64) {
         self.shared.change(|pending| {
             let promised = pending.take((self.session, number)).and_then(|queued| queued.promised);

@@ -6,6 +6,7 @@ use macula::Publish;
 use macula::authorization::Policy;
 use macula::pubsub::{Payload, Turn};
 use macula_mqtt::QoS;
+use tokio::time::Instant;
 
 use super::*;
 use crate::delivery::{Delivery, RetainedWanted};
@@ -254,6 +255,25 @@ async fn a_subscription_is_not_acknowledged_after_the_store_has_closed() {
     tokio::time::pause();
     let subscribing = anna.subscribe(wanted("home.#", QoS::AtLeastOnce));
     assert!(timeout(Duration::from_secs(60), subscribing).await.is_err());
+}
+
+#[tokio::test]
+async fn a_message_that_makes_room_for_another_is_not_acknowledged_before_a_write() {
+    crate::clock::simulate();
+    let dir = tempfile::tempdir().unwrap();
+    let gateway = Gateway::at(dir.path()).await;
+    let (anna, _) = gateway.attach("a", persistent()).await;
+    anna.subscribe(wanted("home.#", QoS::AtLeastOnce)).await.unwrap();
+    drop(anna);
+    gateway.publish("home.door", "", QoS::AtLeastOnce).await;
+    let store = gateway.sessions.store().unwrap();
+    store.remove_headroom();
+    tokio::time::pause();
+    let started_at = Instant::now();
+    let payload = "x".repeat(50_000);
+    let burst = (0..8).map(|_| Box::pin(gateway.publish("home.door", &payload, QoS::AtLeastOnce)));
+    futures_util::future::select_all(burst).await;
+    assert!(Instant::now() > started_at, "the store writes only after a delay");
 }
 
 #[tokio::test]

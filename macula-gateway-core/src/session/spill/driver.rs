@@ -116,11 +116,10 @@ impl SessionState {
         self.lose_acknowledged(dropped.len(), DropReason::Full);
         let mut bytes = None;
         for delivery in dropped {
+            // If the disk turns out to be completely full, the publisher must be refused.
+            self.stored.writer.iter().for_each(|writer| writer.superseded(delivery.number));
             match &self.stored.writer {
-                Some(writer) if self.ownership.is_copy() => {
-                    writer.taken(delivery.number);
-                    self.give_up_message(delivery.message.clone());
-                }
+                Some(_) if self.ownership.is_copy() => self.give_up_message(delivery.message.clone()),
                 _ => self.abandon(&delivery),
             }
             *bytes.get_or_insert(0) += SpillEntry::new(delivery.into()).size();
