@@ -53,6 +53,8 @@ pub(crate) struct Agent<T: Transport, S: LogStore> {
     pub(crate) moving: tokio::sync::Mutex<()>,
     /// Held while writing the replica's metadata.
     pub(crate) writing: tokio::sync::Mutex<()>,
+    /// Held while raising the epoch after a voter has resumed from an old copy.
+    pub(crate) raising: tokio::sync::Mutex<()>,
     /// Open watch streams, by peer.
     pub(crate) watchers: Watchers,
     pub(crate) versions: KnownVersions,
@@ -140,6 +142,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             called: Notify::new(),
             moving: Default::default(),
             writing: Default::default(),
+            raising: Default::default(),
             watchers: Watchers::default(),
             versions: KnownVersions::default(),
             pipeline: RequestPipeline::default(),

@@ -153,6 +153,24 @@ async fn restored_sole_voter_resumes_with_larger_tokens() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restored_sole_voter_rewinds_the_readers_of_lost_entries() {
+    let mut mesh = Mesh::founded(63, 0).await;
+    mesh.add(CoordinationConfig { eligible: false, ..CoordinationConfig::default() });
+    mesh.append_all(0, &["kept"]).await;
+    let backup = mesh.hosts[0].disk.copy();
+    mesh.append_all(0, &["lost"]).await;
+    let mut tail = mesh.log(1).tail(LogOffset(1));
+    assert_eq!(tail.next().await.unwrap().entry, "lost");
+    mesh.down(&[0]).await;
+    mesh.hosts[0].disk = backup;
+    mesh.start(0);
+    mesh.append_all(0, &["new", "newer"]).await;
+    let rewound = tail.next().await;
+    assert!(matches!(rewound, Err(CoordinationError::LogRewound { from: LogOffset(1), .. })), "{rewound:?}");
+    assert_eq!(tail.next().await.unwrap().entry, "new");
+}
+
+#[tokio::test(start_paused = true)]
 async fn copy_from_before_growth_does_not_form_its_own_group() {
     let mut mesh = Mesh::founded(64, 0).await;
     mesh.append_all(0, &["alone"]).await;

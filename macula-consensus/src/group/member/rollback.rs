@@ -277,12 +277,25 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// If a voter resumed from an old copy, raises the epoch above that of any token granted since the copy
     /// was made.
     pub(crate) async fn raise_epoch_after_copies(&self, group: &Group<S>) -> Result<(), GroupError> {
+        let _raising = self.raising.lock().await;
         if !self.had_copies() {
             return Ok(());
         }
         let seconds = Epoch(self.env.clock.unix().0 / 1_000);
         let epoch = group.with_objects(Objects::epoch).max(seconds);
         group.propose(&Command::Outgrow { epoch }).await?;
+        // That has applied all earlier commands.
+        let (counts, was_recovering) =
+            group.with_objects(|objects| (objects.counts(), objects.is_recovering()));
+        if group.status().voters.len() == 1 && counts.logs > 0 {
+            // No other voter has the entries that the copy lacks, so readers must learn that their offsets are reused.
+            let epoch = Epoch(group.with_objects(Objects::epoch).0.saturating_add(1));
+            group.propose(&Command::RaiseEpoch { epoch }).await?;
+            // Otherwise the leases of the sessions that this has ended must expire first.
+            if counts.locks + counts.elections == 0 && !was_recovering {
+                group.propose(&Command::Resume { epoch }).await?;
+            }
+        }
         // If this write fails, the epoch is simply raised again.
         let _ = self.change_replica(|replica| replica.starts.had_copies = false).await;
         Ok(())
