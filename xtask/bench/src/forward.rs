@@ -46,7 +46,7 @@ pub(crate) fn run(options: &Options) -> io::Result<()> {
     }
     let [macula, socat] = rates.map(|mut rates| *rates.select_nth_unstable_by(RUNS / 2, f64::total_cmp).1);
     println!("Macula {macula:.0} MB/s, socat with TLS {socat:.0} MB/s, ratio {:.2}", macula / socat);
-    let peaks = forwarders[0].processes.iter().filter_map(|it| Some(status_kib(it.id()?, "VmHWM")? / 1024));
+    let peaks = forwarders[0].processes.iter().filter_map(|it| Some(status_kib(it.id()?, "VmHWM:")? / 1024));
     println!("peak memory of the server, the site and `forward`: {:?} MiB", peaks.collect::<Vec<_>>());
     Ok(())
 }
