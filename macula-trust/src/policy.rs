@@ -76,11 +76,11 @@ struct Grant {
     /// The realms in which the section applies, or `None` for all.
     realms: Option<Vec<Realm>>,
     /// The allow rules for each right, indexed by [`Right`].
-    rules: [Vec<Template>; Right::ALL.len()],
+    rules: [Vec<Template>; Right::KNOWN.len()],
     /// The deny rules for each right, indexed by [`Right`].
-    deny_rules: [Vec<Template>; Right::ALL.len()],
+    deny_rules: [Vec<Template>; Right::KNOWN.len()],
     /// Whether a node with this section has the right to every name, indexed by [`Right`].
-    are_all: [bool; Right::ALL.len()],
+    are_all: [bool; Right::KNOWN.len()],
     /// The admin level and its line number.
     admin: Option<(AdminLevel, usize)>,
 }
@@ -151,7 +151,8 @@ impl Policy {
             policy.holders.entry(one).or_default().extend(granted);
         }
         for number in 0..policy.grants.len() {
-            let are_all = Right::ALL.map(|right| policy.grants_all(&policy.grants[number], right));
+            let are_all =
+                std::array::from_fn(|at| policy.grants_all(&policy.grants[number], Right::KNOWN[at]));
             policy.grants[number].are_all = are_all;
         }
         Ok(policy)
@@ -410,7 +411,7 @@ fn digest(sections: &[Section]) -> Digest {
         let mut realms: Vec<&str> = grant.realms.iter().flatten().map(Realm::as_str).collect();
         realms.sort_unstable();
         let realms = if grant.realms.is_some() { realms.join(",") } else { "*".into() };
-        for right in Right::ALL {
+        for &right in Right::KNOWN {
             for (effect, key) in [(Effect::Allow, right.key()), (Effect::Deny, right.deny_key())] {
                 let patterns = grant.rules_for(right, effect).iter().map(|template| &template.rule.pattern);
                 entries.extend(patterns.map(|pattern| format!("{subject} {realms} {key} {pattern}")));

@@ -48,7 +48,7 @@ pub enum PermissionError {
 }
 
 fn suggestion(word: &str) -> String {
-    let words = Right::ALL.map(Right::key).into_iter().chain([ADMIN_KEY]);
+    let words = Right::KNOWN.iter().copied().map(Right::key).chain([ADMIN_KEY]);
     match nearest(word, words.clone()) {
         Some(near) => format!("; did you mean `{near}`?"),
         None => format!(": it is one of {}", words.collect::<Vec<_>>().join(", ")),

@@ -13,7 +13,7 @@ pub(super) fn unneeded_deny_rules(sections: &[Section]) -> Vec<(Right, &Template
     let mut unneeded = Vec::new();
     let mut comparisons = 0;
     for section in sections {
-        for right in Right::ALL {
+        for &right in Right::KNOWN {
             for deny in &section.grant.deny_rules[right as usize] {
                 let denied = deny.widest_pattern();
                 let overlaps = |allow: &Template| {

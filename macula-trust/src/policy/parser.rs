@@ -216,7 +216,7 @@ impl Parser {
                 grant.rules[right as usize] = self.templates(subject, key, Effect::Allow, value);
                 continue;
             }
-            if let Some(right) = Right::ALL.into_iter().find(|right| right.deny_key() == key) {
+            if let Some(right) = Right::KNOWN.iter().copied().find(|right| right.deny_key() == key) {
                 grant.deny_rules[right as usize] = self.templates(subject, key, Effect::Deny, value);
                 continue;
             }
@@ -437,10 +437,11 @@ fn header(subject: &Subject) -> String {
 }
 
 fn keys() -> impl Iterator<Item = &'static str> + Clone {
-    Right::ALL
+    Right::KNOWN
+        .iter()
+        .copied()
         .map(Right::key)
-        .into_iter()
-        .chain(Right::ALL.map(Right::deny_key))
+        .chain(Right::KNOWN.iter().copied().map(Right::deny_key))
         .chain([ADMIN_KEY, ROLES, REALMS])
 }
 

@@ -27,8 +27,11 @@ pub enum Right {
 }
 
 impl Right {
-    /// Every right, in declaration order.
-    pub const ALL: [Self; 10] = [
+    /// Every right within the mesh, which excludes [`Connect`](Self::Connect).
+    pub const ALL: [Self; 9] = *Self::KNOWN.first_chunk().expect("later rights are appended");
+
+    /// Every right, in declaration order. Later releases may add more.
+    pub const KNOWN: &[Self] = &[
         Self::Publish,
         Self::Subscribe,
         Self::Call,
@@ -75,7 +78,7 @@ impl Right {
 
     /// Returns the right that `key` grants in a policy file.
     pub fn from_key(key: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|right| right.key() == key)
+        Self::KNOWN.iter().copied().find(|right| right.key() == key)
     }
 }
 

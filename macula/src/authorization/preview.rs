@@ -195,7 +195,7 @@ impl<'a> Preview<'a> {
         for client in self.operator.gateway()?.clients() {
             let user = Principal::User(client.user.clone());
             let who = user.clone().with_client(&client.client).unwrap_or(user);
-            if !Right::ALL.into_iter().any(|right| self.allows_some(&who, &self.realm, right, "#")) {
+            if !Right::KNOWN.iter().copied().any(|right| self.allows_some(&who, &self.realm, right, "#")) {
                 users.insert(format!("`{}`", client.user.escape_debug()));
             }
         }

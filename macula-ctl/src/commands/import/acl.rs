@@ -274,7 +274,7 @@ impl Policy {
 
     fn text(self) -> String {
         let mut nodes = Table::default();
-        for right in Right::ALL.into_iter().filter(|right| *right != Right::Connect) {
+        for right in Right::ALL {
             nodes.set_list(right.key(), &[quoted("#")]);
         }
         let mut text = format!("# Only invited nodes can join the mesh.\n[all_nodes]\n{nodes}");
