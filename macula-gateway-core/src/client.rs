@@ -178,7 +178,6 @@ impl Client {
         }
     }
 
-    /// Like [`info`](Self::info), with the connection's number, version, keep-alive and session id.
     /// Lists a durable subscription among the client's until `pattern` is dropped.
     pub fn add_consumer(&self, pattern: &Arc<Pattern>) {
         let mut consumed = self.consumed.lock();
@@ -186,6 +185,7 @@ impl Client {
         consumed.push(Arc::downgrade(pattern));
     }
 
+    /// Like [`info`](Self::info), with the connection's number, version, keep-alive and session id.
     fn details(&self) -> ClientDetails {
         let mut details = ClientDetails::from(self.info());
         details.connection = Some(self.number);

@@ -133,7 +133,7 @@ fn announce(ready: &Ready, reached_by: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Builds the configuration. The command line overrides the environment, which overrides the file.
+/// Collects the configuration's sources. The command line overrides the environment, which overrides the file.
 fn sources(args: &Start) -> Result<RawConfig, CliError> {
     let mut builder = RawConfig::new().env();
     if let Some(file) = &args.config {

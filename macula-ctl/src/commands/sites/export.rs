@@ -12,12 +12,13 @@ use crate::client::Client;
 use crate::commands::names;
 use crate::error::CliError;
 use crate::output;
+use crate::sys::file::shell_word;
 
 pub(super) async fn export(client: &Client, args: &SitesExport) -> Result<(), CliError> {
     let all = filter::all(client, !args.filter.problems).await?;
     let socket = std::path::absolute(client.socket()).map_err(CliError::io("the admin socket"))?;
-    let socket = quoted(&socket.to_string_lossy());
-    let service = quoted(&args.service);
+    let socket = shell_word(&socket.to_string_lossy());
+    let service = shell_word(&args.service);
     // OpenSSH expands `%` before it passes the command to a shell.
     let proxy = |site: &Site| {
         format!("macula_ctl --node {socket} forward --stdio {} {service}", site.id).replace('%', "%%")
@@ -32,7 +33,7 @@ pub(super) async fn export(client: &Client, args: &SitesExport) -> Result<(), Cl
         SitesExportFormat::Ansible => {
             let mut inventory = Value::Null;
             for (host, site) in hosts {
-                let arguments = format!("-o {}", quoted(&format!("ProxyCommand={}", proxy(site))));
+                let arguments = format!("-o {}", shell_word(&format!("ProxyCommand={}", proxy(site))));
                 inventory["macula"]["hosts"][&host] =
                     json!({ "ansible_ssh_common_args": arguments, "macula_id": site.id });
                 for (name, value) in &site.tags {
@@ -59,12 +60,4 @@ fn host_name(site: &Site, all: &[Site]) -> String {
     let name =
         site.name.as_deref().filter(is_usable).map_or_else(|| names::id_prefix(&site.id), str::to_owned);
     format!("{name}.macula")
-}
-
-/// Quotes a word for a POSIX shell, if it needs that.
-fn quoted(word: &str) -> String {
-    match word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }

@@ -118,9 +118,10 @@ impl SessionState {
         for delivery in dropped {
             // If the disk turns out to be completely full, the publisher must be refused.
             self.stored.writer.iter().for_each(|writer| writer.superseded(delivery.number));
-            match &self.stored.writer {
-                Some(_) if self.ownership.is_copy() => self.give_up_message(delivery.message.clone()),
-                _ => self.abandon(&delivery),
+            if self.stored.writer.is_some() && self.ownership.is_copy() {
+                self.give_up_message(delivery.message.clone());
+            } else {
+                self.abandon(&delivery);
             }
             *bytes.get_or_insert(0) += SpillEntry::new(delivery.into()).size();
         }
