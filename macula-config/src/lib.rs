@@ -57,8 +57,8 @@ pub use config::{Config, Entry};
 pub use disclosure::redacted;
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use schema::field::{
-    Anonymous, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting, RemoteAdmin,
-    RoutingStrategy, TopicSpelling, WhenFull,
+    Anonymous, ClockSetting, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting,
+    RemoteAdmin, RoutingStrategy, TopicSpelling, WhenFull,
 };
 pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;

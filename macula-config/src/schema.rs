@@ -19,8 +19,8 @@ use macula_transport::sys::DiskBytes;
 use macula_trust::Ticket;
 
 use self::field::{
-    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RemoteAdmin, RoutingStrategy,
-    TopicSpelling, WhenFull,
+    Anonymous, ClockSetting, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RemoteAdmin,
+    RoutingStrategy, TopicSpelling, WhenFull,
 };
 use self::key::{Change, Key};
 use crate::value::ip_range::IpRange;
@@ -337,6 +337,10 @@ schema! {
         /// Time after which an unused subscription of this node expires, unless it sets its own. Publishers
         /// store messages for an absent node for this long.
         expiry: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), Change::Live;
+
+        /// Whether the system clock is reliable enough to date messages. With `auto`, it is on a machine with a hardware
+        /// clock, and once it has been set. A node that does not trust its clock takes the time from a peer that does.
+        clock: ClockSetting = Kind::Choice(ClockSetting::WORDS), Some("auto"), Change::Restart("the outbox dates its messages from the start of a run");
     }
 
     /// WebAssembly plugins. The limits apply to each plugin.

@@ -17,9 +17,10 @@ mod wire;
 
 pub use api::capture::CapturedMessage;
 pub use api::consumer::{Job, JobBatch, JobReceipt};
+pub use api::delegated::{DelegatedLease, LeaseTarget};
 pub use api::election::{CallbackId, Election, ElectionChanges, ElectionView};
 pub use api::lock::{Lock, LockGuard};
-pub use api::log::{Log, LogPage, LogTail};
+pub use api::log::{HistoryPage, Log, LogPage, LogTail};
 pub use config::{CoordinationConfig, Founding};
 pub use error::CoordinationError;
 #[cfg(feature = "testing")]

@@ -28,6 +28,7 @@ mod queue_test;
 pub(crate) mod recovery;
 mod session;
 mod snapshot;
+pub(crate) mod time_index;
 mod usage;
 mod version;
 mod window;

@@ -66,12 +66,14 @@ pub use groups::{
 pub use health::{Health, HealthCheck, HealthCheckStatus, HealthStatus, Liveness, Readiness};
 pub use live::*;
 pub use macula_http::durable::Pull;
+pub use macula_http::history::{CSV_HEADER, csv_row};
+pub use macula_http::times::{MessageTime, format_time, parse_time};
 pub use macula_http::{Encoding, ErrorBody, ErrorCode, ErrorInfo, JSON, Payload, PayloadError};
 pub use mesh::*;
 pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, Usage, WithPath};
 pub use plugins::{DeployPlugin, HIDDEN_SETTING, Plugin, PluginCondition, PluginRemoved, TracedPlugin};
 pub use queues::{
-    Capture, CapturedMessage, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, Job, JobBatch,
+    Capture, CapturedMessage, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, History, Job, JobBatch,
     JobReceipt, OpenConsumer, StartCapture, StopCapture,
 };
 pub use sites::{RetireSite, RetiredSubscription, ScrapeTarget, Site, SiteBacklog, SiteRetired};

@@ -482,6 +482,7 @@ pub(crate) fn entry(entry: &macula::coordination::LogEntry, spelling: Spelling) 
         topic: spelling.apply(message.topic.as_str()).into_owned(),
         publisher: message.publisher.to_string(),
         content_type: message.content_type,
+        time: message.time.into(),
         headers: headers.map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect(),
     };
     api::LogEntry { offset, at_ms, message: Some(Box::new(message)), entry: payload }

@@ -291,6 +291,7 @@ pub(crate) fn to_api(message: &Message, spelling: Spelling) -> api::Message {
         publisher: message.publisher.to_string(),
         sequence: message.sequence,
         retained: message.is_retained,
+        time: message.time.into(),
         payload: api::Payload::show(&message.payload, &message.content_type),
         headers: text_headers(&message.headers),
     }

@@ -27,6 +27,33 @@ pub(crate) struct OfLog {
     realm: Option<String>,
 }
 
+/// Query of `GET /v1/logs/history`.
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct HistoryParams {
+    /// Log name.
+    name: String,
+    /// Realm name. Defaults to the node's first realm.
+    realm: Option<String>,
+    /// Offset at which the search starts.
+    #[serde(default)]
+    from: u64,
+    /// A topic or pattern. Defaults to all topics.
+    pattern: Option<String>,
+    /// Earliest time of publication: a date such as `2026-03-01T14:30Z`, an age such as `2h`, or a Unix time.
+    since: Option<String>,
+    /// Time of publication at which the range ends, exclusive.
+    until: Option<String>,
+}
+
+pub(crate) async fn history(request: Request, Query(params): Query<HistoryParams>) -> Document<api::History> {
+    let HistoryParams { name, realm, from, pattern, since, until } = params;
+    let query = macula_http::history::query(pattern.as_deref(), since.as_deref(), until.as_deref())?;
+    let page = log(&request, &name, realm.as_deref())?.history(&query, LogOffset(from)).await?;
+    let spelling = request.node.operator().spelling();
+    let entries = page.entries.iter().map(|found| entry(found, spelling)).collect();
+    json(api::History { entries, next: page.next.0, end: page.end.0 })
+}
+
 pub(crate) async fn captures(
     request: Request,
     Query(OfLog { name, realm }): Query<OfLog>,

@@ -311,6 +311,7 @@ fn coordination_routes() -> Vec<Route> {
         get("/v1/locks/hold", OPERATOR, groups::hold, "Holds a lock until the client disconnects."),
         get("/v1/logs", VIEWER, groups::logs, "Lists logs."),
         get("/v1/logs/read", VIEWER, groups::read, "Reads entries of a log."),
+        get("/v1/logs/history", VIEWER, queues::history, "Reads captured messages by topic and time."),
         get("/v1/logs/tail", VIEWER, groups::tail, "Streams a log's entries as they are appended."),
         post("/v1/logs/append", OPERATOR, groups::append, "Appends entries to a log."),
         post(

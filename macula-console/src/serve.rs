@@ -163,6 +163,7 @@ impl Server {
         let event = ServeEvent::Call {
             call: id,
             caller: call.caller.to_string(),
+            user: call.user.as_deref().map(str::to_owned),
             timeout_ms: millis(call.remaining()),
             arguments: BASE64.encode(&call.payload),
             headers: call.headers.clone(),

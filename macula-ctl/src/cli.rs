@@ -40,7 +40,7 @@ pub(crate) use clients::{Clients, ClientsCommand, GatewayScope, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
 pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand, WhenFull};
 pub(crate) use groups::{
-    ElectionCommand, LockCommand, LockRun, LogCommand, LogConsume, MemberArgs, Named, RaftCommand,
+    ElectionCommand, LockCommand, LockRun, LogCommand, LogConsume, LogHistory, MemberArgs, Named, RaftCommand,
 };
 pub(crate) use health::{Health, Metrics};
 use help::no_node;

@@ -17,6 +17,7 @@ pub(crate) mod forward;
 pub(crate) mod generate;
 pub(crate) mod groups;
 pub(crate) mod health;
+mod history;
 pub(crate) mod ids;
 pub(crate) mod import;
 pub(crate) mod inspect;

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use macula::pubsub::durable::{OutboxPosition, Series, Span};
-use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload};
+use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload, PublicationTime};
 use macula::{Message, Name, NodeId};
 use macula_http::retained::{QUALITY_HEADER, is_clearing};
 use macula_mqtt::QoS;
@@ -35,6 +35,7 @@ pub struct Routed {
     pub payload: Payload,
     pub origin: Origin,
     pub position: Option<Position>,
+    pub time: Option<PublicationTime>,
     /// The shared subscription through which the message was received, if any.
     pub share: Option<Arc<Share>>,
     key: OnceLock<u64>,
@@ -117,6 +118,7 @@ impl Routed {
             payload,
             origin,
             position: None,
+            time: None,
             share: None,
             key: OnceLock::new(),
             stored: AtomicU64::new(0),
@@ -141,6 +143,7 @@ impl Routed {
         let Envelope { topic, publisher, epoch, headers, .. } = &**message;
         let origin = Origin { publisher: *publisher, epoch: *epoch, sequence: message.sequence };
         let mut routed = Self::new(topic.clone(), payload, origin);
+        routed.time = message.time;
         if let Some(id) = message.id() {
             // Derive the key from the id, since another gateway may have published the same message.
             routed.key = OnceLock::from(hash(&[topic.as_str().as_bytes(), &[0], id]));
@@ -170,7 +173,7 @@ impl Routed {
     /// Returns a copy with the same key and another position.
     pub(crate) fn with_position(&self, position: Position) -> Self {
         let copy = Self::new(self.topic.clone(), self.payload.clone(), self.origin).with_key(self.key());
-        Self { position: Some(position), share: self.share.clone(), ..copy }
+        Self { position: Some(position), time: self.time, share: self.share.clone(), ..copy }
     }
 
     /// Sets the key of a message that was restored from storage.

@@ -3,7 +3,7 @@
 //! User Properties map directly to headers. Every other property has a dedicated header.
 
 use bytes::Bytes;
-use macula::pubsub::Payload;
+use macula::pubsub::{Payload, PublicationTime};
 use macula_mqtt::codec::{Properties, Version, id, put_field, put_string, put_text};
 use macula_mqtt::topics::{self, is_portable};
 
@@ -15,6 +15,10 @@ use crate::publish::EXPIRES;
 pub const CORRELATION_DATA: &str = "mqtt-correlation-data";
 /// Header for the Payload Format Indicator; `1` means UTF-8.
 const PAYLOAD_FORMAT: &str = "mqtt-payload-format";
+
+/// The User Property with which a client asks for times of publication, and in which it gets them.
+pub const TIME: &str = "macula-time";
+const TIME_UNCERTAIN: &str = "macula-time-uncertain";
 
 /// Returns whether a header maps to a dedicated MQTT property.
 pub fn is_special(header: &str) -> bool {
@@ -111,6 +115,17 @@ pub fn put_properties(into: &mut Vec<u8>, payload: &Payload) {
             put_text(into, id::USER, name);
             put_string(into, value);
         }
+    }
+}
+
+/// Encodes a time of publication as User Properties, unless the message has brought one, as through another mesh's bridge.
+pub fn put_time(into: &mut Vec<u8>, payload: &Payload, time: Option<PublicationTime>) {
+    let Some(time) = time.filter(|_| payload.headers.get(TIME).is_none()) else { return };
+    put_text(into, id::USER, TIME);
+    put_string(into, &time.at.0.to_string());
+    if time.is_uncertain {
+        put_text(into, id::USER, TIME_UNCERTAIN);
+        put_string(into, "true");
     }
 }
 

@@ -1,7 +1,7 @@
 //! The HTTP and WebSocket API.
 //!
 //! ```text
-//!   serve ──► origin (CORS) ──► routes (authentication) ──┬─► topics, events, durable, procedures, state
+//!   serve ──► origin (CORS) ──► routes (authentication) ──┬─► topics, events, durable, procedures, state, logs
 //!                                                         ├─► graphql
 //!                                                         └─► socket ── hello ──► session, calls
 //! ```
@@ -12,6 +12,7 @@ mod durable;
 mod events;
 #[cfg(feature = "graphql")]
 mod graphql;
+mod logs;
 mod message;
 mod origin;
 mod procedures;

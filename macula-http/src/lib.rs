@@ -8,7 +8,7 @@
 //! 4. The [`router`] passes the request to the handler of a [`Route`], which takes [`input`] types and
 //!    returns an [`answer`] type or a [`Failure`]. The [`openapi`] document is generated from these types.
 //!
-//! [`state`], [`messaging`], [`retained`] and [`durable`] hold the handler logic that both APIs use. This crate
+//! [`state`], [`messaging`], [`retained`], [`history`] and [`durable`] hold the handler logic that both APIs use. This crate
 //! must not define routes or access rules, which belong to the APIs.
 
 pub mod answer;
@@ -20,6 +20,7 @@ pub mod durable;
 mod exact_numbers;
 pub mod failure;
 pub mod headers;
+pub mod history;
 pub mod input;
 mod linger;
 pub mod messaging;
@@ -37,6 +38,7 @@ mod socket;
 pub mod state;
 mod strict;
 pub mod sys;
+pub mod times;
 mod tls;
 mod whole_numbers;
 

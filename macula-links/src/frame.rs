@@ -114,6 +114,9 @@ pub(crate) struct LinkMessage {
     /// receiver reapplies the update if a concurrent one from the sender has overwritten it.
     #[prost(bool, tag = "10")]
     pub(crate) is_echo: bool,
+    /// The [encoded](macula::pubsub::PublicationTime::to_wire) time of publication, or 0.
+    #[prost(uint64, tag = "11")]
+    pub(crate) time: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use macula::pubsub::{Payload, Sequence, Turn};
+use macula::pubsub::{Payload, PublicationTime, Sequence, Turn};
 use macula::{Error, Name, Publish};
 use macula_gateway_core::message::LINK_HEADER;
 use macula_gateway_core::publish::{PublishFailure, send};
@@ -454,7 +454,10 @@ impl Importer {
     /// would wait for each other forever.
     fn prepare(&self, topic: &Name, message: &LinkMessage) -> Publish {
         let LinkContext { realm, name, scope, .. } = &*self.link;
-        let publish = Publish::to(topic.clone(), self.payload(message)).realm(realm.clone()).store_once();
+        let publish = Publish::to(topic.clone(), self.payload(message))
+            .realm(realm.clone())
+            .time(PublicationTime::from_wire(message.time))
+            .store_once();
         let is_change = message.is_retained || message.is_cleared;
         let needs_echo = is_change && subscriptions::is_dialled(name) && !scope.has_prefix();
         if needs_echo { publish.best_effort_for(name) } else { publish.skip_durable(name) }

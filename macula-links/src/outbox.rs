@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::pubsub::MESSAGE_ID;
 use macula::pubsub::durable::{DropReason, OutboxPosition};
+use macula::pubsub::{MESSAGE_ID, PublicationTime};
 use macula::{Error, Message, Name, Realm};
 use macula_gateway_core::message::LINK_HEADER;
 use macula_http::retained::is_clearing;
@@ -484,6 +484,7 @@ impl Outbox {
             is_value: message.is_retained,
             is_cleared,
             is_echo,
+            time: message.time.map_or(0, PublicationTime::to_wire),
         };
         self.sent_bytes += encoded.payload.len();
         self.sent.insert(self.last_number, Sent { original, encoded: encoded.clone() });

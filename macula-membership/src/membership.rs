@@ -88,7 +88,6 @@ pub struct SeedFailure {
     /// The seed that was tried.
     pub target: Target,
     /// The reason for the failure.
-    #[source]
     pub cause: SyncError,
 }
 
@@ -107,7 +106,7 @@ pub enum SyncError {
     Incomplete,
     /// The peer sent a message that is invalid or out of order.
     #[error("protocol violation during member list exchange: {0}")]
-    Protocol(#[from] crate::CodecError),
+    Protocol(crate::CodecError),
     /// An outgoing frame exceeds the size limits.
     #[error(transparent)]
     Frame(#[from] macula_proto::ProtoError),
@@ -115,6 +114,8 @@ pub enum SyncError {
     #[error("member list exchange timed out after {0:?}")]
     TimedOut(Duration),
 }
+
+macula_proto::from_causes!(SyncError: Protocol(crate::CodecError));
 
 fn list(failures: &[SeedFailure]) -> String {
     failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")

@@ -64,23 +64,25 @@ pub enum StatementError {
     TooLong(usize),
     /// The body could not be decoded.
     #[error("malformed statement: {0}")]
-    Malformed(#[from] MessageError),
+    Malformed(MessageError),
     /// The envelope's public key is invalid.
     #[error("statement: {0}")]
-    Key(#[from] KeyError),
+    Key(KeyError),
     /// The contact is invalid.
     #[error("statement: {0}")]
-    Contact(#[from] ContactError),
+    Contact(ContactError),
     /// The contact's id does not match the signer.
     #[error("statement's contact id does not match its signer")]
     NotTheSigner,
     /// The tags exceed the limits.
     #[error("statement: {0}")]
-    Tags(#[from] TagsError),
+    Tags(TagsError),
     /// The signature is invalid.
     #[error("statement: {0}")]
-    Signature(#[from] SignedError),
+    Signature(SignedError),
 }
+
+macula_proto::from_causes!(StatementError: Malformed(MessageError), Key(KeyError), Contact(ContactError), Tags(TagsError), Signature(SignedError));
 
 impl Statement {
     /// Creates and signs an alive statement. The caller must have validated `presence`.

@@ -27,6 +27,8 @@ mod consensus;
 mod state;
 mod store;
 
-pub use self::consensus::{Coordination, Election, ElectionChanges, Lock, LockGuard, Log, LogTail};
+pub use self::consensus::{
+    Coordination, DelegatedLease, Election, ElectionChanges, Lock, LockGuard, Log, LogTail,
+};
 pub use self::state::{SharedObject, SharedState};
 pub use self::store::NodeStore;

@@ -87,10 +87,12 @@ enum Failure {
     #[error(transparent)]
     Mesh(#[from] macula::Error),
     #[error("disk error: {0}")]
-    Disk(#[from] io::Error),
+    Disk(io::Error),
     #[error("{0}")]
     Refused(String),
 }
+
+macula_proto::from_causes!(Failure: Disk(io::Error));
 
 pub(crate) fn plan(node: &Node, versions: Vec<Version>) -> Plan {
     let limits = Limits::from(&*node.operator().config());

@@ -50,6 +50,41 @@ impl Sub for Timestamp {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct UnixMillis(pub u64);
 
+/// The time at which a message was published.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct PublicationTime {
+    /// The best estimate.
+    pub at: UnixMillis,
+    /// Whether the estimate may be wrong by any amount, because it comes from a clock that could not be verified.
+    pub is_uncertain: bool,
+}
+
+impl PublicationTime {
+    /// The end of the year 9999, beyond which common date types fail.
+    const MAX: u64 = 253_402_300_799_999;
+
+    /// Creates a time from a verified clock.
+    pub const fn certain(at: UnixMillis) -> Self {
+        Self { at, is_uncertain: false }
+    }
+
+    /// Creates a time that may be wrong.
+    pub const fn uncertain(at: UnixMillis) -> Self {
+        Self { at, is_uncertain: true }
+    }
+
+    /// Encodes the time as twice its milliseconds, plus one if it is uncertain.
+    pub fn to_wire(self) -> u64 {
+        (self.at.0.min(Self::MAX) << 1) | u64::from(self.is_uncertain)
+    }
+
+    /// Decodes a time. Returns `None` for zero, and for a time after the year 9999.
+    pub fn from_wire(encoded: u64) -> Option<Self> {
+        let time = Self { at: UnixMillis(encoded >> 1), is_uncertain: encoded & 1 == 1 };
+        (encoded > 0 && time.at.0 <= Self::MAX).then_some(time)
+    }
+}
+
 /// A source of time. It is injected so that tests and the simulator can control time.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the current monotonic time.

@@ -25,7 +25,7 @@ pub enum ContactError {
     Missing,
     /// The node id is invalid.
     #[error("contact: {0}")]
-    Id(#[from] IdError),
+    Id(IdError),
     /// The contact has too many addresses.
     #[error("contact has too many addresses (maximum {CONTACT_ADDRS_MAX})")]
     TooManyAddrs,
@@ -33,6 +33,8 @@ pub enum ContactError {
     #[error("a contact's address is truncated or has an unknown IP version")]
     Addrs,
 }
+
+crate::from_causes!(ContactError: Id(IdError));
 
 impl Contact {
     /// Creates a contact with a single address.

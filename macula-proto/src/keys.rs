@@ -36,7 +36,7 @@ pub enum SignedError {
     Missing,
     /// The envelope's public key is invalid.
     #[error("signed envelope: {0}")]
-    Key(#[from] KeyError),
+    Key(KeyError),
     /// The signature is not 64 bytes long.
     #[error("invalid signature length: {0} bytes (expected 64)")]
     Length(usize),
@@ -44,6 +44,8 @@ pub enum SignedError {
     #[error("the signature does not match")]
     Mismatch,
 }
+
+crate::from_causes!(SignedError: Key(KeyError));
 
 /// A domain separation tag. It is signed along with the data, so that a signature made for one purpose is
 /// invalid for any other.

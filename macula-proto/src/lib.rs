@@ -26,6 +26,7 @@
 //!
 //! This crate must not depend on sockets, tasks or any particular policy.
 
+mod causes;
 mod clock;
 mod contact;
 #[doc(hidden)]
@@ -68,7 +69,7 @@ pub mod wire {
     }
 }
 
-pub use clock::{Clock, SystemClock, Timestamp, UnixMillis};
+pub use clock::{Clock, PublicationTime, SystemClock, Timestamp, UnixMillis};
 pub use contact::{Contact, ContactError, decode_addrs, encode_addrs};
 pub use event::{Events, LayerEvent, Severity};
 pub use frame::{Frame, FrameDecoder, FrameKind, ProtoError, Service};

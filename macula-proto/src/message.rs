@@ -11,7 +11,7 @@ use crate::limits::{MESSAGE_BYTES_PER_ELEMENT, MESSAGE_ELEMENTS_FREE};
 pub enum MessageError {
     /// The bytes are not valid protobuf for this message type.
     #[error("invalid message: {0}")]
-    Decode(#[from] prost::DecodeError),
+    Decode(prost::DecodeError),
     /// The message has too many fields for its size.
     #[error("{elements} fields in a message of {message_bytes} bytes")]
     TooManyElements {
@@ -21,6 +21,8 @@ pub enum MessageError {
         message_bytes: usize,
     },
 }
+
+crate::from_causes!(MessageError: Decode(prost::DecodeError));
 
 /// Decodes an untrusted message, such as a frame header, a signed body or a record value. Unknown fields are
 /// skipped.

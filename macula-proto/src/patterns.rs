@@ -1,4 +1,4 @@
-//! Operations on patterns in canonical spelling, which the policy and scopes share.
+//! Operations on patterns in canonical spelling, which several layers share.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,31 @@ pub const DOLLAR: &str = "-_24";
 
 /// Maximum number of steps for one intersection. Only patterns with many `#` come near it.
 const STEPS_MAX: usize = 10_000;
+
+/// Returns whether `pattern` matches the topic `name`.
+pub fn matches(pattern: &str, name: &str) -> bool {
+    let mut segments = pattern.split('.');
+    let mut levels = name.split('.');
+    // The segments after the latest `#`, and the levels that it has not consumed.
+    let mut backtrack = None;
+    loop {
+        let segment = segments.next();
+        if segment == Some("#") {
+            backtrack = Some((segments.clone(), levels.clone()));
+            continue;
+        }
+        match (segment, levels.next(), &mut backtrack) {
+            (segment, None, _) => return segment.is_none(),
+            (Some(segment), Some(level), _) if segment == "*" || segment == level => {}
+            (_, _, None) => return false,
+            (_, _, Some((rest, unconsumed))) => {
+                unconsumed.next();
+                segments = rest.clone();
+                levels = unconsumed.clone();
+            }
+        }
+    }
+}
 
 /// Returns patterns that together match exactly the names that both `one` and `other` match. Returns `None` if
 /// that takes more than 10,000 steps.

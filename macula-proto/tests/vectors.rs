@@ -409,6 +409,7 @@ fn frames_of_rpc() {
         idempotent: true,
         streamed: false,
         parts: false,
+        user: String::new(),
     };
     let result = wire::CallResult {
         content_type: "application/json".into(),

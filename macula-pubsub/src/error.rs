@@ -128,7 +128,7 @@ pub enum SubscribeError {
     // Environment errors.
     /// The subscription could not be announced in the directory, and was rolled back.
     #[error("the subscription could not be announced: {0}")]
-    Directory(#[from] DirectoryError),
+    Directory(DirectoryError),
     /// This node is shutting down.
     #[error("this node is shutting down")]
     Closed,
@@ -148,3 +148,5 @@ pub enum SubscribeError {
     #[error("this node has {0} subscriptions already, which is the maximum")]
     Full(usize),
 }
+
+macula_proto::from_causes!(SubscribeError: Directory(DirectoryError));

@@ -183,6 +183,7 @@ impl MemoryBus {
             retained_as: 0,
             outbox_position: bytes::Bytes::new(),
             published_at: None,
+            time: None,
         };
         let nodes: Vec<Arc<Node>> = self.network.nodes.read().values().cloned().collect();
         let matching = |node: Arc<Node>| {

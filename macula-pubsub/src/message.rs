@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::limits::LARGE_PAYLOAD_BYTES_MAX;
-use macula_proto::{Frame, FrameKind, Name, NodeId, Realm, UnixMillis, wire};
+use macula_proto::{Frame, FrameKind, Name, NodeId, PublicationTime, Realm, UnixMillis, wire};
 
 use crate::deliver::acks::AckNumber;
 use crate::deliver::receipt::Receipt;
@@ -105,8 +105,11 @@ pub struct Envelope {
     /// The message's position in its publisher's outbox, or empty if it is unknown. Opaque to this layer.
     pub outbox_position: Bytes,
     /// Time of publication of a [retained](Message::is_retained) value, by its publisher's clock. `None` for
-    /// live messages, and for values from a release that does not record it.
+    /// other messages, and for values from a release that does not record it.
     pub published_at: Option<UnixMillis>,
+    /// Time of publication of a stored message. Every message of a durable subscription has one, and a live message
+    /// may. That of a retained value is always uncertain.
+    pub time: Option<PublicationTime>,
 }
 
 impl Deref for Message {
@@ -151,9 +154,19 @@ impl Message {
     }
 
     /// Acknowledges the message now. Otherwise it is acknowledged when its last clone is dropped, except
-    /// during a panic.
+    /// during a panic or if it [requires an acknowledgement](Self::require_acknowledgement).
     pub fn acknowledge(&mut self) {
-        self.receipt = None;
+        if let Some(receipt) = self.receipt.take() {
+            receipt.set_needs_acknowledgement(false);
+        }
+    }
+
+    /// Makes dropping the message [decline](Self::decline) it, unless it or a clone was
+    /// [acknowledged](Self::acknowledge).
+    pub fn require_acknowledgement(&self) {
+        if let Some(receipt) = &self.receipt {
+            receipt.set_needs_acknowledgement(true);
+        }
     }
 
     /// Reports the message as lost to a publisher that waits for an acknowledgement. Dropping the message
@@ -308,6 +321,8 @@ pub(crate) struct Content {
     pub(crate) outbox_position: Bytes,
     /// See [`Envelope::published_at`].
     pub(crate) published_at: Option<UnixMillis>,
+    /// Time of publication of an acknowledged message.
+    pub(crate) time: Option<PublicationTime>,
 }
 
 impl Content {
@@ -335,6 +350,7 @@ impl Content {
             pattern: pattern.clone(),
             outbox_position: self.outbox_position.clone(),
             published_at: self.published_at,
+            time: self.time.or(self.published_at.map(PublicationTime::uncertain)),
         }
     }
 
@@ -368,7 +384,10 @@ impl Content {
         number: Option<AckNumber>,
         positions: Vec<wire::TreePlace>,
     ) -> wire::Publish {
+        // Only these copies can end up in a persistent session.
+        let may_be_stored = !self.outbox_position.is_empty() || !scope.groups.is_empty();
         wire::Publish {
+            time: self.time.filter(|_| may_be_stored).map_or(0, PublicationTime::to_wire),
             realm: self.realm.to_wire(),
             topic: self.topic.to_string(),
             publisher: Bytes::new(),
@@ -514,6 +533,7 @@ impl Incoming {
             sequence,
             retained_as,
             outbox_position,
+            time: number.and(PublicationTime::from_wire(header.time)),
             published_at: None,
         };
         Ok(Self { content, wait, scope, number, positions })
@@ -537,6 +557,7 @@ mod tests {
             retained_as: 5,
             outbox_position: Bytes::new(),
             published_at: None,
+            time: None,
         }
     }
 

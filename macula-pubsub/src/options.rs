@@ -87,6 +87,7 @@ impl SubscribeOptions {
             backlog_bytes_max: None,
             keeps_limits: false,
             is_acknowledged_only: false,
+            is_ack_explicit: false,
             user: None,
             subscribe: self,
         })
@@ -113,6 +114,8 @@ pub struct DurableOptions {
     pub keeps_limits: bool,
     /// Whether the subscription gets [only acknowledged messages](Self::acknowledged_only).
     pub is_acknowledged_only: bool,
+    /// Whether the consumer [acknowledges explicitly](Self::explicit_ack).
+    pub is_ack_explicit: bool,
     /// The user [on whose behalf](Self::for_user) the node subscribes, if any.
     pub user: Option<String>,
     /// The filter applies as usual, and a queue group is an error. The limits of the queue are ignored, because
@@ -132,6 +135,14 @@ pub enum WhenFull {
 }
 
 impl DurableOptions {
+    /// Makes the consumer call [`acknowledge`](crate::Message::acknowledge) on each message. One that is dropped without
+    /// that, as on an early return, is delivered again. By default, dropping a message acknowledges it.
+    #[must_use]
+    pub const fn explicit_ack(mut self) -> Self {
+        self.is_ack_explicit = true;
+        self
+    }
+
     /// Sets the policy for a full backlog. The default is to refuse. A node that is configured to drop the oldest
     /// messages of all backlogs does so regardless.
     #[must_use]

@@ -316,11 +316,13 @@ pub enum RegisterError {
     DescriptionTooLong(usize),
     /// The directory did not accept the announcement.
     #[error("the registration could not be announced: {0}")]
-    Directory(#[from] DirectoryError),
+    Directory(DirectoryError),
     /// This node is shutting down.
     #[error("this node is shutting down")]
     Closing,
 }
+
+macula_proto::from_causes!(RegisterError: Directory(DirectoryError));
 
 fn ran(maybe: bool) -> &'static str {
     if maybe { " (the handler may have run)" } else { " (the handler did not run)" }

@@ -70,6 +70,7 @@ pub(crate) fn call_header(request: &CallRequest, shape: Shape) -> wire::Call {
         idempotent: request.idempotent,
         streamed: shape.streamed,
         parts: shape.parts,
+        user: request.user.as_deref().unwrap_or_default().to_owned(),
     }
 }
 
@@ -95,6 +96,7 @@ pub(crate) fn read_call_header(caller: NodeId, call: wire::Call, payload: Bytes)
     Ok(Incoming {
         procedure: Procedure { realm, name },
         caller,
+        user: (!call.user.is_empty()).then(|| call.user.into()),
         payload,
         content_type: call.content_type,
         headers,

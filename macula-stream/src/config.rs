@@ -8,7 +8,7 @@ use std::time::Duration;
 use macula_proto::{Realm, wire};
 use macula_pubsub::{Scope, WhenFull};
 
-use crate::LINK_PREFIX;
+use crate::{LINK_PREFIX, WallClock};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -29,6 +29,9 @@ pub struct DurableConfig {
     pub succeeds_namesakes: bool,
     /// The node's scope, whose topics are stored for other nodes only if they are exported. None by default.
     pub scope: Option<Arc<Scope>>,
+    /// The system clock, by which messages are dated. By default, [`Environment::clock`](crate::Environment::clock) is
+    /// taken to be right.
+    pub wall_clock: Option<Arc<dyn WallClock>>,
 }
 
 /// Location of a node's log.
@@ -75,6 +78,7 @@ impl Default for DurableConfig {
             node_name: String::new(),
             succeeds_namesakes: false,
             scope: None,
+            wall_clock: None,
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use macula_proto::{Gate, Name, NodeId, Realm, wire};
+use macula_proto::{Gate, Name, NodeId, PublicationTime, Realm, wire};
 use macula_pubsub::{Group, Message, Payload, SubscribeOptions};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -55,6 +55,8 @@ pub struct GroupMessage {
     pub topic: Name,
     /// The payload. It has an [id](Payload::id) that is the same in every attempt, unless no further header fits.
     pub payload: Payload,
+    /// The time of publication.
+    pub time: Option<PublicationTime>,
     /// Whether it was published as the topic's retained value.
     pub is_retained: bool,
 }
@@ -73,11 +75,8 @@ struct Redelivery {
     realm: Realm,
     group: Group,
     /// Messages that have been read but not taken by a member, oldest first.
-    window: VecDeque<Undelivered>,
+    window: VecDeque<Message>,
 }
-
-/// Declines a message when it is dropped. Dropping the bare [`Message`] would acknowledge it.
-struct Undelivered(Message);
 
 /// Returns the name under which operators see a group's backlog, or `None` if it would be invalid.
 pub(crate) fn backlog_name(group: &Group) -> Option<Name> {
@@ -156,9 +155,10 @@ impl Shared {
     pub(crate) fn append_for_groups(
         &self,
         message: Outgoing<'_>,
+        time: Option<PublicationTime>,
         groups: &[Group],
     ) -> Result<Option<u64>, DurableError> {
-        let encoded = bytes::Bytes::from(message.encode(0));
+        let encoded = bytes::Bytes::from(message.encode(time, 0));
         let expiry = *self.default_expiry.lock();
         let mut ledger = self.store.ledger();
         if self.store.is_closed() {
@@ -175,7 +175,8 @@ impl Shared {
         if let Some(cause) = ledger.disk_refusal(encoded.len()) {
             return Err(DurableError::Storage(cause));
         }
-        let entry = ledger.publish(&Vec::from_iter(readers), encoded, None, self.clock.unix());
+        let now = self.message_clock.stamp(&mut ledger);
+        let entry = ledger.publish(&Vec::from_iter(readers), encoded, None, now);
         drop(ledger);
         self.store.wake_writer();
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
@@ -307,7 +308,7 @@ impl Redelivery {
             self.reader,
             &self.realm,
             "#".parse().ok()?,
-            options,
+            options.explicit_ack(),
         ))
     }
 
@@ -318,14 +319,14 @@ impl Redelivery {
         subscription: &mut DurableSubscription,
         deadline: Instant,
     ) -> Result<(), DurableError> {
-        let mut bytes: usize = self.window.iter().map(|message| message.0.payload.len()).sum();
+        let mut bytes: usize = self.window.iter().map(|message| message.payload.len()).sum();
         while self.window.len() < WINDOW_MESSAGES && bytes < WINDOW_BYTES {
             let until = if self.window.is_empty() { Instant::now() + UNUSED_TIMEOUT } else { deadline };
             let Ok(delivery) = timeout_at(until, subscription.recv()).await else { break };
             // The messages of a gap were counted and logged when they were dropped.
             if let Delivery::Message(message) = delivery? {
                 bytes += message.payload.len();
-                self.window.push_back(Undelivered(message));
+                self.window.push_back(message);
             }
         }
         Ok(())
@@ -339,14 +340,14 @@ impl Redelivery {
     {
         let mut attempts = JoinSet::new();
         for (index, message) in self.window.iter().take(count).enumerate() {
-            let delivering = deliver(self.outgoing(&message.0));
+            let delivering = deliver(self.outgoing(message));
             attempts.spawn(boxed(async move { delivering.await.then_some(index) }));
         }
         let mut taken: Vec<usize> = attempts.join_all().await.into_iter().flatten().collect();
         taken.sort_unstable();
         for index in taken.iter().rev() {
             if let Some(mut message) = self.window.remove(*index) {
-                message.0.acknowledge();
+                message.acknowledge();
             }
         }
         !taken.is_empty()
@@ -373,6 +374,7 @@ impl Redelivery {
             realm: self.realm.clone(),
             topic: message.topic.clone(),
             payload,
+            time: message.time,
             is_retained: message.is_last_value(),
         }
     }
@@ -381,7 +383,7 @@ impl Redelivery {
     /// started may lack the proxies' certificates.
     fn announcer(&self) -> Option<NodeId> {
         self.window.iter().find_map(|message| {
-            self.shared.persistent_groups(&self.realm, &message.0.topic, None).remove(&self.group)
+            self.shared.persistent_groups(&self.realm, &message.topic, None).remove(&self.group)
         })
     }
 
@@ -395,12 +397,5 @@ impl Redelivery {
         ledger.remove_reader(self.reader, DropReason::Expired);
         self.shared.store.wake_writer();
         true
-    }
-}
-
-impl Drop for Undelivered {
-    fn drop(&mut self) {
-        // This does nothing after `acknowledge`.
-        self.0.decline();
     }
 }

@@ -41,6 +41,7 @@
 mod access;
 mod backlog;
 mod boundary;
+mod clock;
 mod config;
 mod deprecated;
 mod error;
@@ -62,6 +63,7 @@ mod spans;
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "tests use its in-memory disk"))]
 mod store;
 mod subscription;
+mod timeline;
 mod unclaimed;
 
 pub use backlog::{Backlog, LogUsage, Loss, Parked};
@@ -81,3 +83,4 @@ pub use spans::{Span, SpanSet, SpanTracker};
 #[cfg(feature = "testing")]
 pub use store::MemoryDisk;
 pub use subscription::{Delivery, DurableSubscription, Gap};
+pub use timeline::{ClockTrust, WallClock};

@@ -53,6 +53,10 @@ impl Shared {
             let has_new_keys = generation.replace(self.gate.generation()) != generation;
             gossip.spread_later(self.review_announcements(has_new_keys));
 
+            if tick.is_multiple_of(SYNC_TICKS) {
+                self.message_clock.refresh_trust();
+            }
+            self.message_clock.tick(&mut self.store.ledger());
             let now = self.clock.unix();
             let with_gaps = self.store.ledger().report_gaps(now);
             with_gaps.into_iter().for_each(|reader| self.wake_forwarder(reader));

@@ -1,9 +1,12 @@
 //! Encoding of stored messages.
 
 use bytes::Bytes;
-use macula_proto::{Name, Realm, decode, wire};
+use macula_proto::{Name, PublicationTime, Realm, decode, wire};
 use macula_pubsub::{Headers, Payload};
 use prost::Message as _;
+
+/// The first byte of an encoded message that has a time.
+const TIME_KEY: u8 = 8 << 3;
 
 /// A message being published by this node.
 #[derive(Clone, Copy, Debug)]
@@ -39,11 +42,12 @@ pub(crate) struct Content {
     pub(crate) is_acknowledged: bool,
     /// The encoded list of [`Series`](crate::Series).
     pub(crate) series: Bytes,
+    pub(crate) time: Option<PublicationTime>,
 }
 
 impl Outgoing<'_> {
     /// Encodes the message. It ends with `series_bytes` zeros, which the caller replaces with the list of its series.
-    pub(crate) fn encode(&self, series_bytes: usize) -> Vec<u8> {
+    pub(crate) fn encode(&self, time: Option<PublicationTime>, series_bytes: usize) -> Vec<u8> {
         let message = wire::DurableMessage {
             topic: self.topic.to_string(),
             content_type: self.payload.content_type.to_string(),
@@ -52,9 +56,27 @@ impl Outgoing<'_> {
             is_retained: self.is_retained,
             is_acknowledged: self.is_acknowledged,
             series: vec![0; series_bytes].into(),
+            time: 0,
         };
-        message.encode_to_vec()
+        let encoded = message.encode_to_vec();
+        time.map(|time| prepend_time(time, &encoded)).unwrap_or(encoded)
     }
+}
+
+/// Adds a time to an encoded message, unless it has one or only reports a gap.
+pub(crate) fn with_time(encoded: &Bytes, time: impl FnOnce() -> PublicationTime) -> Bytes {
+    match encoded.first() {
+        None | Some(&TIME_KEY) => encoded.clone(),
+        Some(_) => prepend_time(time(), encoded).into(),
+    }
+}
+
+fn prepend_time(time: PublicationTime, encoded: &[u8]) -> Vec<u8> {
+    let mut dated = Vec::with_capacity(10 + encoded.len());
+    dated.push(TIME_KEY);
+    prost::encoding::encode_varint(time.to_wire(), &mut dated);
+    dated.extend_from_slice(encoded);
+    dated
 }
 
 impl Content {
@@ -73,6 +95,7 @@ impl Content {
             is_retained: message.is_retained,
             is_acknowledged: message.is_acknowledged,
             series: message.series,
+            time: PublicationTime::from_wire(message.time),
         })
     }
 }

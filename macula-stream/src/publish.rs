@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::NodeId;
+use macula_proto::{NodeId, PublicationTime};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::interest::Matches;
@@ -52,7 +52,11 @@ pub enum Placement {
 }
 
 impl Shared {
-    pub(crate) fn record(self: &Arc<Self>, message: Outgoing<'_>) -> Result<Option<Recorded>, DurableError> {
+    pub(crate) fn record(
+        self: &Arc<Self>,
+        message: Outgoing<'_>,
+        time: Option<PublicationTime>,
+    ) -> Result<Option<Recorded>, DurableError> {
         if message.is_acknowledged {
             self.check_group_backlogs(message.realm, message.topic)?;
         }
@@ -69,7 +73,7 @@ impl Shared {
                 return Ok(None);
             }
         }
-        let mut encoded = message.encode(series_ids.len() * SERIES_BYTES);
+        let mut encoded = message.encode(time, series_ids.len() * SERIES_BYTES);
         let id_hash = hash_id(message.topic, message.payload);
         let mut ledger = self.store.ledger();
         if self.store.is_closed() {
@@ -105,10 +109,11 @@ impl Shared {
             _ => true,
         });
         let is_repeated = readers.len() < matched;
+        let now = self.message_clock.stamp(&mut ledger);
         let mut tracker = self.series.lock();
         let series = tracker.list(&series_ids, ledger.next_index());
         encoded[bytes - series.len()..].copy_from_slice(&series);
-        let entry = ledger.publish(&readers, encoded.into(), id_hash, self.clock.unix());
+        let entry = ledger.publish(&readers, encoded.into(), id_hash, now);
         if let Some(entry) = &entry {
             tracker.advance(&series_ids, entry.index);
         }

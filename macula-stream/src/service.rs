@@ -9,7 +9,8 @@ use std::{fmt, io};
 
 use macula_proto::wire::DurableAction;
 use macula_proto::{
-    Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier, wire,
+    Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, PublicationTime, Realm, Signer, Verifier,
+    wire,
 };
 use macula_pubsub::{DurableOptions, Group, Pattern, SubscribeOptions, WhenFull};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
@@ -19,6 +20,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::boundary::Boundary;
+use crate::clock::MessageClock;
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_sums};
@@ -43,8 +45,8 @@ pub struct Environment {
     pub signer: Arc<dyn Signer>,
     /// Verifies the signatures on other nodes' subscription lists.
     pub verifier: Arc<dyn Verifier>,
-    /// Source of timestamps for messages and subscription lists. An incorrect clock only affects the reported
-    /// age of backlogs.
+    /// Source of timestamps for messages and subscription lists. It should not jump. If it may be wrong, set
+    /// [`DurableConfig::wall_clock`].
     pub clock: Arc<dyn Clock>,
     /// Decides which nodes may publish and subscribe.
     pub gate: Arc<dyn Gate>,
@@ -65,6 +67,7 @@ pub(crate) struct Shared {
     pub(crate) signer: Arc<dyn Signer>,
     pub(crate) verifier: Arc<dyn Verifier>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) message_clock: MessageClock,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) liveness: Arc<dyn Liveness>,
     /// Must be locked before the ledger.
@@ -116,7 +119,9 @@ impl<T: Transport> Durable<T> {
         let table = Table::load(&store.ledger());
         let group_backlogs = GroupBacklogs::load(&store.ledger());
         let last_for_own_proxy = AtomicU64::new(store.ledger().synced_index());
+        let message_clock = MessageClock::load(clock.clone(), config.wall_clock, &store.ledger());
         let shared = Arc::new(Shared {
+            message_clock,
             me: transport.local().id,
             node_name: config.node_name,
             succeeds_namesakes: config.succeeds_namesakes,
@@ -505,7 +510,24 @@ impl<T: Transport> Durable<T> {
     /// Fails if the message is acknowledged and a subscription or a [persistent group](Self::persistent_groups) has
     /// no room for it. Nothing is stored then.
     pub fn record(&self, message: Outgoing<'_>) -> Result<Option<Recorded>, DurableError> {
-        self.shared.record(message)
+        self.record_at(message, None)
+    }
+
+    /// Like [`record`](Self::record), for a message that may have been published elsewhere at an earlier `time`.
+    ///
+    /// # Errors
+    /// As for [`record`](Self::record).
+    pub fn record_at(
+        &self,
+        message: Outgoing<'_>,
+        time: Option<PublicationTime>,
+    ) -> Result<Option<Recorded>, DurableError> {
+        self.shared.record(message, time)
+    }
+
+    /// Returns the time of a message that is published now.
+    pub fn now(&self) -> PublicationTime {
+        self.shared.message_clock.now()
     }
 
     /// Describes the ends of this node's backlogs for [`follow_marks`](Self::follow_marks) on `successor`, which takes
@@ -539,7 +561,21 @@ impl<T: Transport> Durable<T> {
         groups: &[Group],
         within: Duration,
     ) -> Result<(), DurableError> {
-        let Some(index) = self.shared.append_for_groups(message, groups)? else { return Ok(()) };
+        self.store_for_groups_at(message, None, groups, within).await
+    }
+
+    /// Like [`store_for_groups`](Self::store_for_groups), with a time as in [`record_at`](Self::record_at).
+    ///
+    /// # Errors
+    /// As for [`store_for_groups`](Self::store_for_groups).
+    pub async fn store_for_groups_at(
+        &self,
+        message: Outgoing<'_>,
+        time: Option<PublicationTime>,
+        groups: &[Group],
+        within: Duration,
+    ) -> Result<(), DurableError> {
+        let Some(index) = self.shared.append_for_groups(message, time, groups)? else { return Ok(()) };
         let synced = timeout(within, self.shared.store.sync_entry(index)).await;
         synced.unwrap_or_else(|_| Err(DurableError::Storage("the disk is not responding".into())))
     }

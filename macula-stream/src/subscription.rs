@@ -2,9 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_core::Stream;
 use macula_proto::{Name, NodeId, Realm};
 use macula_pubsub::{DurableOptions, Message, Pattern, StoredMessage};
 use parking_lot::Mutex;
@@ -14,12 +18,13 @@ use crate::access::ReadRights;
 use crate::message::Content;
 use crate::service::Shared;
 use crate::store::{Entry, Offset, Position, Reader, ReaderId, Store};
+use crate::timeline::Recipient;
 use crate::{DropReason, DurableError, position};
 
 /// Target size of each read from the queue, in bytes.
 const READ_BYTES: usize = 256 * 1024;
 
-/// The consumer of a durable subscription.
+/// The consumer of a durable subscription. As a [`Stream`], it ends after its first error.
 ///
 /// Dropping the consumer does not delete the subscription: messages are stored until the next consumer attaches.
 pub struct DurableSubscription {
@@ -35,13 +40,20 @@ pub struct DurableSubscription {
     /// Ordinal of the last message that was delivered or reported as missing.
     ordinal: u64,
     acknowledgements: Arc<Acknowledgements>,
+    is_ack_explicit: bool,
+    reading: Option<PendingRead>,
+    has_stream_ended: bool,
 }
+
+/// Reads further entries and returns the position after them. If there are none, it waits for a signal.
+type PendingRead =
+    Pin<Box<dyn Future<Output = Result<(Vec<Arc<Entry>>, Position), DurableError>> + Send + Sync>>;
 
 /// An item from a [`DurableSubscription`].
 #[derive(Clone, Debug)]
 pub enum Delivery {
-    /// A message, which is acknowledged when it is dropped or by [`Message::acknowledge`]. After
-    /// [`Message::decline`] or a panic, it is delivered again.
+    /// A message, for which the consumer calls [`Message::acknowledge`]. After [`Message::decline`] or a panic, it is
+    /// delivered again. Dropping it declines it with [`DurableOptions::explicit_ack`], and otherwise acknowledges it.
     ///
     /// Its [`sequence`](Message::sequence) is a per-subscription counter that includes dropped messages, and is
     /// unchanged on redelivery. It starts at 1, or above the numbers of a deleted subscription with the same name.
@@ -109,6 +121,9 @@ impl DurableSubscription {
         Self {
             shared,
             name: options.name,
+            is_ack_explicit: options.is_ack_explicit,
+            reading: None,
+            has_stream_ended: false,
             more_patterns: options.more_patterns,
             rights: ReadRights::default(),
             realm: realm.clone(),
@@ -132,17 +147,34 @@ impl DurableSubscription {
     /// or is now [forbidden](DurableError::Forbidden) for all its topics, if the disk cannot be read, or if the node has
     /// shut down.
     pub async fn recv(&mut self) -> Result<Delivery, DurableError> {
+        // An abandoned read may have found entries that a limit has dropped since.
+        self.reading = None;
+        poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, DurableError>> {
         loop {
             self.check_attached()?;
             if let Some(delivery) = self.next_ready() {
                 self.shared.store.ledger().set_delivered(self.acknowledgements.reader, self.ordinal);
-                return Ok(delivery);
+                return Poll::Ready(Ok(delivery));
             }
-            let entries = self.shared.store.read(&mut self.position, READ_BYTES).await?;
-            if entries.is_empty() {
-                self.acknowledgements.signal.notified().await;
-            }
+            let reading = self.reading.get_or_insert_with(|| {
+                let queue = self.acknowledgements.clone();
+                let mut position = self.position;
+                Box::pin(async move {
+                    let entries = queue.store.read(&mut position, READ_BYTES).await?;
+                    if entries.is_empty() {
+                        queue.signal.notified().await;
+                    }
+                    Ok((entries, position))
+                })
+            });
+            let read = ready!(reading.as_mut().poll(context));
+            self.reading = None;
+            let (entries, position) = read?;
             self.ready.extend(entries);
+            self.position = position;
         }
     }
 
@@ -261,10 +293,29 @@ impl DurableSubscription {
             is_awaited: content.is_acknowledged,
         };
         let acknowledgements = self.acknowledgements.clone();
-        Some(stored.into_message(move |is_processed| match is_processed {
+        let time = content.time.unwrap_or_else(|| self.shared.message_clock.date(&entry, Recipient::Local));
+        let mut message = stored.into_message(move |is_processed| match is_processed {
             true => acknowledgements.acknowledge(entry.index),
             false => acknowledgements.decline(entry),
-        }))
+        });
+        message.envelope_mut().time = Some(time);
+        if self.is_ack_explicit {
+            message.require_acknowledgement();
+        }
+        Some(message)
+    }
+}
+
+impl Stream for DurableSubscription {
+    type Item = Result<Delivery, DurableError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_stream_ended {
+            return Poll::Ready(None);
+        }
+        let delivery = ready!(self.poll_recv(context));
+        self.has_stream_ended = delivery.is_err();
+        Poll::Ready(Some(delivery))
     }
 }
 

@@ -48,7 +48,7 @@ pub struct Authority {
 #[non_exhaustive]
 pub enum AuthorityError {
     /// The certificate or key file has unusable content.
-    #[error("{0}")]
+    #[error(transparent)]
     Content(#[from] CredentialError),
     /// The certificate does not match the key.
     #[error("the authority's certificate does not match its private key")]
@@ -62,7 +62,7 @@ pub enum AuthorityError {
     )]
     Name,
     /// The claims are invalid.
-    #[error("{0}")]
+    #[error(transparent)]
     Claims(#[from] ClaimsError),
     /// The validity period is empty.
     #[error("a certificate must expire after it becomes valid")]

@@ -204,8 +204,10 @@ pub enum StreamError {
     Finished,
     /// The peer sent a malformed frame.
     #[error("bad frame: {0}")]
-    Proto(#[from] ProtoError),
+    Proto(ProtoError),
 }
+
+macula_proto::from_causes!(StreamError: Proto(ProtoError));
 
 const fn family(addr: &SocketAddr) -> &'static str {
     if addr.is_ipv4() { "IPv4" } else { "IPv6" }

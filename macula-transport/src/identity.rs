@@ -60,7 +60,7 @@ pub enum IdentityError {
     #[error("it holds no Ed25519 private key in PKCS#8 form (PEM or DER)")]
     Key,
     /// The input contains no private key that a node can use.
-    #[error("{0}")]
+    #[error(transparent)]
     Unusable(#[from] CredentialError),
     /// The certificate chain is missing or malformed.
     #[error("the certificate chain cannot be read: {0}")]

@@ -18,13 +18,13 @@ const NAMED_MAX: usize = 5;
 pub enum MeshError {
     // Caller errors.
     /// The ticket cannot be parsed.
-    #[error("{0}")]
+    #[error(transparent)]
     Ticket(#[from] TicketTextError),
     /// The mesh name is invalid.
     #[error("`{}` is not a valid mesh name: use 1 to 63 letters, digits, `_`, `-` and dots", .0.escape_debug())]
     Name(String),
     /// The roles or realms cannot be put in a certificate.
-    #[error("{0}")]
+    #[error(transparent)]
     Claims(#[from] ClaimsError),
     /// The ticket's number of uses is out of range.
     #[error("a ticket admits 1 to {USES_MAX} nodes, not {0}")]
@@ -99,7 +99,7 @@ pub enum MeshError {
 
     // Errors caused by other nodes.
     /// The issuer refused the certificate request.
-    #[error("{0}")]
+    #[error(transparent)]
     Refused(#[from] Refused),
     /// The issuer could not be reached.
     #[error("cannot ask node {} for a certificate: {cause}", issuer.short())]
@@ -139,7 +139,7 @@ pub enum MeshError {
         cause: String,
     },
     /// An authority's certificate and key cannot be used.
-    #[error("{0}")]
+    #[error(transparent)]
     Authority(#[from] AuthorityError),
 
     // Overload.

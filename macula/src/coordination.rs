@@ -4,7 +4,9 @@
 //! [`Node::log`].
 
 mod election;
+mod history;
 mod leader_calls;
+mod lease;
 mod metrics;
 mod queue;
 mod voting;
@@ -26,13 +28,15 @@ pub use macula_platform::{
     CaptureInfo, CapturedMessage, ConsumerId, ConsumerInfo, ConsumerName, ConsumerOptions, Job, JobBatch,
     JobReceipt,
 };
-pub use macula_platform::{CoordinationError, LogPage};
+pub use macula_platform::{CoordinationError, HistoryPage, LeaseTarget, LogPage};
 use macula_proto::Realm;
 
 use crate::node::wiring::capture::Target;
 use crate::payload::{CodecError, IntoEntry};
 use crate::{Answer, BoxFuture, Decode, Error, Node, Operator};
 pub use election::{Election, ElectionChanges};
+pub use history::HistoryQuery;
+pub use lease::DelegatedLease;
 pub use queue::Consumer;
 
 #[cfg(feature = "testing")]

@@ -50,22 +50,22 @@ pub enum Error {
     // Caller errors.
     /// The name of a topic, procedure, election, lock, log or shared object is not a valid
     /// [`Name`](crate::Name).
-    #[error("{0}")]
+    #[error(transparent)]
     Name(#[from] NameError),
     /// A subscription pattern is invalid.
-    #[error("{0}")]
+    #[error(transparent)]
     Pattern(#[from] PatternError),
     /// A subscription filter is invalid.
-    #[error("{0}")]
+    #[error(transparent)]
     Filter(#[from] FilterError),
     /// The name of a queue group is invalid.
-    #[error("{0}")]
+    #[error(transparent)]
     Group(#[from] GroupError),
     /// A realm name is invalid.
-    #[error("{0}")]
+    #[error(transparent)]
     Realm(#[from] RealmError),
     /// A value cannot be encoded, or a payload cannot be decoded.
-    #[error("{0}")]
+    #[error(transparent)]
     Codec(#[from] CodecError),
     /// This node is not in the realm.
     #[error("this node is not in realm `{0}`")]
@@ -82,25 +82,25 @@ pub enum Error {
 
     // Errors of the layers.
     /// Joining failed.
-    #[error("{0}")]
+    #[error(transparent)]
     Join(#[from] JoinError),
     /// Publishing failed.
-    #[error("{0}")]
+    #[error(transparent)]
     Publish(#[from] PublishError),
     /// A value could not be retained.
-    #[error("{0}")]
+    #[error(transparent)]
     Retain(#[from] RetainError),
     /// Subscribing failed.
-    #[error("{0}")]
+    #[error(transparent)]
     Subscribe(#[from] SubscribeError),
     /// Registering failed.
-    #[error("{0}")]
+    #[error(transparent)]
     Register(#[from] RegisterError),
     /// A call failed.
-    #[error("{0}")]
+    #[error(transparent)]
     Call(#[from] CallError),
     /// A directory lookup failed.
-    #[error("{0}")]
+    #[error(transparent)]
     Directory(#[from] DirectoryError),
     /// An operation on an election, a lock or a log failed.
     ///
@@ -109,23 +109,23 @@ pub enum Error {
     /// for most operations. It can also fail with [`Forbidden`](CoordinationError::Forbidden) if the policy
     /// forbids it, or with [`Left`](CoordinationError::Left) after [`Node::leave`](crate::Node::leave).
     #[cfg(feature = "coordination")]
-    #[error("{0}")]
+    #[error(transparent)]
     Coordination(#[from] CoordinationError),
     /// Shared state could not be opened or changed, or a change is on fewer disks than requested. The
     /// [`StateError`] says whether the change was made.
     #[cfg(feature = "coordination")]
-    #[error("{0}")]
+    #[error(transparent)]
     State(#[from] StateError),
 
     /// A node could not enter a closed mesh, or could not admit others.
-    #[error("{0}")]
+    #[error(transparent)]
     Mesh(#[from] MeshError),
 
     /// The node is shut down, or shutting down.
     #[error("this node is shut down")]
     Closed,
     /// A durable subscription failed, or a message could not be stored for one.
-    #[error("{0}")]
+    #[error(transparent)]
     Durable(#[from] DurableError),
 }
 
@@ -143,23 +143,23 @@ fn because(cause: Option<&JoinError>) -> String {
 #[non_exhaustive]
 pub enum StartError {
     /// The configuration is invalid.
-    #[error("{0}")]
+    #[error(transparent)]
     Config(#[from] ConfigErrors),
     /// The data directory cannot be used.
-    #[error("{0}")]
+    #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The identity cannot be read or created.
-    #[error("{0}")]
+    #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The node could not enter its closed mesh.
-    #[error("{0}")]
+    #[error(transparent)]
     Mesh(#[from] MeshError),
     /// A setting does not match the node's identity: the id that its key should have, or the realms that its
     /// certificate names.
-    #[error("{0}")]
+    #[error(transparent)]
     Setting(#[from] ConfigError),
     /// A membership setting is out of range.
-    #[error("{0}")]
+    #[error(transparent)]
     Membership(#[from] macula_membership::ConfigError),
     /// A configured file cannot be read.
     #[error("{}: {cause}", path.display())]
@@ -171,10 +171,10 @@ pub enum StartError {
     },
     /// The store for elections, locks and logs cannot be opened.
     #[cfg(feature = "coordination")]
-    #[error("{0}")]
+    #[error(transparent)]
     Store(#[from] StoreError),
     /// The socket cannot be opened.
-    #[error("{0}")]
+    #[error(transparent)]
     Bind(#[from] BindError),
     /// No port of the default range is free.
     #[error("no UDP port from {} to {} is free", first.port(), last.port())]
@@ -191,7 +191,7 @@ pub enum StartError {
     #[error("cannot start the node's thread: {0}")]
     Thread(io::Error),
     /// A custom layer cannot be created, or cannot enforce a security setting.
-    #[error("{0}")]
+    #[error(transparent)]
     Layer(#[from] crate::layers::LayerError),
     /// Saved values may have caused this error. The next start leaves them out, so the program should try again.
     #[error("{0}; the next start leaves out the saved values that may have caused this")]
@@ -224,6 +224,14 @@ mod tests {
         );
         let by_name = "no connection to seed.example:1: 192.0.2.1:1: no realm in common";
         assert_eq!(shown("seed.example:1", "192.0.2.1:1"), by_name);
+    }
+
+    #[test]
+    fn a_chain_of_sources_has_each_cause_once() {
+        let error = Error::from(SubscribeError::from(DirectoryError::Closed));
+        let chain = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
+        let report: String = chain.map(ToString::to_string).collect();
+        assert_eq!(report.matches(&DirectoryError::Closed.to_string()).count(), 1, "{report}");
     }
 
     #[test]

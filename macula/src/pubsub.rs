@@ -12,9 +12,9 @@ use std::time::Duration;
 use macula_config::TopicSpelling;
 use macula_diagnostics::spans;
 pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
-pub use macula_proto::spelling;
 use macula_proto::spelling::Spelling;
 use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
+pub use macula_proto::{PublicationTime, UnixMillis, spelling};
 pub use macula_pubsub::tree::LinkInfo;
 pub use macula_pubsub::{
     Acknowledged, Envelope, Feed, FeedHandle, FeedInterest, Filter, FilterError, Group, GroupError, Headers,
@@ -247,13 +247,13 @@ impl Node {
         message: Publish,
     ) -> Result<Sending<'a>, Error> {
         let realm = message.realm.unwrap_or_else(|| self.realm());
-        let Publish { topic, payload, options, exemption, .. } = message;
+        let Publish { topic, payload, options, exemption, time, .. } = message;
         spans::publish(topic.as_str(), payload, |payload| {
             let recorded = self.inner.core.recorder.record(
                 &realm,
                 &topic,
                 &payload,
-                Mode::default(),
+                Mode { time, ..Mode::default() },
                 exemption.as_ref(),
             )?;
             Ok(send::include(pubsub.begin(&realm, &topic, payload, options)?, recorded))

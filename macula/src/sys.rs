@@ -1,4 +1,4 @@
-//! The boot clock, free memory, and the names and modes of files in backups, which differ between operating systems.
+//! Clocks, free memory, and the names and modes of files in backups, which differ between operating systems.
 
 use macula_proto::{SystemClock, Timestamp};
 
@@ -19,6 +19,21 @@ pub(crate) fn boot_time(_: &SystemClock) -> Timestamp {
 #[cfg(windows)]
 pub(crate) fn boot_time(clock: &SystemClock) -> Timestamp {
     macula_proto::Clock::now(clock)
+}
+
+/// Returns whether the system clock comes from a hardware clock or a time server.
+///
+/// `adjtimex` would tell, but a service's sandbox may kill the process for calling it.
+pub(crate) fn has_time_source() -> bool {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    // A Raspberry Pi 5 has a hardware clock, but usually no battery for it.
+    let has_hardware_clock = || {
+        read("/sys/class/rtc/rtc0/hctosys").trim() == "1"
+            && !read("/sys/class/rtc/rtc0/name").starts_with("rpi-rtc")
+    };
+    cfg!(any(not(target_os = "linux"), target_arch = "x86_64"))
+        || std::path::Path::new("/run/systemd/timesync/synchronized").exists()
+        || has_hardware_clock()
 }
 
 /// Returns the memory that programs can use without swapping. Only Linux has this file.

@@ -40,7 +40,7 @@ pub enum PermissionError {
         word: String,
     },
     /// The name or pattern is invalid.
-    #[error("{0}")]
+    #[error(transparent)]
     Pattern(#[from] PatternError),
     /// The admin level is unknown.
     #[error("`{0}` is not an admin level: use `viewer` or `operator`")]

@@ -149,6 +149,19 @@ keyword_enum! {
 }
 
 keyword_enum! {
+    /// The value of `durable.clock`.
+    #[non_exhaustive]
+    ClockSetting {
+        /// The node looks for evidence that its clock is right.
+        Auto = "auto",
+        /// The clock is always right.
+        Trusted = "trusted",
+        /// Only the clocks of peers count.
+        Untrusted = "untrusted",
+    }
+}
+
+keyword_enum! {
     /// The value of `durable.when_full`.
     #[non_exhaustive]
     WhenFull {

@@ -10,8 +10,17 @@ pub(super) const PREFIX: &str = "MACULA_";
 const SEEDS_ALIAS: &str = "MACULA_SEEDS";
 
 /// Variables that are not keys, but are used by `macula_ctl`, its child processes or this project's tests.
-const RESERVED: [&str; 8] =
-    ["NODE", "CALLER", "LOCK_TOKEN", "CONSOLE_WEB", "UPDATE_DOCS", "VECTORS", "FUZZ_TARGET", "FUZZ_INPUTS"];
+const RESERVED: [&str; 9] = [
+    "NODE",
+    "CALLER",
+    "CALLER_USER",
+    "LOCK_TOKEN",
+    "CONSOLE_WEB",
+    "UPDATE_DOCS",
+    "VECTORS",
+    "FUZZ_TARGET",
+    "FUZZ_INPUTS",
+];
 
 /// Names that users are likely to try for a key, taken from options of `start` and from other products.
 const ALIASES: [(&str, &str); 15] = [

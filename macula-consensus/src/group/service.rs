@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use macula_proto::{Clock, Events, Frame, FrameKind, Gate, NodeId, Realm};
@@ -12,6 +13,7 @@ use super::config::CoordinationConfig;
 use super::error::{CoordinationError, Result};
 use super::peers::Peers;
 use super::status::RealmStatus;
+use crate::group::api::delegated::{DelegatedLease, LeaseTarget};
 use crate::group::api::election::{Election, REQUEST_TIMEOUT};
 use crate::group::api::lock::Lock;
 use crate::group::api::log::Log;
@@ -167,6 +169,21 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// [`CoordinationError::NotInRealm`].
     pub fn lock(&self, realm: &Realm, name: LockName) -> Result<Lock<T, S>> {
         Ok(Lock::new(self.client(realm)?.clone(), name))
+    }
+
+    /// Waits up to `wait` for a lock or leadership that expires unless it is renewed within `ttl`.
+    ///
+    /// # Errors
+    /// [`CoordinationError::Timeout`] if it stays taken, or [`CoordinationError::Busy`] if `wait` is zero. Another
+    /// [`CoordinationError`] if the group refuses the request or stops responding.
+    pub async fn lease(
+        &self,
+        realm: &Realm,
+        target: LeaseTarget,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<DelegatedLease<T, S>> {
+        DelegatedLease::acquire(self.client(realm)?.clone(), target, ttl, wait).await
     }
 
     /// Returns a handle to a log.

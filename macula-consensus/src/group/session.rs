@@ -5,5 +5,6 @@ pub(crate) mod feed;
 pub(crate) mod leave;
 pub(crate) mod log_watch;
 pub(crate) mod query;
+pub(crate) mod search;
 pub(crate) mod watched;
 pub(crate) mod watching;

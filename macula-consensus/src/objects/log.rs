@@ -19,6 +19,7 @@ use super::machine::{Objects, Step};
 use super::names::{ConsumerName, LogName};
 use super::position::{Epoch, FencingToken, LogId, LogOffset, Nonce, WriterId, WriterSequence};
 use super::recovery::{self, LogRecovery};
+use super::time_index::{SearchKey, TimeIndex};
 use super::usage::within;
 use super::version::{GroupVersion, UNLIMITED};
 
@@ -55,6 +56,7 @@ pub(super) struct Log {
     /// The newest fencing token of any append.
     pub(super) fence: FencingToken,
     pub(super) capture: Option<Capture>,
+    pub(super) time_index: TimeIndex,
     pub(super) consumers: BTreeMap<ConsumerName, Consumer>,
 }
 
@@ -89,6 +91,10 @@ pub(super) struct Append {
 }
 
 impl Objects {
+    pub(crate) fn time_index(&self, log: &LogName) -> Option<&TimeIndex> {
+        Some(&self.logs.by_name.get(log)?.time_index)
+    }
+
     /// Returns the answer to the append with this `sequence`, if it is the writer's latest append.
     pub(crate) fn appended(
         &self,
@@ -183,6 +189,7 @@ impl Logs {
             recovered,
             fence,
             capture,
+            time_index: TimeIndex::default(),
             consumers,
         };
         emit_change(step, &name, id, Some(&log));
@@ -293,6 +300,9 @@ impl Log {
     fn push(&mut self, step: &mut Step<'_>, entry: Bytes, clock: AgeClock) {
         let bytes = entry.len() as u64;
         let now = clock.counted;
+        if let Some(key) = SearchKey::of(&entry) {
+            self.time_index.push(self.next, key.time(clock.stamp), clock.stamp);
+        }
         step.out.writes.push(LogWrite::Put { log: self.id, offset: self.next, stamp: clock.stamp, entry });
         let retained = (self.next.0 - self.first.0, self.bytes);
         self.next.0 += 1;
@@ -338,6 +348,7 @@ impl Log {
         }
         let trimmed = self.first != before;
         if trimmed {
+            self.time_index.trim(self.first);
             step.out.writes.push(LogWrite::Trim { log: self.id, up_to: self.first });
         }
         trimmed

@@ -171,6 +171,9 @@ pub enum ServeEvent {
         call: u64,
         /// The caller's node id.
         caller: String,
+        /// The user of the gateway client that calls.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        user: Option<String>,
         /// Milliseconds left until the caller's deadline.
         timeout_ms: u64,
         /// Arguments, in base64.

@@ -55,6 +55,20 @@ pub struct CapturedMessage {
     pub content_type: String,
     /// Application-defined headers, as text.
     pub headers: BTreeMap<String, String>,
+    /// The time of publication.
+    #[serde(flatten)]
+    pub time: super::MessageTime,
+}
+
+/// Response to `GET /v1/logs/history`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct History {
+    /// The matching entries, in the order of the log. There may be none even if more follow.
+    pub entries: Vec<LogEntry>,
+    /// The parameter `from` for the next page.
+    pub next: u64,
+    /// The end of the log. There are more pages while `next` is lower.
+    pub end: u64,
 }
 
 /// Body of `POST /v1/logs/consumers`. Omitted settings of an existing consumer are left unchanged.

@@ -344,6 +344,9 @@ pub struct Message {
     /// The message's headers, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub headers: BTreeMap<String, String>,
+    /// The time of publication.
+    #[serde(flatten)]
+    pub time: super::MessageTime,
 }
 
 /// An active topic: a row of the live view `topics REALM PATTERN`, keyed by topic.

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use macula::pubsub::UnixMillis;
+use macula_console::api::parse_time;
 
 use super::RealmArg;
 use super::values::{age, canonical_topic, duration, path, size, text, wait};
@@ -46,6 +48,11 @@ pub(crate) enum LogCommand {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         count: Option<u64>,
     },
+    /// Print captured messages by topic and time of publication
+    ///
+    /// A time is an age such as 2h, a date such as 2026-03-01 or 2026-03-01T14:30+01:00 (UTC by default), or a Unix time.
+    /// Messages are printed in the order of their arrival.
+    History(LogHistory),
     /// Show or change a log's retention limits
     ///
     /// Omitted limits are left unchanged. Entries beyond a limit are deleted on all nodes. Size and age
@@ -114,6 +121,24 @@ pub(crate) enum LogCommand {
         /// Consumer name
         consumer: String,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogHistory {
+    #[command(flatten)]
+    pub(crate) named: Named,
+    /// Topic or pattern
+    #[arg(value_parser = canonical_topic, default_value = "#")]
+    pub(crate) pattern: String,
+    /// Omit messages that were published earlier
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub(crate) since: Option<UnixMillis>,
+    /// Omit messages that were published then or later
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub(crate) until: Option<UnixMillis>,
+    /// Print CSV, for a spreadsheet or a database
+    #[arg(long)]
+    pub(crate) csv: bool,
 }
 
 #[derive(Debug, Args)]

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::groups::{confirm, refused, warn_of_other_group};
 use super::inspect::pages;
 use super::messages::{millis, shown};
-use super::{append, queues};
+use super::{append, history, queues};
 use crate::cli::{LogCommand, Named, RealmArg};
 use crate::client::Client;
 use crate::error::CliError;
@@ -29,6 +29,7 @@ pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliE
         LogCommand::List(scope) => output::rows(&all(client, &scope).await?),
         LogCommand::Append { named, token, entries } => append::run(client, named, token, entries).await,
         LogCommand::Read { named, from, count } => read(client, &named, from, count).await,
+        LogCommand::History(args) => history::print(client, &args).await,
         LogCommand::Tail { named, from } => tail(client, &named, from).await,
         LogCommand::Capture { named, pattern } => queues::capture(client, named, pattern).await,
         LogCommand::Captures(scope) => queues::captures(client, &scope).await,

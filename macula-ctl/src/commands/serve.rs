@@ -96,8 +96,18 @@ impl Serving {
                     run.abort();
                 }
             }
-            ServeEvent::Call { call, timeout_ms, arguments, headers, caller, streamed, parts: has_parts } => {
-                let caller = Caller { id: caller, headers, variables: Vec::new() };
+            ServeEvent::Call {
+                call,
+                timeout_ms,
+                arguments,
+                headers,
+                caller,
+                user,
+                streamed,
+                parts: has_parts,
+            } => {
+                let variables = vec![("MACULA_CALLER_USER", user.unwrap_or_default())];
+                let caller = Caller { id: caller, headers, variables };
                 let client = self.client.clone();
                 let program = self.program.clone();
                 let id = self.id;

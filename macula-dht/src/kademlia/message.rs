@@ -107,17 +107,19 @@ pub enum MessageError {
     Kind(FrameKind),
     /// The header could not be decoded as the message for this frame kind.
     #[error("directory message: {0}")]
-    Proto(#[from] ProtoError),
+    Proto(ProtoError),
     /// An invalid id or key.
     #[error("directory message: {0}")]
-    Id(#[from] IdError),
+    Id(IdError),
     /// An invalid contact.
     #[error("directory message: {0}")]
-    Contact(#[from] ContactError),
+    Contact(ContactError),
     /// A list is longer than allowed.
     #[error("directory message: a list of {0} entries is too long")]
     TooMany(usize),
 }
+
+macula_proto::from_causes!(MessageError: Proto(ProtoError), Id(IdError), Contact(ContactError));
 
 impl Request {
     /// Encodes the request as a frame that includes the sender's contact.

@@ -61,16 +61,16 @@ pub enum RecordError {
     TooLarge(usize),
     /// The signature is invalid.
     #[error("record: {0}")]
-    Signed(#[from] SignedError),
+    Signed(SignedError),
     /// The body is not a valid message.
     #[error("the record is malformed: {0}")]
-    Malformed(#[from] macula_proto::MessageError),
+    Malformed(macula_proto::MessageError),
     /// The key is not 32 bytes long.
     #[error("a record's key must be 32 bytes, got {0}")]
     Key(usize),
     /// The announcer is not a valid contact.
     #[error("the record's announcer: {0}")]
-    Announcer(#[from] ContactError),
+    Announcer(ContactError),
     /// The signer is not the announcer.
     #[error("the record is not signed by its announcer")]
     NotTheAnnouncer,
@@ -81,6 +81,8 @@ pub enum RecordError {
     #[error("a record's time to live must be between 1 ms and {TTL_MAX:?}, not {0:?}")]
     Ttl(Duration),
 }
+
+macula_proto::from_causes!(RecordError: Signed(SignedError), Malformed(macula_proto::MessageError), Announcer(ContactError));
 
 impl SignedRecord {
     /// Signs `body`.

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use macula::pubsub::Payload;
 use macula::pubsub::durable::{Series, Span};
+use macula::pubsub::{Payload, PublicationTime};
 use macula::{Name, NodeId};
 use macula_mqtt::QoS;
 use macula_storage as storage;
@@ -363,7 +363,10 @@ pub(crate) fn write_message(message: &Routed) -> Vec<u8> {
         write_position(position, &mut identity);
     }
     put(&identity);
-    put(&(headers.len() as u32).to_le_bytes());
+    // Older releases read only the number of headers from this part.
+    let mut numbers = (headers.len() as u32).to_le_bytes().to_vec();
+    numbers.extend(message.time.iter().flat_map(|time| time.to_wire().to_le_bytes()));
+    put(&numbers);
     for (name, value) in headers.iter() {
         put(name.as_bytes());
         put(value);
@@ -388,7 +391,8 @@ pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
     let sequence = origin.try_get_u64_le().ok()?;
     let key = origin.try_get_u64_le().ok();
     let position = read_position(&origin);
-    let headers = take()?.try_get_u32_le().ok()?;
+    let mut numbers = take()?;
+    let headers = numbers.try_get_u32_le().ok()?;
     let mut payload = Payload::default().content_type(&content_type);
     for _ in 0..headers {
         let name = text(take()?)?;
@@ -398,6 +402,7 @@ pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
     payload.bytes = bytes;
     let mut routed = Routed::new(topic, payload, Origin { publisher, epoch, sequence });
     routed.position = position;
+    routed.time = numbers.try_get_u64_le().ok().and_then(PublicationTime::from_wire);
     Some(if let Some(key) = key { routed.with_key(key) } else { routed })
 }
 
@@ -489,8 +494,10 @@ mod tests {
                 series: series.into_iter().flatten().map(|(id, distance)| Series { id, distance }).collect(),
                 is_assigned: series.is_none(),
             });
+            routed.time = PublicationTime::from_wire(key >> 14);
             let bytes = write_message(&routed);
             let read = read_message(bytes.clone().into()).unwrap();
+            prop_assert_eq!(read.time, routed.time);
             prop_assert_eq!((read.topic.as_str(), &read.payload, read.origin), ("home.door", &written, origin));
             prop_assert_eq!((read.key(), &read.position), (key, &routed.position));
             // Truncated input must not cause a panic.

@@ -153,7 +153,7 @@ impl Rights {
         let generation = self.shared.node.operator().policy_generation();
         let is_internal = match right {
             Right::Call | Right::Register => name.starts_with(INTERNAL_PROCEDURE_PREFIX),
-            Right::State | Right::Log => name.starts_with(OBJECT_PREFIX),
+            Right::State | Right::Log | Right::Lock | Right::Elect => name.starts_with(OBJECT_PREFIX),
             _ => false,
         };
         // Generation 0 means that there has never been a policy.

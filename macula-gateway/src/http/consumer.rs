@@ -49,14 +49,11 @@ pub(super) struct Window {
 
 #[derive(Default)]
 struct WindowState {
-    messages: VecDeque<Unacknowledged>,
+    messages: VecDeque<Message>,
     bytes: usize,
     /// Highest sequence number that the client has acknowledged.
     acknowledged: u64,
 }
-
-/// Declines a message when it is dropped. Dropping the bare [`Message`] would acknowledge it.
-struct Unacknowledged(Message);
 
 impl Consumer {
     /// Attaches to the client's subscription `name`, and creates it if necessary. `after` is the sequence number of
@@ -66,6 +63,7 @@ impl Consumer {
         client: Arc<Client>,
         name: &str,
         pattern: Pattern,
+        filter: Option<&str>,
         after: u64,
         window: Arc<Window>,
     ) -> Result<Self, Failure> {
@@ -76,11 +74,14 @@ impl Consumer {
         }
         macula_http::durable::check_position(name, admitted.backlog.as_ref(), after)?;
         window.acknowledge(after);
-        let options =
-            SubscribeOptions::default().durable(admitted.name.as_str()).map_err(Failure::invalid)?;
+        let mut options = SubscribeOptions::default();
+        if let Some(filter) = filter {
+            options = options.filter(filter).map_err(macula::Error::from)?;
+        }
+        let options = options.durable(admitted.name.as_str()).map_err(Failure::invalid)?;
         let mut patterns = hub.namespace.mesh_patterns(&pattern)?;
         let first = patterns.remove(0);
-        let options = options.for_user(client.user()).with_patterns(patterns);
+        let options = options.for_user(client.user()).with_patterns(patterns).explicit_ack();
         let subscription = hub.node.subscribe_durable(hub.node.realm(), first.as_str(), options).await?;
         let backlog = admitted.backlog.as_ref().map_or(0, |backlog| backlog.messages);
         let pattern = Arc::new(pattern);
@@ -118,7 +119,7 @@ impl Consumer {
                 None => next.await,
             };
             let mut message = match delivery {
-                Ok(Delivery::Message(message)) => Unacknowledged(message),
+                Ok(Delivery::Message(message)) => message,
                 Ok(Delivery::Gap(gap)) => {
                     lost += gap.messages;
                     continue;
@@ -130,22 +131,22 @@ impl Consumer {
                 }
             };
             check_rights(&self.client, self.pattern.as_str())?;
-            let is_unwanted = self.namespace.matches_only_prefixed(&self.pattern, &message.0.topic);
-            self.namespace.localize(&mut message.0);
-            let is_repeated = self.backlog > 0 && message.0.sequence <= self.window.state.lock().acknowledged;
+            let is_unwanted = self.namespace.matches_only_prefixed(&self.pattern, &message.topic);
+            self.namespace.localize(&mut message);
+            let is_repeated = self.backlog > 0 && message.sequence <= self.window.state.lock().acknowledged;
             self.backlog = self.backlog.saturating_sub(1);
             if is_repeated {
-                message.0.acknowledge();
+                message.acknowledge();
                 lost = 0;
             } else if is_unwanted {
-                message.0.acknowledge();
-            } else if may_read(&self.client, message.0.topic.as_str()) {
-                let converted = convert(&message.0);
-                self.client.count_out(message.0.payload.len());
+                message.acknowledge();
+            } else if may_read(&self.client, message.topic.as_str()) {
+                let converted = convert(&message);
+                self.client.count_out(message.payload.len());
                 self.window.push(message);
                 return Ok(Consumed { lost, message: Some(converted) });
             } else {
-                message.0.acknowledge();
+                message.acknowledge();
                 lost += 1;
             }
         }
@@ -158,9 +159,9 @@ impl Window {
         state.messages.len() >= WINDOW_MESSAGES || state.bytes >= WINDOW_BYTES
     }
 
-    fn push(&self, message: Unacknowledged) {
+    fn push(&self, message: Message) {
         let mut state = self.state.lock();
-        state.bytes += message.0.payload.len();
+        state.bytes += message.payload.len();
         state.messages.push_back(message);
     }
 
@@ -168,19 +169,12 @@ impl Window {
     pub(super) fn acknowledge(&self, sequence: u64) {
         let mut state = self.state.lock();
         state.acknowledged = state.acknowledged.max(sequence);
-        while state.messages.front().is_some_and(|message| message.0.sequence <= sequence)
+        while state.messages.front().is_some_and(|message| message.sequence <= sequence)
             && let Some(mut message) = state.messages.pop_front()
         {
-            state.bytes -= message.0.payload.len();
-            message.0.acknowledge();
+            state.bytes -= message.payload.len();
+            message.acknowledge();
         }
         self.advanced.notify_one();
-    }
-}
-
-impl Drop for Unacknowledged {
-    fn drop(&mut self) {
-        // This does nothing after `acknowledge`.
-        self.0.decline();
     }
 }

@@ -115,6 +115,11 @@ impl JsonPayload {
         Self { encoding, payload, content_type, headers }
     }
 
+    /// Encodes a value that has neither a media type nor headers.
+    pub(super) fn untyped(bytes: &[u8]) -> Self {
+        Self::new(bytes, "", BTreeMap::new())
+    }
+
     pub(super) fn of(payload: &Payload) -> Self {
         Self::new(&payload.bytes, &payload.content_type, text_headers(&payload.headers))
     }

@@ -10,6 +10,7 @@ use macula_gateway_core::message::is_shown;
 use macula_http::answer::{Document, json, millis};
 use macula_http::durable::{self, Pull};
 use macula_http::input::{Path, Query};
+use macula_http::times::MessageTime;
 use macula_http::{messaging, whole_if_any};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,8 @@ pub(super) struct DurableMessage {
     topic: String,
     #[serde(flatten)]
     content: JsonPayload,
+    #[serde(flatten)]
+    time: MessageTime,
 }
 
 /// A durable subscription and its backlog on this gateway.
@@ -148,6 +151,7 @@ impl DurableMessage {
         headers.retain(|name, _| is_shown(name));
         Self {
             sequence: message.sequence,
+            time: message.time.into(),
             topic: spelling.apply(message.topic.as_str()).into_owned(),
             content: JsonPayload::new(&message.payload, &message.content_type, headers),
         }

@@ -1,9 +1,8 @@
 //! Procedure calls over HTTP. The call is cancelled if the client disconnects.
 
-use macula::Error;
-use macula::Reply;
 use macula::authorization::Right;
 use macula::pubsub::Payload;
+use macula::{CallRequest, Error, Node, NodeId, Reply};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
 use macula_http::input::{Path, Query};
@@ -24,6 +23,8 @@ pub(super) struct CallOptions {
     pub(super) timeout_ms: Option<u64>,
     /// Whether the procedure may safely run twice, which allows a retry on another provider.
     pub(super) idempotent: bool,
+    /// Name or id of the node to call. By default, any provider is called.
+    pub(super) node: Option<String>,
 }
 
 impl CallOptions {
@@ -35,6 +36,17 @@ impl CallOptions {
         procedure: &str,
         payload: Payload,
     ) -> Result<Reply, Failure> {
+        hub.node.call_with(self.request(hub, client, procedure, payload)?).await.map_err(of_call)
+    }
+
+    /// Checks that `client` may call a procedure, and builds the request.
+    pub(super) fn request(
+        self,
+        hub: &Hub,
+        client: &Client,
+        procedure: &str,
+        payload: Payload,
+    ) -> Result<CallRequest, Failure> {
         let procedure = messaging::name(procedure)?;
         client.may(Right::Call, procedure.as_str())?;
         let procedure = hub.namespace.mesh_name(&procedure)?.into_owned();
@@ -42,7 +54,28 @@ impl CallOptions {
         let options = messaging::CallOptions { timeout_ms: self.timeout_ms, idempotent: self.idempotent };
         let mut call = options.request(hub.node.realm(), procedure, payload.bytes, &payload.content_type);
         call.headers = headers;
-        hub.node.call_with(call).await.map_err(of_call)
+        call.user = Some(client.user().clone());
+        call.target = self.node.map(|name| find_node(&hub.node, &name)).transpose()?;
+        Ok(call)
+    }
+}
+
+/// Resolves an id, or the name of a member.
+fn find_node(node: &Node, name: &str) -> Result<NodeId, Failure> {
+    if let Ok(id) = name.parse() {
+        return Ok(id);
+    }
+    let names = node.operator().names().into_iter();
+    let mut named: Vec<NodeId> = names.filter(|(_, known)| **known == *name).map(|(id, _)| id).collect();
+    if named.len() > 1 {
+        // A machine may have been replaced by one with the same name.
+        let members = node.members();
+        named.retain(|id| members.iter().any(|member| member.id() == *id && member.state.is_present()));
+    }
+    match named[..] {
+        [id] => Ok(id),
+        [] => Err(Failure::not_found(format!("no member is named `{}`", name.escape_debug()))),
+        _ => Err(Failure::invalid(format!("several members are named `{name}`: use an id"))),
     }
 }
 
@@ -60,7 +93,7 @@ pub(super) async fn call(
 }
 
 /// Converts a call error, replacing hints about `macula_ctl` options with hints about request parameters.
-fn of_call(error: Error) -> Failure {
+pub(super) fn of_call(error: Error) -> Failure {
     let advice = match &error {
         Error::Call(macula::rpc::CallError::Deadline { .. }) => Some("increase `timeout_ms` to wait longer"),
         Error::Call(macula::rpc::CallError::Lost { .. } | macula::rpc::CallError::Protocol { .. }) => {

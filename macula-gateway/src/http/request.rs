@@ -9,6 +9,7 @@ use axum::http::header::CONTENT_LENGTH;
 use axum::http::{HeaderMap, StatusCode};
 use data_encoding::BASE64;
 use macula::Error;
+use macula::authorization::Right;
 use macula::pubsub::Pattern;
 use macula::pubsub::spelling::canonical;
 use macula_gateway_core::client::Client;
@@ -165,6 +166,23 @@ pub(super) async fn sign_in(
     let password = given.password.as_deref().map(str::as_bytes);
     let login = Login { name: given.user.as_deref(), password, peer: &line.into(), protocol, client_id: "" };
     Ok(hub.sign_in(login).await?)
+}
+
+/// Waits for `work`, unless the client loses `right` for `name` before that has completed.
+pub(super) async fn while_allowed<T>(
+    hub: &Hub,
+    client: &Client,
+    right: Right,
+    name: &str,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    tokio::select! {
+        result = work => {
+            client.may(right, name)?;
+            result
+        }
+        forbidden = hub.until_denied(|| client.may(right, name)) => Err(forbidden.into()),
+    }
 }
 
 /// Parses a pattern in any spelling.

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::origin::guard;
 use super::request::{Request, Users};
-use super::{durable, procedures, socket, state, topics};
+use super::{durable, logs, procedures, socket, state, topics};
 
 type Section = macula_http::Section<Request, Users>;
 
@@ -73,6 +73,12 @@ fn sections() -> Vec<Section> {
         ),
         delete("/v1/state/{name}", Users::Clients, state::delete, "Deletes a shared state object."),
     ];
+    let logs = vec![get(
+        "/v1/logs/{name}",
+        Users::Clients,
+        logs::read,
+        "Reads a log, or its captured messages by topic and time.",
+    )];
     let connections = vec![
         get(
             "/v1/socket",
@@ -90,6 +96,7 @@ fn sections() -> Vec<Section> {
         Section { name: "durable", routes: durable },
         Section { name: "procedures", routes: procedures },
         Section { name: "state", routes: state },
+        Section { name: "logs", routes: logs },
         #[cfg(feature = "graphql")]
         Section { name: "graphql", routes: graphql_routes() },
         Section { name: "connections", routes: connections },

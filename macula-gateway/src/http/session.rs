@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
 use macula_gateway_core::client::Client;
-use macula_gateway_core::delivery::{RetainedWanted, SessionName, Subscription};
+use macula_gateway_core::delivery::{Delivery, RetainedWanted, SessionName, Subscription};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::session::{Attached, Promise, SessionOptions};
-use macula_http::Failure;
+use macula_http::{ErrorCode, Failure};
 use macula_mqtt::QoS;
 use sha2::{Digest as _, Sha256};
 
@@ -71,6 +71,45 @@ pub(super) async fn resume(
     let (attached, _) = attach(&token).await?;
     client.session_id.get_or_init(|| session_id(&token).into());
     Ok(Session { token, attached: Arc::new(attached), is_resumed: false })
+}
+
+/// A subscription with a session of its own, which ends with it.
+pub(super) struct SingleSubscription(Arc<Attached>);
+
+impl SingleSubscription {
+    pub(super) async fn open(
+        hub: &Hub,
+        client: &Arc<Client>,
+        pattern: &str,
+        group: Option<String>,
+        retained: bool,
+    ) -> Result<Self, Failure> {
+        let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
+        let wanted = subscription(pattern, group, retained)?;
+        let session = resume(hub, client, None, Promise::Queued, u16::MAX).await?.attached;
+        session.expire_after(Duration::ZERO);
+        session.subscribe(wanted).await?;
+        Ok(Self(session))
+    }
+
+    /// Waits for the next message, and acknowledges it.
+    pub(super) async fn next(&self) -> Result<Delivery, Failure> {
+        let mut deliveries = Vec::new();
+        tokio::select! {
+            biased;
+            withdrawn = self.0.withdrawn() => return Err(withdrawn.error.into()),
+            _ = self.0.next(&mut deliveries, 1) => {}
+        }
+        let delivery =
+            deliveries.pop().ok_or_else(|| Failure::new(ErrorCode::Closed, "the session has ended"))?;
+        self.0.taken(delivery.number);
+        Ok(delivery)
+    }
+
+    /// Returns the number of messages that were dropped since the last call.
+    pub(super) fn lost(&self) -> u64 {
+        self.0.lost()
+    }
 }
 
 /// Validates a client's request to subscribe to `pattern`, which may be in any spelling.

@@ -15,9 +15,13 @@ mod durable;
 mod fuzzing;
 #[cfg(feature = "graphql")]
 mod graphql;
+mod handles;
+mod leases;
 mod output;
+mod platform;
 mod requests;
 mod served;
+mod streams;
 mod writer;
 
 use axum::http::header::ORIGIN;

@@ -76,6 +76,7 @@ impl Calls {
         let mut call =
             CallRequest::new(procedure.into_owned()).realm(hub.node.realm()).payload(request.bytes.clone());
         call = call.content_type(&*request.content_type);
+        call.user = Some(client.user().clone());
         for (name, value) in request.headers.iter().filter(|(name, _)| !is_special(name)) {
             call = call.header(name, String::from_utf8_lossy(value));
         }

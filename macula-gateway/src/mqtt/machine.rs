@@ -13,6 +13,7 @@ mod subscribe;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -47,6 +48,8 @@ pub(crate) const TOPIC_ALIAS_MAXIMUM: u16 = 10;
 pub(crate) struct Machine {
     pub(crate) version: Version,
     is_bridge: bool,
+    /// Whether the client has asked for times of publication.
+    wants_time: bool,
     /// The client's Maximum Packet Size.
     bytes_max: usize,
     /// Maximum payload size of the client's messages.
@@ -109,6 +112,11 @@ impl Machine {
         Self {
             version: connect.version,
             is_bridge: connect.is_bridge,
+            wants_time: connect
+                .properties
+                .user
+                .iter()
+                .any(|(name, value)| *name == properties::TIME && value.eq_ignore_ascii_case("true")),
             bytes_max: connect.properties.maximum_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
             payload_bytes_max: PAYLOAD_BYTES_MAX,
             aliases: Aliases::new(connect.properties.topic_alias_maximum),
@@ -223,6 +231,10 @@ impl Machine {
             return false;
         }
         let (topic, properties) = properties::head(message, self.version);
+        let mut properties = Cow::Borrowed(properties);
+        if self.wants_time {
+            properties::put_time(properties.to_mut(), &message.payload, message.time);
+        }
         let (topic, topic_alias) = self.aliases.shorten(&message.topic, topic);
         let state = match delivery.quality {
             QoS::AtMostOnce => None,
@@ -231,7 +243,7 @@ impl Machine {
         };
         let written = codec::Message {
             topic,
-            properties,
+            properties: &properties,
             payload: &message.payload.bytes,
             qos: delivery.quality,
             retain: delivery.retain,

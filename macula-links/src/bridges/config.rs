@@ -32,7 +32,7 @@ const KEEP_ALIVE_RANGE: Kind =
 const TLS_KEYS: [&str; 4] = ["certificate_file", "client_certificate_file", "client_key_file", "alpn"];
 
 /// The valid keys of a bridge's table, in the order the manual lists them.
-const KEYS: [(&str, Kind); 23] = [
+const KEYS: [(&str, Kind); 24] = [
     ("url", Kind::Text(URL)),
     // Listed for error messages only. `Mapping::read` parses it.
     ("topics", Kind::Flag),
@@ -45,6 +45,7 @@ const KEYS: [(&str, Kind); 23] = [
     ("clean_session", Kind::Flag),
     ("bridge_protocol", Kind::Flag),
     ("outgoing_retain", Kind::Flag),
+    ("outgoing_time", Kind::Flag),
     ("packet_bytes_max", Kind::Size { min: 64, max: 256 * 1024 * 1024 }),
     ("messages_per_second_max", Kind::Count { min: 1, max: 1_000_000, unit: "messages" }),
     ("certificate_file", Kind::Path),
@@ -100,6 +101,7 @@ pub(crate) struct Bridge {
     pub(super) is_clean: bool,
     pub(super) tries_bridge_protocol: bool,
     pub(super) sends_retain_flag: bool,
+    pub(super) sends_time: bool,
     pub(super) packet_bytes_max: usize,
     pub(super) messages_per_second_max: Option<u32>,
     pub(super) state_topic: Option<String>,
@@ -137,6 +139,7 @@ impl Bridge {
             is_clean: false,
             tries_bridge_protocol: true,
             sends_retain_flag: true,
+            sends_time: false,
             packet_bytes_max: usize::MAX,
             messages_per_second_max: None,
             traffic: LinkTraffic::default(),
@@ -229,6 +232,12 @@ impl Bridge {
                 "`failover` needs a `client_id`, under which the nodes share the broker's session".into()
             );
         }
+        let sends_time = values.0.get("outgoing_time") == Some(&Value::Flag(true));
+        if sends_time && values.text("protocol") != Some("5") {
+            return Err(
+                "`outgoing_time` needs `protocol = \"5\"`, because MQTT 3.1.1 has no user properties".into(),
+            );
+        }
         let password_file = values.path("password_file", file)?;
         if password_file.is_some() && values.text("user").is_none() {
             return Err("`password_file` needs a `user`".into());
@@ -245,6 +254,7 @@ impl Bridge {
             password,
             client_id: text("client_id"),
             has_failover,
+            sends_time,
             keep_alive: match values.0.get("keep_alive") {
                 Some(Value::Duration(interval)) => Duration::from_secs(interval.as_secs()),
                 _ => KEEP_ALIVE,

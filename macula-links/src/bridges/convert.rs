@@ -1,19 +1,21 @@
 //! Converts between the messages in a bridge's queues and MQTT messages.
 
 use bytes::Bytes;
-use macula::pubsub::{MESSAGE_ID, Payload};
+use macula::pubsub::{MESSAGE_ID, Payload, PublicationTime};
 use macula_gateway_core::message::{LINK_HEADER, QUALITY, is_shown};
-use macula_gateway_core::properties::{expires, payload, put_properties};
+use macula_gateway_core::properties::{expires, payload, put_properties, put_time};
 use macula_mqtt::QoS;
 use macula_mqtt::codec::Publish;
 use macula_mqtt::topics;
 
+use super::config::Bridge;
 use super::mapping::{Mapping, Mappings, mesh_name};
 use super::publication::Publication;
 use crate::frame::{Header, LinkMessage};
 
 /// Converts a local message, and returns it with its mapping. Returns `None` if no mapping sends its topic.
-pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<(Publication, &Mapping)> {
+pub(super) fn outgoing(bridge: &Bridge, message: LinkMessage) -> Option<(Publication, &Mapping)> {
+    let mappings = &bridge.mappings;
     let local = topics::topic(&message.topic);
     let (topic, mapping) = mappings.outgoing(&local)?;
     let retain = message.is_retained || message.is_cleared;
@@ -23,6 +25,9 @@ pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<(Pub
     let metadata = metadata(&message);
     let mut properties = Vec::new();
     put_properties(&mut properties, &metadata);
+    if bridge.sends_time {
+        put_time(&mut properties, &metadata, PublicationTime::from_wire(message.time));
+    }
     let publication = Publication {
         number: message.number,
         local_topic: message.topic.clone(),

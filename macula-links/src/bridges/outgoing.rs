@@ -160,7 +160,7 @@ impl Outgoing {
     fn clearing(&self, key: u64) -> Option<Publication> {
         let topic = self.values.ledger.history.cleared_topic(key)?.to_owned();
         let message = LinkMessage { topic, is_cleared: true, is_awaited: true, ..LinkMessage::default() };
-        let (clearing, _) = convert::outgoing(&self.bridge.mappings, message)?;
+        let (clearing, _) = convert::outgoing(&self.bridge, message)?;
         (topic_key(&clearing.topic) == key && self.sender.form_of(&clearing).retain).then_some(clearing)
     }
 
@@ -208,7 +208,7 @@ impl Outgoing {
     /// Takes a message that is not in the outbox.
     pub(super) fn push_unqueued(&mut self, message: LinkMessage, outbox: &mut Outbox) {
         let message = LinkMessage { number: outbox.reserve_number(), ..message };
-        let Some((publication, _)) = convert::outgoing(&self.bridge.mappings, message) else { return };
+        let Some((publication, _)) = convert::outgoing(&self.bridge, message) else { return };
         self.push(Publication { is_unqueued: !publication.is_clearing(), ..publication }, outbox);
     }
 
@@ -336,9 +336,7 @@ impl Outgoing {
                 Some(Released::Sent(number)) => selected.push(number),
                 Some(Released::Displaced(number)) => {
                     let change = outbox.unconfirmed(number).filter(|message| message.is_retained).cloned();
-                    if let Some((change, _)) =
-                        change.and_then(|it| convert::outgoing(&self.bridge.mappings, it))
-                    {
+                    if let Some((change, _)) = change.and_then(|it| convert::outgoing(&self.bridge, it)) {
                         self.values.dropped(&change);
                     }
                     outbox.discard(number, Some(DropReason::Full));
@@ -399,7 +397,7 @@ impl Outgoing {
     /// Converts a copy of a retained value. Returns `None` if it must not be sent, whatever the broker has.
     fn candidate(&self, message: LinkMessage, outbox: &Outbox) -> Option<Candidate> {
         let is_imported = message.is_echo;
-        let (value, mapping) = convert::outgoing(&self.bridge.mappings, message)?;
+        let (value, mapping) = convert::outgoing(&self.bridge, message)?;
         let local = topics::topic(&value.local_topic);
         // A new queue sends the values by itself. Shared ones are requested again once the broker's have arrived.
         let is_due = if value.shared_change.is_some() { self.values.is_done() } else { !is_imported };
@@ -423,7 +421,7 @@ impl Outgoing {
     /// Converts a new message from the outbox. Returns `None` if the broker does not need it.
     fn prepare(&mut self, message: LinkMessage, outbox: &Outbox) -> Option<Publication> {
         let is_awaited = message.is_awaited;
-        let (mut publication, mapping) = convert::outgoing(&self.bridge.mappings, message)?;
+        let (mut publication, mapping) = convert::outgoing(&self.bridge, message)?;
         let change = publication.retain.then(|| self.unqueued.change(&publication.local_topic)).flatten();
         let (position, age) = outbox.queued(publication.number)?;
         if !self.bridge.queues(mapping, is_awaited) {

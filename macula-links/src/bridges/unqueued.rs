@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Message;
-use macula::pubsub::{Pattern, RetainedEntry};
+use macula::pubsub::{Pattern, PublicationTime, RetainedEntry};
 use macula_gateway_core::hash::hash;
 use macula_gateway_core::message::QUALITY;
 use macula_http::retained::is_clearing;
@@ -297,6 +297,7 @@ fn convert(message: &Message) -> LinkMessage {
         is_awaited: message.is_awaited(),
         is_retained: message.is_last_value(),
         is_cleared: !message.is_last_value() && is_clearing(message),
+        time: message.time.map_or(0, PublicationTime::to_wire),
         ..LinkMessage::default()
     }
 }

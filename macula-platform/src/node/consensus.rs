@@ -1,11 +1,12 @@
 //! Non-generic wrappers for the types of [`crate::consensus`].
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use macula_proto::{Events, Frame, NodeId, Realm};
+use macula_proto::{Events, Frame, NodeId, Realm, UnixMillis};
 use macula_transport::{AnyRx, AnyTransport, AnyTx};
 use tokio_util::sync::CancellationToken;
 
@@ -13,9 +14,9 @@ use super::NodeStore;
 use crate::consensus::{
     self, CallbackId, CandidateInfo, CaptureInfo, ConsumerInfo, ConsumerName, ConsumerOptions,
     CoordinationConfig, CoordinationEnvironment, CoordinationError, ElectionInfo, ElectionName, ElectionView,
-    FencingToken, GroupId, GroupMetrics, GroupStatus, JobBatch, JobReceipt, Leader, LockInfo, LockMode,
-    LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, Manage, Nonce, RealmStatus, Recovered,
-    RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
+    FencingToken, GroupId, GroupMetrics, GroupStatus, HistoryPage, JobBatch, JobReceipt, Leader, LeaseTarget,
+    LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, Manage, Nonce, RealmStatus,
+    Recovered, RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
 };
 
 type Outcome<T> = Result<T, CoordinationError>;
@@ -45,6 +46,17 @@ impl Coordination {
 
     pub fn lock(&self, realm: &Realm, name: LockName) -> Outcome<Lock> {
         self.0.lock(realm, name).map(Lock)
+    }
+
+    /// See [`consensus::Coordination::lease`].
+    pub fn lease<'a>(
+        &'a self,
+        realm: &'a Realm,
+        target: LeaseTarget,
+        ttl: Duration,
+        wait: Duration,
+    ) -> BoxFuture<'a, Outcome<DelegatedLease>> {
+        Box::pin(async move { Ok(DelegatedLease(Arc::new(self.0.lease(realm, target, ttl, wait).await?))) })
     }
 
     pub fn log(&self, realm: &Realm, name: LogName) -> Outcome<Log> {
@@ -214,6 +226,7 @@ impl Log {
         pull(name: &'a ConsumerName, count: usize, wait: Duration) -> Outcome<JobBatch>;
         read(from: LogOffset) -> Outcome<LogPage>;
         retain(retention: Retention) -> Outcome<()>;
+        search(pattern: &'a str, times: Range<UnixMillis>, from: LogOffset) -> Outcome<HistoryPage>;
         settle(receipts: &'a [JobReceipt], is_done: bool) -> Outcome<()>;
     }
 }
@@ -228,5 +241,20 @@ impl LogTail {
 
     forward! {
         position() -> LogOffset;
+    }
+}
+
+/// A [`consensus::DelegatedLease`]. Clones refer to the same lease.
+#[derive(Clone)]
+pub struct DelegatedLease(Arc<consensus::DelegatedLease<AnyTransport, NodeStore>>);
+
+impl DelegatedLease {
+    forward! {
+        token() -> FencingToken;
+    }
+
+    forward_async! {
+        release() -> Outcome<()>;
+        renew() -> Outcome<Duration>;
     }
 }

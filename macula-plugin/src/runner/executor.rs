@@ -8,7 +8,7 @@ use data_encoding::BASE64URL_NOPAD;
 use macula::Name;
 use macula::plugin::{LogLevel, PluginSpec};
 use macula::pubsub::spelling::readable;
-use macula::pubsub::{Headers, MESSAGE_ID, Payload};
+use macula::pubsub::{Headers, MESSAGE_ID, Payload, PublicationTime};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
@@ -76,13 +76,13 @@ impl Executor {
     }
 
     pub(super) fn message(&mut self, message: Incoming, errors: Option<&Name>, batch: &mut Batch) {
-        let Incoming { input, is_acknowledged, position, .. } = message;
+        let Incoming { input, is_acknowledged, position, time, .. } = message;
         let path = match self.extend_path(&input) {
             Ok(path) => path,
             Err(problem) => return self.plugin.monitor.error("loop", problem),
         };
         let original = errors.map(|errors| (errors, input.clone()));
-        let outputs = match self.run(Handler::Message, input) {
+        let outputs = match self.run(Handler::Message, input, time) {
             Ok(outcome) => outcome.outputs,
             Err(fault) => {
                 original.map(|(errors, input)| failed_input(errors, input, &fault)).into_iter().collect()
@@ -93,12 +93,13 @@ impl Executor {
             if let Some(position) = position.filter(|_| output.payload.headers.get(MESSAGE_ID).is_none()) {
                 output.payload = output.payload.id(&self.output_id(position, index));
             }
-            batch.push(output, is_acknowledged);
+            // The output of a live message gets a time of its own, which can still be corrected.
+            batch.push(output, is_acknowledged, position.and(time));
         }
     }
 
     pub(super) fn call(&mut self, input: Input, batch: &mut Batch) -> Result<Payload, Fault> {
-        let outcome = self.run(Handler::Call, input);
+        let outcome = self.run(Handler::Call, input, None);
         // Calls are never throttled, since their number is limited and their callers have deadlines.
         self.trap = None;
         let Outcome { outputs, reply, .. } = outcome?;
@@ -107,20 +108,25 @@ impl Executor {
     }
 
     pub(super) fn tick(&mut self, batch: &mut Batch) {
-        if let Ok(outcome) = self.run(Handler::Tick, Input::default()) {
+        if let Ok(outcome) = self.run(Handler::Tick, Input::default(), None) {
             self.push_all(outcome.outputs, batch);
         }
     }
 
     fn push_all(&self, outputs: Vec<Output>, batch: &mut Batch) {
         for output in outputs {
-            batch.push(Output { payload: self.with_path(output.payload, None), ..output }, true);
+            batch.push(Output { payload: self.with_path(output.payload, None), ..output }, true, None);
         }
     }
 
-    fn run(&mut self, handler: Handler, input: Input) -> Result<Outcome, Fault> {
+    fn run(
+        &mut self,
+        handler: Handler,
+        input: Input,
+        time: Option<PublicationTime>,
+    ) -> Result<Outcome, Fault> {
         let started = Instant::now();
-        let result = run(&mut self.guest.borrow_mut(), &self.plugin.monitor, handler, input);
+        let result = run(&mut self.guest.borrow_mut(), &self.plugin.monitor, handler, input, time);
         self.trap = (!matches!(result, Ok(_) | Err(Fault::Returned(_)))).then(|| started.elapsed());
         result
     }
@@ -167,10 +173,11 @@ pub(super) fn run(
     monitor: &Monitor,
     handler: Handler,
     input: Input,
+    time: Option<PublicationTime>,
 ) -> Result<Outcome, Fault> {
     let topic = input.topic.clone();
     monitor.inputs.inc();
-    let result = guest.run(handler, input);
+    let result = guest.run_at(handler, input, time);
     monitor.append(guest.take_log());
     let activity = Activity::Handler(handler);
     match (&result, handler) {

@@ -10,7 +10,7 @@ use macula::authorization::Right;
 use macula::plugin::PluginSpec;
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::spelling::readable;
-use macula::pubsub::{MissHandler, MissReason, PublishError, RetainError, Sequence};
+use macula::pubsub::{MissHandler, MissReason, PublicationTime, PublishError, RetainError, Sequence};
 use macula::{Error, Name, Publish};
 use tokio::task::unconstrained;
 use tokio::time::sleep;
@@ -29,14 +29,21 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The outputs of one step.
 #[derive(Default)]
 pub(super) struct Batch {
-    outputs: Vec<(Output, bool)>,
+    outputs: Vec<QueuedOutput>,
     bytes: usize,
 }
 
+struct QueuedOutput {
+    output: Output,
+    is_acknowledged: bool,
+    /// The time of a stored input, which its outputs inherit.
+    time: Option<PublicationTime>,
+}
+
 impl Batch {
-    pub(super) fn push(&mut self, output: Output, is_acknowledged: bool) {
+    pub(super) fn push(&mut self, output: Output, is_acknowledged: bool, time: Option<PublicationTime>) {
         self.bytes += output.payload.bytes.len();
-        self.outputs.push((output, is_acknowledged));
+        self.outputs.push(QueuedOutput { output, is_acknowledged, time });
     }
 
     pub(super) const fn is_full(&self) -> bool {
@@ -84,7 +91,7 @@ impl Outlet {
     /// Returns once each output is published, or has been counted as an error. Fails only if the node has closed.
     pub(super) async fn publish(&self, batch: Batch) -> Result<(), Failure> {
         let mut sending: Vec<Sending<'_>> = Vec::new();
-        for (output, is_acknowledged) in batch.outputs {
+        for QueuedOutput { output, is_acknowledged, time } in batch.outputs {
             if let Err(refusal) = self.plugin.check(Right::Publish, output.topic.as_str()) {
                 self.plugin.monitor.failed(
                     Activity::Output,
@@ -94,7 +101,7 @@ impl Outlet {
             } else if !is_acknowledged && !output.retain && sending.is_empty() {
                 self.publish_plain(output).await?;
             } else {
-                let output = self.track(output, is_acknowledged);
+                let output = self.track(output, is_acknowledged, time);
                 let is_clearing = output.retention == Retention::Clear;
                 let mut send: Sending<'_> = Box::pin(async move {
                     let result = self.send(&output).await;
@@ -120,15 +127,16 @@ impl Outlet {
         self.record(&output.topic, classify(self.plugin.node.publish_with(message).await.map(drop)))
     }
 
-    fn track(&self, output: Output, is_acknowledged: bool) -> Tracked {
+    fn track(&self, output: Output, is_acknowledged: bool, time: Option<PublicationTime>) -> Tracked {
         let retention = match output.retain {
             false => Retention::None,
             true if output.payload.bytes.is_empty() => Retention::Clear,
             true => Retention::Retain,
         };
         // A site must not wait for its uplink.
-        let mut message =
-            Publish::to(output.topic.clone(), output.payload).local_first(MissHandler::new(|_, _| {}));
+        let mut message = Publish::to(output.topic.clone(), output.payload)
+            .time(time)
+            .local_first(MissHandler::new(|_, _| {}));
         if let Some(subscription) = &self.subscription {
             // A plugin's own backlog must not block the outputs that empty it.
             message = message.skip_durable(subscription).store_once();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use macula::plugin::PluginSpec;
 use macula::pubsub::durable::{Delivery, DurableSubscription, OutboxPosition};
-use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, Payload, SubscribeOptions};
+use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, Payload, PublicationTime, SubscribeOptions};
 use macula::{Error, Message, NodeId};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
@@ -36,7 +36,9 @@ pub(super) struct Incoming {
     pub(super) position: Option<Position>,
     /// Whether durable messages were lost just before this one.
     pub(super) follows_gap: bool,
-    pub(super) receipt: Option<Receipt>,
+    pub(super) time: Option<PublicationTime>,
+    /// A durable message, which is delivered again unless it is acknowledged.
+    pub(super) receipt: Option<Message>,
 }
 
 impl Incoming {
@@ -44,21 +46,6 @@ impl Incoming {
     pub(super) fn size(&self) -> usize {
         let payload = &self.input.payload;
         payload.bytes.len() + payload.headers.iter().map(|(_, value)| value.len()).sum::<usize>()
-    }
-}
-
-/// A durable message that is delivered again unless it is acknowledged explicitly.
-pub(super) struct Receipt(Message);
-
-impl Receipt {
-    pub(super) fn acknowledge(mut self) {
-        self.0.acknowledge();
-    }
-}
-
-impl Drop for Receipt {
-    fn drop(&mut self) {
-        self.0.decline();
     }
 }
 
@@ -114,7 +101,7 @@ impl Source {
             (Kind::Durable { subscription, is_local, .. }, Some((first, others))) => {
                 let options =
                     SubscribeOptions::default().durable(&subscription_name(&plugin.monitor.name))?;
-                let mut options = options.with_patterns(others.iter().cloned());
+                let mut options = options.with_patterns(others.iter().cloned()).explicit_ack();
                 options.is_announced = !*is_local;
                 options.user = Some(format!("plugin:{}", plugin.monitor.name));
                 let new = plugin.node.subscribe_durable(plugin.node.realm(), first.as_str(), options).await?;
@@ -157,7 +144,7 @@ impl Source {
     /// Acknowledges the leading messages that need no processing, and returns whether there were any.
     pub(super) fn discard_while(&mut self, is_done: impl Fn(&Incoming) -> bool) -> bool {
         let count = self.pending.iter().take_while(|message| is_done(message)).count();
-        self.pending.drain(..count).filter_map(|message| message.receipt).for_each(Receipt::acknowledge);
+        self.pending.drain(..count).filter_map(|message| message.receipt).for_each(|mut it| it.acknowledge());
         count > 0
     }
 
@@ -208,10 +195,11 @@ async fn read_durable(
                     });
                 pending.push_back(Incoming {
                     input: to_input(&message),
+                    time: message.time,
                     is_acknowledged: true,
                     position,
                     follows_gap: std::mem::take(has_gap),
-                    receipt: Some(Receipt(message)),
+                    receipt: Some(message),
                 });
             }
         }
@@ -260,6 +248,7 @@ async fn intake(mut feed: Feed, only_from: Option<NodeId>, queue: Arc<Queue>, mo
             messages.drain(..).filter(|message| only_from.is_none_or(|node| node == message.publisher));
         let mut dropped = queue.extend(wanted.map(|message| Incoming {
             input: to_input(&message),
+            time: message.time,
             is_acknowledged: message.is_awaited(),
             position: None,
             follows_gap: false,

@@ -72,7 +72,8 @@ async fn answer(plugin: Rc<Plugin>, guest: Rc<RefCell<Guest>>, mut queue: mpsc::
             plugin.monitor.skip_denied(topic);
             let _ = verdict.send(Ok(()));
         } else if !verdict.is_closed() {
-            let result = executor::run(&mut guest.borrow_mut(), &plugin.monitor, Handler::Validate, input);
+            let result =
+                executor::run(&mut guest.borrow_mut(), &plugin.monitor, Handler::Validate, input, None);
             let _ = verdict.send(result.map(drop).map_err(|fault| fault.to_string()));
             yield_now().await;
         }

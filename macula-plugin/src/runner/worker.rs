@@ -20,7 +20,7 @@ use super::leadership::Leadership;
 use super::outlet::{Batch, Outlet};
 use super::procedures::{PendingCall, Procedures};
 use super::progress::Claim;
-use super::source::{Incoming, Receipt, Source};
+use super::source::{Incoming, Source};
 use super::throttle::Throttle;
 use super::{Failure, Launch, Plugin, can_swap, or_pending, sleep_until_some, validator};
 use crate::bindings::Bindings;
@@ -247,12 +247,12 @@ impl Worker {
             }
         }
         self.finish(batch, false).await?;
-        receipts.into_iter().for_each(Receipt::acknowledge);
+        receipts.into_iter().for_each(|mut it| it.acknowledge());
         outcome
     }
 
     /// Returns the next message that the throttle lets pass. Adds those that were processed earlier to `receipts`.
-    fn next_message(&mut self, receipts: &mut Vec<Receipt>) -> Option<Claimed> {
+    fn next_message(&mut self, receipts: &mut Vec<macula::Message>) -> Option<Claimed> {
         let now = Instant::now();
         let mut next = self.throttle.release(now);
         while next.is_none() && !self.throttle.is_overfull() {

@@ -32,6 +32,8 @@ mod field {
     pub(super) const RETAIN: u32 = 3;
     pub(super) const SENDER: u32 = 4;
     pub(super) const NODE: u32 = 5;
+    pub(super) const TIME: u32 = 6;
+    pub(super) const TIME_UNCERTAIN: u32 = 7;
 }
 
 mod table {
@@ -107,7 +109,7 @@ pub(super) fn define(linker: &mut Linker<Context>) -> Result<(), wasmi::Error> {
 }
 
 fn read(context: &Context, memory: &mut GuestMemory<'_>, field: u32, target: Buffer) -> Result<i32, Fault> {
-    let input = &context.invocation.input;
+    let Invocation { input, time, .. } = &context.invocation;
     let text: Cow<'_, str> = match field {
         field::PAYLOAD => return copy_out(memory, &input.payload.bytes, target),
         field::TOPIC => input.topic.as_ref().map(|topic| readable(topic.as_str())).unwrap_or_default(),
@@ -119,6 +121,10 @@ fn read(context: &Context, memory: &mut GuestMemory<'_>, field: u32, target: Buf
             Sender::User(user) => Cow::Borrowed(user),
         },
         field::NODE => Cow::Borrowed(&context.environment.node_name),
+        field::TIME => time.map(|time| time.at.0.to_string().into()).unwrap_or_default(),
+        field::TIME_UNCERTAIN => {
+            Cow::Borrowed(if time.is_some_and(|time| time.is_uncertain) { "\u{1}" } else { "" })
+        }
         _ => return Err(Fault::Trap(format!("`read` has no field {field}"))),
     };
     memory.charge(text.len());

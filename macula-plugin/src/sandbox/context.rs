@@ -1,7 +1,7 @@
 //! The data that host functions work on, and their checked access to the guest's memory.
 
 use macula::Name;
-use macula::pubsub::Payload;
+use macula::pubsub::{Payload, PublicationTime};
 use wasmi::errors::HostError;
 use wasmi::{Caller, Memory, StoreLimits, StoreLimitsBuilder, TrapCode};
 
@@ -32,6 +32,7 @@ pub(super) struct Context {
 #[derive(Default)]
 pub(super) struct Invocation {
     pub(super) input: Input,
+    pub(super) time: Option<PublicationTime>,
     /// Whether the handler may emit messages and change the state.
     pub(super) has_effects: bool,
     pub(super) next: NextOutput,

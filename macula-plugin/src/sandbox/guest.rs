@@ -3,6 +3,7 @@
 use std::fmt;
 
 use macula::plugin::LogLine;
+use macula::pubsub::PublicationTime;
 use wasmi::errors::{ErrorKind, InstantiationError, MemoryError};
 use wasmi::{Store, TrapCode, TypedFunc};
 
@@ -54,10 +55,23 @@ impl Guest {
     /// # Errors
     /// A [`Fault`], in which case the state is unchanged.
     pub fn run(&mut self, handler: Handler, input: Input) -> Result<Outcome, Fault> {
+        self.run_at(handler, input, None)
+    }
+
+    /// Like [`run`](Self::run), for a message that may have a time of publication.
+    ///
+    /// # Errors
+    /// As for [`run`](Self::run).
+    pub fn run_at(
+        &mut self,
+        handler: Handler,
+        input: Input,
+        time: Option<PublicationTime>,
+    ) -> Result<Outcome, Fault> {
         self.start()?;
         let export = self.handlers.and_then(|handlers| handlers[handler as usize]);
         let export = export.ok_or_else(|| missing(handler))?;
-        self.begin(Invocation::new(input, handler != Handler::Validate));
+        self.begin(Invocation { time, ..Invocation::new(input, handler != Handler::Validate) });
         let result = export.call(&mut self.store, ());
         self.store.data_mut().log.flush();
         let result = match result {

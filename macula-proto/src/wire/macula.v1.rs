@@ -423,6 +423,9 @@ pub struct Publish {
     /// DurableMessage.series and its length in bytes (1) may follow, which makes the total length even.
     #[prost(bytes = "bytes", tag = "17")]
     pub outbox_position: ::prost::bytes::Bytes,
+    /// as DurableMessage.time; only in an acknowledged message with `outbox_position` or `groups`
+    #[prost(uint64, tag = "18")]
+    pub time: u64,
 }
 /// The position of a message among its publisher's messages in one tree.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -771,6 +774,9 @@ pub struct Call {
     /// CALL_PART frames follow until the caller finishes its half
     #[prost(bool, tag = "8")]
     pub parts: bool,
+    /// the user on whose behalf the node calls; empty: none
+    #[prost(string, tag = "9")]
+    pub user: ::prost::alloc::string::String,
 }
 /// CALL_PART. The frame's payload is one part of the request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1300,6 +1306,9 @@ pub struct CapturedEntry {
     pub headers: ::prost::alloc::vec::Vec<PublishHeader>,
     #[prost(bytes = "bytes", tag = "5")]
     pub payload: ::prost::bytes::Bytes,
+    /// as DurableMessage.time
+    #[prost(uint64, tag = "6")]
+    pub time: u64,
 }
 /// Creates a consumer, or changes the settings that are present.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1692,6 +1701,10 @@ pub struct RecordLog {
     /// the newest fencing token of any entry; absent if none had one
     #[prost(message, optional, tag = "9")]
     pub fence: ::core::option::Option<LogPlace>,
+    /// At most 1,024 ranges of offsets, in order, with the times of publication of their captured entries: the offset after
+    /// the range, and the earliest and latest Unix milliseconds. Each number has 8 bytes, big-endian.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub time_index: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordChunk {
@@ -2196,6 +2209,20 @@ pub struct GroupLook {
     /// requests the outcome of this pull from the named log; its count is ignored
     #[prost(message, optional, tag = "6")]
     pub pull: ::core::option::Option<ConsumerPull>,
+    /// restricts the log entries to these captured messages; older releases ignore it
+    #[prost(message, optional, tag = "7")]
+    pub history: ::core::option::Option<HistorySelection>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistorySelection {
+    #[prost(string, tag = "1")]
+    pub pattern: ::prost::alloc::string::String,
+    /// the earliest time of publication
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+    /// exclusive
+    #[prost(uint64, tag = "3")]
+    pub until_ms: u64,
 }
 /// The result of a GroupLook. Only the field for the requested kind is filled.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2226,6 +2253,9 @@ pub struct GroupSeen {
     /// number of trimmed entries that the pull skipped
     #[prost(uint64, tag = "11")]
     pub missed: u64,
+    /// with `history`: the offset at which the search continues
+    #[prost(uint64, optional, tag = "12")]
+    pub searched: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SeenConsumer {
@@ -2984,6 +3014,9 @@ pub struct DurableDigest {
     /// the wrapping sum of (id prefix | 1) * version over all lists
     #[prost(fixed64, tag = "1")]
     pub sum: u64,
+    /// in the opening frame: the sender's clock, if it trusts that
+    #[prost(uint64, tag = "2")]
+    pub unix_ms: u64,
 }
 /// DURABLE_OPEN. Opens the stream of one subscription's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3023,6 +3056,9 @@ pub struct DurableStored {
     /// a gateway's sum of the ADOPT orders by or about it; zero: unchanged in this stream
     #[prost(uint64, tag = "2")]
     pub adoptions: u64,
+    /// in the invitation: the subscriber's clock, if it trusts that
+    #[prost(uint64, tag = "3")]
+    pub unix_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableEntry {
@@ -3070,6 +3106,9 @@ pub struct DurableMessage {
     /// run of the publisher has listed in the series (4), or 0 if that is unknown.
     #[prost(bytes = "bytes", tag = "7")]
     pub series: ::prost::bytes::Bytes,
+    /// The time of publication: twice its Unix milliseconds, plus 1 if it is uncertain. Zero: unknown. It is encoded first.
+    #[prost(uint64, tag = "8")]
+    pub time: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

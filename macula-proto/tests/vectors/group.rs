@@ -41,6 +41,7 @@ fn group_frames() {
         count: 0,
         list: false,
         pull: None,
+        history: None,
     };
     let entry = wire::SeenEntry { offset: 7, stamp_ms: 1_000, entry: Bytes::from_static(b"entry") };
     let seen = wire::GroupSeen { entries: vec![entry], ..Default::default() };

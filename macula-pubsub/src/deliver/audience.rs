@@ -175,7 +175,7 @@ impl Audience {
 impl Target {
     fn envelope(&self, content: &Content) -> Arc<Envelope> {
         let Subscriber { receiver, want, .. } = &*self.subscriber;
-        if !content.outbox_position.is_empty() {
+        if !content.outbox_position.is_empty() || content.time.is_some() {
             return Arc::new(content.envelope(*receiver, &want.pattern));
         }
         self.envelope.get_or_init(|| Arc::new(content.envelope(*receiver, &want.pattern))).clone()

@@ -30,6 +30,7 @@ fn message(sequence: u64, bytes: usize) -> Message {
         retained_as: 0,
         outbox_position: bytes::Bytes::new(),
         published_at: None,
+        time: None,
     };
     content.to_message(SubscriptionId(1), &"a".parse().unwrap())
 }

@@ -46,6 +46,7 @@ pub(crate) struct Tracker {
 pub(crate) struct Receipt(Arc<Copy>);
 
 struct Copy {
+    needs_acknowledgement: AtomicBool,
     received: AtomicBool,
     message: Arc<Shared>,
 }
@@ -94,7 +95,11 @@ impl Tracker {
 
     /// Issues a receipt for another copy.
     pub(crate) fn receipt(&self) -> Receipt {
-        Receipt(Arc::new(Copy { received: AtomicBool::new(false), message: self.message.clone() }))
+        Receipt(Arc::new(Copy {
+            needs_acknowledgement: AtomicBool::new(false),
+            received: AtomicBool::new(false),
+            message: self.message.clone(),
+        }))
     }
 
     /// Sets the outcome to report when no subscription was given a copy.
@@ -112,6 +117,11 @@ impl Receipt {
         self.0.message.received.store(true, Ordering::Release);
     }
 
+    /// Sets whether dropping the copy counts as a loss even if it was received.
+    pub(crate) fn set_needs_acknowledgement(&self, is_needed: bool) {
+        self.0.needs_acknowledgement.store(is_needed, Ordering::Release);
+    }
+
     /// Marks the copy as not processed by the application.
     pub(crate) fn lost(&self) {
         self.0.message.lost.store(true, Ordering::Release);
@@ -120,7 +130,7 @@ impl Receipt {
 
 impl Drop for Copy {
     fn drop(&mut self) {
-        if !self.received.load(Ordering::Acquire) || std::thread::panicking() {
+        if !*self.received.get_mut() || *self.needs_acknowledgement.get_mut() || std::thread::panicking() {
             self.message.lost.store(true, Ordering::Release);
         }
     }

@@ -54,6 +54,7 @@ impl StoredMessage {
             pattern,
             outbox_position,
             published_at: None,
+            time: None,
         };
         let receipt = Tracker::new(move |outcome| on_done(outcome == Outcome::Taken)).receipt();
         receipt.received();

@@ -4,7 +4,9 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
+use futures_core::Stream;
 use macula_dht::{Announced, DirectoryError};
 use macula_proto::Realm;
 
@@ -22,13 +24,15 @@ impl fmt::Display for SubscriptionId {
     }
 }
 
-/// An active subscription. Dropping it stops delivery immediately and withdraws its announcement in the
-/// background.
+/// An active subscription, which is a [`Stream`] of messages. Dropping it stops delivery immediately and withdraws its
+/// announcement in the background.
 pub struct Subscription {
     subscriber: Arc<Subscriber>,
     pub(crate) announced: Announced,
     pub(crate) retained: RetainedReport,
     owner: Arc<dyn SubscriptionOwner>,
+    /// The unfinished wait of [`Stream::poll_next`]. Other waits must drop it, because the mailbox wakes only one.
+    waiting: Option<Pin<Box<dyn Future<Output = Option<Message>> + Send + Sync>>>,
 }
 
 /// Result of looking up the retained values for a new subscription.
@@ -93,7 +97,13 @@ pub(crate) type Withdrawal<'a> = Pin<Box<dyn Future<Output = Result<(), Director
 
 impl Subscription {
     pub(crate) fn new(subscriber: Arc<Subscriber>, owner: Arc<dyn SubscriptionOwner>) -> Self {
-        Self { subscriber, announced: Announced::default(), retained: RetainedReport::default(), owner }
+        Self {
+            subscriber,
+            announced: Announced::default(),
+            retained: RetainedReport::default(),
+            owner,
+            waiting: None,
+        }
     }
 
     /// Waits for the next message. Cancel-safe.
@@ -101,6 +111,7 @@ impl Subscription {
     /// Messages from one publisher on one topic arrive in order. Returns `None` once the node has shut down
     /// and the queue is empty.
     pub async fn recv(&mut self) -> Option<Message> {
+        self.waiting = None;
         self.subscriber.mailbox.recv().await
     }
 
@@ -109,6 +120,7 @@ impl Subscription {
     /// Returns the number appended, or zero once the subscription has ended. At high message rates this is
     /// faster than [`recv`](Self::recv), because the queue is locked only once.
     pub async fn recv_many(&mut self, messages: &mut Vec<Message>, messages_max: usize) -> usize {
+        self.waiting = None;
         self.subscriber.mailbox.recv_many(messages, messages_max).await
     }
 
@@ -188,6 +200,24 @@ impl Subscription {
     pub async fn unsubscribe(self) -> Result<(), DirectoryError> {
         self.owner.leave(&self.subscriber);
         self.owner.left(&self.subscriber).await
+    }
+}
+
+impl Stream for Subscription {
+    type Item = Message;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Message>> {
+        let Self { subscriber, waiting, .. } = self.get_mut();
+        if let Some(message) = subscriber.mailbox.try_recv() {
+            return Poll::Ready(Some(message));
+        }
+        let next = waiting.get_or_insert_with(|| {
+            let subscriber = subscriber.clone();
+            Box::pin(async move { subscriber.mailbox.recv().await })
+        });
+        let message = ready!(next.as_mut().poll(context));
+        *waiting = None;
+        Poll::Ready(message)
     }
 }
 

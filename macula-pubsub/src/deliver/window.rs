@@ -175,6 +175,7 @@ mod tests {
             retained_as: 0,
             outbox_position: bytes::Bytes::new(),
             published_at: None,
+            time: None,
         }
     }
 

@@ -302,6 +302,7 @@ mod tests {
             retained_as: 0,
             outbox_position: Bytes::new(),
             published_at: None,
+            time: None,
         };
         let position = TreePosition { pattern: key().pattern, run: 3, number: 5, since: 2, continued: true };
         let payload_hash = hash(&content.payload.bytes);

@@ -314,6 +314,7 @@ mod tests {
             retained_as: 0,
             outbox_position: Bytes::new(),
             published_at: None,
+            time: None,
         };
         let Content { realm, topic, publisher, .. } = &content;
         let digest = PayloadDigest::of(&content.payload.bytes);

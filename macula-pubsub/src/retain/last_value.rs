@@ -117,6 +117,7 @@ impl Claim {
             retained_as: sequence,
             outbox_position: Bytes::new(),
             published_at: (1..TIME_MAX).contains(&body.published_unix_ms).then_some(UnixMillis(time)),
+            time: None,
         };
         Some(Self {
             publisher,

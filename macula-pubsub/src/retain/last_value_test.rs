@@ -16,6 +16,7 @@ fn content(publisher: u8, sequence: u64, payload: Payload) -> Content {
         retained_as: 0,
         outbox_position: Bytes::new(),
         published_at: None,
+        time: None,
     }
 }
 

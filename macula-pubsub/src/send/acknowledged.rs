@@ -239,6 +239,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             return Ok(false);
         };
         content.retained_as = if is_last_value { content.sequence } else { 0 };
+        content.time = self.context.time;
         let terms = SendOptions { is_acknowledged: true, ..PublishOptions::default().into() };
         Ok(self.inner.serve_group(&content, pick, terms, deadline).await.is_some())
     }

@@ -5,7 +5,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_proto::{Name, NodeId};
+use macula_proto::{Name, NodeId, PublicationTime};
 
 use crate::{Group, Turn};
 
@@ -18,6 +18,8 @@ pub struct SendContext {
     /// The value of [`Envelope::outbox_position`](crate::Envelope::outbox_position) for an acknowledged
     /// message.
     pub outbox_position: Bytes,
+    /// The value of [`Envelope::time`](crate::Envelope::time) for an acknowledged message.
+    pub time: Option<PublicationTime>,
     /// If set, an acknowledged publish does not wait for unresponsive nodes. Their copies are retransmitted in
     /// the background, and the handler is told about those that are not acknowledged.
     pub on_miss: Option<MissHandler>,
@@ -50,6 +52,7 @@ impl SendContext {
     pub(crate) const fn is_empty(&self) -> bool {
         !self.turn.is_in_sequence()
             && self.outbox_position.is_empty()
+            && self.time.is_none()
             && self.on_miss.is_none()
             && !self.all_or_none
     }

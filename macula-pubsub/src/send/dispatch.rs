@@ -24,6 +24,7 @@ use crate::interest::subscribers::Subscribers;
 use crate::message::Content;
 use crate::metrics::{DropReason, FilterPlace};
 use crate::pubsub::Inner;
+use crate::send::context::SendContext;
 use crate::send::group::Scope;
 use crate::send::link::{Link, Offered, PeerAlias};
 use crate::send::plan::{Batch, Plan, alias_header};
@@ -67,7 +68,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         order: &mut Order,
         payload: Payload,
         terms: SendOptions,
-        outbox_position: Bytes,
+        context: Option<&SendContext>,
     ) -> Result<Progress, PayloadError> {
         let plan = self.plan_for(route, &mut order.plan);
         let bytes = payload.bytes.len();
@@ -76,9 +77,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let progress = if plan.is_plain() && !terms.is_acknowledged {
             self.send_plain(plan, terms.options)
         } else {
-            plan.content.outbox_position = outbox_position;
+            if let Some(context) = context {
+                plan.content.outbox_position = context.outbox_position.clone();
+                plan.content.time = context.time;
+            }
             let progress = self.send_selective(plan, terms);
             plan.content.outbox_position = Bytes::new();
+            plan.content.time = None;
             progress
         };
         plan.unload();

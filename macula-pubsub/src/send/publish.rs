@@ -157,7 +157,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             && let Some(mut order) = route.order()
         {
             let is_pause_due = pause::is_due(payload.bytes.len());
-            let progress = inner.dispatch(route, &mut order, payload, options.into(), Bytes::new())?;
+            let progress = inner.dispatch(route, &mut order, payload, options.into(), None)?;
             self.context.turn.end();
             return Ok(match inner.sending(progress, options) {
                 Sending::Done(published) if is_pause_due => {
@@ -254,6 +254,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             retained_as: 0,
             outbox_position: Bytes::new(),
             published_at: None,
+            time: None,
         }
     }
 
@@ -291,8 +292,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if route.is_complete()
             && let Some(mut order) = route.order()
         {
-            let position = context.outbox_position.clone();
-            let progress = self.dispatch(&route, &mut order, payload, terms, position)?;
+            let progress = self.dispatch(&route, &mut order, payload, terms, Some(context))?;
             context.turn.end();
             return Ok((progress, 0));
         }
@@ -321,8 +321,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                     return Ok((nothing, unresolved));
                 }
                 if let Some(mut order) = route.order() {
-                    let position = context.outbox_position.clone();
-                    let progress = self.dispatch(&route, &mut order, payload, terms, position)?;
+                    let progress = self.dispatch(&route, &mut order, payload, terms, Some(context))?;
                     context.turn.end();
                     return Ok((progress, unresolved));
                 }

@@ -222,6 +222,7 @@ fn received(payload: &Payload) -> Payload {
         retained_as: 0,
         outbox_position: bytes::Bytes::new(),
         published_at: None,
+        time: None,
     };
     let frame = content.to_frame(Duration::ZERO, &Scope::default()).unwrap();
     Incoming::from_frame(publisher, frame).unwrap().content.payload

@@ -86,37 +86,7 @@ impl Pattern {
     }
 
     pub(crate) fn matches_text(&self, topic: &str) -> bool {
-        let mut levels = topic.split('.');
-        let mut segments = self.segments();
-        while let Some(segment) = segments.next() {
-            let is_match = match segment {
-                Segment::Literal(literal) => levels.next() == Some(literal),
-                Segment::One => levels.next().is_some(),
-                Segment::Many => return segments.next().is_none() || self.matches_with_inner_wildcard(topic),
-            };
-            if !is_match {
-                return false;
-            }
-        }
-        levels.next().is_none()
-    }
-
-    /// Handles the patterns in which `#` is not the last segment.
-    fn matches_with_inner_wildcard(&self, topic: &str) -> bool {
-        let pattern: Vec<Segment<'_>> = self.segments().collect();
-        // Simulate an NFA whose states are the bits of `states`: bit i is set if the first i pattern segments
-        // have matched. The limit on segments keeps them within 64 bits.
-        let mut states = close_over_many(&pattern, 1);
-        for segment in topic.split('.') {
-            let next = pattern.iter().enumerate().filter(|(at, _)| states & (1 << at) != 0);
-            let next = next.fold(0, |next, (at, wanted)| match wanted {
-                Segment::Literal(literal) if *literal != segment => next,
-                Segment::Literal(_) | Segment::One => next | (1 << (at + 1)),
-                Segment::Many => next | (1 << at),
-            });
-            states = close_over_many(&pattern, next);
-        }
-        states & (1 << pattern.len()) != 0
+        macula_proto::patterns::matches(&self.0, topic)
     }
 
     /// Returns whether the pattern has no wildcards.
@@ -150,14 +120,6 @@ impl Pattern {
             literal => Segment::Literal(literal),
         })
     }
-}
-
-/// Activates the state that follows each active `#`, since `#` may match zero segments.
-fn close_over_many(pattern: &[Segment<'_>], states: u64) -> u64 {
-    pattern.iter().enumerate().fold(states, |states, (at, segment)| match segment {
-        Segment::Many if states & (1 << at) != 0 => states | (1 << (at + 1)),
-        _ => states,
-    })
 }
 
 impl From<&Name> for Pattern {

@@ -38,6 +38,7 @@ pub(crate) struct CacheKey {
     payload: Bytes,
     content_type: String,
     headers: Headers,
+    user: Option<Arc<str>>,
 }
 
 /// Cached replies by request.
@@ -69,6 +70,7 @@ impl CacheKey {
             payload: request.payload.clone(),
             content_type: request.content_type.clone(),
             headers,
+            user: request.user.clone(),
         }
     }
 

@@ -198,7 +198,7 @@ impl ProcedureProviders {
 
     /// Returns the encoded header for a multiplexed call, reusing the previous one if possible.
     pub(crate) fn body(&self, request: &CallRequest) -> Bytes {
-        if !request.headers.is_empty() {
+        if !request.headers.is_empty() || request.user.is_some() {
             return mux::call_body(request);
         }
         let mut latest = self.body.lock();

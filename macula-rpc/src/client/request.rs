@@ -1,6 +1,7 @@
 //! Call requests, replies and their limits.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -69,6 +70,8 @@ pub struct CallRequest {
     pub cancel: Option<CancellationToken>,
     /// How the call uses the reply cache. `None` uses the node's default.
     pub caching: Option<Caching>,
+    /// The value of [`Call::user`](crate::Call::user).
+    pub user: Option<Arc<str>>,
 }
 
 /// How a call uses its node's cache of replies: see [`RegisterOptions::cache_for`](crate::RegisterOptions).
@@ -95,6 +98,7 @@ impl CallRequest {
             headers: Headers::new(),
             timeout: None,
             strategy: None,
+            user: None,
             idempotent: false,
             target: None,
             cancel: None,

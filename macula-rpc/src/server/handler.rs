@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -62,6 +63,9 @@ pub struct Call {
     pub realm: Realm,
     /// The caller, authenticated by its certificate. For a local call, this is the local node.
     pub caller: NodeId,
+    /// The user on whose behalf the caller acts, such as a gateway's client. Any node can name any user, so this is only
+    /// as trustworthy as [`caller`](Self::caller).
+    pub user: Option<Arc<str>>,
     /// The request payload.
     pub payload: Bytes,
     /// The payload's encoding.

@@ -45,6 +45,7 @@ pub(crate) type Share = Arc<CallerUsage>;
 pub(crate) struct Incoming {
     pub(crate) procedure: Procedure,
     pub(crate) caller: NodeId,
+    pub(crate) user: Option<Arc<str>>,
     pub(crate) payload: Bytes,
     pub(crate) content_type: String,
     pub(crate) headers: Headers,
@@ -210,6 +211,7 @@ impl Incoming {
         Self {
             procedure,
             caller,
+            user: request.user.clone(),
             payload: request.payload.clone(),
             content_type: request.content_type.clone(),
             headers: request.headers.clone(),
@@ -225,6 +227,7 @@ impl Incoming {
             procedure: self.procedure.name,
             realm: self.procedure.realm,
             caller: self.caller,
+            user: self.user,
             payload: self.payload,
             content_type: self.content_type,
             headers: self.headers,

@@ -35,6 +35,7 @@ fn incoming(timeout_ms: u64) -> Incoming {
     Incoming {
         procedure: procedure(),
         caller: ME,
+        user: None,
         payload: Bytes::new(),
         content_type: String::new(),
         headers: Headers::new(),

@@ -161,7 +161,12 @@ impl<'a> Receiver<'a> {
     fn stored(&self, batches: u64, reported: &mut u64) -> Result<Frame, SessionError> {
         let sum = self.adoption_sum();
         let adoptions = if std::mem::replace(reported, sum) == sum { 0 } else { sum };
-        Ok(Frame::new(FrameKind::DURABLE_STORED, &wire::DurableStored { batches, adoptions }, Bytes::new())?)
+        let unix_ms = if batches == 0 { self.shared.message_clock.reference() } else { 0 };
+        Ok(Frame::new(
+            FrameKind::DURABLE_STORED,
+            &wire::DurableStored { batches, adoptions, unix_ms },
+            Bytes::new(),
+        )?)
     }
 
     fn adoption_sum(&self) -> u64 {
@@ -194,7 +199,7 @@ impl<'a> Receiver<'a> {
 
     /// Stores the new entries of a batch. Returns `false`, and stores nothing, if the queue is full.
     pub(super) fn store_entries(&self, entries: Vec<wire::DurableEntry>) -> Result<bool, SessionError> {
-        let Shared { store, metrics, clock, events, .. } = self.shared;
+        let Shared { store, metrics, message_clock, events, .. } = self.shared;
         self.update_patterns();
         if !self.is_subscription_allowed() {
             return Err(SessionError::Refused);
@@ -205,13 +210,13 @@ impl<'a> Receiver<'a> {
         {
             return Err(SessionError::Refused);
         }
-        let now = clock.unix();
         let mut missed = 0;
         let mut ledger = store.ledger();
         if !self.has_room(&ledger, bytes)? {
             self.shared.refused_batches.lock().insert((self.reader, self.from), bytes);
             return Ok(false);
         }
+        let now = message_clock.stamp(&mut ledger);
         let is_for_lost_proxy = self.is_proxy && self.open.predecessor != 0;
         let keeps_all = is_for_lost_proxy || (self.is_proxy && self.shared.collection_secs.load(Relaxed) > 0);
         let mut unclaimed_queue = None;

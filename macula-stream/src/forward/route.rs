@@ -11,9 +11,10 @@ use macula_pubsub::Pattern;
 
 use crate::DropReason;
 use crate::access::ReadRights;
-use crate::message::Content;
+use crate::message::{Content, with_time};
 use crate::service::Shared;
 use crate::store::{Destination, Entry, Ledger, Offset, Reader, ReaderId, Store};
+use crate::timeline::Recipient;
 
 /// The last entry of each reader in a series of entries.
 pub(super) type Ends = BTreeMap<ReaderId, Offset>;
@@ -22,6 +23,8 @@ pub(super) type Ends = BTreeMap<ReaderId, Offset>;
 pub(super) struct Route {
     pub(super) node: NodeId,
     pub(super) open: wire::DurableOpen,
+    /// Replaced once a peer has accepted the stream.
+    pub(super) recipient: Recipient,
     reader: ReaderId,
     /// The reader's own queue, unless that belongs to this node's proxy.
     own: Option<Source>,
@@ -87,7 +90,17 @@ impl Route {
         let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
         let ordinal = AtomicU64::new(progress.cursor.ordinal);
         let own = Source::of(ledger, id).filter(|_| local.is_none());
-        Some(Self { node, open, reader: id, own, inherited, patterns, realm, ordinal })
+        Some(Self {
+            node,
+            open,
+            recipient: Recipient::Local,
+            reader: id,
+            own,
+            inherited,
+            patterns,
+            realm,
+            ordinal,
+        })
     }
 
     /// Returns the readers whose entries are sent.
@@ -176,13 +189,14 @@ impl Route {
             } else if is_denied || !topic.is_some_and(|topic| self.wants_inherited(shared, &topic)) {
                 continue;
             }
+            let time = || shared.message_clock.date(entry, self.recipient);
             prepared.push(wire::DurableEntry {
                 run: entry.run,
                 sequence: entry.index,
                 ordinal: self.ordinal.load(Relaxed),
                 is_inherited: own.is_none(),
                 is_shared: is_adopted && entry.offset(self.reader).is_some(),
-                message: if is_denied { Bytes::new() } else { entry.message.clone() },
+                message: if is_denied { Bytes::new() } else { with_time(&entry.message, time) },
                 publisher: entry.origin.as_ref().map(|origin| origin.publisher().clone()).unwrap_or_default(),
             });
         }

@@ -11,7 +11,7 @@ use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::SessionError;
 use super::batch::{BATCH_BYTES, Batch};
@@ -21,6 +21,7 @@ use super::route::{Ends, Route, has_work};
 use crate::access::ReadRights;
 use crate::service::Shared;
 use crate::store::{Entry, RUNS_MAX, ReaderId};
+use crate::timeline::Recipient;
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
@@ -106,7 +107,7 @@ impl<T: Transport> Forwarder<T> {
     /// Forwards entries until the backlog is empty and the idle timeout expires.
     async fn run(self) -> ReaderId {
         let mut rights = ReadRights::default();
-        while let Some((route, must_wait)) = self.route() {
+        while let Some((mut route, must_wait)) = self.route() {
             let owner = route.node;
             let peer_connected = self.shared.peer_connected.notified();
             let is_local = owner == self.shared.me;
@@ -118,7 +119,7 @@ impl<T: Transport> Forwarder<T> {
             }
             let ended = match is_local {
                 true => self.pass_to_local(&route, &rights).await,
-                false => self.session(&route, &mut rights).await,
+                false => self.session(&mut route, &mut rights).await,
             };
             // Persist the cursor before sending further runs. The store reports its own failures.
             let _ = self.shared.store.sync().await;
@@ -162,13 +163,16 @@ impl<T: Transport> Forwarder<T> {
     }
 
     /// Forwards entries over a single stream until either side closes it.
-    async fn session(&self, route: &Route, rights: &mut ReadRights) -> Result<(), SessionError> {
+    async fn session(&self, route: &mut Route, rights: &mut ReadRights) -> Result<(), SessionError> {
         let due = self.shared.due_barriers(self.reader).await?;
         // Marks are positions in the streams to the predecessor, which a successor would wait for in vain.
         let marks = if route.open.predecessor == 0 { due.marks.clone() } else { Bytes::new() };
         let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, marks)?;
+        let opened = Instant::now();
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
+        let wire::DurableStored { unix_ms, .. } = invitation.header()?;
+        route.recipient = Recipient::Peer(self.shared.message_clock.compare(unix_ms, opened.elapsed()));
         self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
 
@@ -283,7 +287,7 @@ impl<T: Transport> Forwarder<T> {
 
     /// Returns the number of batches in a DURABLE_STORED, once this node knows the moves of sessions that it reports.
     async fn read_stored(&self, route: &Route, frame: &Frame) -> Result<u64, SessionError> {
-        let wire::DurableStored { batches, adoptions } = frame.header()?;
+        let wire::DurableStored { batches, adoptions, .. } = frame.header()?;
         if adoptions > 0 {
             self.shared.await_adoptions(&route.node, adoptions).await;
         }

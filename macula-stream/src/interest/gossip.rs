@@ -37,6 +37,8 @@ use crate::service::Shared;
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for downstream peers before acknowledging a forwarded push.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that the clock reading in a digest is assumed to take at most to arrive.
+const DIGEST_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Timeout for one push or comparison.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Delay after the first failed comparison. It doubles up to [`RETRY_DELAY_MAX`].
@@ -194,7 +196,7 @@ impl<T: Transport> Gossip<T> {
     }
 
     async fn compare(&self, id: NodeId) -> Result<(), SessionError> {
-        let opening = opening(&self.shared.table.lock())?;
+        let opening = opening(&self.shared.table.lock(), self.shared.message_clock.reference())?;
         let (mut tx, mut rx) = self.transport.stream(id, opening).await?;
         let Some(theirs) = rx.recv().await? else { return Ok(()) };
         let buckets = covered_buckets(&theirs);
@@ -228,6 +230,7 @@ impl<T: Transport> Gossip<T> {
                 return Ok(tx.finish()?);
             }
             let theirs: wire::DurableDigest = first.header()?;
+            self.shared.message_clock.compare(theirs.unix_ms, DIGEST_DELAY_MAX);
             if theirs.sum != self.shared.table.lock().sum() {
                 let buckets = differing_buckets(&self.shared.table.lock(), &first);
                 let ours = digest(&self.shared.table.lock(), buckets)?;
@@ -391,12 +394,12 @@ fn announce(encoded: Vec<u8>) -> Result<Frame, SessionError> {
     Ok(Frame::new(FrameKind::DURABLE_ANNOUNCE, &(), encoded.into())?)
 }
 
-fn opening(table: &Table) -> Result<Frame, SessionError> {
+fn opening(table: &Table, unix_ms: u64) -> Result<Frame, SessionError> {
     let mut payload = Vec::new();
     if table.iter().count() > UNBUCKETED_MAX {
         payload.extend(table.bucket_sums().into_iter().flat_map(u64::to_be_bytes));
     }
-    digest_frame(table, payload)
+    digest_frame(table, unix_ms, payload)
 }
 
 fn differing_buckets(table: &Table, opening: &Frame) -> Buckets {
@@ -418,11 +421,15 @@ fn digest(table: &Table, buckets: Buckets) -> Result<Frame, SessionError> {
     if buckets != Buckets::ALL {
         payload.put_u64(buckets.0);
     }
-    digest_frame(table, payload)
+    digest_frame(table, 0, payload)
 }
 
-fn digest_frame(table: &Table, payload: Vec<u8>) -> Result<Frame, SessionError> {
-    Ok(Frame::new(FrameKind::DURABLE_DIGEST, &wire::DurableDigest { sum: table.sum() }, payload.into())?)
+fn digest_frame(table: &Table, unix_ms: u64, payload: Vec<u8>) -> Result<Frame, SessionError> {
+    Ok(Frame::new(
+        FrameKind::DURABLE_DIGEST,
+        &wire::DurableDigest { sum: table.sum(), unix_ms },
+        payload.into(),
+    )?)
 }
 
 /// Returns the mask that follows a digest's versions. Older releases ignore the buckets, and send none.

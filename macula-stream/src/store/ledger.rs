@@ -34,6 +34,8 @@ const SEGMENT_BYTES_PER_ID: u64 = 512;
 const CHECKPOINT_IDS_MIN: u64 = 1_024;
 /// Interval at which a reader's idle time is persisted.
 pub(crate) const IDLE_SAVE_SECS: u64 = 60 * 60;
+/// The metadata key under which the [timeline](crate::timeline) is stored.
+pub(crate) const TIMELINE_KEY: u64 = u64::from_be_bytes(*b"timeline");
 
 pub(crate) struct Ledger {
     pub(super) state: State,
@@ -171,6 +173,15 @@ impl Ledger {
         self.reader(id).and_then(|reader| reader.destination.tag).unwrap_or(id)
     }
 
+    /// Returns the [run](Entry::run) of new entries.
+    pub(crate) const fn run(&self) -> u64 {
+        self.run
+    }
+
+    pub(crate) fn timeline(&self) -> &[u8] {
+        self.state.metadata.get(&TIMELINE_KEY).map_or(&[], Vec::as_slice)
+    }
+
     pub(crate) const fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -182,7 +193,11 @@ impl Ledger {
     }
 
     pub(crate) fn metadata(&self) -> impl Iterator<Item = &[u8]> {
-        self.state.metadata.iter().filter(|(key, _)| **key != LOSSES_KEY).map(|(_, value)| value.as_slice())
+        self.state
+            .metadata
+            .iter()
+            .filter(|(key, _)| ![LOSSES_KEY, TIMELINE_KEY].contains(key))
+            .map(|(_, value)| value.as_slice())
     }
 
     /// Stores a value, or deletes it if `value` is empty.

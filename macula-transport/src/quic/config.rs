@@ -162,14 +162,16 @@ pub enum BindError {
     },
     /// The trust settings cannot be used.
     #[error("trust: {0}")]
-    Trust(#[from] TrustError),
+    Trust(TrustError),
     /// The TLS library refused the settings.
     #[error("TLS: {0}")]
-    Tls(#[from] rustls::Error),
+    Tls(rustls::Error),
     /// The function was called outside of a tokio runtime.
     #[error("a transport can only be bound within a tokio runtime")]
     NoRuntime,
 }
+
+macula_proto::from_causes!(BindError: Trust(TrustError), Tls(rustls::Error));
 
 impl BindError {
     pub(crate) fn of(addr: SocketAddr, cause: io::Error) -> Self {

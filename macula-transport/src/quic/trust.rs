@@ -76,7 +76,7 @@ pub enum TrustError {
         issuer: String,
     },
     /// The input does not contain the expected certificates or lists.
-    #[error("{0}")]
+    #[error(transparent)]
     Content(#[from] CredentialError),
     /// A file cannot be read or used.
     #[error("{}: {cause}", path.display())]

@@ -49,11 +49,13 @@ pub enum DeployError {
     LocksOut,
     /// The deployment could not be written to the data directory.
     #[error("the deployed policy cannot be stored: {0}")]
-    Storage(#[from] io::Error),
+    Storage(io::Error),
     /// The clock, which determines the version, is wrong for the given reason.
     #[error("{0}")]
     Clock(&'static str),
 }
+
+macula_proto::from_causes!(DeployError: Storage(io::Error));
 
 /// The deployment that a node keeps.
 #[derive(Clone, Debug)]

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use macula_config::ClockSetting;
 use macula_proto::{Clock, SystemClock, Timestamp, UnixMillis};
+use macula_stream::{ClockTrust, WallClock};
 
 /// A clock that keeps running while the machine is suspended. Used for leases, log timestamps and epochs.
 ///
@@ -33,6 +35,25 @@ impl Clock for DatedClock {
 
     fn unix(&self) -> UnixMillis {
         SystemClock::default().unix()
+    }
+}
+
+/// The clock by which stored messages are dated.
+#[derive(Debug)]
+pub(crate) struct ConfiguredClock(pub(crate) SystemClock, pub(crate) ClockSetting);
+
+impl WallClock for ConfiguredClock {
+    fn now(&self) -> UnixMillis {
+        self.0.unix()
+    }
+
+    fn trust(&self) -> ClockTrust {
+        match self.1 {
+            ClockSetting::Trusted => ClockTrust::Always,
+            ClockSetting::Untrusted => ClockTrust::Never,
+            _ if crate::sys::has_time_source() => ClockTrust::Likely,
+            _ => ClockTrust::Unknown,
+        }
     }
 }
 

@@ -246,6 +246,8 @@ impl Core {
             liveness: peer_view.clone(),
         };
         config.durable.scope = scope.as_ref().map(|member| member.scope.clone());
+        // Paused time would look like a system clock that is set all the time.
+        config.durable.wall_clock.take_if(|_| transport.is_in_process());
         let durable = Durable::open(transport.clone(), config.durable, environment)
             .map_err(|cause| StartError::File { path, cause })?;
         let pubsub = PubSub::new(

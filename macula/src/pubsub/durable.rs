@@ -1,11 +1,11 @@
 //! Durable subscriptions, which receive every matching message even if it was published while they were away.
 //!
-//! Start with [`Node::subscribe_durable`]. Publishers need no special code: each node stores its messages for
+//! Start with [`Node::durable_subscription`]. Publishers need no special code: each node stores its messages for
 //! the durable subscriptions that it knows, and forwards them when it can.
 
 use macula_proto::{Name, NodeId, Realm};
 pub use macula_pubsub::DurableOptions;
-use macula_pubsub::Pattern;
+use macula_pubsub::{Pattern, SubscribeOptions};
 pub use macula_stream::{
     Backlog, Delivery, DropReason, DurableCopy, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap,
     LINK_PREFIX, Loss, OutboxPosition, Parked, SUBSCRIPTIONS_MAX, Series, Span, SpanSet, SpanTracker,
@@ -24,30 +24,42 @@ impl Node {
     /// The subscription gets every matching message once, in each publishing node's order. It stays in force
     /// while it has no consumer and while this node is down or unreachable, until it
     /// [expires](DurableOptions::expiry) or is [deleted](Operator::delete_durable). A second consumer takes
-    /// over from the first.
+    /// over from the first. A message is delivered again unless it is [acknowledged](crate::Message::acknowledge).
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let dir = tempfile::tempdir()?;
-    /// use macula::pubsub::SubscribeOptions;
     /// use macula::pubsub::durable::Delivery;
     ///
     /// let node = macula::Node::builder().listen("127.0.0.1:0").data_dir(dir.path()).start().await?;
-    /// let options = SubscribeOptions::default().durable("archive")?;
-    /// drop(node.subscribe_durable(node.realm(), "meter.#", options.clone()).await?);
+    /// drop(node.durable_subscription("archive", "meter.#").await?);
     /// node.publish("meter.kitchen", "21.5").await?;
     ///
-    /// let mut archive = node.subscribe_durable(node.realm(), "meter.#", options).await?;
+    /// let mut archive = node.durable_subscription("archive", "meter.#").await?;
     /// match archive.recv().await? {
-    ///     // Dropping the message acknowledges it.
-    ///     Delivery::Message(message) => assert_eq!(message.payload, "21.5"),
+    ///     Delivery::Message(mut message) => {
+    ///         assert_eq!(message.payload, "21.5");
+    ///         message.acknowledge();
+    ///     }
     ///     Delivery::Gap(gap) => eprintln!("{} messages were dropped", gap.messages),
     /// }
     /// # node.shutdown().await;
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Errors
+    /// [`Error::Name`] if the name is invalid, and otherwise as for [`subscribe_durable`](Self::subscribe_durable).
+    pub fn durable_subscription(&self, name: &str, pattern: &str) -> Answer<DurableSubscription> {
+        match SubscribeOptions::default().durable(name) {
+            Ok(options) => self.subscribe_durable(self.realm(), pattern, options.explicit_ack()),
+            Err(error) => Answer::new(async { Err(error.into()) }),
+        }
+    }
+
+    /// Like [`durable_subscription`](Self::durable_subscription), with a realm and options. Without
+    /// [`DurableOptions::explicit_ack`], dropping a message acknowledges it.
     ///
     /// # Errors
     /// [`Error::Pattern`] if the pattern is invalid. [`Error::Durable`] if the node has no data directory or is

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_diagnostics::spans;
-use macula_proto::{Name, Realm};
+use macula_proto::{Name, PublicationTime, Realm};
 use macula_pubsub::{MissHandler, Payload, PublishOptions, Published, SendContext, Sending, Turn};
 use macula_stream::{Exemption, Recorded};
 use macula_transport::AnyTransport;
@@ -29,6 +29,7 @@ pub struct Publish {
     pub(crate) is_retained: bool,
     pub(crate) context: SendContext,
     pub(crate) exemption: Option<Exemption>,
+    pub(crate) time: Option<PublicationTime>,
     /// The stored copy that all clones share, if [`store_once`](Self::store_once) was called.
     pub(crate) recorded: Option<Arc<Mutex<Option<Recorded>>>>,
 }
@@ -65,6 +66,7 @@ impl Publish {
             is_retained: false,
             context: SendContext::default(),
             exemption: None,
+            time: None,
             recorded: None,
         }
     }
@@ -101,6 +103,14 @@ impl Publish {
     #[must_use]
     pub fn id(mut self, id: &str) -> Self {
         self.payload = self.payload.id(id);
+        self
+    }
+
+    /// Sets the [time of publication](crate::pubsub::Envelope::time) of a message that is passed on or derived from an
+    /// earlier one. `None` stands for the current time.
+    #[must_use]
+    pub const fn time(mut self, time: Option<PublicationTime>) -> Self {
+        self.time = time;
         self
     }
 

@@ -6,7 +6,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use macula_diagnostics::spans;
-use macula_proto::{Name, NodeId, Realm};
+use macula_proto::{Name, NodeId, PublicationTime, Realm};
 use macula_pubsub::{
     Acknowledged, Group, MissReason, Missed, Payload, PublishError, Published, Retained, Sending,
 };
@@ -63,7 +63,7 @@ pub(super) fn acknowledged(node: &Node, message: Publish, within: Duration) -> A
 /// Stores a message for the durable subscriptions that this node knows.
 fn record(inner: &Inner, message: &Publish, is_acknowledged: bool) -> Result<Option<Recorded>, Error> {
     let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-    let mode = Mode { is_retained: message.is_retained, is_acknowledged };
+    let mode = Mode { is_retained: message.is_retained, is_acknowledged, time: message.time };
     let Publish { topic, payload, exemption, .. } = message;
     let store = || inner.core.recorder.record(realm, topic, payload, mode, exemption.as_ref());
     let Some(recorded) = &message.recorded else { return store() };
@@ -107,6 +107,7 @@ async fn send_acknowledged(
     mut within: Duration,
 ) -> Result<Acknowledged, Error> {
     let started = Instant::now();
+    let time = message.time.unwrap_or_else(|| inner.core.durable.now());
     let was_recorded = recorded.is_some();
     let recorded = join_and_record(inner, &message, Some(within), recorded).await?;
     let fallback = GroupFallback::of(inner, &message);
@@ -119,6 +120,7 @@ async fn send_acknowledged(
     let realm = realm.as_ref().unwrap_or(&inner.realm);
     // A message that is stored for some destinations can no longer be withheld from all.
     context.all_or_none &= recorded.is_none() && fallback.is_none();
+    context.time = Some(time);
     context.stored_groups = fallback.iter().flat_map(GroupFallback::groups).collect();
     context.outbox_position = recorded.as_ref().map(|it| it.position.clone()).unwrap_or_default();
     let pubsub = inner.core.pubsub.with_context(context);
@@ -181,6 +183,7 @@ struct GroupFallback<'a> {
     topic: Name,
     payload: Payload,
     is_retained: bool,
+    time: Option<PublicationTime>,
     /// The groups, each with a proxy that has announced it.
     groups: BTreeMap<Group, NodeId>,
 }
@@ -196,6 +199,7 @@ impl<'a> GroupFallback<'a> {
             topic: message.topic.clone(),
             payload: message.payload.clone(),
             is_retained: message.is_retained,
+            time: message.time,
             groups,
         })
     }
@@ -206,7 +210,7 @@ impl<'a> GroupFallback<'a> {
 
     /// Stores the message for the groups that have not taken it, and updates the result.
     async fn complete(self, mut acknowledged: Acknowledged, within: Duration) -> Result<Acknowledged, Error> {
-        let Self { inner, realm, topic, payload, is_retained, mut groups } = self;
+        let Self { inner, realm, topic, payload, is_retained, time, mut groups } = self;
         // Failed lookups would make the caller publish the message again, and the groups would get it twice.
         acknowledged.unresolved = 0;
         for (group, _) in &acknowledged.groups {
@@ -225,7 +229,7 @@ impl<'a> GroupFallback<'a> {
             is_acknowledged: true,
             exemption: None,
         };
-        durable.store_for_groups(message, &unserved, within).await?;
+        durable.store_for_groups_at(message, time, &unserved, within).await?;
         acknowledged.unserved.retain(|group| !groups.contains_key(group));
         if !durable.is_persistent() {
             // The message is retried from memory, which is no promise that it arrives.

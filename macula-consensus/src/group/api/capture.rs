@@ -1,7 +1,7 @@
 //! The requests of a capturing node, and the format of captured entries.
 
 use bytes::Bytes;
-use macula_proto::{Name, NodeId, decode, wire};
+use macula_proto::{Name, NodeId, PublicationTime, decode, wire};
 use macula_transport::Transport;
 use prost::Message as _;
 
@@ -9,11 +9,9 @@ use crate::LogStore;
 use crate::group::api::log::Log;
 use crate::group::error::{CoordinationError, Result};
 use crate::objects::codec::id_out;
+use crate::objects::time_index::CAPTURED_PREFIX;
 use crate::objects::{Answer, CaptureInfo, Ended, Nonce, QueueOperation};
 use crate::raft::LogEntry;
-
-/// Marks an entry as a captured message. No UTF-8 text starts with these bytes.
-const PREFIX: &[u8] = b"\xffMC\x01";
 
 /// A published message that was stored in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,12 +27,15 @@ pub struct CapturedMessage {
     pub headers: Vec<(String, Bytes)>,
     /// The content.
     pub payload: Bytes,
+    /// The time of publication. [`LogEntry::message`] always sets it: for an entry without one, to the time of the
+    /// append, which is marked as uncertain.
+    pub time: Option<PublicationTime>,
 }
 
 impl CapturedMessage {
     /// Creates a message without a content type or headers.
     pub const fn new(topic: Name, publisher: NodeId, payload: Bytes) -> Self {
-        Self { topic, publisher, content_type: String::new(), headers: Vec::new(), payload }
+        Self { topic, publisher, content_type: String::new(), headers: Vec::new(), payload, time: None }
     }
 
     /// Encodes the message as a log entry.
@@ -49,24 +50,26 @@ impl CapturedMessage {
             content_type: self.content_type.clone(),
             headers: self.headers.iter().map(header).collect(),
             payload: self.payload.clone(),
+            time: self.time.map_or(0, PublicationTime::to_wire),
         };
-        [PREFIX, entry.encode_to_vec().as_slice()].concat().into()
+        [CAPTURED_PREFIX, entry.encode_to_vec().as_slice()].concat().into()
     }
 }
 
 impl LogEntry {
     /// Returns the message in this entry, or `None` if the entry was not captured.
     pub fn message(&self) -> Option<CapturedMessage> {
-        if !self.entry.starts_with(PREFIX) {
+        if !self.entry.starts_with(CAPTURED_PREFIX) {
             return None;
         }
-        let entry: wire::CapturedEntry = decode(self.entry.slice(PREFIX.len()..)).ok()?;
+        let entry: wire::CapturedEntry = decode(self.entry.slice(CAPTURED_PREFIX.len()..)).ok()?;
         Some(CapturedMessage {
             topic: entry.topic.parse().ok()?,
             publisher: NodeId::try_from(entry.publisher.as_ref()).ok()?,
             content_type: entry.content_type,
             headers: entry.headers.into_iter().map(|header| (header.name, header.value)).collect(),
             payload: entry.payload,
+            time: PublicationTime::from_wire(entry.time).or(Some(PublicationTime::uncertain(self.stamp))),
         })
     }
 }

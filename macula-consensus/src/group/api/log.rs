@@ -1,11 +1,12 @@
 //! The application handle for a replicated log.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::Object;
+use macula_proto::{Object, UnixMillis};
 use macula_transport::Transport;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use crate::group::error::{CoordinationError, Result};
 use crate::group::session::client::Client;
 use crate::group::session::log_watch::{LogSnapshot, LogWatch, WatchedLog};
 use crate::group::session::query::{Query, QueryResult};
+use crate::group::session::search::Selection;
 use crate::objects::limits::Bounded;
 use crate::objects::{
     Answer, Epoch, FencingToken, LogId, LogInfo, LogName, LogOffset, Nonce, QueueOperation, Refusal, Request,
@@ -62,6 +64,18 @@ pub struct LogPage {
     pub log: Option<LogInfo>,
     /// Consecutive entries, limited to 256 entries and 512 KiB.
     pub entries: Vec<LogEntry>,
+}
+
+/// A part of the result of a search for captured messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryPage {
+    /// The matching entries, in the order of the log. There may be none even if more follow.
+    pub entries: Vec<LogEntry>,
+    /// The offset at which the search continues.
+    pub next: LogOffset,
+    /// The end of the log. The search is complete once `next` has reached it.
+    pub end: LogOffset,
 }
 
 impl<T: Transport, S: LogStore> Log<T, S> {
@@ -201,6 +215,28 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         let query = Query::LogEntries { log: self.name.clone(), from };
         let QueryResult { logs, entries, .. } = self.client.agent.query(query, REQUEST_TIMEOUT).await?;
         Ok(LogPage { log: logs.into_iter().next(), entries })
+    }
+
+    /// Searches a bounded part of the log, starting at `from`, for the captured messages that match `pattern` and were
+    /// published within `times`.
+    ///
+    /// # Errors
+    /// [`Refusal::LogUnknown`] if the log does not exist. Another [`CoordinationError`] if the group does not respond.
+    pub async fn search(
+        &self,
+        pattern: &str,
+        times: Range<UnixMillis>,
+        from: LogOffset,
+    ) -> Result<HistoryPage> {
+        let selection = Selection { pattern: pattern.to_owned(), times };
+        let query = Query::History { log: self.name.clone(), from, selection: selection.clone() };
+        let QueryResult { logs, mut entries, searched, .. } =
+            self.client.agent.query(query, REQUEST_TIMEOUT).await?;
+        let end = logs.first().ok_or(Refusal::LogUnknown)?.next;
+        // An older release returns an ordinary page.
+        let next = searched.or(entries.last().map(|last| LogOffset(last.offset.0 + 1))).unwrap_or(end);
+        entries.retain(|entry| searched.is_some() || selection.includes(entry));
+        Ok(HistoryPage { entries, next, end })
     }
 
     /// Returns a stream of existing and future entries, starting at `from`.

@@ -10,7 +10,7 @@ use macula_proto::erase::boxed;
 use macula_proto::{Object, Timestamp, report};
 use macula_transport::Transport;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -43,6 +43,9 @@ const SESSION_IDLE_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a node checks whether its session is in use.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Maximum number of [delegated leases](crate::DelegatedLease). It leaves room below the group's limit of sessions per node.
+pub(crate) const DELEGATED_MAX: usize = 768;
+
 /// The current session and its lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct SessionView {
@@ -62,6 +65,7 @@ pub(crate) struct Client<T: Transport, S: LogStore> {
     /// Error from the last attempt to open a session.
     unopened: watch::Sender<Option<CoordinationError>>,
     pub(crate) watched: Watched,
+    pub(crate) delegated: Arc<Semaphore>,
 }
 
 impl<T: Transport, S: LogStore> Client<T, S> {
@@ -74,6 +78,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             used_until: Mutex::new(Instant::now()),
             unopened: watch::Sender::default(),
             watched: Watched::default(),
+            delegated: Arc::new(Semaphore::new(DELEGATED_MAX)),
         })
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use macula_proto::{UnixMillis, wire};
 
 use crate::LogStore;
+use crate::group::session::search::Selection;
 use crate::group::wire::message::{MessageError, node_in};
 use crate::objects::codec::queue::{pack_handouts, unpack_handouts};
 use crate::objects::codec::{id_out, millis};
@@ -36,6 +37,7 @@ pub(crate) enum Query {
     Logs(Option<LogName>),
     LogEntries { log: LogName, from: LogOffset },
     LogRange { log: LogName, from: LogOffset, count: NonZeroU32 },
+    History { log: LogName, from: LogOffset, selection: Selection },
     Pull { log: LogName, consumer: ConsumerId, session: SessionId, request: RequestId },
     Sessions(Option<SessionId>),
 }
@@ -53,14 +55,28 @@ pub(crate) struct QueryResult {
     pub(crate) consumers: Vec<ConsumerInfo>,
     pub(crate) capture: Option<CaptureInfo>,
     pub(crate) pull: PullOutcome,
+    /// The offset at which a search continues. `None` from a release that cannot search.
+    pub(crate) searched: Option<LogOffset>,
 }
 
 /// Runs a query against the local state.
 pub(crate) fn run_query<S: LogStore>(group: &Group<S>, query: &Query) -> Result<QueryResult, GroupError> {
-    if let Query::LogEntries { log, from } | Query::LogRange { log, from, .. } = query {
+    if let Query::LogEntries { log, from }
+    | Query::LogRange { log, from, .. }
+    | Query::History { log, from, .. } = query
+    {
         let Some(log) = group.with_objects(|objects| objects.log(log)) else {
             return Ok(QueryResult::default());
         };
+        if let Query::History { selection, .. } = query {
+            let (entries, next) = selection.search(group, &log, *from, PAGE_MAX, PAGE_BYTES)?;
+            return Ok(QueryResult {
+                logs: vec![log],
+                entries,
+                searched: Some(next),
+                ..QueryResult::default()
+            });
+        }
         let from = (*from).max(log.first);
         let end = match query {
             Query::LogRange { count, .. } => {
@@ -86,7 +102,7 @@ fn query_objects(objects: &Objects, query: &Query) -> QueryResult {
         Query::LockRequests(name) => seen.requests = objects.lock_requests(name, 0, PAGE_MAX),
         Query::Log(name) => seen.logs = objects.log(name).into_iter().collect(),
         Query::Logs(after) => seen.logs = objects.logs(after.as_ref(), PAGE_MAX),
-        Query::LogEntries { .. } | Query::LogRange { .. } => {}
+        Query::LogEntries { .. } | Query::LogRange { .. } | Query::History { .. } => {}
         Query::Pull { log, consumer, session, request } => {
             seen.pull = objects.pull_outcome(log, *consumer, *session, *request);
         }
@@ -108,9 +124,9 @@ impl Query {
             Self::LockRequests(name) => (Objects::LockRequests, named(name), false, 0),
             Self::Log(name) | Self::Pull { log: name, .. } => (Objects::Logs, named(name), false, 0),
             Self::Logs(after) => (Objects::Logs, after.as_ref().map(ToString::to_string), true, 0),
-            Self::LogEntries { log, from } | Self::LogRange { log, from, .. } => {
-                (Objects::LogEntries, named(log), false, from.0)
-            }
+            Self::LogEntries { log, from }
+            | Self::LogRange { log, from, .. }
+            | Self::History { log, from, .. } => (Objects::LogEntries, named(log), false, from.0),
             Self::Sessions(after) => (Objects::Sessions, after.as_ref().map(ToString::to_string), true, 0),
         };
         let count = match self {
@@ -126,13 +142,25 @@ impl Query {
             }),
             _ => None,
         };
-        wire::GroupLook { objects: objects.into(), name: name.unwrap_or_default(), list, from, count, pull }
+        let history = match self {
+            Self::History { selection, .. } => Some(selection.to_wire()),
+            _ => None,
+        };
+        wire::GroupLook {
+            objects: objects.into(),
+            name: name.unwrap_or_default(),
+            list,
+            from,
+            count,
+            pull,
+            history,
+        }
     }
 
     pub(crate) fn from_wire(query: wire::GroupLook) -> Result<Self, MessageError> {
         use wire::GroupObjects as Objects;
         let objects = query.objects();
-        let wire::GroupLook { name, list, from, count, pull, .. } = query;
+        let wire::GroupLook { name, list, from, count, pull, history, .. } = query;
         let after = !name.is_empty();
         Ok(match (objects, list) {
             (Objects::Elections, false) => Self::Election(parsed(&name)?),
@@ -151,10 +179,17 @@ impl Query {
                 None => Self::Log(parsed(&name)?),
             },
             (Objects::Logs, true) => Self::Logs(after.then(|| parsed(&name)).transpose()?),
-            (Objects::LogEntries, _) => match NonZeroU32::new(count) {
-                Some(count) => Self::LogRange { log: parsed(&name)?, from: LogOffset(from), count },
-                None => Self::LogEntries { log: parsed(&name)?, from: LogOffset(from) },
-            },
+            (Objects::LogEntries, _) => {
+                match (history.and_then(Selection::from_wire), NonZeroU32::new(count)) {
+                    (Some(selection), _) => {
+                        Self::History { log: parsed(&name)?, from: LogOffset(from), selection }
+                    }
+                    (None, Some(count)) => {
+                        Self::LogRange { log: parsed(&name)?, from: LogOffset(from), count }
+                    }
+                    (None, None) => Self::LogEntries { log: parsed(&name)?, from: LogOffset(from) },
+                }
+            }
             (Objects::Sessions, _) => Self::Sessions(after.then(|| parsed(&name)).transpose()?),
             (Objects::Unspecified, _) => {
                 return Err(MessageError::Wrong("unknown kind of query"));
@@ -204,6 +239,7 @@ impl QueryResult {
             capture: self.capture.as_ref().map(capture_out),
             handouts: pack_handouts(&self.pull.handouts),
             missed: self.pull.missed,
+            searched: self.searched.map(|offset| offset.0),
         }
     }
 
@@ -217,6 +253,7 @@ impl QueryResult {
             requests: seen.requests.into_iter().map(request_in).collect::<Result<_, _>>()?,
             entries: seen.entries.into_iter().map(entry_in).collect(),
             consumers: seen.consumers.into_iter().map(consumer_in).collect::<Result<_, _>>()?,
+            searched: seen.searched.map(LogOffset),
             capture: seen.capture.map(capture_in).transpose()?,
             pull: PullOutcome { handouts: unpack_handouts(&seen.handouts)?, missed: seen.missed },
         })

@@ -23,6 +23,7 @@ use super::super::position::{
 };
 use super::super::recovery::{self, RECOVERIES_MAX};
 use super::super::session::Session;
+use super::super::time_index::TimeIndex;
 use super::super::version::GroupVersion;
 use super::super::window::RequestWindow;
 use super::SnapshotError;
@@ -304,6 +305,7 @@ fn read_log(record: &wire::RecordLog) -> Result<Log, RecordError> {
         recovered: recovery::unpack(&record.recovered)?,
         fence: FencingToken::from_wire(record.fence),
         capture: None,
+        time_index: TimeIndex::unpack(&record.time_index),
         consumers: BTreeMap::new(),
     })
 }

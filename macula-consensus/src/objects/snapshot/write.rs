@@ -105,6 +105,7 @@ impl Writer {
             bytes: log.retention.bytes,
             age_ms: log.retention.age.map(millis),
             first: log.first.0,
+            time_index: log.time_index.pack(),
             recovered: recovery::pack(&log.recovered),
             fence: (log.fence > FencingToken::default()).then(|| log.fence.to_wire()),
         }));

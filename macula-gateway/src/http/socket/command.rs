@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::pubsub::Payload;
+use macula_http::state::StateLocation;
 use macula_http::{Failure, JsonObject, Whole};
 use serde::Deserialize;
 use serde::de::value::MapDeserializer;
@@ -54,6 +55,45 @@ impl<'a> Command<'a> {
         let missing = || Failure::invalid(format!("`{}` needs `{name}`", self.what.escape_debug()));
         let value = self.fields.remove(name).ok_or_else(missing)?;
         serde_json::from_str(value.get()).map_err(|error| Failure::invalid(format!("`{name}`: {error}")))
+    }
+
+    /// Removes and parses an optional field.
+    pub(super) fn take_or_default<T: Deserialize<'a> + Default>(&mut self, name: &str) -> Result<T, Failure> {
+        if self.has(name) { self.take(name) } else { Ok(T::default()) }
+    }
+
+    /// Removes the payload of a value that is stored without a media type or headers.
+    pub(super) fn bytes(&mut self) -> Result<bytes::Bytes, Failure> {
+        if self.has("headers") || self.has("content_type") {
+            return Err(Failure::invalid(format!(
+                "`{}` takes neither `headers` nor `content_type`",
+                self.what
+            )));
+        }
+        Ok(self.content()?.bytes)
+    }
+
+    /// Removes the fields that identify a shared object, or a field of one.
+    pub(super) fn location(&mut self) -> Result<StateLocation, Failure> {
+        Ok(StateLocation {
+            name: self.take("name")?,
+            path: self.take_or_default("path")?,
+            kind: self.take_or_default("kind")?,
+            realm: None,
+        })
+    }
+
+    /// Fails if any field remains.
+    pub(super) fn finish(self) -> Result<(), Failure> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Nothing {}
+        self.rest().map(|Nothing {}| ())
+    }
+
+    /// Returns the id of a command that requires one.
+    pub(super) fn required_id(&self) -> Result<u32, Failure> {
+        self.id.ok_or_else(|| Failure::invalid("this command requires an `id`, which is a positive integer"))
     }
 
     /// Returns whether a field is present.

@@ -28,6 +28,7 @@ const CONSUMERS_MAX: usize = 64;
 pub(super) struct SubscribeDurably {
     pattern: String,
     durable: String,
+    filter: Option<String>,
     /// Sequence number of the last message that the client has processed.
     #[serde(default, deserialize_with = "whole")]
     after: u64,
@@ -78,7 +79,7 @@ impl Consumers {
         id: u32,
         request: SubscribeDurably,
     ) -> Result<(), Failure> {
-        let SubscribeDurably { pattern: wanted, durable: name, after } = request;
+        let SubscribeDurably { pattern: wanted, durable: name, filter, after } = request;
         let pattern = pattern(&wanted)?;
         self.0.retain(|_, consumer| !consumer.task.is_finished());
         if self.0.len() >= CONSUMERS_MAX && !self.0.contains_key(&name) {
@@ -88,7 +89,7 @@ impl Consumers {
         let window = Arc::<Window>::default();
         let spelling = hub.node.operator().spelling_for(&wanted);
         let forwarder = Forwarder { hub, client, responses, id, pattern, spelling, window: window.clone() };
-        let task = tokio::spawn(boxed(forwarder.run(name.clone(), after)));
+        let task = tokio::spawn(boxed(forwarder.run(name.clone(), filter, after)));
         self.0.insert(name, ConsumerHandle { task, window });
         Ok(())
     }
@@ -113,12 +114,13 @@ impl Drop for ConsumerHandle {
 }
 
 impl Forwarder {
-    async fn run(self, name: String, after: u64) {
+    async fn run(self, name: String, filter: Option<String>, after: u64) {
         let attaching = Consumer::attach(
             &self.hub,
             self.client.clone(),
             &name,
             self.pattern.clone(),
+            filter.as_deref(),
             after,
             self.window.clone(),
         );

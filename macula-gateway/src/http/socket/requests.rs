@@ -13,7 +13,7 @@ use macula_gateway_core::hub::Hub;
 use macula_gateway_core::offers::IncomingCall;
 use macula_gateway_core::session::Attached;
 use macula_http::messaging::name;
-use macula_http::{ErrorCode, Failure, whole};
+use macula_http::{ErrorCode, Failure, Whole, whole};
 use macula_proto::erase::boxed;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -22,6 +22,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::command::Command;
 use super::durable::Consumers;
+use super::platform::{Platform, PlatformRequest};
 use super::served::{ServedProcedures, reply};
 use super::writer::Responses;
 use crate::http::content::JsonPayload;
@@ -34,7 +35,7 @@ use crate::http::{procedures, topics};
 const IN_FLIGHT_MAX: usize = 256;
 
 /// Hint for an unknown command.
-const COMMANDS_HINT: &str = "the commands are `publish`, `subscribe`, `unsubscribe`, `call`, `cancel`, `serve`, `unserve`, `answer`, `taken`, `acknowledge`, `delete` and `ping`";
+const COMMANDS_HINT: &str = "the commands are `publish`, `subscribe`, `unsubscribe`, `call`, `cancel`, `serve`, `unserve`, `answer`, `taken`, `acknowledge`, `delete` and `ping`; docs/HTTP.md has those for state, logs, leases and streams";
 
 /// The in-flight requests of one connection. Dropping it cancels all of them except publishes.
 pub(super) struct Requests {
@@ -44,8 +45,9 @@ pub(super) struct Requests {
     answers: Responses,
     in_flight: JoinSet<()>,
     publishing: JoinSet<()>,
-    /// Outgoing calls by request id, for `cancel`.
-    calls: HashMap<u32, AbortHandle>,
+    platform: Platform,
+    /// The requests that `cancel` can abort, by id.
+    cancellable: HashMap<u32, AbortHandle>,
     served: ServedProcedures,
     consumers: Consumers,
     last_call: u64,
@@ -83,10 +85,6 @@ struct Answer {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Nothing {}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Taken {
     #[serde(deserialize_with = "whole")]
     number: u64,
@@ -117,9 +115,22 @@ impl Requests {
         let in_flight = JoinSet::new();
         let publishing = JoinSet::new();
         let served = ServedProcedures::new(calls);
-        let calls = HashMap::new();
+        let cancellable = HashMap::new();
+        let platform = Platform::new(hub.clone(), client.clone());
         let consumers = Consumers::default();
-        Self { hub, client, session, answers, in_flight, publishing, calls, served, consumers, last_call: 0 }
+        Self {
+            hub,
+            client,
+            session,
+            answers,
+            in_flight,
+            publishing,
+            platform,
+            cancellable,
+            served,
+            consumers,
+            last_call: 0,
+        }
     }
 
     /// Executes one command, and sends an error response if it fails.
@@ -137,7 +148,7 @@ impl Requests {
         match &*command.what {
             "publish" => self.publish(command).await,
             "subscribe" if command.has("durable") => {
-                let id = needed(command.id)?;
+                let id = command.required_id()?;
                 let request = command.rest()?;
                 self.consumers.subscribe(
                     self.hub.clone(),
@@ -183,12 +194,14 @@ impl Requests {
                 self.served.answer(call, outcome);
                 Ok(())
             }
+            "progress" => self.progress(command).await,
             "cancel" => {
-                let id = needed(command.id)?;
-                let Nothing {} = command.rest()?;
-                if let Some(call) = self.calls.remove(&id) {
+                let id = command.required_id()?;
+                command.finish()?;
+                if let Some(call) = self.cancellable.remove(&id) {
                     call.abort();
                 }
+                self.platform.cancel(id);
                 Ok(())
             }
             "taken" => {
@@ -196,15 +209,34 @@ impl Requests {
                 Ok(())
             }
             "ping" => {
-                let id = needed(command.id)?;
-                let Nothing {} = command.rest()?;
+                let id = command.required_id()?;
+                command.finish()?;
                 self.answers.answer(Some(id), Ok(json!({}))).await;
                 Ok(())
             }
             "hello" => Err(Failure::invalid("`hello` was already sent on this connection")),
-            what => Err(Failure::invalid(format!("unknown command `{}`", what.escape_debug()))
-                .hint(Some(COMMANDS_HINT))),
+            _ => self.begin_platform(command).await,
         }
+    }
+
+    async fn begin_platform(&mut self, command: Command<'_>) -> Result<(), Failure> {
+        let id = command.required_id();
+        let what = command.what.clone();
+        let unknown = || {
+            Failure::invalid(format!("unknown command `{}`", what.escape_debug())).hint(Some(COMMANDS_HINT))
+        };
+        let request = PlatformRequest::read(command)?.ok_or_else(unknown)?;
+        let id = id?;
+        self.start_cancellable(id, boxed(self.platform.clone().execute(id, request))).await
+    }
+
+    async fn progress(&mut self, mut command: Command<'_>) -> Result<(), Failure> {
+        let id = command.required_id()?;
+        let part = reply(command.content()?);
+        let Whole(call) = command.take("call")?;
+        command.finish()?;
+        let sending = self.served.clone().progress(call, part);
+        self.start_cancellable(id, async move { sending.await.map(|()| json!({})) }).await
     }
 
     async fn publish(&mut self, mut command: Command<'_>) -> Result<(), Failure> {
@@ -225,7 +257,7 @@ impl Requests {
     }
 
     async fn subscribe(&mut self, command: Command<'_>) -> Result<(), Failure> {
-        let id = needed(command.id)?;
+        let id = command.required_id()?;
         let Subscribe { pattern: text, group, retained } = command.rest()?;
         let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
         let wanted = Subscription { identifier: Some(id), ..subscription(&text, group, retained)? };
@@ -266,7 +298,7 @@ impl Requests {
     }
 
     async fn call(&mut self, mut command: Command<'_>) -> Result<(), Failure> {
-        let id = needed(command.id)?;
+        let id = command.required_id()?;
         let payload = command.content()?;
         let procedure: String = command.take("procedure")?;
         let options: procedures::CallOptions = command.rest()?;
@@ -274,15 +306,23 @@ impl Requests {
         let client = self.client.clone();
         let call =
             async move { options.call(&hub, &client, &procedure, payload).await.map(JsonPayload::of_reply) };
-        if let Some(call) = self.start(Some(id), call).await? {
-            self.calls.retain(|_, call| !call.is_finished());
-            self.calls.insert(id, call);
+        self.start_cancellable(id, call).await
+    }
+
+    async fn start_cancellable<T: Serialize + Send + 'static>(
+        &mut self,
+        id: u32,
+        request: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<(), Failure> {
+        if let Some(task) = self.start(Some(id), request).await? {
+            self.cancellable.retain(|_, task| !task.is_finished());
+            self.cancellable.insert(id, task);
         }
         Ok(())
     }
 
     async fn serve(&mut self, command: Command<'_>) -> Result<(), Failure> {
-        let id = needed(command.id)?;
+        let id = command.required_id()?;
         let procedure = name(&command.rest::<Procedure>()?.procedure)?;
         let offering = self.served.clone().offer(self.hub.clone(), self.client.clone(), id, procedure);
         self.start(Some(id), async move { offering.await.map(|()| json!({})) }).await?;
@@ -341,9 +381,4 @@ impl Drop for Requests {
         // Clients often disconnect right after their last publish, which must still complete.
         self.publishing.detach_all();
     }
-}
-
-/// Returns the id of a command that requires one.
-fn needed(id: Option<u32>) -> Result<u32, Failure> {
-    id.ok_or_else(|| Failure::invalid("this command requires an `id`, which is a positive integer"))
 }

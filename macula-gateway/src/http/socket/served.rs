@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use macula::pubsub::Payload;
-use macula::{HandlerError, Name, Reply};
+use macula::{Call, HandlerError, Name, Reply};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::offers::{IncomingCall, Offer, PROCEDURES_MAX};
@@ -28,7 +28,12 @@ pub(super) struct ServedProcedures {
     /// Queue through which calls reach the connection.
     calls: mpsc::Sender<IncomingCall>,
     offers: Arc<Mutex<BTreeMap<Name, Offered>>>,
-    pending: Arc<Mutex<HashMap<u64, oneshot::Sender<Outcome>>>>,
+    pending: Arc<Mutex<HashMap<u64, PendingCall>>>,
+}
+
+struct PendingCall {
+    call: Arc<Call>,
+    reply: oneshot::Sender<Outcome>,
 }
 
 struct Offered {
@@ -52,6 +57,8 @@ struct CallDetails {
     #[serde(flatten)]
     content: JsonPayload,
     caller: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
     timeout_ms: u64,
 }
 
@@ -115,10 +122,11 @@ impl ServedProcedures {
             procedure: call.procedure.to_string(),
             content: JsonPayload::new(&call.payload, &call.content_type, call.headers.clone()),
             caller: call.caller.to_string(),
+            user: call.user.as_deref().map(str::to_owned),
             timeout_ms: millis(call.remaining()),
         };
         let (reply, replied) = oneshot::channel();
-        self.pending.lock().insert(number, reply);
+        self.pending.lock().insert(number, PendingCall { call: Arc::new(call), reply });
         if !answers.notify(&CallNotification { call: called }).await {
             self.pending.lock().remove(&number);
             let _ = answer.send(Err(HandlerError::new(
@@ -140,10 +148,17 @@ impl ServedProcedures {
         }
     }
 
+    /// Sends a part of a streamed reply, and waits while the caller is reading slowly.
+    pub(super) async fn progress(self, call: u64, part: Reply) -> Result<(), Failure> {
+        let ended = || Failure::not_found(format!("call {call} has ended"));
+        let call = self.pending.lock().get(&call).map(|pending| pending.call.clone()).ok_or_else(ended)?;
+        call.progress(part).await.map_err(|_| ended())
+    }
+
     /// Completes a call with the client's reply. Does nothing if the call is no longer pending.
     pub(super) fn answer(&self, call: u64, outcome: Outcome) {
         if let Some(pending) = self.pending.lock().remove(&call) {
-            let _ = pending.send(outcome);
+            let _ = pending.reply.send(outcome);
         }
     }
 }

@@ -262,14 +262,14 @@ impl Captures {
             let batch = Batch::receive(&self.durable, &mut subscription, log, &mut missed).await?;
             log.capture(source.nonce, batch.first, batch.missed, batch.entries).await?;
             for mut message in batch.messages {
-                message.0.acknowledge();
+                message.acknowledge();
             }
         }
     }
 
     async fn subscribe(&self, target: &Target, pattern: Pattern) -> Result<DurableSubscription, Error> {
         let options = SubscribeOptions::default().durable(target.subscription()?.as_str())?;
-        Ok(self.durable.subscribe(&target.realm, pattern, options).await?)
+        Ok(self.durable.subscribe(&target.realm, pattern, options.explicit_ack()).await?)
     }
 
     fn backlog(&self, target: &Target) -> Option<Backlog> {
@@ -333,7 +333,7 @@ struct Batch {
     /// Number of messages that were lost just before the first.
     missed: u64,
     entries: Vec<Bytes>,
-    messages: Vec<Unstored>,
+    messages: Vec<Message>,
 }
 
 impl Batch {
@@ -354,28 +354,28 @@ impl Batch {
             };
             let Ok(delivery) = delivery else { break };
             let mut message = match delivery? {
-                Delivery::Message(message) => Unstored(message),
+                Delivery::Message(message) => message,
                 Delivery::Gap(gap) => {
                     log.report_uncaptured(gap.messages, "a backlog was full or expired, or a disk lost them");
                     *missed += gap.messages;
                     continue;
                 }
             };
-            let entry = message.to_entry();
+            let entry = to_entry(&message);
             if entry.len() > APPEND_BYTES_MAX {
                 log.report_uncaptured(1, "the message is larger than the largest log entry");
                 durable.record_loss(subscription.name().as_str(), DropReason::Rejected, 1);
                 *missed += 1;
-                message.0.acknowledge();
+                message.acknowledge();
                 continue;
             }
             if batch.entries.is_empty() {
-                batch.first = message.0.sequence;
+                batch.first = message.sequence;
                 batch.missed = std::mem::take(missed);
                 deadline = Some(Instant::now() + LINGER);
             }
             bytes += entry.len();
-            if bytes > APPEND_BYTES_MAX || message.0.sequence != batch.first + batch.entries.len() as u64 {
+            if bytes > APPEND_BYTES_MAX || message.sequence != batch.first + batch.entries.len() as u64 {
                 // Dropping the message declines it, so it starts the next batch.
                 break;
             }
@@ -386,24 +386,11 @@ impl Batch {
     }
 }
 
-/// A message that is declined when dropped, unless it was acknowledged. A bare [`Message`] would be
-/// acknowledged, and lost, if its task failed or was aborted.
-struct Unstored(Message);
-
-impl Unstored {
-    fn to_entry(&self) -> Bytes {
-        let message = &self.0;
-        let mut captured =
-            CapturedMessage::new(message.topic.clone(), message.publisher, message.payload.clone());
-        captured.content_type = message.content_type.to_string();
-        captured.headers =
-            message.headers.iter().map(|(name, value)| (name.to_owned(), value.clone())).collect();
-        captured.to_entry()
-    }
-}
-
-impl Drop for Unstored {
-    fn drop(&mut self) {
-        self.0.decline();
-    }
+fn to_entry(message: &Message) -> Bytes {
+    let mut captured =
+        CapturedMessage::new(message.topic.clone(), message.publisher, message.payload.clone());
+    captured.content_type = message.content_type.to_string();
+    captured.headers = message.headers.iter().map(|(name, value)| (name.to_owned(), value.clone())).collect();
+    captured.time = message.time;
+    captured.to_entry()
 }

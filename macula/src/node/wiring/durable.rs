@@ -1,10 +1,11 @@
 //! Connects durable delivery to the configuration and to publishing.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_config::WhenFull;
-use macula_proto::{Name, Realm};
-use macula_pubsub::{Payload, PubSub, RetainError};
+use macula_proto::{Name, PublicationTime, Realm, SystemClock};
+use macula_pubsub::{Payload, PubSub, RetainError, SendContext};
 use macula_stream::{Durable, DurableConfig, Exemption, GroupMessage, Limits, Outgoing, Recorded, Storage};
 use macula_transport::AnyTransport;
 use macula_trust::MeshFiles;
@@ -14,6 +15,7 @@ use crate::Error;
 use crate::config::{Config, KEYS};
 use crate::data_dir::DataDir;
 use crate::layers::AnyDirectory;
+use crate::node::clock::ConfiguredClock;
 
 /// How long one attempt to deliver a stored message waits for the members of its queue group.
 const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,6 +32,8 @@ pub(crate) struct Recorder {
 pub(crate) struct Mode {
     pub(crate) is_retained: bool,
     pub(crate) is_acknowledged: bool,
+    /// See [`Publish::time`](crate::Publish::time).
+    pub(crate) time: Option<PublicationTime>,
 }
 
 pub(crate) fn config(config: &Config, data: Option<&DataDir>) -> DurableConfig {
@@ -37,6 +41,7 @@ pub(crate) fn config(config: &Config, data: Option<&DataDir>) -> DurableConfig {
     durable.realms = config.node.realms.iter().cloned().collect();
     durable.storage = data.map_or(Storage::Memory, |data| Storage::Directory(data.durable_dir()));
     durable.limits = limits(config);
+    durable.wall_clock = Some(Arc::new(ConfiguredClock(SystemClock::default(), config.durable.clock)));
     durable.node_name.clone_from(&config.node.name);
     // The authority's key and a chosen name together identify a server that was rebuilt.
     let holds_key = data.is_some_and(|data| MeshFiles::of(data.path()).key_version().is_some());
@@ -69,7 +74,10 @@ impl Recorder {
         let deliver = move |message: GroupMessage| {
             let pubsub = pubsub.clone();
             async move {
-                let GroupMessage { group, realm, topic, payload, is_retained, .. } = message;
+                let GroupMessage { group, realm, topic, payload, is_retained, time, .. } = message;
+                let mut context = SendContext::default();
+                context.time = time;
+                let pubsub = pubsub.with_context(context);
                 let taken =
                     pubsub.publish_to_group(&realm, &topic, payload, &group, is_retained, REDELIVERY_TIMEOUT);
                 taken.await.unwrap_or(false)
@@ -94,7 +102,7 @@ impl Recorder {
         if !self.durable.may_match(realm, topic.as_str(), mode.is_acknowledged) {
             return Ok(None);
         }
-        let Mode { is_retained, is_acknowledged } = mode;
+        let Mode { is_retained, is_acknowledged, time } = mode;
         match self.pubsub.check_publish(realm, topic, payload) {
             Err(error) if is_retained => return Err(RetainError::from(error).into()),
             checked => checked?,
@@ -103,13 +111,7 @@ impl Recorder {
             // A refused value is not published, so durable subscriptions must not get it either.
             self.pubsub.check_retained_size(realm, topic, payload.bytes.len())?;
         }
-        Ok(self.durable.record(Outgoing {
-            realm,
-            topic,
-            payload,
-            is_retained,
-            is_acknowledged,
-            exemption,
-        })?)
+        let message = Outgoing { realm, topic, payload, is_retained, is_acknowledged, exemption };
+        Ok(self.durable.record_at(message, time)?)
     }
 }

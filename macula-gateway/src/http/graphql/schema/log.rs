@@ -1,16 +1,15 @@
-//! Reading and appending to replicated logs.
+//! Reading replicated logs.
 
-use bytes::Bytes;
 use juniper::graphql_object;
-use macula::authorization::Right;
-use macula::coordination::LogOffset;
 use macula::pubsub::Payload;
 use macula::pubsub::spelling::Spelling;
 use macula_http::Failure;
+use macula_http::times::MessageTime;
 
 use super::content::Content;
 use crate::http::graphql::context::{Caller, Context};
 use crate::http::graphql::scalars::{Long, Scalar};
+use crate::http::logs::{self, ReadOptions};
 
 pub(super) struct LogPage {
     entries: Vec<LogEntry>,
@@ -21,35 +20,24 @@ pub(super) struct LogPage {
 struct LogEntry {
     offset: u64,
     time_ms: u64,
+    time: MessageTime,
     topic: Option<String>,
     content: Content,
 }
 
-/// Reads up to `first` entries from the offset `from`. Returns `None` if the log does not exist.
+/// Returns `None` if the log does not exist.
 pub(super) async fn read(
     caller: &Caller,
     name: &str,
-    from: u64,
-    first: usize,
+    options: &ReadOptions,
 ) -> Result<Option<LogPage>, Failure> {
-    let page = open(caller, name)?.read(LogOffset(from)).await?;
-    let Some(log) = page.log else { return Ok(None) };
+    let page = options.read(&logs::open(&caller.hub, &caller.client, name)?).await?;
     let spelling = caller.hub.node.operator().spelling();
-    let entries: Vec<LogEntry> =
-        page.entries.iter().take(first).map(|entry| LogEntry::new(entry, spelling)).collect();
-    let next = entries.last().map_or(from.max(log.first.0), |entry| entry.offset + 1);
-    Ok(Some(LogPage { entries, next, end: log.next.0 }))
-}
-
-/// Appends an entry, and returns its offset.
-pub(super) async fn append(caller: &Caller, name: &str, entry: Bytes) -> Result<u64, Failure> {
-    Ok(open(caller, name)?.append_all(vec![entry]).await?.0)
-}
-
-fn open(caller: &Caller, name: &str) -> Result<macula::Log, Failure> {
-    let log = caller.hub.node.log(name)?;
-    caller.client.may(Right::Log, name)?;
-    Ok(log)
+    Ok(page.map(|page| LogPage {
+        entries: page.entries.iter().map(|entry| LogEntry::new(entry, spelling)).collect(),
+        next: page.next.0,
+        end: page.end.0,
+    }))
 }
 
 impl LogEntry {
@@ -57,18 +45,30 @@ impl LogEntry {
         let offset = entry.offset.0;
         let time_ms = entry.stamp.0;
         let Some(message) = entry.message() else {
-            return Self { offset, time_ms, topic: None, content: Content::of_bytes(entry.entry.clone()) };
+            return Self {
+                offset,
+                time_ms,
+                time: MessageTime::default(),
+                topic: None,
+                content: Content::of_bytes(entry.entry.clone()),
+            };
         };
         let mut payload = Payload::new(message.payload);
         for (name, value) in message.headers {
             payload = payload.header(&name, value);
         }
         let content = Content::of_message(&payload.bytes, &message.content_type, &payload.headers);
-        Self { offset, time_ms, topic: Some(spelling.apply(message.topic.as_str()).into_owned()), content }
+        Self {
+            offset,
+            time_ms,
+            time: message.time.into(),
+            topic: Some(spelling.apply(message.topic.as_str()).into_owned()),
+            content,
+        }
     }
 }
 
-/// Consecutive entries of a log.
+/// A page of a log.
 #[graphql_object(context = Context, scalar = Scalar)]
 impl LogPage {
     fn entries(&self, context: &Context) -> &[LogEntry] {
@@ -96,6 +96,16 @@ impl LogEntry {
     /// Time of the append in Unix milliseconds.
     fn time_ms(&self) -> Long {
         self.time_ms.into()
+    }
+
+    /// Time of publication of a captured message in Unix milliseconds.
+    fn published_ms(&self) -> Option<Long> {
+        self.time.published_ms.map(Long::from)
+    }
+
+    /// Whether that time comes from a clock that could not be verified.
+    fn time_uncertain(&self) -> bool {
+        self.time.time_uncertain
     }
 
     /// The topic of a captured message, or null for an entry that was appended directly.

@@ -10,6 +10,7 @@ use macula::pubsub::spelling::{Spelling, canonical};
 use macula::pubsub::{Pattern, Payload};
 use macula_gateway_core::hub::Hub;
 use macula_http::Failure;
+use macula_http::times::MessageTime;
 
 use super::content::Content;
 use crate::http::graphql::context::{Caller, Context};
@@ -31,6 +32,7 @@ pub(super) struct Message {
     topic: String,
     content: Content,
     is_retained: bool,
+    time: MessageTime,
 }
 
 pub(super) struct RetainedPage {
@@ -53,12 +55,22 @@ pub(super) struct DurableDelivery {
 impl Message {
     pub(super) fn new(topic: &Name, payload: &Payload, spelling: Spelling, is_retained: bool) -> Self {
         let content = Content::of_message(&payload.bytes, &payload.content_type, &payload.headers);
-        Self { topic: spelling.apply(topic.as_str()).into_owned(), content, is_retained }
+        Self {
+            topic: spelling.apply(topic.as_str()).into_owned(),
+            content,
+            is_retained,
+            time: MessageTime::default(),
+        }
     }
 
     pub(super) fn of_durable(message: &macula::Message, spelling: Spelling) -> Self {
         let content = Content::of_message(&message.payload, &message.content_type, &message.headers);
-        Self { topic: spelling.apply(message.topic.as_str()).into_owned(), content, is_retained: false }
+        Self {
+            topic: spelling.apply(message.topic.as_str()).into_owned(),
+            content,
+            is_retained: false,
+            time: message.time.into(),
+        }
     }
 }
 
@@ -147,6 +159,16 @@ impl Message {
 
     fn content(&self) -> &Content {
         &self.content
+    }
+
+    /// Time of publication in Unix milliseconds. Only set for `durableMessages`.
+    fn published_ms(&self) -> Option<Long> {
+        self.time.published_ms.map(Long::from)
+    }
+
+    /// Whether that time comes from a clock that could not be verified.
+    fn time_uncertain(&self) -> bool {
+        self.time.time_uncertain
     }
 
     /// Whether this is a stored value, as opposed to a message that has just been published.

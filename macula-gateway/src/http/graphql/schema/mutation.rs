@@ -7,13 +7,13 @@ use macula_http::{ErrorCode, Failure, state};
 
 use super::content::{Content, ContentInput};
 use super::state::{StateChange, StateChangeResult, StateKind};
-use super::{RootResult, log, unsigned};
-use crate::http::DurableWindows;
+use super::{RootResult, unsigned};
 use crate::http::graphql::context::{Caller, Context};
 use crate::http::graphql::scalars::{Long, Scalar, int};
 use crate::http::procedures::CallOptions;
 use crate::http::state::{ChangeOptions, location};
 use crate::http::topics::PublishOptions;
+use crate::http::{DurableWindows, logs};
 
 pub(in crate::http::graphql) struct Mutation;
 
@@ -76,6 +76,7 @@ impl Mutation {
         let options = CallOptions {
             timeout_ms: milliseconds("timeoutMs", timeout_ms)?,
             idempotent: idempotent.unwrap_or_default(),
+            node: None,
         };
         let payload = content.map_or_else(|| Ok(Payload::default()), ContentInput::into_payload)?;
         let reply =
@@ -102,7 +103,7 @@ impl Mutation {
             for_ms: milliseconds("forMs", for_ms)?,
             kind: kind.map(StateKind::parameter),
         };
-        let changed = options.apply(hub, client, name, content.into_bytes()?).await;
+        let changed = options.apply(hub, client, name, Vec::new(), content.into_bytes()?).await;
         Ok(Some(changed.map_err(|failure| caller.error(failure))?.into()))
     }
 
@@ -124,7 +125,7 @@ impl Mutation {
     /// Appends an entry to a log, and returns its offset.
     async fn append(context: &Context, log: String, content: ContentInput) -> RootResult<Long> {
         let caller = &*context.caller;
-        let offset = log::append(caller, &log, content.into_bytes()?).await;
+        let offset = logs::append(&caller.hub, &caller.client, &log, None, content.into_bytes()?).await;
         Ok(Some(offset.map_err(|failure| caller.error(failure))?.into()))
     }
 

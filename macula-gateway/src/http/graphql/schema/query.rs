@@ -7,10 +7,12 @@ use macula_http::Failure;
 
 use super::log::{self, LogPage};
 use super::message::RetainedPage;
-use super::state::{Lookup, State, StateKind};
+use super::state::{State, StateKind};
 use super::{RootResult, unsigned};
 use crate::http::graphql::context::Context;
 use crate::http::graphql::scalars::{Long, Scalar};
+use crate::http::logs::ReadOptions;
+use crate::http::state::{Lookup, location};
 
 const PAGE_ITEMS_DEFAULT: i32 = 100;
 
@@ -46,8 +48,9 @@ impl Query {
     ) -> RootResult<Arc<State>> {
         let caller = &*context.caller;
         let read = async {
-            match Lookup::read(caller, &name, kind).await {
-                Ok(Lookup::Found(snapshot)) => Ok(snapshot.into_state()),
+            let location = location(&caller.client, name.clone(), kind.map(StateKind::parameter))?;
+            match Lookup::read(&caller.hub.node, location).await {
+                Ok(Lookup::Found(snapshot)) => Ok(State::of(snapshot)),
                 Ok(Lookup::Absent) => Ok(None),
                 Ok(Lookup::Unconfirmed(failure)) | Err(failure) => Err(caller.error(failure)),
             }
@@ -56,6 +59,7 @@ impl Query {
     }
 
     /// Returns entries of a log, or null if it does not exist. A page ends early after 256 entries or 512 KiB.
+    /// With `pattern`, `since` or `until`, it has only the matching captured messages.
     async fn log(
         context: &Context,
         name: String,
@@ -63,13 +67,23 @@ impl Query {
         #[graphql(default = PAGE_ITEMS_DEFAULT, description = "Maximum number of entries.")] first: Option<
             i32,
         >,
+        pattern: Option<String>,
+        #[graphql(description = "Earliest time of publication, such as `2026-03-01T14:30Z` or `2h`.")] since: Option<String>,
+        #[graphql(description = "Time of publication at which the range ends.")] until: Option<String>,
     ) -> RootResult<Arc<LogPage>> {
         let caller = &*context.caller;
         let from = from.map_or(Ok(0), |from| unsigned("from", from))?;
-        let first = page_size(first)?;
+        let options = ReadOptions {
+            from: Some(from),
+            max: Some(page_size(first)? as u64),
+            pattern,
+            since,
+            until,
+            csv: false,
+        };
         let read =
-            async { log::read(caller, &name, from, first).await.map_err(|failure| caller.error(failure)) };
-        context.reads.log.get((name.clone(), from, first), read).await
+            async { log::read(caller, &name, &options).await.map_err(|failure| caller.error(failure)) };
+        context.reads.log.get((name.clone(), options.clone()), read).await
     }
 }
 

@@ -14,13 +14,14 @@ use super::RootResult;
 use super::log::LogPage;
 use super::message::RetainedPage;
 use super::state::{State, StateKind};
+use crate::http::logs::ReadOptions;
 
 /// The results of one query's top-level fields, by their arguments.
 #[derive(Default)]
 pub(in crate::http::graphql) struct Reads {
     pub(super) retained: Results<(String, usize, Option<String>), RetainedPage>,
     pub(super) state: Results<(String, Option<StateKind>), State>,
-    pub(super) log: Results<(String, u64, usize), LogPage>,
+    pub(super) log: Results<(String, ReadOptions), LogPage>,
 }
 
 pub(super) struct Results<A, T>(Mutex<HashMap<A, Arc<SharedResult<T>>>>);

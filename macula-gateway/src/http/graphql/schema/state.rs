@@ -2,13 +2,13 @@
 
 use juniper::{GraphQLEnum, GraphQLObject, graphql_object};
 use macula::state::Kind;
-use macula_http::state::{self, StateChanged, StateContent, StateField, StateObject, UNCONFIRMED_HINT};
-use macula_http::{ErrorCode, Failure, Payload};
+use macula_http::Payload;
+use macula_http::state::{StateChanged, StateContent, StateField};
 
 use super::content::Content;
-use crate::http::graphql::context::{Caller, Context};
+use crate::http::graphql::context::Context;
 use crate::http::graphql::scalars::{Long, Scalar};
-use crate::http::state::{Change, location};
+use crate::http::state::{Change, Snapshot};
 
 /// The data type of a shared state object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, GraphQLEnum)]
@@ -43,13 +43,6 @@ pub(super) struct StateChangeResult {
     created: bool,
     /// The value of a counter after the change, as this gateway sees it.
     count: Option<Long>,
-}
-
-/// An object as it was read.
-#[derive(Clone, PartialEq)]
-pub(super) struct Snapshot {
-    object: StateObject,
-    is_complete: bool,
 }
 
 pub(super) struct State {
@@ -97,40 +90,11 @@ impl From<StateChanged> for StateChangeResult {
     }
 }
 
-/// The outcome of reading an object.
-pub(super) enum Lookup {
-    Found(Snapshot),
-    Absent,
-    /// The object was not found, but unreachable replicas may have it.
-    Unconfirmed(Failure),
-}
-
-impl Lookup {
-    pub(super) async fn read(caller: &Caller, name: &str, kind: Option<StateKind>) -> Result<Self, Failure> {
-        let location = location(&caller.client, name.to_owned(), kind.map(StateKind::parameter))?;
-        match state::read(&caller.hub.node, location).await {
-            Ok(read) => Ok(Self::Found(Snapshot { object: read.answer.0, is_complete: read.is_complete })),
-            Err(failure) if failure.code() == ErrorCode::NotFound => {
-                let info = failure.into_info();
-                Ok(match info.hint.as_deref() {
-                    hint @ Some(UNCONFIRMED_HINT) => {
-                        Self::Unconfirmed(Failure::not_found(info.message).hint(hint))
-                    }
-                    _ => Self::Absent,
-                })
-            }
-            Err(failure) => Err(failure),
-        }
-    }
-}
-
-impl Snapshot {
-    pub(super) fn into_state(self) -> Option<State> {
-        Some(State::new(self.object.name, self.object.content?, self.is_complete))
-    }
-}
-
 impl State {
+    pub(super) fn of(Snapshot { object, is_complete }: Snapshot) -> Option<Self> {
+        Some(Self::new(object.name, object.content?, is_complete))
+    }
+
     fn new(name: String, content: StateContent, is_complete: bool) -> Self {
         let field = |StateField { field, content, .. }| Self::new(field, content, is_complete);
         let value = match content {

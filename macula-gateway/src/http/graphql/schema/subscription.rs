@@ -1,32 +1,28 @@
 //! The `Subscription` type.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::stream::{self, BoxStream, SelectAll};
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
 use juniper::graphql_subscription;
 use macula::authorization::Right;
 use macula::pubsub::Pattern;
 use macula::pubsub::spelling::Spelling;
-use macula::state::Shared;
-use macula_gateway_core::delivery::RetainedWanted;
-use macula_gateway_core::session::{Attached, Promise};
-use macula_http::{ErrorCode, Failure};
+use macula_http::Failure;
 use macula_proto::erase::BoxFuture;
 use tokio::task::coop::consume_budget;
 
 use super::message::{Delivery, DurableDelivery, Message};
-use super::state::{Lookup, Snapshot, State, StateKind};
+use super::state::{State, StateKind};
 use super::unsigned;
 use crate::http::DurableWindows;
 use crate::http::consumer::{Consumed, Consumer, Window};
 use crate::http::graphql::context::{Caller, Context};
 use crate::http::graphql::errors::ResolverError;
 use crate::http::graphql::scalars::{Long, Scalar};
-use crate::http::request::pattern;
-use crate::http::session::{self, subscription};
-use crate::http::state::location;
+use crate::http::request::{pattern, while_allowed};
+use crate::http::session::SingleSubscription;
+use crate::http::state::{StateWatch, location};
 
 pub(in crate::http::graphql) struct Subscription;
 
@@ -106,9 +102,8 @@ fn require_post(caller: &Caller, what: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A subscription with a session of its own, which ends with it.
 struct LiveMessages {
-    session: Arc<Attached>,
+    session: SingleSubscription,
     spelling: Spelling,
 }
 
@@ -131,12 +126,7 @@ impl LiveMessages {
         if group.is_some() {
             require_post(caller, "a queue group")?;
         }
-        let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
-        let wanted = subscription(pattern, group, retained)?;
-        let session =
-            session::resume(&caller.hub, &caller.client, None, Promise::Queued, u16::MAX).await?.attached;
-        session.expire_after(Duration::ZERO);
-        session.subscribe(wanted).await?;
+        let session = SingleSubscription::open(&caller.hub, &caller.client, pattern, group, retained).await?;
         Ok(Self { session, spelling: caller.hub.node.operator().spelling_for(pattern) })
     }
 }
@@ -145,15 +135,7 @@ impl Source for LiveMessages {
     type Event = Delivery;
 
     async fn next(&mut self, caller: &Caller) -> Result<Delivery, Failure> {
-        let mut deliveries = Vec::new();
-        tokio::select! {
-            biased;
-            withdrawn = self.session.withdrawn() => return Err(withdrawn.error.into()),
-            _ = self.session.next(&mut deliveries, 1) => {}
-        }
-        let delivery =
-            deliveries.pop().ok_or_else(|| Failure::new(ErrorCode::Closed, "the session has ended"))?;
-        self.session.taken(delivery.number);
+        let delivery = self.session.next().await?;
         let routed = &delivery.message;
         caller.client.count_out(routed.payload.bytes.len());
         let message = Message::new(&routed.topic, &routed.payload, self.spelling, delivery.retain);
@@ -178,7 +160,7 @@ impl DurableMessages {
         let pattern = pattern(wanted)?;
         let window = Arc::<Window>::default();
         let consumer =
-            Consumer::attach(hub, client.clone(), name, pattern.clone(), after, window.clone()).await?;
+            Consumer::attach(hub, client.clone(), name, pattern.clone(), None, after, window.clone()).await?;
         hub.service::<DurableWindows>().insert(client, name, &window);
         Ok(Self { consumer, pattern, spelling: hub.node.operator().spelling_for(wanted) })
     }
@@ -199,31 +181,14 @@ impl Source for DurableMessages {
     }
 }
 
-struct StateChanges {
-    name: String,
-    kind: Option<StateKind>,
-    /// Notifications from the objects of all kinds with this name. Each starts with one.
-    changes: SelectAll<BoxStream<'static, ()>>,
-    previous: Option<Snapshot>,
-    is_first: bool,
-}
+struct StateChanges(StateWatch);
 
 impl StateChanges {
     fn events(caller: &Caller, name: String, kind: Option<StateKind>) -> Opening<'_, Option<State>> {
-        Box::pin(async move { events(caller, Self::open(caller, name, kind).await) })
-    }
-
-    async fn open(caller: &Caller, name: String, kind: Option<StateKind>) -> Result<Self, Failure> {
-        let location = location(&caller.client, name.clone(), None)?;
-        let objects = macula_http::state::objects(&caller.hub.node, &location).await?;
-        let notifications = |object: &Shared| {
-            let next = |mut changes: macula::state::Changes<_>| async move {
-                changes.next().await.map(|_| ((), changes))
-            };
-            stream::unfold(object.changes(), next).boxed()
-        };
-        let changes = objects.iter().map(notifications).collect();
-        Ok(Self { name, kind, changes, previous: None, is_first: true })
+        Box::pin(async move {
+            let location = location(&caller.client, name, kind.map(StateKind::parameter))?;
+            events(caller, StateWatch::open(&caller.hub.node, location).await.map(Self))
+        })
     }
 }
 
@@ -231,24 +196,8 @@ impl Source for StateChanges {
     type Event = Option<State>;
 
     async fn next(&mut self, caller: &Caller) -> Result<Option<State>, Failure> {
-        loop {
-            let denied = caller.hub.until_denied(|| caller.client.may(Right::State, &self.name));
-            tokio::select! {
-                changed = self.changes.next() => changed.ok_or(macula::Error::Closed)?,
-                forbidden = denied => return Err(forbidden.into()),
-            }
-            // One read covers all notifications that are already there.
-            for _ in 0..self.changes.len() {
-                self.changes.next().now_or_never();
-            }
-            let current = match Lookup::read(caller, &self.name, self.kind).await? {
-                Lookup::Found(snapshot) => Some(snapshot),
-                Lookup::Absent | Lookup::Unconfirmed(_) => None,
-            };
-            if std::mem::take(&mut self.is_first) || current != self.previous {
-                self.previous.clone_from(&current);
-                return Ok(current.and_then(Snapshot::into_state));
-            }
-        }
+        let name = self.0.location.name.clone();
+        let current = while_allowed(&caller.hub, &caller.client, Right::State, &name, self.0.next()).await?;
+        Ok(current.and_then(State::of))
     }
 }

@@ -1,0 +1,171 @@
+//! A sparse index of the times at which a log's captured messages were published.
+//!
+//! A site's backlog arrives long after its publication, so these times are not sorted. The index has the earliest and
+//! latest time for each *block* of offsets, and a search skips the blocks outside its range. No command's outcome
+//! depends on it, so members may have different indexes.
+
+use std::ops::Range;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use macula_proto::{PublicationTime, UnixMillis};
+use prost::Message as _;
+
+use super::position::LogOffset;
+
+/// Marks an entry as a captured message. No UTF-8 text starts with these bytes.
+pub(crate) const CAPTURED_PREFIX: &[u8] = b"\xffMC\x01";
+
+const BLOCKS_MAX: usize = 1_024;
+const BLOCK_BYTES: usize = 24;
+
+/// Number of entries in a new block.
+const BLOCK_ENTRIES: u64 = 256;
+
+/// The fields of a `CapturedEntry` by which it is searched.
+#[derive(prost::Message)]
+pub(crate) struct SearchKey {
+    #[prost(string, tag = "1")]
+    pub(crate) topic: String,
+    #[prost(uint64, tag = "6")]
+    time: u64,
+}
+
+impl SearchKey {
+    /// Returns `None` if the entry was not captured.
+    pub(crate) fn of(entry: &[u8]) -> Option<Self> {
+        Self::decode(entry.strip_prefix(CAPTURED_PREFIX)?).ok()
+    }
+
+    /// Returns the time of publication, or `appended` if an older release has captured the entry.
+    pub(crate) fn time(&self, appended: UnixMillis) -> UnixMillis {
+        PublicationTime::from_wire(self.time).map_or(appended, |time| time.at)
+    }
+}
+
+/// The blocks in order. Each begins where the previous one ends.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct TimeIndex(Vec<Block>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Block {
+    end: u64,
+    earliest: u64,
+    latest: u64,
+}
+
+impl TimeIndex {
+    /// Adds the entry at `offset`, which follows all others.
+    pub(super) fn push(&mut self, offset: LogOffset, published: UnixMillis, appended: UnixMillis) {
+        if self.0.is_empty() && offset.0 > 0 {
+            // An older release may have applied the earlier entries.
+            self.0.push(Block { end: offset.0, earliest: 0, latest: appended.max(published).0 });
+        } else if let Some(last) = self.0.last_mut()
+            && last.end.saturating_sub(1) / BLOCK_ENTRIES == offset.0 / BLOCK_ENTRIES
+        {
+            return last.extend(Block::of(offset, published));
+        }
+        if self.0.len() >= BLOCKS_MAX {
+            self.merge_smallest();
+        }
+        self.0.push(Block::of(offset, published));
+    }
+
+    /// Merges the two neighbours with the fewest entries.
+    fn merge_smallest(&mut self) {
+        let entries = |second: &usize| self.0[*second].end.saturating_sub(self.0[second - 2].end);
+        if let Some(second) = (2..self.0.len()).min_by_key(entries) {
+            let removed = self.0.remove(second);
+            self.0[second - 1].extend(removed);
+        }
+    }
+
+    /// Forgets the entries before `first`.
+    pub(super) fn trim(&mut self, first: LogOffset) {
+        self.0.drain(..self.0.partition_point(|block| block.end <= first.0));
+    }
+
+    /// Returns the first range within `offsets` that may have messages from `times`.
+    pub(crate) fn next_range(&self, offsets: Range<u64>, times: &Range<UnixMillis>) -> Option<Range<u64>> {
+        let mut start = offsets.start;
+        for block in &self.0[self.0.partition_point(|block| block.end <= offsets.start)..] {
+            if block.latest >= times.start.0 && block.earliest < times.end.0 {
+                return Some(start..block.end.min(offsets.end)).filter(|range| !range.is_empty());
+            }
+            start = block.end;
+        }
+        Some(start..offsets.end).filter(|unindexed| !unindexed.is_empty())
+    }
+
+    pub(super) fn pack(&self) -> Bytes {
+        let mut packed = Vec::with_capacity(self.0.len() * BLOCK_BYTES);
+        for block in &self.0 {
+            [block.end, block.earliest, block.latest].into_iter().for_each(|number| packed.put_u64(number));
+        }
+        packed.into()
+    }
+
+    /// Returns an empty index, with which everything is searched, if `packed` is invalid.
+    pub(super) fn unpack(packed: &[u8]) -> Self {
+        let block = |mut it: &[u8]| Block { end: it.get_u64(), earliest: it.get_u64(), latest: it.get_u64() };
+        let blocks: Vec<Block> = packed.chunks_exact(BLOCK_BYTES).map(block).collect();
+        let is_valid = blocks.len() <= BLOCKS_MAX && blocks.is_sorted_by(|one, next| one.end < next.end);
+        if is_valid { Self(blocks) } else { Self::default() }
+    }
+}
+
+impl Block {
+    const fn of(offset: LogOffset, published: UnixMillis) -> Self {
+        Self { end: offset.0 + 1, earliest: published.0, latest: published.0 }
+    }
+
+    fn extend(&mut self, next: Self) {
+        *self = Self {
+            end: next.end,
+            earliest: self.earliest.min(next.earliest),
+            latest: self.latest.max(next.latest),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn searched(index: &TimeIndex, mut offsets: Range<u64>, times: Range<u64>) -> Vec<u64> {
+        let mut all = Vec::new();
+        while let Some(range) =
+            index.next_range(offsets.clone(), &(UnixMillis(times.start)..UnixMillis(times.end)))
+        {
+            offsets.start = range.end;
+            all.extend(range);
+        }
+        all
+    }
+
+    #[test]
+    fn an_hour_of_a_million_entries_is_found_with_its_late_arrivals() {
+        // One entry per second, and a backlog that is days old.
+        let time = |offset| 1 + if (900_000..905_000).contains(&offset) { offset - 400_000 } else { offset };
+        let mut index = TimeIndex::default();
+        for offset in 0..1_000_000 {
+            index.push(LogOffset(offset), UnixMillis(time(offset)), UnixMillis(offset));
+        }
+        index.trim(LogOffset(1_000));
+        assert_eq!(TimeIndex::unpack(&index.pack()), index);
+
+        let hour = 500_001..503_601;
+        let offsets = searched(&index, 1_000..1_000_000, hour.clone());
+        assert_eq!(offsets.iter().filter(|offset| hour.contains(&time(**offset))).count(), 7_200);
+        assert!(offsets.len() < 14_000, "{}", offsets.len());
+    }
+
+    #[test]
+    fn entries_from_before_the_index_are_searched_only_for_their_times() {
+        let mut index = TimeIndex::default();
+        assert_eq!(searched(&index, 0..2, 50..60), [0, 1]);
+        index.push(LogOffset(2), UnixMillis(100), UnixMillis(100));
+        index.push(LogOffset(3), UnixMillis(200), UnixMillis(200));
+        assert_eq!(searched(&index, 0..4, 50..60), [0, 1]);
+        assert_eq!(searched(&index, 0..4, 150..250), [2, 3]);
+    }
+}

@@ -1,0 +1,71 @@
+//! `log history`: prints captured messages by topic and time.
+
+use macula::pubsub::UnixMillis;
+use macula_console::api::{CSV_HEADER, History, LogEntry, MessageTime, csv_row, format_time};
+use serde::Serialize;
+
+use super::messages::{query, shown};
+use crate::cli::LogHistory;
+use crate::client::Client;
+use crate::error::CliError;
+use crate::output::{self, Cell, Row};
+
+#[derive(Serialize)]
+struct Captured(LogEntry);
+
+/// Prints the messages page by page, since they may not fit in memory.
+pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliError> {
+    if args.csv && !output::is_human_readable() {
+        return Err(CliError::usage("--csv and --output select different formats", "leave one of them out"));
+    }
+    let mut path = format!("/v1/logs/history?{}&pattern={}", args.named.query(), query(&args.pattern));
+    for (name, time) in [("since", args.since), ("until", args.until)] {
+        path.extend(time.map(|time| format!("&{name}={}", format_time(time))));
+    }
+    let mut page: History = client.get(&path).await?;
+    // A fast writer must not keep the command running.
+    let end = page.end;
+    let mut table = output::Pages::default();
+    if args.csv {
+        output::write(CSV_HEADER.as_bytes())?;
+    }
+    loop {
+        let rows: Vec<Captured> = page.entries.into_iter().map(Captured).collect();
+        if args.csv {
+            output::write(rows.iter().map(Captured::to_csv).collect::<Result<String, _>>()?.as_bytes())?;
+        } else {
+            table.add(&rows)?;
+        }
+        if page.next >= end.min(page.end) {
+            return if args.csv { Ok(()) } else { table.end() };
+        }
+        page = client.get(&format!("{path}&from={}", page.next)).await?;
+    }
+}
+
+impl Captured {
+    fn topic(&self) -> &str {
+        self.0.message.as_ref().map_or("", |message| &message.topic)
+    }
+
+    fn time(&self) -> MessageTime {
+        self.0.message.as_ref().map(|message| message.time).unwrap_or_default()
+    }
+
+    fn to_csv(&self) -> Result<String, CliError> {
+        let (payload, _) = self.0.entry.to_bytes().map_err(CliError::broken)?;
+        Ok(csv_row(self.0.offset, self.time(), self.topic(), &payload))
+    }
+}
+
+impl Row for Captured {
+    fn cells(&self) -> Vec<Cell> {
+        let MessageTime { published_ms, time_uncertain } = self.time();
+        let time = format_time(UnixMillis(published_ms.unwrap_or(self.0.at_ms)));
+        vec![
+            ("published", if time_uncertain { time + " (uncertain)" } else { time }),
+            ("topic", self.topic().to_owned()),
+            ("payload", shown(&self.0.entry)),
+        ]
+    }
+}

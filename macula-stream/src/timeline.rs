@@ -1,0 +1,321 @@
+//! Determines when this node's messages were published, even if its clock was wrong at the time.
+//!
+//! An entry has the reading of the *timer*, a clock that never jumps within a run. A [`Period`] has the correction that
+//! turns these readings into dates. Setting the system clock, or meeting a peer that trusts its own, therefore dates all
+//! earlier entries of the period at once. A time becomes final when the message is forwarded or delivered.
+
+use std::fmt;
+use std::time::Duration;
+
+use macula_proto::{PublicationTime, UnixMillis};
+use prost::Message;
+
+/// The start of 2025. A clock that shows an earlier time has not been set.
+const PLAUSIBLE_MIN: u64 = 1_735_689_600_000;
+/// Difference in milliseconds up to which two clocks agree.
+const TOLERANCE_MS: i64 = 2_000;
+/// Number of milliseconds by which a clock may go back and still be trusted.
+const SETBACK_MAX_MS: u64 = 60_000;
+/// Number of periods that are remembered. The entries of earlier ones have uncertain times.
+const PERIODS_MAX: usize = 256;
+
+/// The system clock, which may be set at any time.
+pub trait WallClock: fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
+    /// Returns the current time.
+    fn now(&self) -> UnixMillis;
+
+    /// Returns the evidence that the time is right. Called twice a minute.
+    fn trust(&self) -> ClockTrust;
+}
+
+/// The evidence that a [`WallClock`] is right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClockTrust {
+    /// The operator vouches for it.
+    Always,
+    /// It comes from a hardware clock or a time server. It is trusted unless it has gone back.
+    Likely,
+    /// There is none, as on a board after a power cut. It is trusted once it has been set forward.
+    Unknown,
+    /// The operator distrusts it.
+    Never,
+}
+
+/// Simultaneous readings of both clocks.
+#[derive(Clone, Copy)]
+pub(crate) struct Reading {
+    pub(crate) timer: UnixMillis,
+    pub(crate) wall: UnixMillis,
+}
+
+/// The range of corrections that agree with a peer's trusted clock.
+#[derive(Clone, Copy)]
+pub(crate) struct PeerClock {
+    low: i64,
+    high: i64,
+}
+
+/// The node for which an entry is dated.
+#[derive(Clone, Copy)]
+pub(crate) enum Recipient {
+    Local,
+    Peer(Option<PeerClock>),
+}
+
+/// A part of a run in which one correction applies. This type is stored.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Period {
+    #[prost(fixed64, tag = "1")]
+    run: u64,
+    /// The timer's reading at its start, or 0 for the start of the run.
+    #[prost(uint64, tag = "2")]
+    start: u64,
+    /// Milliseconds to add to the timer.
+    #[prost(sint64, tag = "3")]
+    correction: i64,
+    /// Whether this node trusts its own clock.
+    #[prost(bool, tag = "4")]
+    is_trusted: bool,
+    /// Whether the correction agrees with a peer's trusted clock.
+    #[prost(bool, tag = "5")]
+    is_confirmed: bool,
+}
+
+#[derive(Message)]
+struct StoredTimeline {
+    #[prost(message, repeated, tag = "14")]
+    periods: Vec<Period>,
+    /// The time at which this was written, if that was certain.
+    #[prost(uint64, tag = "15")]
+    written_at: u64,
+}
+
+/// The periods of this run and of earlier ones.
+pub(crate) struct Timeline {
+    past: Vec<Period>,
+    current: Period,
+    /// The current period as it was last stored. `None` until the run has its first entry.
+    stored: Option<Period>,
+    /// Milliseconds by which the system clock is ahead of the timer.
+    wall_lead: i64,
+    /// The latest time that is known to have passed.
+    passed: u64,
+    trust: ClockTrust,
+    /// Whether the system clock showed a possible time at the start of the run, or when it was last set.
+    is_plausible: bool,
+    /// Whether a peer's trusted clock disagrees with this node's.
+    is_disputed: bool,
+}
+
+impl Timeline {
+    pub(crate) fn new(stored: &[u8], run: u64, now: Reading, trust: ClockTrust) -> Self {
+        let StoredTimeline { periods, written_at } = StoredTimeline::decode(stored).unwrap_or_default();
+        let mut timeline = Self {
+            past: periods,
+            current: Period { run, ..Period::default() },
+            stored: None,
+            wall_lead: 0,
+            passed: written_at,
+            trust,
+            is_plausible: false,
+            is_disputed: false,
+        };
+        timeline.follow_wall_clock(now);
+        timeline
+    }
+
+    /// Notices whether the system clock has been set since the last call.
+    pub(crate) fn advance(&mut self, now: Reading) {
+        let step = difference(now.wall, now.timer).saturating_sub(self.wall_lead);
+        if (-TOLERANCE_MS..=TOLERANCE_MS).contains(&step) {
+            return;
+        }
+        // A step does not change times that were right. The machine may have been suspended, which stops the timer.
+        if self.current.is_trusted || self.current.is_confirmed {
+            self.passed = self.current.date(now.timer).0;
+            self.past.push(self.current);
+            self.past.drain(..self.past.len().saturating_sub(PERIODS_MAX));
+            self.current = Period { run: self.current.run, start: now.timer.0, ..Period::default() };
+        }
+        self.follow_wall_clock(now);
+        self.current.is_trusted |= step > 0 && self.is_plausible && self.trust != ClockTrust::Never;
+    }
+
+    fn follow_wall_clock(&mut self, now: Reading) {
+        self.wall_lead = difference(now.wall, now.timer);
+        self.current.correction = self.wall_lead;
+        self.is_plausible = now.wall.0 >= self.passed.saturating_sub(SETBACK_MAX_MS).max(PLAUSIBLE_MIN);
+        self.is_disputed = false;
+        self.set_trust(self.trust);
+    }
+
+    pub(crate) fn set_trust(&mut self, trust: ClockTrust) {
+        self.trust = trust;
+        self.current.is_trusted |=
+            trust == ClockTrust::Always || (trust == ClockTrust::Likely && self.is_plausible);
+    }
+
+    /// Compares clocks with a peer, which has read `theirs` up to `delay` before this node has read `timer`.
+    pub(crate) fn compare(&mut self, timer: UnixMillis, theirs: UnixMillis, delay: Duration) -> PeerClock {
+        let low = difference(theirs, timer);
+        let peer = PeerClock { low, high: low.saturating_add_unsigned(delay.as_millis() as u64) };
+        if !self.current.is_trusted && !peer.agrees_with(self.current) {
+            self.current.correction = low;
+        }
+        self.is_disputed = !peer.agrees_with(self.current);
+        self.current.is_confirmed |= !self.is_disputed;
+        peer
+    }
+
+    /// Returns the time for peers to compare with, if this node trusts its own clock. A confirmed one is not passed on,
+    /// so that an error cannot circulate.
+    pub(crate) fn reference(&self, timer: UnixMillis) -> Option<UnixMillis> {
+        self.current.is_trusted.then(|| self.current.date(timer))
+    }
+
+    /// Returns the time of a message that is published now.
+    pub(crate) const fn now(&self, timer: UnixMillis) -> PublicationTime {
+        let is_certain = self.current.is_confirmed || (self.current.is_trusted && !self.is_disputed);
+        PublicationTime { at: self.current.date(timer), is_uncertain: !is_certain }
+    }
+
+    /// Returns the time at which the timer of `run` has shown `timer`.
+    pub(crate) fn date(&self, run: u64, timer: UnixMillis, recipient: Recipient) -> PublicationTime {
+        let mut periods = self.past.iter().chain([&self.current]);
+        let Some(period) = periods.rfind(|period| period.run == run && period.start <= timer.0) else {
+            return PublicationTime::uncertain(timer);
+        };
+        let at = period.date(timer);
+        match recipient {
+            _ if period.is_confirmed => PublicationTime::certain(at),
+            // The timer of an earlier run can no longer be compared.
+            Recipient::Peer(_) if run != self.current.run => PublicationTime::uncertain(at),
+            Recipient::Peer(Some(peer)) if peer.agrees_with(*period) => PublicationTime::certain(at),
+            Recipient::Peer(Some(peer)) => {
+                PublicationTime::uncertain(UnixMillis(timer.0.saturating_add_signed(peer.low)))
+            }
+            Recipient::Peer(None) | Recipient::Local => {
+                PublicationTime { at, is_uncertain: !period.is_trusted }
+            }
+        }
+    }
+
+    /// Returns whether this run has been stored.
+    pub(crate) const fn is_in_use(&self) -> bool {
+        self.stored.is_some()
+    }
+
+    /// Encodes the timeline if it has changed. Past periods are forgotten unless the log still `has_entries`.
+    pub(crate) fn take_change(
+        &mut self,
+        timer: UnixMillis,
+        has_entries: impl FnOnce() -> bool,
+    ) -> Option<Vec<u8>> {
+        if self.stored.replace(self.current) == Some(self.current) {
+            return None;
+        }
+        let kept = if has_entries() { PERIODS_MAX } else { 0 };
+        self.past.drain(..self.past.len().saturating_sub(kept));
+        let now = self.now(timer);
+        let periods = [&self.past[..], &[self.current]].concat();
+        Some(
+            StoredTimeline { periods, written_at: if now.is_uncertain { 0 } else { now.at.0 } }
+                .encode_to_vec(),
+        )
+    }
+}
+
+impl Period {
+    const fn date(&self, timer: UnixMillis) -> UnixMillis {
+        UnixMillis(timer.0.saturating_add_signed(self.correction))
+    }
+}
+
+impl PeerClock {
+    fn agrees_with(self, period: Period) -> bool {
+        (self.low.saturating_sub(TOLERANCE_MS)..=self.high.saturating_add(TOLERANCE_MS))
+            .contains(&period.correction)
+    }
+}
+
+const fn difference(one: UnixMillis, other: UnixMillis) -> i64 {
+    one.0.wrapping_sub(other.0).cast_signed()
+}
+
+#[cfg(test)]
+mod tests {
+    use ClockTrust::{Likely, Unknown};
+
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000_000;
+    const HOUR: u64 = 3_600_000;
+
+    fn reading(timer: u64, wall: u64) -> Reading {
+        Reading { timer: UnixMillis(timer), wall: UnixMillis(wall) }
+    }
+
+    fn start(wall: u64, trust: ClockTrust) -> Timeline {
+        Timeline::new(&[], 1, reading(wall, wall), trust)
+    }
+
+    fn meet(timeline: &mut Timeline, timer: u64, theirs: u64) -> Recipient {
+        Recipient::Peer(Some(timeline.compare(UnixMillis(timer), UnixMillis(theirs), Duration::ZERO)))
+    }
+
+    /// Returns the time of an entry of the first run, as an error if it is uncertain.
+    fn date(timeline: &Timeline, timer: u64, recipient: Recipient) -> Result<u64, u64> {
+        let time = timeline.date(1, UnixMillis(timer), recipient);
+        if time.is_uncertain { Err(time.at.0) } else { Ok(time.at.0) }
+    }
+
+    #[test]
+    fn setting_the_clock_dates_earlier_entries() {
+        for (wall, trust) in [(0, Unknown), (0, Likely), (NOW - HOUR, Unknown)] {
+            let mut timeline = start(wall, trust);
+            assert_eq!(date(&timeline, wall + 5, Recipient::Local), Err(wall + 5));
+            timeline.advance(reading(wall + HOUR, NOW + HOUR));
+            assert_eq!(date(&timeline, wall + 5, Recipient::Local), Ok(NOW + 5));
+        }
+    }
+
+    #[test]
+    fn a_board_takes_the_time_from_a_peer_but_does_not_pass_it_on() {
+        let mut timeline = start(NOW - HOUR, Unknown);
+        let peer = meet(&mut timeline, NOW, NOW + HOUR);
+        assert_eq!(date(&timeline, NOW - HOUR, peer), Ok(NOW));
+        assert_eq!(timeline.reference(UnixMillis(NOW)), None);
+    }
+
+    #[test]
+    fn a_suspension_does_not_move_earlier_entries() {
+        let mut timeline = start(NOW, Likely);
+        timeline.advance(reading(NOW + 10, NOW + HOUR));
+        assert_eq!(date(&timeline, NOW + 5, Recipient::Local), Ok(NOW + 5));
+        assert_eq!(date(&timeline, NOW + 15, Recipient::Local), Ok(NOW + HOUR + 5));
+    }
+
+    #[test]
+    fn trusted_clocks_that_disagree_give_uncertain_times() {
+        let mut timeline = start(NOW + HOUR, Likely);
+        let peer = meet(&mut timeline, NOW + HOUR, NOW);
+        assert_eq!(date(&timeline, NOW + HOUR, peer), Err(NOW));
+        assert!(timeline.now(UnixMillis(NOW + HOUR)).is_uncertain);
+    }
+
+    #[test]
+    fn a_slow_reply_is_no_disagreement() {
+        let mut timeline = start(NOW, Likely);
+        let peer = timeline.compare(UnixMillis(NOW + 20_000), UnixMillis(NOW), Duration::from_secs(20));
+        assert_eq!(date(&timeline, NOW, Recipient::Peer(Some(peer))), Ok(NOW));
+    }
+
+    #[test]
+    fn a_clock_that_has_gone_back_across_a_restart_is_not_trusted() {
+        let stored = start(NOW, Likely).take_change(UnixMillis(NOW), || true).unwrap();
+        for (wall, is_uncertain) in [(NOW - HOUR, true), (NOW + HOUR, false)] {
+            let timeline = Timeline::new(&stored, 2, reading(wall, wall), Likely);
+            assert_eq!(timeline.now(UnixMillis(wall)).is_uncertain, is_uncertain);
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Reads a captured log by topic and time.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use macula_proto::UnixMillis;
+use macula_pubsub::Pattern;
+use tokio::time::Instant;
+
+use super::{HistoryPage, Log, LogOffset};
+use crate::{Answer, Error};
+
+/// Size of the entries at which a page ends.
+const PAGE_BYTES: usize = 512 * 1024;
+
+/// Time after which a search returns what it has found.
+const PAGE_DURATION: Duration = Duration::from_secs(2);
+
+/// The messages that [`Log::history`] returns.
+#[derive(Clone, Debug)]
+pub struct HistoryQuery {
+    pattern: Pattern,
+    times: Range<UnixMillis>,
+    page_entries: usize,
+}
+
+impl HistoryQuery {
+    /// Selects the messages of all times whose topics match `pattern`.
+    ///
+    /// # Errors
+    /// [`Error::Pattern`] if the pattern is invalid.
+    pub fn new(pattern: &str) -> Result<Self, Error> {
+        Ok(Self {
+            pattern: pattern.parse()?,
+            times: UnixMillis(0)..UnixMillis(u64::MAX),
+            page_entries: 1_000,
+        })
+    }
+
+    /// Omits the messages that were published before `time`.
+    #[must_use]
+    pub const fn since(mut self, time: UnixMillis) -> Self {
+        self.times.start = time;
+        self
+    }
+
+    /// Omits the messages that were published at `time` or later.
+    #[must_use]
+    pub const fn until(mut self, time: UnixMillis) -> Self {
+        self.times.end = time;
+        self
+    }
+
+    /// Sets the maximum number of entries on a page, which is 1,000 by default and at least 1.
+    #[must_use]
+    pub fn page_entries(mut self, entries: usize) -> Self {
+        self.page_entries = entries.max(1);
+        self
+    }
+}
+
+/// History.
+impl Log {
+    /// Returns a page of the [captured](Self::capture) messages that `query` selects, starting at the offset `from`.
+    ///
+    /// The group's leader searches an index of the times of publication, and sends only the matches. They are in the
+    /// order of their arrival, so a site's backlog follows newer messages of other sites.
+    ///
+    /// ```no_run
+    /// # async fn example(log: macula::Log, midnight: macula::pubsub::UnixMillis) -> Result<(), macula::Error> {
+    /// use macula::coordination::{HistoryQuery, LogEntry, LogOffset};
+    ///
+    /// let today = HistoryQuery::new("meter.*")?.since(midnight);
+    /// let mut from = LogOffset(0);
+    /// loop {
+    ///     let page = log.history(&today, from).await?;
+    ///     for message in page.entries.iter().filter_map(LogEntry::message) {
+    ///         println!("{:?} {}", message.time, message.topic);
+    ///     }
+    ///     if page.next >= page.end {
+    ///         return Ok(());
+    ///     }
+    ///     from = page.next;
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Coordination`] if the log does not exist, or the group does not respond.
+    pub fn history(&self, query: &HistoryQuery, from: LogOffset) -> Answer<HistoryPage> {
+        let log = self.inner.clone();
+        let HistoryQuery { pattern, times, page_entries } = query.clone();
+        self.node.on_node(async move {
+            let started = Instant::now();
+            let mut page = log.search(pattern.as_str(), times.clone(), from).await?;
+            let has_room = |page: &HistoryPage| {
+                let bytes: usize = page.entries.iter().map(|entry| entry.entry.len()).sum();
+                page.entries.len() < page_entries && bytes < PAGE_BYTES
+            };
+            while page.next < page.end && has_room(&page) && started.elapsed() < PAGE_DURATION {
+                // On the leader, a search runs on the node's thread.
+                tokio::task::yield_now().await;
+                let more = log.search(pattern.as_str(), times.clone(), page.next).await?;
+                page.entries.extend(more.entries);
+                page.next = more.next;
+                page.end = more.end;
+            }
+            page.next = page.entries.get(page_entries).map_or(page.next, |omitted| omitted.offset);
+            page.entries.truncate(page_entries);
+            Ok(page)
+        })
+    }
+}
