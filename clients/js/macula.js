@@ -1,4 +1,4 @@
-// Macula client for browsers and Node.js: publish/subscribe and RPC over one WebSocket.
+// Macula client for browsers and Node.js: publish/subscribe, RPC, shared state and coordination over one WebSocket.
 //
 //   const mesh = await connect('ws://127.0.0.1:8081', { user: 'anna', password: 'secret' });
 //   await mesh.subscribe('home.#', ({ topic, content }) => console.log(topic, content));
@@ -43,6 +43,12 @@ const BACKOFF_MAX_MS = 30_000;
 /** Maximum time that a request waits for the client to reconnect. */
 const RECONNECT_WAIT_MS = 10_000;
 
+/** Delay before an interrupted stream or lease request is repeated. */
+const RETRY_DELAY_MS = 500;
+
+/** Time to wait for the release of a lease, which otherwise expires. */
+const RELEASE_TIMEOUT_MS = 2_000;
+
 /** Handled messages are acknowledged after this many messages or this delay, whichever comes first. */
 const ACK_BATCH = 100;
 const ACK_DELAY_MS = 100;
@@ -79,15 +85,54 @@ const REPLACED = 4001;
  * @property {Record<string, string>} headers
  * @property {boolean} isRetained whether it was published before the subscription was made
  * @property {number} [sequence] position in a durable subscription, which stays the same if the message is delivered again
+ * @property {Date} [time] when a stored message was published
+ * @property {boolean} [isTimeUncertain] whether `time` may be wrong
  */
 /** @typedef {(message: Message) => unknown} Listener a message is acknowledged once the returned promise settles */
 /**
  * @typedef {object} Call
  * @property {string} caller id of the calling node, or of the calling client's gateway
+ * @property {string} [user] the calling client's user, as stated by `caller`; absent if a node calls for itself
+ * @property {(content: Content) => Promise<void>} progress sends a part of a streamed reply, if the caller has asked for a stream
  * @property {number} timeoutMs the caller's timeout
  * @property {AbortSignal} signal aborted when the call is cancelled
  */
 /** @typedef {(content: any, call: Call) => Content | Promise<Content>} Handler */
+/** @typedef {'lww' | 'mv' | 'counter' | 'set' | 'map'} Kind */
+/**
+ * @typedef {object} Lease a held lock or leadership
+ * @property {FencingToken} token for the protected resource, which should refuse a token below the highest that it has seen
+ * @property {AbortSignal} signal aborted when the lease ends
+ * @property {boolean} isHeld whether no other holder can have started; reads the clock, so it is also right after a pause
+ */
+/**
+ * @typedef {object} LeaseOptions
+ * @property {number} [ttlMs] time after which a failed holder is replaced: 1 to 60 s, and 10 s by default
+ * @property {number} [timeoutMs] limit of the wait, which otherwise continues through outages; with 0, fails with `conflict` instead of waiting
+ * @property {AbortSignal} [signal] cancels the wait
+ */
+/**
+ * @typedef {object} Leader
+ * @property {any} value
+ * @property {FencingToken} token
+ * @property {string} node id of the leading node, or of the leading client's gateway
+ */
+/**
+ * @typedef {object} LogEntry
+ * @property {number} offset
+ * @property {any} content
+ * @property {Date} appendedAt
+ * @property {Message} [message] the topic, headers and time of publication, if the entry was captured
+ */
+/** @typedef {{id?: number, do: string, [field: string]: unknown}} Command */
+/**
+ * @typedef {object} Channel the part of a connection that shared state, logs, leases and streams use
+ * @property {(command: Command, answerMs?: number, signal?: AbortSignal) => Promise<any>} request
+ * @property {() => number} newId
+ * @property {(id: number) => void} cancel cancels a request, or closes the stream that it has opened
+ * @property {() => AbortSignal} disconnection returns a signal that is aborted when the current connection ends
+ * @property {() => boolean} isClosed whether `close` was called; throws the cause if the client has closed by itself
+ */
 /** @typedef {{resolve: (answer: any) => void, reject: (error: Error) => void, leftMs: number, sentBytes: number}} Waiting */
 /** @typedef {{ids: Set<number>, isActive: boolean, pattern: string, group?: string, retained: boolean, listeners: Map<Listener, number>, onEnd: Map<Listener, (error: MaculaError) => unknown>}} Interest */
 
@@ -186,6 +231,18 @@ export class Mesh extends EventTarget {
   /** @type {Map<number, AbortController>} */
   #calls = new Map();
   #acks = new AckTracker((number) => this.#send({ do: 'taken', number }));
+  #disconnection = new AbortController();
+  /** @type {Channel} */
+  #channel = {
+    request: (command, answerMs, signal) => this.#requestOnceOpen(command, answerMs, signal),
+    newId: () => this.#newId(),
+    cancel: (id) => this.#cancel(id),
+    disconnection: () => this.#disconnection.signal,
+    isClosed: () => {
+      if (this.state === 'closed' && this.error) throw this.error;
+      return this.state === 'closed';
+    },
+  };
 
   /**
    * @param {string | URL} address
@@ -215,17 +272,24 @@ export class Mesh extends EventTarget {
    * With `durable`, the gateway stores messages under that name until the listener has returned, also while
    * the client is away. The listener gets one message at a time. If it throws, the subscription ends and the
    * message stays stored. Unsubscribing also leaves the messages stored: see `deleteDurable`.
+   *
+   * With a `filter` such as `json.amount > 10`, only matching messages arrive, one at a time. Unless it is
+   * durable, such a subscription reports a gap after each reconnection.
    * @param {string} pattern
    * @param {Listener} listener
-   * @param {{retained?: boolean, group?: string, durable?: string, onEnd?: (error: MaculaError) => unknown}} [options]
+   * @param {{retained?: boolean, group?: string, durable?: string, filter?: string, onEnd?: (error: MaculaError) => unknown}} [options]
    * @returns {Promise<() => Promise<void>>}
    */
-  async subscribe(pattern, listener, { retained = false, group, durable, onEnd = (error) => console.error(error) } = {}) {
+  async subscribe(pattern, listener, { retained = false, group, durable, filter, onEnd = (error) => console.error(error) } = {}) {
     if (typeof listener !== 'function') throw invalid('the listener must be a function');
     if (this.state === 'closed') throw this.error ?? unreachable('the connection was closed');
     if (durable !== undefined) {
       if (retained || group !== undefined) throw invalid('`durable` cannot be combined with `retained` or `group`');
-      return this.#subscribeDurably(durable, pattern, listener, onEnd);
+      return this.#subscribeDurably(durable, { pattern, filter }, listener, onEnd);
+    }
+    if (filter !== undefined) {
+      if (group !== undefined) throw invalid('`filter` cannot be combined with `group`');
+      return this.#subscribeFiltered({ pattern, filter, retained }, listener, onEnd);
     }
     const key = interestKey(pattern, group);
     const earlier = this.#interests.get(key);
@@ -282,28 +346,65 @@ export class Mesh extends EventTarget {
   }
 
   /**
-   * Calls a procedure and returns its result. Aborting `signal` cancels the call.
+   * Calls a procedure and returns its result. Aborting `signal` cancels the call. `node` selects the provider
+   * by its name or id.
    * @param {string} procedure
    * @param {Content} [content]
-   * @param {{timeoutMs?: number, idempotent?: boolean, signal?: AbortSignal}} [options]
+   * @param {{timeoutMs?: number, idempotent?: boolean, node?: string, signal?: AbortSignal}} [options]
    * @returns {Promise<any>}
    */
-  async call(procedure, content, { timeoutMs, idempotent, signal } = {}) {
+  async call(procedure, content, { timeoutMs, idempotent, node, signal } = {}) {
     checkDuration('timeoutMs', timeoutMs);
-    await this.#waitUntilOpen(signal);
-    signal?.throwIfAborted();
-    const id = this.#newId();
-    const request = { id, do: 'call', procedure, ...encode(content), timeout_ms: timeoutMs, idempotent };
-    const cancel = () => {
-      this.#send({ do: 'cancel', id });
-      this.#settle(id)?.reject(/** @type {AbortSignal} */ (signal).reason);
-    };
-    signal?.addEventListener('abort', cancel);
-    try {
-      return decode(await this.#request(request, (timeoutMs ?? this.#callTimeoutMs) + CALL_GRACE_MS));
-    } finally {
-      signal?.removeEventListener('abort', cancel);
+    const command = { do: 'call', procedure, ...encode(content), timeout_ms: timeoutMs, idempotent, node };
+    return decode(await this.#requestOnceOpen(command, (timeoutMs ?? this.#callTimeoutMs) + CALL_GRACE_MS, signal));
+  }
+
+  /**
+   * Calls a procedure, and yields each part of its reply, including the result unless that is empty or null.
+   * `timeoutMs` applies to the whole call. Leaving the iteration cancels it.
+   * @param {string} procedure
+   * @param {Content} [content]
+   * @param {{timeoutMs?: number, node?: string, signal?: AbortSignal}} [options]
+   * @returns {AsyncGenerator<any, void>}
+   */
+  async *callStream(procedure, content, { timeoutMs = 60_000, node, signal } = {}) {
+    checkDuration('timeoutMs', timeoutMs);
+    for await (const part of stream(this.#channel, { do: 'call_stream', procedure, ...encode(content), timeout_ms: timeoutMs, node }, signal)) {
+      if (!part.last || (part.payload ?? '') !== '') yield decode(part);
     }
+  }
+
+  /**
+   * Returns a shared object, or the field at `path` of a map. `kind` selects among those with the same name.
+   * @param {string} name
+   * @param {string | string[]} [path]
+   * @param {{kind?: Kind}} [options]
+   */
+  shared(name, path = [], { kind } = {}) {
+    return new SharedState(this.#channel, { name, path: [path].flat(), kind });
+  }
+
+  /** Returns a log, which its first entry creates. @param {string} name */
+  log(name) {
+    return new Log(this.#channel, name);
+  }
+
+  /** Returns an election to campaign in or to observe. @param {string} name */
+  election(name) {
+    return new Election(this.#channel, name);
+  }
+
+  /**
+   * Holds a lock while `work` runs, and returns its result. If the lock is lost, `lease.signal` is aborted
+   * before another holder can start, and the promise rejects with `lease_lost` once `work` has ended.
+   * @template T
+   * @param {string} name
+   * @param {(lease: Lease) => T | Promise<T>} work
+   * @param {LeaseOptions & {shared?: boolean}} [options]
+   * @returns {Promise<T>}
+   */
+  lock(name, work, { shared, ...options } = {}) {
+    return hold(this.#channel, { do: 'lock', name, shared }, work, options);
   }
 
   /**
@@ -341,15 +442,45 @@ export class Mesh extends EventTarget {
   }
 
   /**
+   * @param {{pattern: string, filter: string, retained: boolean}} selection
+   * @param {Listener} listener
+   * @param {(error: MaculaError) => unknown} onEnd
+   * @returns {Promise<() => Promise<void>>}
+   */
+  async #subscribeFiltered(selection, listener, onEnd) {
+    await this.#waitUntilOpen();
+    const stopped = new AbortController();
+    return new Promise((resolve, reject) => {
+      let isActive = false;
+      const onOpen = () => {
+        if (isActive) this.#reportGap(null);
+        isActive = true;
+        resolve(async () => stopped.abort());
+      };
+      const deliver = async () => {
+        for await (const message of follow(this.#channel, { do: 'subscribe_filtered', ...selection }, stopped.signal, onOpen)) {
+          if (message.lost) this.#reportGap(message.lost);
+          await notify(listener, readMessage(message));
+        }
+        reject(unreachable('the connection was closed'));
+      };
+      deliver().catch((error) => {
+        if (!isActive) reject(error);
+        else if (!stopped.signal.aborted) notify(onEnd, error);
+      });
+    });
+  }
+
+  /**
    * @param {string} name
-   * @param {string} pattern
+   * @param {{pattern: string, filter?: string}} selection
    * @param {Listener} listener
    * @param {(error: MaculaError) => unknown} onEnd
    */
-  async #subscribeDurably(name, pattern, listener, onEnd) {
+  async #subscribeDurably(name, selection, listener, onEnd) {
     if (this.#consumers.has(name)) throw new MaculaError({ code: 'conflict', message: `${name} is already being consumed` });
     const acks = new AckTracker((sequence) => this.#send({ do: 'acknowledge', durable: name, sequence }));
-    const consumer = new DurableConsumer(name, pattern, listener, acks, (error) => {
+    const consumer = new DurableConsumer(name, selection, listener, acks, (error) => {
       if (this.#detach(consumer)) notify(onEnd, error);
     });
     this.#consumers.set(name, consumer);
@@ -372,12 +503,12 @@ export class Mesh extends EventTarget {
    * @returns {Promise<void>}
    */
   async #attach(consumer) {
-    const { name, pattern, acks } = consumer;
+    const { name, selection, acks } = consumer;
     if (this.#consumers.get(name) !== consumer) return;
     const after = acks.upTo;
     consumer.id = this.#newId();
     try {
-      const { resumed } = await this.#request({ id: consumer.id, do: 'subscribe', pattern, durable: name, after });
+      const { resumed } = await this.#request({ id: consumer.id, do: 'subscribe', ...selection, durable: name, after });
       if (!resumed && consumer.isActive) this.#reportGap(null, name);
     } catch (error) {
       if (!after || !(error instanceof MaculaError) || error.code !== 'not_found') throw error;
@@ -414,10 +545,11 @@ export class Mesh extends EventTarget {
       return this.#lost(0, '');
     }
     this.#socket = socket;
+    this.#disconnection = new AbortController();
     socket.binaryType = 'arraybuffer';
     const isCurrent = () => this.#socket === socket;
     const watchdog = new Watchdog({
-      isWaiting: () => this.#requests.size > 0,
+      isWaiting: () => [...this.#requests.values()].some(({ leftMs }) => leftMs < Infinity),
       ping: () => this.#ping(),
       giveUp: () => this.#drop(`${this.#address.host} is not responding`),
     });
@@ -523,7 +655,7 @@ export class Mesh extends EventTarget {
     try {
       await request;
     } catch (error) {
-      if (!(error instanceof MaculaError) || ['unreachable', 'timeout', 'overloaded', 'closed'].includes(error.code)) throw error;
+      if (!(error instanceof MaculaError) || isTemporary(error, 'overloaded')) throw error;
       onRefusal(error);
     }
   }
@@ -593,6 +725,7 @@ export class Mesh extends EventTarget {
     this.#requests.clear();
     for (const call of this.#calls.values()) call.abort();
     this.#calls.clear();
+    this.#disconnection.abort();
     // Do not retry if the session was taken over, or if the first attempt failed (wrong address or password).
     if (code === REPLACED || !this.#session) return this.#end(error);
     const wasOpen = this.state === 'open';
@@ -617,6 +750,7 @@ export class Mesh extends EventTarget {
     for (const { reject } of this.#requests.values()) reject(error ?? unreachable('the connection was closed', true));
     this.#requests.clear();
     for (const call of this.#calls.values()) call.abort();
+    this.#disconnection.abort();
     socket?.close();
     this.#change('closed', error);
   }
@@ -648,13 +782,13 @@ export class Mesh extends EventTarget {
 
   /** @param {any} message */
   #deliver(message) {
-    const { number, subscriptions, topic, headers = {}, content_type: contentType, retained: isRetained = false } = message;
+    const { number, subscriptions } = message;
     const handled = this.#acks.begin(number);
     if (!handled) return;
-    const given = { topic, content: decode(message), contentType, headers, isRetained };
+    const given = readMessage(message);
     const listeners = [...this.#interests.values()].flatMap(({ ids, listeners }) => {
       if (!subscriptions.some((/** @type {number} */ id) => ids.has(id))) return [];
-      return [...listeners].filter(([, asked]) => !isRetained || subscriptions.includes(asked)).map(([listener]) => listener);
+      return [...listeners].filter(([, asked]) => !given.isRetained || subscriptions.includes(asked)).map(([listener]) => listener);
     });
     Promise.all(listeners.map((listener) => notify(listener, given))).then(handled);
   }
@@ -681,13 +815,17 @@ export class Mesh extends EventTarget {
    * @param {AbortSignal} signal
    */
   async #handle(call, signal) {
-    const { procedure, caller, timeout_ms: timeoutMs } = call;
+    const { procedure, caller, user, timeout_ms: timeoutMs } = call;
+    const progress = async (/** @type {Content} */ part) => {
+      signal.throwIfAborted();
+      await this.#request({ do: 'progress', call: call.number, ...encode(part) }, Infinity);
+    };
     const served = this.#procedures.get(procedure);
     if (!served) throw new Error(`${procedure} is not served here`);
     await served.permits.acquire();
     try {
       signal.throwIfAborted();
-      return await served.handler(decode(call), { caller, timeoutMs, signal });
+      return await served.handler(decode(call), { caller, user, progress, timeoutMs, signal });
     } finally {
       served.permits.release();
     }
@@ -705,8 +843,34 @@ export class Mesh extends EventTarget {
     return waiting;
   }
 
+  /** @param {number} id */
+  #cancel(id) {
+    if (this.state === 'open') this.#send({ do: 'cancel', id });
+  }
+
   /**
-   * @param {{id?: number, do: string, [field: string]: unknown}} request
+   * @param {Command} command
+   * @param {number} [answerMs]
+   * @param {AbortSignal} [signal] cancels the request
+   */
+  async #requestOnceOpen(command, answerMs, signal) {
+    await this.#waitUntilOpen(signal);
+    signal?.throwIfAborted();
+    const id = command.id ?? this.#newId();
+    const cancel = () => {
+      this.#cancel(id);
+      this.#settle(id)?.reject(signal?.reason);
+    };
+    signal?.addEventListener('abort', cancel);
+    try {
+      return await this.#request({ ...command, id }, answerMs);
+    } finally {
+      signal?.removeEventListener('abort', cancel);
+    }
+  }
+
+  /**
+   * @param {Command} request
    * @param {number} [answerMs] time allowed for the gateway to respond
    * @returns {Promise<any>}
    */
@@ -794,6 +958,417 @@ export class Mesh extends EventTarget {
   }
 }
 
+/** A shared object, or a field of a map. Its first change creates it and determines its kind. */
+export class SharedState {
+  #channel;
+  #location;
+
+  /**
+   * @param {Channel} channel
+   * @param {{name: string, path: string[], kind?: Kind}} location
+   */
+  constructor(channel, location) {
+    this.#channel = channel;
+    this.#location = location;
+  }
+
+  /**
+   * Returns a register's value, a counter's number, a set's array or a map's object, or `undefined` if there
+   * is none. An `mv` register gives the array of its concurrent values.
+   * @returns {Promise<any>}
+   */
+  async get() {
+    return readObject((await this.#channel.request({ do: 'get_state', ...this.#location })).object);
+  }
+
+  /**
+   * Writes a register, which expires after `lifetimeMs` if that is set.
+   * @param {Content} value
+   * @param {{lifetimeMs?: number}} [options]
+   */
+  async set(value, { lifetimeMs } = {}) {
+    checkDuration('lifetimeMs', lifetimeMs);
+    await this.#change('set', value, lifetimeMs);
+  }
+
+  /**
+   * Adds to a counter, and returns its value as the gateway sees it.
+   * @returns {Promise<number>}
+   */
+  async increment(by = 1) {
+    return (await this.#change('incr', by)).count;
+  }
+
+  /** Adds an element to a set. @param {Content} element */
+  async add(element) {
+    await this.#change('add', element);
+  }
+
+  /** Removes an element from a set. @param {Content} element */
+  async remove(element) {
+    await this.#change('remove', element);
+  }
+
+  /**
+   * Deletes the object or field.
+   * @returns {Promise<boolean>} whether it existed
+   */
+  async delete() {
+    return (await this.#channel.request({ do: 'delete_state', ...this.#location })).was_there;
+  }
+
+  /**
+   * Yields the value now, after each change and after a reconnection. Quick changes may be merged.
+   * @param {{signal?: AbortSignal}} [options]
+   * @returns {AsyncGenerator<any, void>}
+   */
+  async *watch({ signal } = {}) {
+    for await (const found of follow(this.#channel, { do: 'watch_state', ...this.#location }, signal)) yield readObject(found);
+  }
+
+  /**
+   * @param {string} change
+   * @param {Content} value
+   * @param {number} [lifetimeMs]
+   */
+  #change(change, value, lifetimeMs) {
+    return this.#channel.request({ do: 'change_state', ...this.#location, change, ...encodeValue(value), for_ms: lifetimeMs });
+  }
+}
+
+/** A log, whose entries are in the same order for all readers. */
+export class Log {
+  #channel;
+  #name;
+
+  /**
+   * @param {Channel} channel
+   * @param {string} name
+   */
+  constructor(channel, name) {
+    this.#channel = channel;
+    this.#name = name;
+  }
+
+  /**
+   * Appends an entry. Fails with `conflict` if the log has seen a newer `token`.
+   * @param {Content} content
+   * @param {{token?: FencingToken}} [options]
+   * @returns {Promise<number>} its offset
+   */
+  async append(content, { token } = {}) {
+    return (await this.#channel.request({ do: 'append', name: this.#name, token, ...encodeValue(content) })).offset;
+  }
+
+  /**
+   * Yields the existing entries from the offset `from` on.
+   * @returns {AsyncGenerator<LogEntry, void>}
+   */
+  async *read(from = 0) {
+    for await (const entry of this.#pages(from, {})) yield readEntry(entry);
+  }
+
+  /**
+   * Yields the captured messages that were published from `since` to before `until`, in their order of arrival.
+   * @param {string} [pattern]
+   * @param {{since?: Date, until?: Date}} [options]
+   * @returns {AsyncGenerator<Message, void>}
+   */
+  async *history(pattern = '#', { since, until } = {}) {
+    const query = { pattern, since: since?.toISOString(), until: until?.toISOString() };
+    for await (const entry of this.#pages(0, query)) yield readMessage(entry);
+  }
+
+  /**
+   * Yields existing and new entries from the offset `from` on, also across reconnections.
+   * @param {number} [from]
+   * @param {{signal?: AbortSignal}} [options]
+   * @returns {AsyncGenerator<LogEntry, void>}
+   */
+  async *tail(from = 0, { signal } = {}) {
+    const command = { do: 'tail_log', name: this.#name, from };
+    for await (const entry of follow(this.#channel, command, signal)) {
+      command.from = entry.offset + 1;
+      yield readEntry(entry);
+    }
+  }
+
+  /**
+   * @param {number} from
+   * @param {object} query
+   */
+  async *#pages(from, query) {
+    for (let next = from, end = Infinity; next < end; ) {
+      const page = await this.#channel.request({ do: 'read_log', name: this.#name, from: next, ...query });
+      // A fast writer must not keep the iteration running.
+      [next, end] = [page.next, Math.min(end, page.end)];
+      yield* page.entries;
+    }
+  }
+}
+
+/** An election, in which the candidates form a queue and the first one leads. */
+export class Election {
+  #channel;
+  #name;
+
+  /**
+   * @param {Channel} channel
+   * @param {string} name
+   */
+  constructor(channel, name) {
+    this.#channel = channel;
+    this.#name = name;
+  }
+
+  /**
+   * Runs `work` once this client leads, and then resigns. Observers see `value`. Otherwise like `Mesh.lock`.
+   * @template T
+   * @param {Content} value
+   * @param {(lease: Lease) => T | Promise<T>} work
+   * @param {LeaseOptions} [options]
+   * @returns {Promise<T>}
+   */
+  async campaign(value, work, options = {}) {
+    return hold(this.#channel, { do: 'campaign', name: this.#name, ...encodeValue(value) }, work, options);
+  }
+
+  /**
+   * Yields the leader now, after each change and after a reconnection.
+   * @param {{signal?: AbortSignal}} [options]
+   * @returns {AsyncGenerator<Leader | null, void>}
+   */
+  async *observe({ signal } = {}) {
+    for await (const leader of follow(this.#channel, { do: 'observe', name: this.#name }, signal)) {
+      yield leader && { value: decodeValue(leader), token: new FencingToken(leader.token), node: leader.node };
+    }
+  }
+}
+
+/** A number that is larger for each later holder. Compare tokens with `<` and `>`, and store them as strings. */
+export class FencingToken {
+  /** @param {string} text */
+  constructor(text) {
+    const [epoch, position] = text.split('.');
+    this.epoch = BigInt(epoch);
+    this.position = BigInt(position);
+  }
+
+  valueOf() {
+    return (this.epoch << 64n) + this.position;
+  }
+
+  toString() {
+    return `${this.epoch}.${this.position}`;
+  }
+
+  toJSON() {
+    return this.toString();
+  }
+}
+
+/** Renews a granted lease, and aborts its signal when it lapses or the connection ends. */
+class RenewedLease {
+  #channel;
+  #id;
+  #name;
+  #disconnection;
+  #ended = new AbortController();
+  #remainingMs = () => 0;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #timer;
+  signal = this.#ended.signal;
+
+  /**
+   * @param {Channel} channel
+   * @param {number} id the request that was granted
+   * @param {unknown} name
+   * @param {string} token
+   */
+  constructor(channel, id, name, token) {
+    this.#channel = channel;
+    this.#id = id;
+    this.#name = name;
+    this.#disconnection = channel.disconnection();
+    this.token = new FencingToken(token);
+  }
+
+  get isHeld() {
+    if (this.#remainingMs() <= 0 || this.#disconnection.aborted) this.#end();
+    return !this.signal.aborted;
+  }
+
+  async start() {
+    this.#extend(await this.#renew());
+    if (!this.isHeld) throw new MaculaError({ code: 'timeout', message: 'the lease expired before it arrived' });
+    this.#disconnection.addEventListener('abort', this.#end);
+    this.#renewUntilLost();
+  }
+
+  async release() {
+    this.#end();
+    if (this.#disconnection.aborted) return;
+    await this.#channel.request({ do: 'release', lease: this.#id }, undefined, AbortSignal.timeout(RELEASE_TIMEOUT_MS)).catch(() => {});
+  }
+
+  /** Returns the new countdown. It starts before the request, and so ends before the group's. */
+  async #renew() {
+    // The monotonic clock may stop while the machine sleeps, and the wall clock may be set back.
+    const [monotonic, wall] = [performance.now(), Date.now()];
+    const { valid_ms: validMs } = await this.#channel.request({ do: 'renew', lease: this.#id }, undefined, this.signal);
+    return () => validMs - Math.max(performance.now() - monotonic, Date.now() - wall);
+  }
+
+  /** @param {() => number} remainingMs */
+  #extend(remainingMs) {
+    this.#remainingMs = remainingMs;
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(this.#end, remainingMs());
+  }
+
+  async #renewUntilLost() {
+    while (this.isHeld) {
+      try {
+        await sleep(Math.max(this.#remainingMs() / 3, 50), this.signal);
+        const remainingMs = await this.#renew();
+        // A lease that has lapsed stays lost.
+        if (this.isHeld) this.#extend(remainingMs);
+      } catch (error) {
+        if (!isTemporary(error, 'overloaded')) this.#end();
+      }
+    }
+  }
+
+  #end = () => {
+    clearTimeout(this.#timer);
+    this.#disconnection.removeEventListener('abort', this.#end);
+    this.#ended.abort(new MaculaError({ code: 'lease_lost', message: `the lease on ${this.#name} has ended` }));
+  };
+}
+
+/**
+ * Runs `work` under a lease, and fails with `lease_lost` if that ends first.
+ * @template T
+ * @param {Channel} channel
+ * @param {Command} command
+ * @param {(lease: Lease) => T | Promise<T>} work
+ * @param {LeaseOptions} options
+ */
+async function hold(channel, command, work, { ttlMs, timeoutMs, signal }) {
+  if (typeof work !== 'function') throw invalid('the work must be a function');
+  checkDuration('ttlMs', ttlMs);
+  checkDuration('timeoutMs', timeoutMs);
+  const lease = await acquire(channel, { ...command, ttl_ms: ttlMs, wait_ms: timeoutMs }, signal);
+  try {
+    const result = await work(lease);
+    if (!lease.isHeld) throw lease.signal.reason;
+    return result;
+  } catch (error) {
+    // Node.js wraps the reason of a signal.
+    throw !lease.isHeld && error instanceof Error && error.name === 'AbortError' ? lease.signal.reason : error;
+  } finally {
+    await lease.release();
+  }
+}
+
+/**
+ * @param {Channel} channel
+ * @param {Command} command
+ * @param {AbortSignal} [signal]
+ */
+async function acquire(channel, command, signal) {
+  for (;;) {
+    const id = channel.newId();
+    try {
+      const { token } = await channel.request({ ...command, id }, Infinity, signal);
+      const lease = new RenewedLease(channel, id, command.name, token);
+      await lease.start();
+      return lease;
+    } catch (error) {
+      channel.cancel(id);
+      // The place in the queue or the grant may have been lost in an outage.
+      if (command.wait_ms !== undefined || !isTemporary(error, 'conflict', 'not_found') || channel.isClosed()) throw error;
+    }
+    await sleep(RETRY_DELAY_MS, signal);
+  }
+}
+
+/**
+ * Yields the items of a stream, and fails with `unreachable` if the connection breaks.
+ * @param {Channel} channel
+ * @param {Command} command
+ * @param {AbortSignal} [signal]
+ * @param {() => void} [onOpen]
+ * @returns {AsyncGenerator<any, void>}
+ */
+async function* stream(channel, command, signal, onOpen) {
+  const id = channel.newId();
+  try {
+    await channel.request({ ...command, id }, Infinity, signal);
+    const disconnection = channel.disconnection();
+    onOpen?.();
+    for (;;) {
+      const { items } = await channel.request({ do: 'next', stream: id }, Infinity, signal).catch((error) => {
+        throw disconnection.aborted && error?.code === 'not_found' ? unreachable('the connection was lost', true) : error;
+      });
+      if (!items.length) return;
+      for (const item of items) {
+        signal?.throwIfAborted();
+        yield item;
+      }
+    }
+  } finally {
+    channel.cancel(id);
+  }
+}
+
+/**
+ * Like `stream`, but opens the stream again after an outage, with the current fields of `command`.
+ * @param {Channel} channel
+ * @param {Command} command
+ * @param {AbortSignal} [signal]
+ * @param {() => void} [onOpen]
+ */
+async function* follow(channel, command, signal, onOpen) {
+  for (;;) {
+    try {
+      yield* stream(channel, command, signal, onOpen);
+    } catch (error) {
+      if (!isTemporary(error)) throw error;
+    }
+    if (channel.isClosed()) return;
+    await sleep(RETRY_DELAY_MS, signal);
+  }
+}
+
+/**
+ * Returns whether an outage of the gateway or of its group has caused the error.
+ * @param {unknown} error
+ * @param {string[]} codes further codes that count as temporary
+ */
+function isTemporary(error, ...codes) {
+  return error instanceof MaculaError && ['unreachable', 'timeout', 'closed', ...codes].includes(error.code);
+}
+
+/**
+ * @param {number} ms
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<void>}
+ */
+function sleep(ms, signal) {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    const done = () => {
+      clearTimeout(timer);
+      signal?.removeEventListener('abort', done);
+      if (signal?.aborted) reject(signal.reason);
+      else resolve();
+    };
+    const timer = setTimeout(done, ms);
+    signal?.addEventListener('abort', done);
+  });
+}
+
 /** Passes the messages of a durable subscription to its listener, one at a time. */
 class DurableConsumer {
   /** Id of the latest subscribe request. */
@@ -806,14 +1381,14 @@ class DurableConsumer {
 
   /**
    * @param {string} name
-   * @param {string} pattern
+   * @param {{pattern: string, filter?: string}} selection
    * @param {Listener} listener
    * @param {AckTracker} acks
    * @param {(error: MaculaError) => void} fail ends the subscription with an error
    */
-  constructor(name, pattern, listener, acks, fail) {
+  constructor(name, selection, listener, acks, fail) {
     this.name = name;
-    this.pattern = pattern;
+    this.selection = selection;
     this.#listener = listener;
     this.acks = acks;
     this.fail = fail;
@@ -821,13 +1396,12 @@ class DurableConsumer {
 
   /** @param {any} message */
   deliver(message) {
-    const { sequence, topic, headers = {}, content_type: contentType } = message;
-    const content = decode(message);
-    const handled = this.acks.begin(sequence);
+    const given = { ...readMessage(message), sequence: message.sequence };
+    const handled = this.acks.begin(given.sequence);
     if (!handled) return;
     this.enqueue(async () => {
       try {
-        const result = /** @type {any} */ (this.#listener({ topic, content, contentType, headers, isRetained: false, sequence }));
+        const result = /** @type {any} */ (this.#listener(given));
         // A synchronous listener must count as finished before code that it woke can close the client.
         if (result?.then) await result;
         if (!this.#isStopped) handled();
@@ -1071,4 +1645,55 @@ function encode(content) {
 /** @param {{encoding?: string, payload?: any}} message */
 function decode({ encoding, payload }) {
   return encoding === 'base64' ? Uint8Array.from(atob(payload), (character) => character.charCodeAt(0)) : payload;
+}
+
+/**
+ * Encodes a value that is stored without a media type. Text is quoted only if it would be taken for JSON.
+ * @param {Content} value
+ */
+function encodeValue(value) {
+  const isVerbatim = value instanceof Uint8Array || (typeof value === 'string' && decodeValue(encode(value)) === value);
+  return encode(isVerbatim ? value : JSON.stringify(value));
+}
+
+/**
+ * Decodes a value that is stored without a media type: as JSON if possible, and otherwise as text or bytes.
+ * @param {{encoding?: string, payload?: any}} stored
+ */
+function decodeValue(stored) {
+  if (stored.encoding !== 'text') return decode(stored);
+  try {
+    return JSON.parse(stored.payload);
+  } catch {
+    return stored.payload;
+  }
+}
+
+/**
+ * @param {any} fields
+ * @returns {Message}
+ */
+function readMessage(fields) {
+  const { topic, headers = {}, content_type: contentType, retained: isRetained = false, published_ms: publishedMs } = fields;
+  const time = publishedMs === undefined ? {} : { time: new Date(publishedMs), isTimeUncertain: Boolean(fields.time_uncertain) };
+  return { topic, content: decode(fields), contentType, headers, isRetained, ...time };
+}
+
+/**
+ * @param {any} fields
+ * @returns {LogEntry}
+ */
+function readEntry(fields) {
+  const message = fields.topic === undefined ? undefined : readMessage(fields);
+  return { offset: fields.offset, content: message ? message.content : decodeValue(fields), appendedAt: new Date(fields.appended_ms), message };
+}
+
+/**
+ * @param {any} found
+ * @returns {any}
+ */
+function readObject(found) {
+  if (!found) return undefined;
+  if (found.fields) return Object.fromEntries(found.fields.map((/** @type {any} */ field) => [field.field, readObject(field)]));
+  return found.count ?? (found.values ?? found.elements)?.map(decodeValue) ?? decodeValue(found);
 }

@@ -6,8 +6,10 @@ import { createServer } from 'node:http';
 import { after, before } from 'node:test';
 
 import { chromium } from 'playwright-core';
+import { WebSocket } from 'ws';
 
 import { Mesh, until } from '../../../macula-console/web/test/mesh.js';
+import { connect } from '../macula.js';
 
 const PAGES = new URL('../', import.meta.url);
 const TYPES = { html: 'text/html', js: 'text/javascript' };
@@ -47,6 +49,13 @@ export function gatewayAddress(node) {
     const { doors } = await node.get('/v1/status');
     return doors?.find(({ key }) => key === 'gateway.http')?.addr;
   });
+}
+
+/** Connects a client that is closed when the test ends. */
+export async function client(context, where = `ws://${gateway}`, options = {}) {
+  const connected = await connect(where, { WebSocket, ...options });
+  context.after(() => connected.close());
+  return connected;
 }
 
 /** Starts a node outside the shared mesh, which the test may reconfigure or kill. It stops when the test ends. */

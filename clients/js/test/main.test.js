@@ -8,18 +8,12 @@ import { WebSocket } from 'ws';
 import { until } from '../../../macula-console/web/test/mesh.js';
 import { connect } from '../macula.js';
 import './faults.js';
-import { gateway, mesh, openPage } from './fixture.js';
+import { client, gateway, mesh, openPage } from './fixture.js';
 import './graphql/clients.js';
 import './graphql/conformance.js';
 import './graphql/example.js';
+import './platform.js';
 import { TcpProxy } from './proxy.js';
-
-/** Connects a client that is closed when the test ends. */
-async function client(context, where = `ws://${gateway}`, options = {}) {
-  const connected = await connect(where, { WebSocket, ...options });
-  context.after(() => connected.close());
-  return connected;
-}
 
 test('messages flow between nodes and clients in both directions', async (context) => {
   const [kitchen, attic] = mesh.nodes;

@@ -2,6 +2,8 @@
 
 import base64
 import json
+import math
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from ._errors import MaculaError
@@ -27,6 +29,41 @@ def encode(content: Content) -> dict[str, Any]:
 def decode(message: dict[str, Any]) -> Content:
     payload = message.get("payload")
     return base64.b64decode(payload) if message.get("encoding") == "base64" and payload is not None else payload
+
+
+def encode_value(value: Content) -> dict[str, Any]:
+    """Encodes a value that is stored without a media type. Text is quoted only if it would be taken for JSON."""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return encode(value)
+    if isinstance(value, str) and decode_value(encode(value)) is value:
+        return encode(value)
+    try:
+        # The elements of a set are compared as bytes, so this matches JavaScript's spelling.
+        return encode(json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":")))
+    except ValueError as error:
+        raise MaculaError("invalid", f"the value cannot be encoded as JSON: {error}") from error
+
+
+def decode_value(stored: dict[str, Any]) -> Content:
+    """Decodes a value that is stored without a media type: as JSON if possible, and otherwise as text or bytes."""
+    content = decode(stored)
+    try:
+        # `int` refuses `NaN` and `Infinity`, which are not JSON.
+        return json.loads(content, parse_constant=int) if stored["encoding"] == "text" else content
+    except (ValueError, RecursionError):
+        return content
+
+
+def decode_time(unix_ms: int) -> datetime:
+    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=unix_ms)
+
+
+def milliseconds(name: str, seconds: float | None) -> int | None:
+    if seconds is None:
+        return None
+    if not math.isfinite(seconds):
+        raise ValueError(f"`{name}` must be a finite number of seconds, not {seconds}")
+    return round(seconds * 1000)
 
 
 def serialize(message: dict[str, Any], bytes_max: int = MESSAGE_BYTES_MAX) -> str:

@@ -6,8 +6,8 @@ import logging
 import math
 import random
 import re
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext, suppress
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, cast
@@ -17,10 +17,14 @@ from websockets.exceptions import ConnectionClosed
 from websockets.protocol import State
 
 from . import _watchdog
-from ._content import MESSAGE_BYTES_MAX, RECEIVED_BYTES_MAX, Content, decode, encode, parse, serialize
+from ._channel import Channel
+from ._content import MESSAGE_BYTES_MAX, RECEIVED_BYTES_MAX, Content, decode, encode, milliseconds, parse, serialize
 from ._errors import MaculaError, Unsent, unreachable
+from ._lease import Election, Lease, hold
+from ._log import Log
 from ._spelling import canonical
-from ._subscription import AckTracker, DurableSubscription, Message, Subscription
+from ._state import Kind, SharedState
+from ._subscription import AckTracker, DurableSubscription, Subscription, read_message
 from ._watchdog import WatchedConnection
 
 log = logging.getLogger("macula")
@@ -38,11 +42,17 @@ TRIES_MAX = 5
 ACK_INTERVAL = 0.1
 """Seconds between acknowledgements of handled messages."""
 
+FILTERED_MESSAGES_MAX = 1000
+"""Number of unhandled messages at which a filtered subscription leaves further ones in the gateway's queue."""
+
 SIGN_IN_TIMEOUT = 15.0
 """Seconds allowed for the gateway to respond to `hello`."""
 
 ANSWER_TIMEOUT = 30.0
 """Seconds allowed for the gateway to respond to a request that it has received."""
+
+UNTIMED = ("next", "lock", "campaign", "progress", "call_stream")
+"""The requests whose response may take any time."""
 
 CALL_GRACE = 5.0
 """Seconds added to a call's timeout when waiting for the gateway's response."""
@@ -65,6 +75,14 @@ class Call:
     """Id of the calling node, or of the calling client's gateway."""
     timeout: float
     """The caller's timeout in seconds."""
+    user: str | None = None
+    """The calling client's user, as stated by `caller`. `None` if a node calls for itself."""
+    _progress: Callable[[Content], Awaitable[object]] | None = field(default=None, repr=False, compare=False)
+
+    async def progress(self, content: Content) -> None:
+        """Sends a part of a streamed reply. It is discarded unless the caller has asked for a stream."""
+        if self._progress:
+            await self._progress(content)
 
 
 @dataclass(frozen=True)
@@ -191,9 +209,19 @@ class Mesh:
         self._is_closing = False
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._runner: asyncio.Task[None] | None = None
+        self._disconnection: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._channel = Channel(
+            self._request_once_open, self._new_id, self._cancel, lambda: self._disconnection, self._has_closed
+        )
 
     async def subscribe(
-        self, pattern: str, *, retained: bool = False, group: str | None = None, durable: str | None = None
+        self,
+        pattern: str,
+        *,
+        retained: bool = False,
+        group: str | None = None,
+        durable: str | None = None,
+        filter: str | None = None,
     ) -> Subscription:
         """Subscribes to a topic or pattern. In a pattern, `*` matches one segment and `#` any number.
 
@@ -202,12 +230,19 @@ class Mesh:
 
         With `durable`, the gateway stores messages under that name until they are acknowledged, also while the
         client is away and after `end`. See `delete_durable`.
+
+        With a `filter` such as `json.amount > 10`, only matching messages arrive. Unless it is durable, such a
+        subscription reports a gap after each reconnection.
         """
+        if filter is not None and group is not None:
+            raise ValueError("`filter` cannot be combined with `group`")
         if durable is not None and (retained or group is not None):
             raise ValueError("`durable` cannot be combined with `retained` or `group`")
         await self._wait_until_open()
         if durable is not None:
-            return await self._subscribe_durably(pattern, durable)
+            return await self._subscribe_durably(pattern, durable, filter)
+        if filter is not None:
+            return await self._subscribe_filtered(pattern, filter, retained)
         subscription = Subscription(pattern, group, retained, self._leave)
         interest = self._interests.setdefault((canonical(pattern), group), _Interest())
         interest.subscriptions[subscription] = 0
@@ -244,23 +279,70 @@ class Mesh:
         `acknowledged`, waits until all subscribers have acknowledged it.
         """
         options: dict[str, Any] = {"retain": retained, "acknowledged": acknowledged, "headers": headers}
-        options |= {"content_type": content_type, "for_ms": None if lifetime is None else _ms("lifetime", lifetime)}
+        options |= {"content_type": content_type, "for_ms": milliseconds("lifetime", lifetime)}
         answer = await self._request_once_open("publish", topic=topic, **encode(content), **options)
         return Published(answer["reached"], answer["missed"], answer.get("queued", 0))
 
     async def call(
-        self, procedure: str, content: Content = b"", *, timeout: float = 5.0, idempotent: bool = False
+        self,
+        procedure: str,
+        content: Content = b"",
+        *,
+        timeout: float = 5.0,
+        idempotent: bool = False,
+        node: str | None = None,
     ) -> Content:
-        """Calls a procedure and returns its result. Cancelling the task cancels the call."""
+        """Calls a procedure and returns its result. Cancelling the task cancels the call.
+
+        `node` selects the provider by its name or id.
+        """
         request = self._new_id()
-        options: dict[str, Any] = {"timeout_ms": _ms("timeout", timeout), "idempotent": idempotent}
+        options: dict[str, Any] = {
+            "timeout_ms": milliseconds("timeout", timeout),
+            "idempotent": idempotent,
+            "node": node,
+        }
         try:
             answer = await self._request_once_open("call", request, procedure=procedure, **encode(content), **options)
         except asyncio.CancelledError:
-            # Send in the background, so that a full socket buffer does not block the caller.
-            self._spawn(self._send({"do": "cancel", "id": request}))
+            self._cancel(request)
             raise
         return decode(answer)
+
+    async def call_stream(
+        self, procedure: str, content: Content = b"", *, timeout: float = 60.0, node: str | None = None
+    ) -> AsyncGenerator[Content, None]:
+        """Calls a procedure, and yields each part of its reply, including the result unless that is empty or `None`.
+
+        `timeout` applies to the whole call. Leaving the iteration cancels it.
+        """
+        fields = {"procedure": procedure, "timeout_ms": milliseconds("timeout", timeout), "node": node}
+        async with aclosing(self._channel.stream("call_stream", fields | encode(content))) as parts:
+            async for part in parts:
+                if not part["last"] or part["payload"] not in ("", None):
+                    yield decode(part)
+
+    def state(self, name: str, *path: str, kind: Kind | None = None) -> SharedState:
+        """Returns a shared object, or the field at `path` of a map. `kind` selects among those with the same name."""
+        return SharedState(self._channel, name, path, kind)
+
+    def log(self, name: str) -> Log:
+        """Returns a log, which its first entry creates."""
+        return Log(self._channel, name)
+
+    def election(self, name: str) -> Election:
+        """Returns an election to campaign in or to observe."""
+        return Election(self._channel, name)
+
+    def lock(
+        self, name: str, *, shared: bool = False, ttl: float = 10.0, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[Lease]:
+        """Holds a lock during an `async with` block. If it is lost, the block is cancelled and raises `LeaseLost`.
+
+        The next holder can start `ttl` seconds (1 to 60) after this client has failed. Without a `timeout`, the wait
+        continues through outages. With 0, a lock that is taken raises `conflict`.
+        """
+        return hold(self._channel, "lock", {"name": name, "shared": shared}, ttl, timeout)
 
     async def serve(self, procedure: str, handler: Handler, *, concurrency: int | None = None) -> None:
         """Registers a handler for a procedure. Exceptions raised by `handler` are returned to the caller.
@@ -372,6 +454,7 @@ class Mesh:
             self._address, max_size=RECEIVED_BYTES_MAX, ping_timeout=None, create_connection=WatchedConnection
         )
         socket = self._socket = cast(WatchedConnection, opened)
+        self._disconnection = asyncio.get_running_loop().create_future()
         tasks: list[asyncio.Task[None]] = []
         try:
             await self._sign_in(socket)
@@ -422,7 +505,8 @@ class Mesh:
         """Raises when the connection stalls."""
         watchdog = socket.watchdog
         while not watchdog.is_stalled:
-            if watchdog.ping_at is None and (watchdog.is_quiet or self._requests):
+            is_waiting = any(request.seconds_left < math.inf for request in self._requests.values())
+            if watchdog.ping_at is None and (watchdog.is_quiet or is_waiting):
                 watchdog.ping_at = watchdog.sent_bytes
                 self._spawn(self._ping(socket))
             await asyncio.sleep(_watchdog.TICK)
@@ -511,11 +595,23 @@ class Mesh:
 
         self._spawn(report())
 
-    def _spawn(self, work: Coroutine[Any, Any, Any]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Runs `work` in the background, holding a reference because the event loop only keeps weak ones."""
         task = asyncio.create_task(work)
         self._background.add(task)
         task.add_done_callback(self._background.discard)
+        return task
+
+    def _cancel(self, request: int) -> None:
+        # Send in the background, so that a full socket buffer does not block the caller.
+        if self._opened.is_set():
+            self._spawn(self._send({"do": "cancel", "id": request}))
+
+    def _has_closed(self) -> bool:
+        """Returns whether `close` was called. Raises the cause if the client has closed by itself."""
+        if self._ended.done():
+            self._ended.result()
+        return self._ended.done()
 
     async def _send_subscribe(self, interest: _Interest, newest: Subscription | None) -> None:
         """Subscribes under a new request id, which routes retained values only to the requesting
@@ -544,10 +640,43 @@ class Mesh:
         del self._interests[key]
         return True
 
-    async def _subscribe_durably(self, pattern: str, name: str) -> Subscription:
+    async def _subscribe_filtered(self, pattern: str, filter: str, retained: bool) -> Subscription:
+        opened = asyncio.Event()
+        fields = {"pattern": pattern, "filter": filter, "retained": retained}
+        messages = self._channel.follow(
+            "subscribe_filtered", fields, lambda: self._report_gap(None) if opened.is_set() else opened.set()
+        )
+
+        async def deliver() -> None:
+            window = asyncio.Semaphore(FILTERED_MESSAGES_MAX)
+            try:
+                async with aclosing(messages):
+                    async for message in messages:
+                        if message["lost"]:
+                            self._report_gap(message["lost"])
+                        subscription.put(read_message(message), window.release)
+                        await window.acquire()
+                subscription.stop(None)
+            except MaculaError as error:
+                subscription.stop(error)
+            opened.set()
+
+        delivering = self._spawn(deliver())
+        subscription = Subscription(pattern, None, retained, lambda _: delivering.cancel())
+        try:
+            await opened.wait()
+        except BaseException:
+            delivering.cancel()
+            raise
+        if subscription.error:
+            raise subscription.error
+        return subscription
+
+    async def _subscribe_durably(self, pattern: str, name: str, filter: str | None) -> Subscription:
         if name in self._durables:
             raise MaculaError("conflict", f"{name} is already being consumed")
         subscription: DurableSubscription = DurableSubscription(pattern, name, lambda _: self._detach(subscription))
+        subscription.filter = filter
         self._durables[name] = subscription
         try:
             await self._retry(lambda: self._attach(subscription), lambda: 0)
@@ -566,7 +695,14 @@ class Mesh:
         after = subscription.acks.up_to
         request = subscription.request = self._new_id()
         try:
-            answer = await self._request("subscribe", request, pattern=subscription.pattern, durable=name, after=after)
+            answer = await self._request(
+                "subscribe",
+                request,
+                pattern=subscription.pattern,
+                durable=name,
+                filter=subscription.filter,
+                after=after,
+            )
         except MaculaError as error:
             if not after or error.code != "not_found":
                 raise
@@ -649,8 +785,7 @@ class Mesh:
         handled = self._acks
         if not handled.begin(number, len(subscriptions)):
             return
-        headers, content_type = message.get("headers", {}), message.get("content_type")
-        given = Message(message["topic"], decode(message), headers, content_type, is_retained)
+        given = read_message(message)
         for subscription in subscriptions:
             subscription.put(given, lambda: handled.end(number))
 
@@ -660,14 +795,18 @@ class Mesh:
         if not subscription or not subscription.acks.begin(sequence, 1):
             return
         handled = subscription.acks
-        headers, content_type = message.get("headers", {}), message.get("content_type")
-        given = Message(message["topic"], decode(message), headers, content_type, sequence=sequence)
-        subscription.put(given, lambda: handled.end(sequence))
+        subscription.put(read_message(message), lambda: handled.end(sequence))
 
     async def _answer(self, call: dict[str, Any]) -> None:
         about = {"do": "answer", "call": call["number"]}
         try:
-            asked = Call(decode(call), call["caller"], call["timeout_ms"] / 1000)
+            asked = Call(
+                decode(call),
+                call["caller"],
+                call["timeout_ms"] / 1000,
+                call.get("user"),
+                lambda part: self._request("progress", call=call["number"], **encode(part)),
+            )
             # Encoding is inside the `try`, because an unserializable result is also a handler error.
             answer = serialize(about | encode(await self._procedures[call["procedure"]].answer(asked)))
         except Exception as error:
@@ -703,6 +842,7 @@ class Mesh:
             self._opened.clear()
             raise Unsent
         seconds = fields["timeout_ms"] / 1000 + CALL_GRACE if what == "call" else ANSWER_TIMEOUT
+        seconds = math.inf if what in UNTIMED else seconds
         answer = asyncio.get_running_loop().create_future()
         self._requests[request] = _Request(answer, seconds, socket.watchdog.sent_bytes + len(text))
         try:
@@ -767,6 +907,8 @@ class Mesh:
     def _lost(self, error: MaculaError) -> None:
         self._socket = None
         self._opened.clear()
+        if not self._disconnection.done():
+            self._disconnection.set_result(None)
         for request in list(self._requests):
             self._settle(request, error)
         for task in self._calls.values():
@@ -787,9 +929,3 @@ class Mesh:
             self._ended.exception()
         else:
             self._ended.set_result(None)
-
-
-def _ms(name: str, seconds: float) -> int:
-    if not math.isfinite(seconds):
-        raise ValueError(f"`{name}` must be a finite number of seconds, not {seconds}")
-    return round(seconds * 1000)

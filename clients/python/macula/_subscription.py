@@ -3,8 +3,10 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
 
-from ._content import Content
+from ._content import Content, decode, decode_time
 from ._errors import MaculaError
 
 
@@ -22,6 +24,23 @@ class Message:
     """Whether it was published before the subscription was made."""
     sequence: int | None = None
     """Position in a durable subscription, which stays the same if the message is delivered again."""
+    time: datetime | None = None
+    """Time of publication, for a message of a durable subscription or a captured log."""
+    is_time_uncertain: bool = False
+    """Whether that time comes from a clock that could not be verified."""
+
+
+def read_message(fields: dict[str, Any]) -> Message:
+    return Message(
+        fields["topic"],
+        decode(fields),
+        fields.get("headers", {}),
+        fields.get("content_type"),
+        fields.get("retained", False),
+        fields.get("sequence"),
+        decode_time(fields["published_ms"]) if "published_ms" in fields else None,
+        fields.get("time_uncertain", False),
+    )
 
 
 class AckTracker:
@@ -126,6 +145,7 @@ class DurableSubscription(Subscription):
     def __init__(self, pattern: str, name: str, leave: Callable[[Subscription], object]) -> None:
         super().__init__(pattern, None, False, leave)
         self.name = name
+        self.filter: str | None = None
         self.request = 0
         """Id of the latest subscribe request."""
         self.is_active = False

@@ -26,10 +26,12 @@ class Node:
     def __init__(self, home):
         self.home = Path(home)
         self.gateway = "127.0.0.1:0"
+        self.listen = "127.0.0.1:0"
+        self.environment = {}
 
-    async def start(self):
+    async def start(self, *options):
         folder = str(self.home / "data")
-        started = ["start", "--listen", "127.0.0.1:0", "--data-dir", folder]
+        started = ["start", "--listen", self.listen, "--data-dir", folder, *options]
         self.process = await self._spawn(*started, stderr=asyncio.subprocess.DEVNULL)
         async with asyncio.timeout(TIMEOUT):
             while not (listeners := await self._listeners()):
@@ -38,6 +40,7 @@ class Node:
 
     async def _listeners(self):
         shown = json.loads(await self.run("status", "-o", "json", check=False) or "{}")
+        self.listen = shown.get("listen", [self.listen])[0]
         return {listener["key"]: listener["addr"] for listener in shown.get("doors", [])}
 
     async def run(self, *words, typed="", check=True):
@@ -47,7 +50,8 @@ class Node:
         return printed.decode().strip()
 
     async def kill(self):
-        self.process.kill()
+        if self.process.returncode is None:
+            self.process.kill()
         await self.process.wait()
 
     def _spawn(self, *words, stderr=asyncio.subprocess.PIPE):
@@ -55,7 +59,7 @@ class Node:
         return asyncio.create_subprocess_exec(
             PROGRAM,
             *words,
-            env=os.environ | own,
+            env=os.environ | own | self.environment,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=stderr,
@@ -111,3 +115,17 @@ async def node():
     finally:
         await node.kill()
         shutil.rmtree(home, ignore_errors=True)
+
+
+@pytest.fixture
+async def site(node):
+    """A second node, which does not vote."""
+    site = Node(node.home / "site")
+    site.home.mkdir(mode=0o700)
+    site.environment = {"MACULA_PLATFORM_ELIGIBLE": "false"}
+    await site.start("--join", node.listen)
+    async with asyncio.timeout(TIMEOUT):
+        while len(json.loads(await site.run("members", "-o", "json"))) < 2:
+            await asyncio.sleep(0.05)
+    yield site
+    await site.kill()
