@@ -14,6 +14,8 @@ test('a handler reads its input and its node', () => {
   assert.equal(described.payload, 'header=é setting= tag=🏠 retained=true type=a/b sender=ada node=attic');
   node.unixTimeMs = 1500;
   assert.equal(node.message('clock', '')[0].payload, '1500');
+  assert.equal(node.message('time', '')[0].payload, '-1 false');
+  assert.equal(node.message('time', '', { timeMs: 2 ** 41, isTimeUncertain: true })[0].payload, `${2 ** 41} true`);
 });
 
 test('a copy of the input can be amended', () => {

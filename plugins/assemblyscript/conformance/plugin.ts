@@ -21,6 +21,8 @@ export function on_message(): i32 {
     new Output().text(describe()).contentType('text/plain').retain(true).emit('out');
   } else if (action == 'clock') {
     new Output().text(node.unixTimeMs().toString()).emit('out');
+  } else if (action == 'time') {
+    new Output().text(`${input.timeMs()} ${input.isTimeUncertain()}`).emit('out');
   } else if (action == 'log') {
     log.debug('one');
     log.info('two');

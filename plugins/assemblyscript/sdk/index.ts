@@ -66,6 +66,17 @@ export namespace input {
   export function sender(): string {
     return readText(Field.Sender);
   }
+
+  /** Returns the Unix time in milliseconds at which a stored message was published, or -1 for any other input. */
+  export function timeMs(): i64 {
+    const digits = readText(Field.Time);
+    return digits.length > 0 ? i64.parse(digits) : -1;
+  }
+
+  /** Returns whether the clock behind `timeMs` may have been wrong. */
+  export function isTimeUncertain(): bool {
+    return abi.read(Field.TimeUncertain, 0, 0) > 0;
+  }
 }
 
 /** A message to emit, or the reply to a call. `new Output()` has an empty payload. */

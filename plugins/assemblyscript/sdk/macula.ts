@@ -1,6 +1,6 @@
 // The imports of version 1 of the plugin ABI. The compiler takes the import module's name from this file's name.
 
-export const enum Field { Topic, Payload, ContentType, Retain, Sender, NodeName }
+export const enum Field { Topic, Payload, ContentType, Retain, Sender, NodeName, Time, TimeUncertain }
 
 export const enum Table { Headers, Settings, State, Tags }
 

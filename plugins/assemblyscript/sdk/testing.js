@@ -14,8 +14,9 @@ const STATE_TABLE = 2;
 /**
  * A node that runs one plugin. Each method throws the plugin's error if the handler fails.
  *
- * An input's `options` may have `contentType`, `headers`, `retain` and `sender`. An output has `topic`, `payload`
- * (text) and `bytes` (a Buffer, not enumerable), and also `contentType`, `headers` and `retain` if they are set.
+ * An input's `options` may have `contentType`, `headers`, `retain`, `sender`, `timeMs` and `isTimeUncertain`. An
+ * output has `topic`, `payload` (text) and `bytes` (a Buffer, not enumerable), and also `contentType`, `headers`
+ * and `retain` if they are set.
  */
 export class TestNode {
   /** The plugin's state, from text keys to Buffers. */
@@ -96,8 +97,9 @@ export class TestNode {
     const text = (ptr, length) => bytes(ptr, length).toString();
     return {
       read: (field, ptr, capacity) => {
-        const { topic, payload, contentType, retain, sender } = this.#invocation.input;
-        const fields = [topic, payload, contentType, retain ? [1] : [], sender, this.#config.name];
+        const { topic, payload, contentType, retain, sender, timeMs, isTimeUncertain } = this.#invocation.input;
+        const time = [timeMs?.toString(), isTimeUncertain ? [1] : []];
+        const fields = [topic, payload, contentType, retain ? [1] : [], sender, this.#config.name, ...time];
         return this.#copyOut(fields[field] ?? '', ptr, capacity);
       },
       get: (table, key, keyLength, ptr, capacity) => {

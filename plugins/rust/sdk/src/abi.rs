@@ -15,6 +15,8 @@ pub(crate) enum Field {
     Retain = 3,
     Sender = 4,
     NodeName = 5,
+    Time = 6,
+    TimeUncertain = 7,
 }
 
 /// A key-value table of the node.

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use crate::PublicationTime;
 use crate::testing::{TestMessage, TestNode};
 
 /// Whether a handler may emit messages and change the state.
@@ -18,6 +19,7 @@ pub(crate) struct Invocation {
     pub(crate) outputs: Vec<TestMessage>,
     pub(crate) error: String,
     input: TestMessage,
+    time: Option<PublicationTime>,
     access: Access,
 }
 
@@ -40,10 +42,16 @@ pub(crate) fn invoke(
         outputs: Vec::new(),
         error: String::new(),
         input,
+        time: None,
         access,
     }));
     let status = entry_point();
     (status, CURRENT.take().expect("handlers are not nested"))
+}
+
+/// Sets the time of the running handler's input.
+pub(crate) fn set_time(time: PublicationTime) {
+    with_current(|current| current.time = Some(time));
 }
 
 fn with_current<T>(action: impl FnOnce(&mut Invocation) -> T) -> T {
@@ -74,6 +82,8 @@ pub(crate) mod imports {
             Field::Retain => Vec::from_iter(current.input.retain.then_some(1)),
             Field::Sender => current.input.sender.clone().into(),
             Field::NodeName => current.node.name.clone().into(),
+            Field::Time => current.time.map(|time| time.unix_time.as_millis().to_string().into()).unwrap_or_default(),
+            Field::TimeUncertain => Vec::from_iter(current.time.filter(|time| time.is_uncertain).map(|_| 1)),
         })
     }
 
@@ -95,7 +105,7 @@ pub(crate) mod imports {
             Field::Payload => current.next_output.payload = value.to_vec(),
             Field::ContentType => current.next_output.content_type = text(value),
             Field::Retain => current.next_output.retain = !value.is_empty(),
-            Field::Sender | Field::NodeName => unreachable!("the SDK sets no read-only field"),
+            Field::Sender | Field::NodeName | Field::Time | Field::TimeUncertain => unreachable!("the SDK sets no read-only field"),
         });
     }
 

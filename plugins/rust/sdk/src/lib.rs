@@ -35,7 +35,7 @@ pub mod testing;
 
 #[doc(hidden)]
 pub use export::entry_points as __entry_points;
-pub use message::Message;
+pub use message::{Message, PublicationTime};
 pub use output::Output;
 
 /// A handler's error. `?` converts any other error to it, and `.into()` converts a string.

@@ -1,6 +1,7 @@
 //! A handler's input.
 
 use std::cell::OnceCell;
+use std::time::Duration;
 
 use crate::Result;
 use crate::abi::{self, Field, Table};
@@ -60,4 +61,19 @@ impl Message {
     pub fn sender(&self) -> String {
         abi::read_text(Field::Sender)
     }
+
+    /// Returns when a stored message was published. A message that was only delivered live has no time.
+    pub fn time(&self) -> Option<PublicationTime> {
+        let unix_time = Duration::from_millis(abi::read_text(Field::Time).parse().ok()?);
+        Some(PublicationTime { unix_time, is_uncertain: !abi::read(Field::TimeUncertain).is_empty() })
+    }
+}
+
+/// The time at which a node accepted a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PublicationTime {
+    /// Time since the Unix epoch.
+    pub unix_time: Duration,
+    /// Whether the node's clock may have been wrong.
+    pub is_uncertain: bool,
 }

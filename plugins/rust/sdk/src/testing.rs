@@ -23,7 +23,7 @@ use std::time::Duration;
 use crate::export::entry_points;
 use crate::fake::{self, Access, Invocation};
 use crate::log::Level;
-use crate::{Message, Output};
+use crate::{Message, Output, PublicationTime};
 
 /// An input, output or reply in a test.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,6 +109,20 @@ impl TestNode {
         input: TestMessage,
     ) -> Result<Vec<TestMessage>, String> {
         Ok(self.run(input, Access::ReadWrite, || entry_points::on_message(handler))?.outputs)
+    }
+
+    /// Like [`message`](Self::message), for a message that has a time of publication.
+    pub fn stored_message(
+        &mut self,
+        handler: impl FnOnce(&Message) -> crate::Result,
+        input: TestMessage,
+        time: PublicationTime,
+    ) -> Result<Vec<TestMessage>, String> {
+        let with_time = |message: &Message| {
+            fake::set_time(time);
+            handler(message)
+        };
+        self.message(with_time, input)
     }
 
     /// Runs an `on_call` handler.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use macula_plugin_sdk::log::{self, Level};
 use macula_plugin_sdk::testing::{TestMessage, TestNode};
-use macula_plugin_sdk::{Message, Output, Result, node, settings, state};
+use macula_plugin_sdk::{Message, Output, PublicationTime, Result, node, settings, state};
 
 fn full_message() -> TestMessage {
     TestMessage {
@@ -28,11 +28,24 @@ fn a_handler_reads_its_input_and_its_node() {
         assert_eq!(message.header_bytes("unit"), Some("°F".into()));
         assert!(message.is_retained());
         assert_eq!(message.sender(), "ada");
+        assert_eq!(message.time(), None);
         assert_eq!((node::name().as_str(), node::tag("site").as_deref()), ("test", Some("home")));
         assert_eq!(node::unix_time(), Duration::from_millis(1500));
         Ok(())
     };
     assert_eq!(test_node.validate(handler, full_message()), Ok(()));
+}
+
+#[test]
+fn a_stored_message_has_a_time() {
+    for is_uncertain in [false, true] {
+        let time = PublicationTime { unix_time: Duration::from_millis(1500), is_uncertain };
+        let handler = |message: &Message| {
+            assert_eq!(message.time(), Some(time));
+            Ok(())
+        };
+        assert_eq!(TestNode::new().stored_message(handler, full_message(), time), Ok(vec![]));
+    }
 }
 
 #[test]
