@@ -1,6 +1,7 @@
 // A topic's retained value, chart and history, or the latest messages that match a pattern.
 
 import { get } from './api.js';
+import { capturedHistory } from './captured.js';
 import { content, headerList, line, retainedBadge, wholeContent } from './contents.js';
 import { openDialog } from './dialog.js';
 import { draw, h } from './dom.js';
@@ -115,7 +116,8 @@ export function messages(pattern, context) {
     },
     fail: (error) => draw(note, failure(error)),
   }, signal);
-  return h('div', { class: 'messages' }, h('div', { class: 'cards' }, value, chart.element), h('h2', {}, 'History'), note, list.element);
+  return h('div', { class: 'messages' }, h('div', { class: 'cards' }, value, chart.element),
+    isTopic && capturedHistory(pattern, realm, signal), h('h2', {}, 'History'), note, list.element);
 }
 
 /**

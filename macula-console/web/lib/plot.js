@@ -3,7 +3,7 @@
 import { draw, h, svg } from './dom.js';
 import { time } from './format.js';
 
-/** @typedef {import('../types.d.ts').Preview} Preview */
+/** @typedef {import('../types.d.ts').Payload & {at_ms?: number, truncated?: boolean}} Reading */
 
 /** Maximum number of fields taken from one message. */
 const FIELDS_MAX = 100;
@@ -11,13 +11,16 @@ const FIELDS_MAX = 100;
 /** Maximum nesting depth of those fields. */
 const DEPTH_MAX = 4;
 
+/** Number of points above which only the line is drawn. */
+const DOTS_MAX = 500;
+
 /** Field name of a message that is a plain number. */
 const WHOLE = 'value';
 
-/** @type {WeakMap<Preview, Map<string, number>>} */
+/** @type {WeakMap<Reading, Map<string, number>>} */
 const parsed = new WeakMap();
 
-/** Parses a message's content as JSON. MQTT clients rarely declare it as such. @param {Preview} message */
+/** Parses a message's content as JSON. MQTT clients rarely declare it as such. @param {Reading} message */
 function jsonOf({ encoding, payload, truncated }) {
   if (truncated || encoding === 'base64') return undefined;
   if (encoding === 'json') return payload;
@@ -28,7 +31,7 @@ function jsonOf({ encoding, payload, truncated }) {
   }
 }
 
-/** Returns the numbers in a message by field, such as `ENERGY.Power`. @param {Preview} message */
+/** Returns the numbers in a message by field, such as `ENERGY.Power`. @param {Reading} message */
 function numbersOf(message) {
   const known = parsed.get(message);
   if (known) return known;
@@ -63,7 +66,7 @@ function figure(points) {
     const y = high > low ? (high / 2 - value / 2) / (high / 2 - low / 2) : 0.5;
     return `${(x * 1000).toFixed(1)} ${(y * 100).toFixed(2)}`;
   });
-  const paths = { line: `M${places.join('L')}`, dots: places.map((place) => `M${place}h0`).join('') };
+  const paths = { line: `M${places.join('L')}`, dots: places.length > DOTS_MAX ? '' : places.map((place) => `M${place}h0`).join('') };
   const ticks = high > low ? [[0, high], [50, high / 2 + low / 2], [100, low]] : [[50, low]];
   return [
     h('div', { class: 'plot', 'aria-hidden': 'true' },
@@ -77,9 +80,9 @@ function figure(points) {
 }
 
 /** Creates the chart, which is hidden while the messages contain no number. */
-export function numberChart() {
+export function numberChart(title = 'Chart') {
   const element = h('div', {});
-  /** @type {Preview[]} oldest first */
+  /** @type {Reading[]} oldest first */
   let messages = [];
   let chosen = '';
   const onchange = (/** @type {Event} */ event) => {
@@ -97,11 +100,11 @@ export function numberChart() {
     });
     const option = (/** @type {string} */ name) => h('option', { value: name, selected: name === field, 'data-key': name }, name);
     const choice = (fields.length > 1 || field !== WHOLE) && h('select', { 'aria-label': 'Field', onchange }, fields.map(option));
-    draw(element, h('section', { class: 'card' }, h('header', {}, h('h2', {}, 'Chart'), choice), h('div', { class: 'chart' }, figure(points))));
+    draw(element, h('section', { class: 'card' }, h('header', {}, h('h2', {}, title), choice), h('div', { class: 'chart' }, figure(points))));
   }
   return {
     element,
-    update(/** @type {Preview[]} */ latest) {
+    update(/** @type {Reading[]} */ latest) {
       messages = latest;
       show();
     },

@@ -253,6 +253,21 @@ test('a topic page shows the retained value, a chart and previews', async (conte
   await close();
 });
 
+test('a topic page charts the captured history', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  await server.run('log', 'capture', 'readings', 'roof.#');
+  for (let watts = 1; watts <= 300; watts++) {
+    for (const topic of ['roof.volts', 'roof.watts']) await server.post('/v1/publish', { topic, encoding: 'text', payload: String(watts) });
+  }
+  await until('the log has all readings', async () => (await server.get('/v1/logs'))[0].next === 600);
+  const { tab, faults, close } = await openConsole({}, server);
+  await show(tab, 'topics/roof.watts', '300 messages in the log readings');
+  assert.deepEqual(await tab.locator('.legend li').allInnerTexts(), ['Latest 300', 'Minimum 1', 'Maximum 300']);
+  await checkAccessibility(tab, 'topic-history');
+  assert.deepEqual(faults, []);
+  await close();
+});
+
 test('large retained values and results can be read whole', async (context) => {
   const [server] = (await ownMesh(context, 'server')).nodes;
   const devices = Array.from({ length: 8000 }, (_, index) => ({ name: `lamp ${index}`, on: true }));
