@@ -66,6 +66,7 @@ pages! {
     console_needs_curl: "docs/CONSOLE.md";
     state: "docs/STATE.md";
     coordination: "docs/COORDINATION.md";
+    history_needs_curl: "docs/HISTORY.md";
     monitoring: "docs/MONITORING.md";
     performance: "docs/PERFORMANCE.md";
     fleet: "docs/FLEET.md";

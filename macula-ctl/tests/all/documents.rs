@@ -86,6 +86,7 @@ const COMMANDS: &[&str] = &[
     "log read notes",
     "log retain notes --entries 10",
     "log capture notes a.b",
+    "log history notes",
     "log captures",
     "log stop-capture notes",
     "log consumers",
