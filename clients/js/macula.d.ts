@@ -457,12 +457,12 @@ export declare class Log {
     /**
      * Yields the captured messages that were published from `since` to before `until`, in their order of arrival.
      * @param {string} [pattern]
-     * @param {{since?: Date, until?: Date}} [options]
+     * @param {{since?: Date | string | number, until?: Date | string | number}} [options] dates, ages such as `2h`, or Unix times
      * @returns {AsyncGenerator<Message, void>}
      */
     history(pattern?: string, { since, until }?: {
-        since?: Date;
-        until?: Date;
+        since?: Date | string | number;
+        until?: Date | string | number;
     }): AsyncGenerator<Message, void>;
     /**
      * Yields existing and new entries from the offset `from` on, also across reconnections.

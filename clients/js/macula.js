@@ -1071,11 +1071,11 @@ export class Log {
   /**
    * Yields the captured messages that were published from `since` to before `until`, in their order of arrival.
    * @param {string} [pattern]
-   * @param {{since?: Date, until?: Date}} [options]
+   * @param {{since?: Date | string | number, until?: Date | string | number}} [options] dates, ages such as `2h`, or Unix times
    * @returns {AsyncGenerator<Message, void>}
    */
   async *history(pattern = '#', { since, until } = {}) {
-    const query = { pattern, since: since?.toISOString(), until: until?.toISOString() };
+    const query = { pattern, since: since?.valueOf().toString(), until: until?.valueOf().toString() };
     for await (const entry of this.#pages(0, query)) yield readMessage(entry);
   }
 
@@ -1206,8 +1206,9 @@ class RenewedLease {
   }
 
   async release() {
+    // An unresponsive gateway must not delay the news of a loss.
+    if (!this.isHeld) return this.#channel.cancel(this.#id);
     this.#end();
-    if (this.#disconnection.aborted) return;
     await this.#channel.request({ do: 'release', lease: this.#id }, undefined, AbortSignal.timeout(RELEASE_TIMEOUT_MS)).catch(() => {});
   }
 

@@ -12,7 +12,7 @@ async def main(address: str, path: str, pattern: str) -> None:
     database = sqlite3.connect(path)
     database.execute(
         "CREATE TABLE IF NOT EXISTS readings "
-        "(sequence, time, is_uncertain, topic, value, UNIQUE (sequence, topic, value))"
+        "(sequence, time, is_uncertain, topic, value NUMERIC, UNIQUE (sequence, topic, value))"
     )
     async with macula.connect(address) as mesh:
         async for message in await mesh.subscribe(pattern, durable="sqlite"):

@@ -137,7 +137,11 @@ async def hold(
     finally:
         interrupting.cancel()
         renewing.cancel()
-        await lease._release()
+        if lease.is_held:
+            await lease._release()
+        else:
+            # An unresponsive gateway must not delay the news.
+            channel.cancel(lease._request)
 
 
 async def _acquire(channel: Channel, what: str, fields: dict[str, Any], retries: bool) -> Lease:
@@ -146,7 +150,11 @@ async def _acquire(channel: Channel, what: str, fields: dict[str, Any], retries:
         try:
             granted = await channel.request(what, request, **fields)
             lease = Lease(channel, request, FencingToken.parse(granted["token"]))
-            lease._until = await lease._renew()
+            try:
+                lease._until = await lease._renew()
+            except asyncio.CancelledError:
+                await lease._release()
+                raise
             if not lease.is_held:
                 raise MaculaError("timeout", "the lease expired before it arrived")
             return lease

@@ -42,11 +42,10 @@ class Log:
             yield _entry(entry)
 
     async def history(
-        self, pattern: str = "#", *, since: datetime | None = None, until: datetime | None = None
+        self, pattern: str = "#", *, since: datetime | str | None = None, until: datetime | str | None = None
     ) -> AsyncGenerator[Message, None]:
         """Yields the captured messages that were published from `since` to before `until`, in order of arrival."""
-        times = {name: it and it.astimezone(UTC).isoformat() for name, it in (("since", since), ("until", until))}
-        async for entry in self._pages({"pattern": pattern, **times}):
+        async for entry in self._pages({"pattern": pattern, "since": _time(since), "until": _time(until)}):
             yield read_message(entry)
 
     async def tail(self, start: int = 0) -> AsyncGenerator[LogEntry, None]:
@@ -66,6 +65,13 @@ class Log:
             fields["from"] = page["next"]
             for entry in page["entries"]:
                 yield entry
+
+
+def _time(time: datetime | str | None) -> str | None:
+    """Formats a time for the gateway, which also understands ages such as `2h`."""
+    if isinstance(time, datetime):
+        return time.astimezone(UTC).isoformat()
+    return None if time is None else str(time)
 
 
 def _entry(fields: dict[str, Any]) -> LogEntry:

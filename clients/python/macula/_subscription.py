@@ -24,9 +24,9 @@ class Message:
     """Whether it was published before the subscription was made."""
     sequence: int | None = None
     """Position in a durable subscription, which stays the same if the message is delivered again."""
-    time: datetime | None = None
+    time: datetime | None = field(default=None, compare=False)
     """Time of publication, for a message of a durable subscription or a captured log."""
-    is_time_uncertain: bool = False
+    is_time_uncertain: bool = field(default=False, compare=False)
     """Whether that time comes from a clock that could not be verified."""
 
 

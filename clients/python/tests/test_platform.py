@@ -225,9 +225,9 @@ async def test_the_archive_has_each_reading_once_with_its_time(node, site):
         await publish()
     await node.start()
     async with example("archive.py", node, path, "meter.#"):
-        await until("all readings", lambda: rows()[-1][0] == "2")
+        await until("all readings", lambda: rows()[-1][0] == 2)
     # The site's second run never met a trusted clock.
-    assert [(value, is_uncertain) for value, _, is_uncertain in rows()] == [("0", 0), ("1", 1), ("2", 0)]
+    assert [(value, is_uncertain) for value, _, is_uncertain in rows()] == [(0, 0), (1, 1), (2, 0)]
     for (_, stored, _), (before, after) in zip(rows(), published, strict=True):
         assert before - 0.1 <= datetime.fromisoformat(stored).timestamp() <= after + 0.1
 
@@ -242,3 +242,19 @@ async def test_the_readme_examples_run(node, capsys):
             await soon(eval(compile(block, "README.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), {"mesh": mesh}))
             expected = re.findall(r"print\(.*  # (.*)", block)
             assert capsys.readouterr().out.splitlines() == ", then ".join(expected).split(", then ")
+
+
+async def test_a_lock_that_is_cancelled_during_its_first_renewal_is_released(node, monkeypatch):
+    renew = macula.Lease._renew
+
+    async def interrupted(lease):
+        await renew(lease)
+        raise asyncio.CancelledError
+
+    async with connect(node) as mesh:
+        monkeypatch.setattr(macula.Lease, "_renew", interrupted)
+        with pytest.raises(asyncio.CancelledError):
+            await mesh.lock("pump", ttl=60).__aenter__()
+        monkeypatch.undo()
+        async with mesh.lock("pump", timeout=0) as lease:
+            assert lease.is_held
