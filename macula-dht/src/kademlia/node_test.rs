@@ -453,6 +453,24 @@ fn node_with_wrong_clock_can_announce_and_find() {
 }
 
 #[test]
+fn records_reach_a_holder_that_restarts_with_a_later_clock() {
+    let mut mesh = SimulatedMesh::new(20, Faults { loss: 0, latency_ms: (1, 5) }, KademliaConfig::default());
+    let [behind, ahead] = [mesh.add(), mesh.add()];
+    for (id, other) in [(behind, ahead), (ahead, behind)] {
+        mesh.set_back(id, 24 * 3_600_000);
+        mesh.meet(id, other);
+    }
+    mesh.with(behind, |node, now, out| node.set_peer_instance(now, &ahead, 1, out));
+    mesh.announce(behind, key(1), "value").unwrap();
+    mesh.run_for(seconds(100));
+    mesh.restart(ahead, 0);
+    mesh.meet(ahead, behind);
+    mesh.with(behind, |node, now, out| node.set_peer_instance(now, &ahead, 2, out));
+    mesh.run_for(seconds(2));
+    assert_eq!(mesh.find(ahead, key(1), 1).unwrap().records.len(), 1);
+}
+
+#[test]
 fn record_signed_with_fast_clock_stays_stored() {
     let mut mesh = SimulatedMesh::joined(21, 4);
     let announcer = mesh.ids[0];
