@@ -42,6 +42,8 @@ struct Gateway {
     /// Times up to which wills and unresolved messages have been reported to the remote gateway.
     wills_reported: Duration,
     unresolved_reported: Duration,
+    /// When the latest report of connections was compiled.
+    connections_reported: Option<Duration>,
     is_reporting: bool,
     /// Time by which the messages that the gateway has yet to confirm are known to have arrived or not.
     doubted_until: Option<Duration>,
@@ -151,6 +153,13 @@ impl Lapses {
         self.begin_lapse(gateway, now);
     }
 
+    /// Records a connection that has waited for other gateways from `begun` on. Reports from that period lack it.
+    pub(crate) fn connected_late(&mut self, begun: Duration) {
+        for gateway in self.gateways.values_mut().filter(|it| it.connections_reported >= Some(begun)) {
+            gateway.lapse.extend(Lapse { connections: Some(begun), ..Lapse::default() });
+        }
+    }
+
     /// Records that `gateway` may share a session with this one, and that neither could know it after `since`.
     pub(crate) fn rival_found(&mut self, gateway: &NodeId, since: Duration) {
         let since = Some(since.saturating_sub(DETECTION_DELAY));
@@ -257,6 +266,7 @@ impl Lapses {
             let wills_since = lapse.wills.map(|since| since.max(gateway.wills_reported));
             wills.merge(self.wills.since(wills_since, now, |session| *session));
             gateway.is_reporting = true;
+            gateway.connections_reported = lapse.connections.map(|_| now).or(gateway.connections_reported);
             due.push(Due {
                 gateway: *id,
                 connections: lapse.connections.map(|since| now.saturating_sub(since)),
@@ -406,6 +416,18 @@ mod tests {
         assert_eq!(topics_after_restart(&lapses), 1);
         assert!(lapses.due(at(30)).is_empty());
         assert_eq!(topics_after_restart(&lapses), 0);
+    }
+
+    #[test]
+    fn a_report_is_repeated_if_it_has_overtaken_its_connection() {
+        let mut lapses = met();
+        lapses.unanswered(&other(), at(12));
+        let early = lapses.due(at(13));
+        lapses.reported(&early[0], Processed::All);
+        lapses.connected_late(at(14));
+        assert!(lapses.due(at(15)).is_empty());
+        lapses.connected_late(at(10));
+        assert_eq!(lapses.due(at(15))[0].connections, Some(at(5)));
     }
 
     #[test]

@@ -93,9 +93,15 @@ impl SessionState {
     }
 
     /// Makes this gateway the owner, and merges its own state with the snapshots in `found`. The spill must be paused.
+    /// `asked` has their gateways and this one.
     ///
     /// Returns whether the client has come back to the gateway that served it last.
-    pub(super) fn acquire(&mut self, mut found: Vec<Snapshot>, changes: &mut Changes) -> bool {
+    pub(super) fn acquire(
+        &mut self,
+        asked: &[macula::NodeId],
+        mut found: Vec<Snapshot>,
+        changes: &mut Changes,
+    ) -> bool {
         self.age_subscriptions();
         found.iter().for_each(|snapshot| self.merge_completed(snapshot));
         found.push(Snapshot { is_own: true, ..self.snapshot() });
@@ -114,7 +120,13 @@ impl SessionState {
         }
         // A replica may have missed the release of an identifier. A resent message is then published again under its id.
         self.exchanges.restore(seen.iter().copied().filter(|_| record.is_first_hand()), &record.exchanges);
-        if !record.is_first_hand() {
+        // The gateway to which the client last connected has its latest ids, even after it has handed the session over.
+        let claim = record.claim();
+        let latest =
+            found.iter().map(|it| it.record.claim()).filter(|it| it.freshness() >= claim.freshness());
+        let has_home =
+            claim.home.is_some() && latest.filter_map(|it| it.home).all(|home| asked.contains(&home));
+        if !record.is_first_hand() && !has_home {
             self.exchanges.forget_reused();
         }
         let is_at_home = *is_own && record.is_first_hand();
@@ -140,8 +152,15 @@ impl SessionState {
         self.exchanges.forget_reused();
         let own = self.snapshot();
         self.refill(&[own], false);
-        let shortfall = self.queue.remember().take_shortfall();
-        self.count_shortfall(&shortfall);
+        self.count_own_shortfall();
+    }
+
+    /// Counts the messages that this gateway has dropped as a replica, once it is known that no other owner has them.
+    pub(super) fn count_own_shortfall(&mut self) {
+        if self.ownership.is_owner() && self.is_persistent() {
+            let shortfall = self.queue.remember().take_shortfall();
+            self.count_shortfall(&shortfall);
+        }
     }
 
     /// Counts the messages that this gateway, the owner, lacks because it has its backlog from replicas.

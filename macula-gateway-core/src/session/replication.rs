@@ -211,6 +211,11 @@ impl Replication {
         self.0.lapses.with(|lapses| lapses.will_published(name.digest(), self.uptime()));
     }
 
+    /// See [`Lapses::connected_late`](crate::protocol::Lapses::connected_late).
+    pub(crate) fn connected_late(&self, begun: Duration) {
+        self.0.lapses.with(|lapses| lapses.connected_late(begun));
+    }
+
     /// Reports a will to all gateways, which disconnect its client so that it announces itself again.
     pub(crate) fn will_was_late(&self, name: &SessionName) {
         self.0.lapses.with(|lapses| lapses.will_was_late(name.digest(), self.uptime()));

@@ -365,6 +365,9 @@ impl Sessions {
         state.attachment = None;
         state.since = Moment::now();
         state.queue.detach();
+        if state.expires_after.is_zero() && self.end_after_will(session, &mut state) {
+            return;
+        }
         self.connection_ended(&mut state, false);
         if state.expires_after.is_zero() {
             drop(state);
@@ -438,7 +441,7 @@ impl Sessions {
     /// Tears down a session's subscriptions and state, and notifies its connection.
     fn forget(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
-        if let Some(will) = state.will.take() {
+        if let Some(will) = state.will.take().filter(|_| !state.stored.is_will_under_way) {
             self.publish_will(*will, &mut state);
         }
         let unconfirmed = state.unconfirmed_shared();

@@ -397,6 +397,22 @@ async fn a_will_is_published_only_after_an_unexpected_disconnect() {
 }
 
 #[tokio::test]
+async fn a_retained_will_stays_in_the_record_until_it_is_published_once() {
+    let gateway = Gateway::new().await;
+    let (watcher, _) = gateway.attach("w", brief()).await;
+    watcher.subscribe(wanted("status.*", QoS::AtMostOnce)).await.unwrap();
+    for text in ["first", "second"] {
+        let message = Outgoing { retain: true, ..outgoing("status.a", text, QoS::AtMostOnce) };
+        let will = Some(Will { message, delay: Duration::ZERO, is_inherited: false });
+        let session = gateway.attach("a", SessionOptions { will, ..brief() }).await.0.session();
+        assert!(session.upgrade().unwrap().state.lock().record().will.is_some());
+    }
+    assert_eq!(texts(&next(&watcher, 2).await), ["first", "second"]);
+    gateway.sessions.wills_are_out().await;
+    assert_eq!(gateway.sessions.all().len(), 1);
+}
+
+#[tokio::test]
 async fn no_local_filters_out_the_sessions_own_messages() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;

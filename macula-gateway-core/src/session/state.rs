@@ -737,6 +737,7 @@ impl SessionState {
     /// Adds to the losses that the node reports to operators, if this gateway owns the session and it is persistent.
     pub(super) fn record_loss(&self, messages: u64, reason: DropReason) {
         if messages > 0 && self.is_persistent() && !self.ownership.is_copy() {
+            tracing::debug!(client = %self.name.label(), messages, ?reason, "lost acknowledged messages");
             self.replication.node().operator().record_loss(&self.name.label(), reason, messages);
         }
     }

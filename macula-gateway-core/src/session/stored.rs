@@ -52,11 +52,13 @@ pub(super) struct Stored {
     pub(super) writer: Option<SessionWriter>,
     /// Set if only the will is persisted. Never set together with `writer`.
     pub(super) will_writer: Option<SessionWriter>,
+    /// Whether the will is being published, and only remains in case the gateway fails first.
+    pub(super) is_will_under_way: bool,
 }
 
 impl Stored {
     pub(super) const fn new(session: Weak<dyn StoredSession>) -> Self {
-        Self { session, writer: None, will_writer: None }
+        Self { session, writer: None, will_writer: None, is_will_under_way: false }
     }
 
     pub(super) const fn has_record(&self) -> bool {

@@ -153,7 +153,9 @@ impl Sessions {
         }
         state.await_backlogs();
         state.spill.pause();
-        let is_at_home = state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect(), changes);
+        let asked: Vec<NodeId> = found.iter().map(|(id, _)| *id).chain([self.node().node_id()]).collect();
+        let is_at_home =
+            state.acquire(&asked, found.into_iter().map(|(_, snapshot)| snapshot).collect(), changes);
         // The client's own gateway and a complete replica lack only messages that are on their way.
         holders
             .retain(|holder| changes.are_new || !(is_at_home || (is_complete && Some(*holder) == followed)));
@@ -276,6 +278,7 @@ impl Sessions {
                 for ((session, _), rival) in batch.iter().zip(answers) {
                     let mut state = session.state.lock();
                     let decision = state.ownership.on_answers(rival, self.replication().uptime());
+                    state.count_own_shortfall();
                     self.carry_out(session, state, decision);
                     if decision == Decision::Replicate {
                         reclaimed.push(session.clone());
@@ -306,6 +309,9 @@ impl Sessions {
         mut state: MutexGuard<'_, SessionState>,
         decision: Decision,
     ) {
+        if decision != Decision::Nothing {
+            tracing::debug!(session = %session.name.label(), node = %self.node().node_id().short(), ?decision, "a session's ownership has changed");
+        }
         match decision {
             Decision::Nothing => {}
             Decision::DiscardWill => state.will = None,
@@ -381,6 +387,7 @@ impl SessionState {
         self.disconnect();
         self.charges = Charges::default();
         self.will = None;
+        self.stored.is_will_under_way = false;
         self.timer = None;
         self.deferred.clear();
         if before == Standing::Home {

@@ -155,7 +155,12 @@ impl Replication {
     ) -> (Vec<(NodeId, Snapshot)>, bool) {
         let mut begun = Instant::now();
         let mut discovered = self.0.has_discovered.subscribe();
-        if timeout_at(self.0.started + JOIN_TIMEOUT, self.0.node.arrived()).await.is_err() {
+        let arrives_within =
+            async |time| timeout_at(self.0.started + time, self.0.node.arrived()).await.is_ok();
+        // A node that has found members is not offline, although a failed one can delay its arrival.
+        let has_arrived = arrives_within(JOIN_TIMEOUT).await
+            || (self.0.node.members().len() > 1 && arrives_within(FIND_TIMEOUT).await);
+        if !has_arrived {
             return (Vec::new(), false);
         }
         let has_discovered =

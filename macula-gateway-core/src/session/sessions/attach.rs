@@ -53,6 +53,7 @@ impl Sessions {
         let limits = self.limits(options.in_flight_max.max(1));
         // A session that ends with its connection cannot be resumed.
         let is_over = |session: Arc<Session>| session.state.lock().expires_after.is_zero();
+        let begun = self.replication().uptime();
         let mut clean_start = None;
         let mut ending = None;
         let mut has_asked_all = true;
@@ -108,6 +109,9 @@ impl Sessions {
         state.refill_from_spill();
         self.resume_deferred(&session, &mut state);
         drop(state);
+        if !has_asked_all {
+            self.replication().connected_late(begun);
+        }
         let attached = Attached { sessions: self.clone(), session, attachment, ending };
         (attached, Resumed { was_there, received })
     }

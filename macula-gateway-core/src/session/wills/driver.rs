@@ -16,7 +16,7 @@ use crate::delivery::SessionName;
 use crate::message::QUALITY;
 use crate::publish::{Outgoing, Will};
 use crate::session::sessions::Sessions;
-use crate::session::state::SessionState;
+use crate::session::state::{Session, SessionState};
 use crate::users::Rights;
 
 /// Interval between attempts to publish a will while the disk or a backlog is full.
@@ -83,6 +83,31 @@ impl Sessions {
             }
         };
         self.wills().tasks.spawn_on(boxed(publish), self.runtime());
+    }
+
+    /// Publishes a retained will, and only then ends its session, whose record and replicas have the will until then.
+    /// Returns `false` if there is no such will.
+    pub(in crate::session) fn end_after_will(
+        &self,
+        session: &Arc<Session>,
+        state: &mut SessionState,
+    ) -> bool {
+        let Some(will) = state.will.clone().filter(|will| will.message.retain) else { return false };
+        self.publish_will(*will, state);
+        state.stored.is_will_under_way = true;
+        let published = self.wills().latest.lock().get(&session.name).cloned();
+        let sessions = self.clone();
+        let session = session.clone();
+        let end = async move {
+            OptionFuture::from(published.map(CancellationToken::cancelled_owned)).await;
+            // The client may have connected again, here or elsewhere.
+            let is_current = sessions.known(&session.name).is_some_and(|it| Arc::ptr_eq(&it, &session));
+            if is_current && session.state.lock().stored.is_will_under_way {
+                sessions.end_now(&session);
+            }
+        };
+        self.wills().tasks.spawn_on(boxed(end), self.runtime());
+        true
     }
 
     /// Publishes a will that could not be stored, as soon as that is possible, unless its client is back by then.
