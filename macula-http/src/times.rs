@@ -16,6 +16,7 @@ const AGE: Kind = Kind::Duration { min: Duration::ZERO, max: Duration::from_secs
 
 /// A message's time of publication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub struct MessageTime {
     /// Time of publication in Unix milliseconds. A message that was not stored may have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -58,12 +59,18 @@ fn parse_date(text: &str) -> Option<u64> {
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
     let (time, zone) = time.split_at(time.find(['Z', 'z', '+', '-', ' ']).unwrap_or(time.len()));
     let seconds = if time.len() == "00:00".len() { ":00" } else { "" };
-    let zone = match zone.trim() {
+    let mut zone = match zone.trim() {
         "" | "UTC" => "Z".to_owned(),
         // In a query, an unescaped `+` arrives as a space.
         offset if offset.starts_with(|first: char| first.is_ascii_digit()) => format!("+{offset}"),
         zone => zone.to_owned(),
     };
+    // `date +%z` omits the colon, and PostgreSQL the minutes.
+    match zone.len() {
+        3 => zone.push_str(":00"),
+        5 if zone.is_ascii() => zone.insert(3, ':'),
+        _ => {}
+    }
     let parsed = OffsetDateTime::parse(&format!("{date}T{time}{seconds}{zone}"), &Rfc3339).ok()?;
     Some(u64::try_from(parsed.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
 }
@@ -88,6 +95,13 @@ pub fn format_time(time: UnixMillis) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_offset_needs_no_colon() {
+        for zone in ["+01", "+0100", " +0100"] {
+            assert_eq!(parse_time(&format!("1970-01-01 01:01{zone}")), Ok(UnixMillis(60_000)));
+        }
+    }
 
     #[test]
     fn a_time_has_many_spellings() {

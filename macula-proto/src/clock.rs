@@ -52,6 +52,7 @@ pub struct UnixMillis(pub u64);
 
 /// The time at which a message was published.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub struct PublicationTime {
     /// The best estimate.
     pub at: UnixMillis,

@@ -174,9 +174,8 @@ impl Timeline {
     }
 
     /// Returns the time of a message that is published now.
-    pub(crate) const fn now(&self, timer: UnixMillis) -> PublicationTime {
-        let is_certain = self.current.is_confirmed || (self.current.is_trusted && !self.is_disputed);
-        PublicationTime { at: self.current.date(timer), is_uncertain: !is_certain }
+    pub(crate) fn now(&self, timer: UnixMillis) -> PublicationTime {
+        self.date(self.current.run, timer, Recipient::Local)
     }
 
     /// Returns the time at which the timer of `run` has shown `timer`.
@@ -187,16 +186,17 @@ impl Timeline {
         };
         let at = period.date(timer);
         match recipient {
-            _ if period.is_confirmed => PublicationTime::certain(at),
+            _ if period.is_confirmed || (period.is_trusted && self.trust == ClockTrust::Always) => {
+                PublicationTime::certain(at)
+            }
             // The timer of an earlier run can no longer be compared.
             Recipient::Peer(_) if run != self.current.run => PublicationTime::uncertain(at),
             Recipient::Peer(Some(peer)) if peer.agrees_with(*period) => PublicationTime::certain(at),
             Recipient::Peer(Some(peer)) => {
                 PublicationTime::uncertain(UnixMillis(timer.0.saturating_add_signed(peer.low)))
             }
-            Recipient::Peer(None) | Recipient::Local => {
-                PublicationTime { at, is_uncertain: !period.is_trusted }
-            }
+            _ if period.is_trusted && !self.is_disputed => PublicationTime::certain(at),
+            Recipient::Peer(None) | Recipient::Local => PublicationTime::uncertain(at),
         }
     }
 
@@ -301,6 +301,15 @@ mod tests {
         let peer = meet(&mut timeline, NOW + HOUR, NOW);
         assert_eq!(date(&timeline, NOW + HOUR, peer), Err(NOW));
         assert!(timeline.now(UnixMillis(NOW + HOUR)).is_uncertain);
+    }
+
+    #[test]
+    fn only_the_operator_overrules_a_peer() {
+        for (trust, expected) in [(Likely, Err(PLAUSIBLE_MIN)), (ClockTrust::Always, Ok(PLAUSIBLE_MIN))] {
+            let mut timeline = Timeline::new(&[], 1, reading(0, PLAUSIBLE_MIN), trust);
+            meet(&mut timeline, 0, 2 * PLAUSIBLE_MIN);
+            assert_eq!(date(&timeline, 0, Recipient::Local), expected);
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! A brokerless mesh for applications at the edge. Nodes discover each other, detect failures, publish and
-//! subscribe, call procedures, share state, and coordinate through elections, locks and logs, all over one
-//! encrypted UDP port.
+//! subscribe, call procedures, share state, and coordinate through elections, locks and logs. They use QUIC, with a
+//! tunnel over TCP where UDP is blocked. [Durable subscriptions](Node::durable_subscription) outlast outages.
 //!
 //! [`Node`] is the entry point. The crate root has the types that most applications need, the modules have
 //! the rest, and [`Node::operator`] gives access to monitoring and administration.

@@ -104,7 +104,7 @@ pub(crate) enum LogCommand {
     },
     /// List the captures
     Captures(RealmArg),
-    /// End a log's capture, and drop the messages that it has not stored yet
+    /// End a log's capture. Messages that it has not stored yet go to the next one
     StopCapture(Named),
     /// Process a log's entries together with other workers, until Ctrl-C
     ///

@@ -60,7 +60,7 @@ impl Captured {
 
 impl Row for Captured {
     fn cells(&self) -> Vec<Cell> {
-        let MessageTime { published_ms, time_uncertain } = self.time();
+        let MessageTime { published_ms, time_uncertain, .. } = self.time();
         let time = format_time(UnixMillis(published_ms.unwrap_or(self.0.at_ms)));
         vec![
             ("published", if time_uncertain { time + " (uncertain)" } else { time }),

@@ -142,8 +142,8 @@ fn signals_stop_a_node_gracefully() {
     b.signal("TERM");
     assert_eq!(b.wait(), Some(0));
     let members =
-        user.wait_for(&["--node", "a", "members"], "without b", |members| alive(members).len() == 1);
-    assert!(!members.to_string().contains("\"dead\""), "the node left instead of dying: {members:#}");
+        user.wait_for(&["--node", "a", "members", "--all"], "without b", |members| alive(members).len() == 1);
+    assert!(members.to_string().contains("\"left\""), "the node left instead of dying: {members:#}");
 }
 
 #[cfg(target_os = "linux")]

@@ -144,7 +144,7 @@ impl ReadOptions {
     /// Reads one page on behalf of `client`.
     pub(super) async fn page(&self, hub: &Hub, client: &Client, name: &str) -> Result<LogPage, Failure> {
         if self.csv {
-            return Err(Failure::invalid("`csv` is only valid over HTTP, and without `max`"));
+            return Err(Failure::invalid("`csv` cannot be combined with `max`, or used over WebSocket"));
         }
         let page = self.read(&open(hub, client, name)?).await?;
         let page = page.ok_or_else(|| Failure::not_found(format!("there is no log `{name}`")))?;

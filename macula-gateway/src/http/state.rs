@@ -95,7 +95,9 @@ pub(super) enum Lookup {
     Found(Snapshot),
     Absent,
     /// The object was not found, but unreachable replicas may have it.
-    Unconfirmed(Failure),
+    Unconfirmed(
+        #[cfg_attr(not(feature = "graphql"), expect(dead_code, reason = "only GraphQL reports it"))] Failure,
+    ),
 }
 
 impl Lookup {

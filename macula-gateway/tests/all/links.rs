@@ -17,7 +17,7 @@ use macula_testkit::{TIMEOUT, in_time, reserve_addr, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{Gateway, local_node};
+use crate::support::{Gateway, OLD_TIME, local_node, old_reading};
 
 impl Gateway {
     /// Starts a single-node mesh that can dial and accept links.
@@ -814,4 +814,19 @@ async fn internal_procedures_do_not_cross_a_link() {
     a.dial(&b, &format!("call = ['{}']", macula::gateway::SESSIONS_PROCEDURE)).await;
     let is_refused = || a.links()[0].trouble.as_ref().is_some_and(|why| why.contains("is internal"));
     wait_until("the link to be refused", is_refused).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_keeps_its_time_across_a_link() {
+    let sites = [Site::new(), Site::new()];
+    sites[0].dial(&sites[1], "send = ['meter']");
+    let there = sites[1].start().await;
+    let mut archive = there.archive("meter").await;
+    let here = sites[0].start().await;
+    here.nth_event("link_up", 1).await;
+    here.node.publish_acknowledged(old_reading("meter"), TIMEOUT).await.unwrap();
+    let Ok(Delivery::Message(message)) = in_time("a message", archive.recv()).await else {
+        panic!("no message")
+    };
+    assert_eq!(message.time, Some(OLD_TIME));
 }

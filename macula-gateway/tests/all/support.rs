@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use macula::{Node, NodeBuilder};
+use macula::pubsub::{PublicationTime, UnixMillis};
+use macula::{Node, NodeBuilder, Publish};
 use macula_gateway::WithGateway as _;
 use tempfile::TempDir;
 
@@ -64,4 +65,11 @@ impl Gateway {
         self.node.operator().set_config(key, value).unwrap();
         self.node.operator().gateway().unwrap().follow().await.unwrap();
     }
+}
+
+/// The time of [`old_reading`].
+pub(crate) const OLD_TIME: PublicationTime = PublicationTime::uncertain(UnixMillis(1_500));
+
+pub(crate) fn old_reading(topic: &str) -> Publish {
+    Publish::new(topic, "21.5").unwrap().time(Some(OLD_TIME))
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use macula::Publish;
-use macula_testkit::wait_until;
+use macula::pubsub::durable::Delivery;
+use macula::pubsub::{PublicationTime, UnixMillis};
+use macula_testkit::{in_time, wait_until};
 
 use crate::support::{FAULTS, Host, builder, counted, counter, faulty, forwarder, next, next_stored, spec};
 
@@ -153,5 +155,22 @@ async fn a_durable_plugin_waits_for_a_full_subscriber_and_keeps_the_order() {
     for number in 0..count {
         assert_eq!(next_stored(&mut archive).await, payload(number));
     }
+    host.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_output_for_a_late_message_has_its_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = Host::start(builder(dir.path(), "a")()).await;
+    let mut archive = host.archive("out").await;
+    let mut options = spec("raw.t", "out");
+    options.durable = true;
+    host.run("copy", forwarder(""), options).await;
+    let time = Some(PublicationTime::uncertain(UnixMillis(1_500)));
+    host.node.publish_with(Publish::new("raw.t", "21.5").unwrap().time(time)).await.unwrap();
+    let Ok(Delivery::Message(output)) = in_time("the output", archive.recv()).await else {
+        panic!("no output")
+    };
+    assert_eq!(output.time, time);
     host.node.shutdown().await;
 }

@@ -14,3 +14,4 @@ mod moves;
 mod outage;
 mod rebuilds;
 mod subscriptions;
+mod times;

@@ -13,7 +13,7 @@ use macula_proto::{
 use macula_pubsub::{DurableOptions, Payload, SubscribeOptions};
 use macula_stream::{
     Backlog, Delivery, Durable, DurableConfig, DurableError, DurableSubscription, Environment, Limits,
-    MemoryDisk, Outgoing, Placement, Recorded, Storage,
+    MemoryDisk, Outgoing, Placement, Recorded, Storage, WallClock,
 };
 use macula_testkit::{RunningNode, in_time};
 use macula_transport::memory::{MemoryConfig, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
@@ -33,6 +33,7 @@ pub(crate) struct Mesh {
     pub(crate) limits: Limits,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) clock: Arc<SteppingClock>,
+    pub(crate) wall_clock: Option<Arc<dyn WallClock>>,
     pub(crate) disks: BTreeMap<u16, MemoryDisk>,
     /// The names of the nodes that succeed their namesakes.
     pub(crate) servers: BTreeMap<u16, &'static str>,
@@ -76,6 +77,7 @@ impl Mesh {
             limits: Limits::default(),
             gate: Arc::new(AllowAll),
             clock: Arc::default(),
+            wall_clock: None,
             disks: BTreeMap::new(),
             servers: BTreeMap::new(),
             older: BTreeSet::new(),
@@ -106,6 +108,7 @@ impl Mesh {
         self.book.learn(&transport.local());
         let mut config = DurableConfig::default();
         config.storage = storage;
+        config.wall_clock.clone_from(&self.wall_clock);
         config.limits = self.limits;
         config.node_name = self.servers.get(&n).copied().unwrap_or_default().into();
         config.succeeds_namesakes = self.servers.contains_key(&n);

@@ -7,10 +7,12 @@ use macula_proto::{Name, NodeId, Realm};
 pub use macula_pubsub::DurableOptions;
 use macula_pubsub::{Pattern, SubscribeOptions};
 pub use macula_stream::{
-    Backlog, Delivery, DropReason, DurableCopy, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap,
-    LINK_PREFIX, Loss, OutboxPosition, Parked, SUBSCRIPTIONS_MAX, Series, Span, SpanSet, SpanTracker,
-    WhenFull,
+    Backlog, Delivery, DropReason, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap, LINK_PREFIX,
+    Loss, Parked, SUBSCRIPTIONS_MAX, WhenFull,
 };
+// For the gateway.
+#[doc(hidden)]
+pub use macula_stream::{DurableCopy, OutboxPosition, Series, Span, SpanSet, SpanTracker};
 
 #[cfg(doc)]
 use crate::Error;

@@ -96,7 +96,8 @@ mod in_memory {
     use std::time::Duration;
 
     use macula::NodeBuilder;
-    use macula::coordination::ConsumerOptions;
+    use macula::coordination::{ConsumerOptions, HistoryQuery};
+    use macula::pubsub::{PublicationTime, UnixMillis};
     use macula::testing::{Injected, MemoryNetwork};
     use macula_transport::TokioClock;
     use tokio::time::Instant;
@@ -132,6 +133,35 @@ mod in_memory {
         assert!(first.headers.iter().any(|(name, value)| name == "unit" && value == "kWh"));
         let info = log.capture_info().await.unwrap().unwrap();
         assert_eq!((info.owner, info.stored, info.missed), (a.node_id(), 3, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn history_selects_by_topic_and_time_whatever_the_order_of_arrival() {
+        let folder = tempfile::tempdir().unwrap();
+        let network = MemoryNetwork::new(1);
+        let (a, b) = pair(&network, |name| Node::builder().data_dir(folder.path().join(name))).await;
+        a.log("readings").unwrap().capture("meter.#").await.unwrap();
+        let times: Vec<u64> = (400..700).chain(1..400).collect();
+        for at in &times {
+            let message = Publish::new(&format!("meter.{}", at % 2), "21.5").unwrap();
+            let time = PublicationTime::uncertain(UnixMillis(*at));
+            a.publish_with(message.time(Some(time))).await.unwrap();
+        }
+        let query =
+            HistoryQuery::new("*.0").unwrap().since(UnixMillis(396)).until(UnixMillis(406)).page_entries(2);
+        for node in [&a, &b] {
+            let log = node.log("readings").unwrap();
+            let mut found = Vec::new();
+            let mut from = LogOffset(0);
+            wait_for("the whole log has been searched", async || {
+                let page = log.history(&query, from).await.unwrap();
+                found.extend(page.entries.iter().map(|entry| entry.message().unwrap().time.unwrap().at.0));
+                from = page.next;
+                if from.0 == times.len() as u64 { Ok(()) } else { Err(format!("{from:?}")) }
+            })
+            .await;
+            assert_eq!(found, [400, 402, 404, 396, 398]);
+        }
     }
 
     #[tokio::test(start_paused = true)]

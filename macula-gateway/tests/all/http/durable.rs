@@ -7,12 +7,12 @@ use macula::gateway::{ClientAction, ClientRequest};
 use macula::pubsub::Payload;
 use macula::{Name, Publish};
 use macula_gateway::UsersFile;
-use macula_testkit::wait_until;
+use macula_testkit::{wait_for, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::socket::Client;
-use crate::support::{Gateway, local_node};
+use crate::support::{Gateway, local_node, old_reading};
 
 /// The credentials `anna:secret`.
 const ANNA: &str = "authorization: Basic YW5uYTpzZWNyZXQ=";
@@ -205,4 +205,33 @@ async fn a_deny_rule_hides_only_its_topic_from_a_consumer() {
     publish(&gateway, "meter.safe", &["secret"]).await;
     publish(&gateway, "meter.hall", &["a"]).await;
     expect(&mut client, 1, "a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_messages_have_their_time_in_each_format() {
+    let gateway = start().await;
+    gateway.node.log("readings").unwrap().capture("meter.*").await.unwrap();
+    pull(&gateway, "").await;
+    gateway.node.publish_acknowledged(old_reading("meter.hall"), Duration::from_secs(10)).await.unwrap();
+    publish(&gateway, "meter.hall", &["22"]).await;
+    let get = async |query: &str| gateway.ask(&format!("GET /v1/logs/readings?{query}"), &[], b"").await;
+    wait_for("the log has both readings", async || {
+        let page = get("").await.json();
+        if page["end"] == 2 { Ok(()) } else { Err(page.to_string()) }
+    })
+    .await;
+
+    let batch = gateway.ask(PULL, &[ANNA], b"").await.json();
+    for message in [&batch["messages"][0], &get("pattern=meter/%2B").await.json()["entries"][0]] {
+        assert!(message["published_ms"] == 1_500 && message["time_uncertain"] == true, "{message}");
+    }
+    assert_eq!(get("since=1h").await.json()["entries"][0]["payload"], "22");
+    assert_eq!(get("since=noon").await.status, 400);
+    let csv = String::from_utf8(get("until=1h&csv=true").await.body).unwrap();
+    assert!(
+        csv.contains("1970-01-01T00:00:01.500Z,\"meter.hall\",21.5,text,true,0\r\n") && !csv.contains(",22,"),
+        "{csv}"
+    );
+    let page = gateway.data(r#"{ log(name: "readings", since: "1h") { entries { offset } } }"#).await;
+    assert_eq!(page["log"]["entries"], json!([{ "offset": "1" }]));
 }

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{Site, next, next_stored};
 use crate::mqtt::mosquitto::Mosquitto;
-use crate::support::{Gateway, local_node};
+use crate::support::{Gateway, local_node, old_reading};
 
 const PROTOCOLS: [&str; 2] = ["3.1.1", "5"];
 
@@ -434,4 +434,18 @@ async fn tls_bridge_verifies_the_broker() {
     let house = site.start_bridged(&trusting(&clouds[0])).await;
     house.write_links(&trusting(&clouds[1])).await;
     house.bridge_fails_with("TLS handshake failed").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_time_is_sent_on_request() {
+    for (setting, expected) in [("", None), ("outgoing_time = true", Some(&b"1500"[..]))] {
+        let site = Site::new();
+        let broker = Gateway::mqtt().await;
+        let mut there = broker.node.subscribe("meter").await.unwrap();
+        let what = format!("{setting}\ntopics = [{{ filter = 'meter', qos = 1 }}]");
+        let house = site.start_bridged(&table(broker.addr, "5", &what)).await;
+        house.node.publish_acknowledged(old_reading("meter"), TIMEOUT).await.unwrap();
+        let message = in_time("a message", there.recv()).await.unwrap();
+        assert_eq!(message.headers.get("macula-time").map(|value| &value[..]), expected);
+    }
 }

@@ -2,10 +2,11 @@
 
 use macula_gateway::testing::TestMesh;
 use macula_gateway::testing::probe::frame;
-use macula_testkit::in_time;
-use tokio::io::AsyncWriteExt as _;
+use macula_testkit::{TIMEOUT, in_time};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::probe::{Connect, Probe, block, text};
+use crate::support::old_reading;
 
 const PROPERTIES_MAX: usize = 32;
 
@@ -73,4 +74,28 @@ async fn a_client_cannot_set_the_plugin_path() {
     device.send(0x30, &[text("t"), block(5, &properties)].concat()).await;
     let message = in_time("the message", messages.recv()).await.unwrap();
     assert_eq!(message.headers.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["p0"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_client_that_asks_gets_the_time_of_a_queued_message() {
+    let property = |name, value| [vec![0x26], text(name), text(value)].concat();
+    let time = [property("macula-time", "1500"), property("macula-time-uncertain", "true")].concat();
+    let [a, b] = TestMesh::default().gateways().await;
+    for (id, request, expected) in
+        [("plain", vec![], vec![]), ("timed", property("macula-time", "true"), time)]
+    {
+        Connect::new(id).persistent(60).to(&b).await.try_subscribe(id).await;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        a.node().publish_acknowledged(old_reading(id), TIMEOUT).await.unwrap();
+        let mut client = b.connect();
+        let connect = [text("MQTT"), vec![5, 0, 0, 0], frame(0, &request).split_off(1), text(id)].concat();
+        client.write_all(&frame(0x10, &connect)).await.unwrap();
+        let mut received = Vec::new();
+        while !received.ends_with(b"21.5") {
+            received.push(in_time("the message", client.read_u8()).await.unwrap());
+        }
+        let shown = received.escape_ascii().to_string();
+        assert!(shown.contains(&expected.escape_ascii().to_string()), "{shown}");
+        assert_eq!(shown.contains("macula-time"), id == "timed");
+    }
 }

@@ -82,7 +82,9 @@ pub(crate) mod imports {
             Field::Retain => Vec::from_iter(current.input.retain.then_some(1)),
             Field::Sender => current.input.sender.clone().into(),
             Field::NodeName => current.node.name.clone().into(),
-            Field::Time => current.time.map(|time| time.unix_time.as_millis().to_string().into()).unwrap_or_default(),
+            Field::Time => {
+                current.time.map(|time| time.unix_time.as_millis().to_string().into()).unwrap_or_default()
+            }
             Field::TimeUncertain => Vec::from_iter(current.time.filter(|time| time.is_uncertain).map(|_| 1)),
         })
     }
@@ -105,7 +107,9 @@ pub(crate) mod imports {
             Field::Payload => current.next_output.payload = value.to_vec(),
             Field::ContentType => current.next_output.content_type = text(value),
             Field::Retain => current.next_output.retain = !value.is_empty(),
-            Field::Sender | Field::NodeName | Field::Time | Field::TimeUncertain => unreachable!("the SDK sets no read-only field"),
+            Field::Sender | Field::NodeName | Field::Time | Field::TimeUncertain => {
+                unreachable!("the SDK sets no read-only field")
+            }
         });
     }
 
