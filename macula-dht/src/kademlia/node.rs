@@ -375,6 +375,9 @@ impl Node {
             if self.roles.private_members() > 0 {
                 // The peer may have been the only holder.
                 self.replace_holder(now, id);
+            } else if let Some(known) = self.table.get(id).filter(|_| self.table.len() == 1) {
+                // Its clock may now be ahead, and a single peer cannot set that back.
+                self.probe(now, known.contact.clone(), out);
             }
             self.hand_over_again(now, id);
             self.gauge();

@@ -17,7 +17,6 @@ use macula_proto::{Contact, Distance, Key, NodeId, Timestamp, UnixMillis, wire};
 
 use super::super::message::{BATCH_RECORDS_MAX, RECORDS_BYTES_MAX, Request, StoreOutcome};
 use super::super::record::{SignedRecord, WITHDRAWN_TTL};
-use super::super::store::Refusal;
 use super::serving::AfterPush;
 use super::{Effect, Node, Now, Purpose, Timer};
 
@@ -170,11 +169,6 @@ impl Node {
             let sent = std::mem::take(&mut handover.sent);
             for (key, outcome) in sent.iter().zip(&outcomes) {
                 self.on_own_record_stored(now, key, &by, outcome.refusal);
-            }
-            // The peer's clock is ahead, and its response to a probe says by how much.
-            let has_expired = outcomes.iter().any(|outcome| outcome.refusal == Some(Refusal::Expired));
-            if has_expired && !self.probing.contains(to) {
-                self.probe(now, by, out);
             }
         }
         // Store any newer records that the peer returned.
