@@ -18,6 +18,18 @@ pub struct LogRecovery {
     pub from: LogOffset,
 }
 
+impl LogRecovery {
+    /// Returns the first offset that may differ between two states of a log. A restored backup can undo a recovery.
+    pub(crate) fn first_change(before: &[Self], after: &[Self]) -> Option<LogOffset> {
+        let first_unshared = |own: &[Self], other: &[Self]| {
+            let unshared =
+                own.iter().rev().take_while(|it| other.iter().all(|other| other.epoch != it.epoch));
+            unshared.map(|recovery| recovery.from).min()
+        };
+        first_unshared(before, after).into_iter().chain(first_unshared(after, before)).min()
+    }
+}
+
 pub(crate) fn pack(recoveries: &[LogRecovery]) -> Bytes {
     codec::pack(recoveries.iter().map(|recovery| (recovery.epoch.0, recovery.from.0)))
 }
@@ -44,6 +56,15 @@ pub(super) fn note(recoveries: &mut Vec<LogRecovery>, recovery: LogRecovery) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_undone_recovery_counts_as_a_change() {
+        let [first, second, third] =
+            [1, 2, 3].map(|it| LogRecovery { epoch: Epoch(it), from: LogOffset(it) });
+        assert_eq!(LogRecovery::first_change(&[first], &[first]), None);
+        assert_eq!(LogRecovery::first_change(&[first, second], &[second, third]), Some(third.from));
+        assert_eq!(LogRecovery::first_change(&[first], &[second]), Some(first.from));
+    }
 
     #[test]
     fn oldest_recoveries_are_merged_at_the_limit() {

@@ -19,8 +19,8 @@ use crate::group::session::query::{Query, QueryResult};
 use crate::group::session::search::Selection;
 use crate::objects::limits::Bounded;
 use crate::objects::{
-    Answer, Epoch, FencingToken, LogId, LogInfo, LogName, LogOffset, Nonce, QueueOperation, Refusal, Request,
-    Retention, WriterId, WriterSequence,
+    Answer, Epoch, FencingToken, LogId, LogInfo, LogName, LogOffset, LogRecovery, Nonce, QueueOperation,
+    Refusal, Request, Retention, WriterId, WriterSequence,
 };
 use crate::raft::LogEntry;
 use crate::{GroupId, LogStore};
@@ -249,7 +249,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
             watch,
             group: None,
             id: None,
-            epoch: None,
+            recoveries: None,
         }
     }
 
@@ -339,8 +339,8 @@ pub struct LogTail<T: Transport, S: LogStore> {
     group: Option<GroupId>,
     /// Distinguishes the log from a re-created one of the same name.
     id: Option<LogId>,
-    /// Epoch of the latest recovery that this tail has seen.
-    epoch: Option<Epoch>,
+    /// The log's recoveries at the last read.
+    recoveries: Option<Vec<LogRecovery>>,
 }
 
 impl<T: Transport, S: LogStore> LogTail<T, S> {
@@ -393,7 +393,7 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
     /// Rewinds the tail and fails if entries that it has returned no longer exist.
     fn check_rewound(&mut self, log: Option<&LogInfo>) -> Result<()> {
         let newest = log.and_then(|log| log.recovered.last()).map_or(Epoch(0), |recovery| recovery.epoch);
-        let known = self.epoch.replace(newest);
+        let known = self.recoveries.replace(log.map(|log| log.recovered.clone()).unwrap_or_default());
         let lineage = self.log.client.agent.lineage();
         let of_before = self.group;
         self.group = lineage.first().copied().or(of_before);
@@ -411,8 +411,7 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
         }
         let Some(log) = log else { return Ok(()) };
         let Some(known) = known else { return Ok(()) };
-        let since = log.recovered.iter().filter(|recovery| recovery.epoch > known);
-        match since.map(|recovery| recovery.from).min() {
+        match LogRecovery::first_change(&known, &log.recovered) {
             Some(from) if from < self.next => {
                 self.next = from;
                 Err(CoordinationError::LogRewound { log: log.log.clone(), epoch: newest, from })

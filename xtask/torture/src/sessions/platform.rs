@@ -40,6 +40,7 @@ pub(super) async fn write(world: &World, gateway: usize, node: &Node) -> Result<
     world.records.borrow_mut().elements.push(acknowledged());
     let offset = node.log(NAME)?.append(value.clone()).await?;
     world.records.borrow_mut().entries.push((offset, acknowledged()));
+    note_recoveries(world, node).await?;
     let guard = node.lock(NAME)?.acquire(TIMEOUT).await?;
     world.records.borrow_mut().tokens.push((guard.token(), acknowledged()));
     guard.release().await
@@ -60,9 +61,15 @@ async fn read(world: &World, node: &Node) -> Result<(), Error> {
     world.records.borrow_mut().final_sets.push(elements);
     let page = node.log(NAME)?.read(LogOffset(0)).await?;
     let entries: BTreeMap<_, _> = page.entries.into_iter().map(|it| (it.offset, it.entry)).collect();
+    note_recoveries(world, node).await?;
+    world.records.borrow_mut().final_logs.push(entries);
+    Ok(())
+}
+
+/// Remembers the log's recoveries as a reader does, since a restore can undo them.
+async fn note_recoveries(world: &World, node: &Node) -> Result<(), Error> {
     let recoveries = node.log(NAME)?.info().await?.into_iter().flat_map(|info| info.recovered);
     let mut records = world.records.borrow_mut();
-    records.recovered_from = recoveries.map(|recovery| recovery.from).min();
-    records.final_logs.push(entries);
+    records.recovered_from = recoveries.map(|recovery| recovery.from).chain(records.recovered_from).min();
     Ok(())
 }
