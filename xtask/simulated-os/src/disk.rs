@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 
@@ -18,6 +18,9 @@ use parking_lot::Mutex;
 const SECTOR_BYTES: usize = 512;
 
 static DISKS: Mutex<Vec<Weak<Disk>>> = Mutex::new(Vec::new());
+
+/// The creation time that each file of a [rebooted](Disk::reboot_into) disk reports, by its inode and real creation time.
+static CREATION_TIMES: Mutex<BTreeMap<(u64, Duration), Duration>> = Mutex::new(BTreeMap::new());
 
 /// A directory whose unsynced writes are tracked. Creating, renaming, resizing and deleting a file are durable at once.
 pub struct Disk {
@@ -74,6 +77,26 @@ impl Disk {
     /// Creates the directory `target` with the files as a crash at this moment would leave them.
     pub fn copy_to(&self, target: &Path, unsynced: Unsynced) -> io::Result<()> {
         self.copy_directory(&self.root, target, unsynced)
+    }
+
+    /// Like [`copy_to`](Self::copy_to), but the top-level files keep their creation times, so that they do not look like a backup.
+    pub fn reboot_into(&self, target: &Path, unsynced: Unsynced) -> io::Result<()> {
+        self.copy_to(target, unsynced)?;
+        let created =
+            |metadata: &fs::Metadata| metadata.created().ok()?.duration_since(SystemTime::UNIX_EPOCH).ok();
+        for entry in fs::read_dir(target)? {
+            let entry = entry?;
+            let copy = entry.metadata()?;
+            let original = fs::metadata(self.root.join(entry.file_name()))?;
+            if let Some((real, reported)) = created(&copy).zip(created(&original)) {
+                CREATION_TIMES.lock().insert((copy.ino(), real), reported);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn creation_time(inode: u64, real: Duration) -> Duration {
+        CREATION_TIMES.lock().get(&(inode, real)).copied().unwrap_or(real)
     }
 
     pub(crate) fn of(fd: RawFd) -> Option<Arc<Self>> {
@@ -159,6 +182,18 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
+
+    #[test]
+    fn a_reboot_keeps_creation_times() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Disk::mount(&directory.path().join("before")).unwrap();
+        fs::write(disk.root.join("file"), "").unwrap();
+        // File systems have a coarse clock.
+        std::thread::sleep(Duration::from_millis(20));
+        disk.reboot_into(&directory.path().join("after"), Unsynced::Lost).unwrap();
+        let created = |path| fs::metadata(directory.path().join(path)).unwrap().created().ok();
+        assert_eq!(created("before/file"), created("after/file"));
+    }
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "this is the call that is intercepted")]

@@ -1,7 +1,9 @@
 //! Functions that the linker prefers to those of the C library. Each has the contract of the original, and makes its
 //! system call unless the simulation is responsible.
 
-use libc::{c_int, c_long, c_uint, c_void, clockid_t, iovec, off64_t, ssize_t, syscall, timespec};
+use std::time::Duration;
+
+use libc::{c_char, c_int, c_long, c_uint, c_void, clockid_t, iovec, off64_t, ssize_t, syscall, timespec};
 
 use crate::disk::Disk;
 use crate::environment;
@@ -58,6 +60,26 @@ extern "C" fn fsync(fd: c_int) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn fdatasync(fd: c_int) -> c_int {
     tracked_sync(libc::SYS_fdatasync, fd)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn statx(
+    fd: c_int,
+    path: *const c_char,
+    flags: c_int,
+    mask: c_uint,
+    status: *mut libc::statx,
+) -> c_int {
+    // SAFETY: the arguments are the caller's.
+    let result = unsafe { syscall(libc::SYS_statx, fd, path, flags, mask, status) } as c_int;
+    if result == 0 {
+        // SAFETY: the kernel has just written to `status`.
+        let libc::statx { stx_ino: inode, stx_btime: created, .. } = unsafe { &mut *status };
+        let reported = Disk::creation_time(*inode, Duration::new(created.tv_sec as u64, created.tv_nsec));
+        created.tv_sec = reported.as_secs() as _;
+        created.tv_nsec = reported.subsec_nanos();
+    }
+    result
 }
 
 fn tracked_write(

@@ -249,7 +249,7 @@ impl Cluster {
             if !exited.is_cancelled() {
                 exited.cancel();
                 network.crash(id);
-                disk.copy_to(&next, unsynced).expect("the data directory should be copied");
+                disk.reboot_into(&next, unsynced).expect("the data directory should be copied");
             }
         }
     }
