@@ -5,6 +5,7 @@ use macula_gateway::testing::probe::frame;
 use macula_testkit::{TIMEOUT, in_time};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::outages::Sites;
 use super::probe::{Connect, Probe, block, text};
 use crate::support::old_reading;
 
@@ -80,7 +81,8 @@ async fn a_client_cannot_set_the_plugin_path() {
 async fn only_a_client_that_asks_gets_the_time_of_a_queued_message() {
     let property = |name, value| [vec![0x26], text(name), text(value)].concat();
     let time = [property("macula-time", "1500"), property("macula-time-uncertain", "true")].concat();
-    let [a, b] = TestMesh::default().gateways().await;
+    let sites = Sites::new(10);
+    let [a, b] = sites.start().await;
     for (id, request, expected) in
         [("plain", vec![], vec![]), ("timed", property("macula-time", "true"), time)]
     {

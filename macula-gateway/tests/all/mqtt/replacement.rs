@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::outages::{MINUTE, SECOND, Sites, expect, expect_nothing, persistent, publish_from, subscriber};
 
 /// A disk quota that holds a few dozen of these tests' messages.
-const SMALL_QUOTA: &str = "8000";
+const SMALL_QUOTA: &str = "8600";
 
 /// Leaves the session `database` offline at `gateway`, and returns a publisher without a gateway that knows it.
 async fn offline_session(sites: &Sites, gateway: &TestGateway) -> Node {
