@@ -185,14 +185,13 @@ mod tests {
 
     #[test]
     fn a_reboot_keeps_creation_times() {
-        let directory = tempfile::tempdir().unwrap();
-        let disk = Disk::mount(&directory.path().join("before")).unwrap();
-        fs::write(disk.root.join("file"), "").unwrap();
-        // File systems have a coarse clock.
-        std::thread::sleep(Duration::from_millis(20));
-        disk.reboot_into(&directory.path().join("after"), Unsynced::Lost).unwrap();
-        let created = |path| fs::metadata(directory.path().join(path)).unwrap().created().ok();
-        assert_eq!(created("before/file"), created("after/file"));
+        let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+        let after = directory.path().join("after");
+        // A new file could have the same time as its copy by chance.
+        let before = Path::new(env!("CARGO_MANIFEST_DIR"));
+        Disk::mount(before).unwrap().reboot_into(&after, Unsynced::Lost).unwrap();
+        let created = |root: &Path| fs::metadata(root.join("Cargo.toml")).unwrap().created().ok();
+        assert_eq!(created(&after), created(before));
     }
 
     #[test]
