@@ -1075,7 +1075,9 @@ export class Log {
    * @returns {AsyncGenerator<Message, void>}
    */
   async *history(pattern = '#', { since, until } = {}) {
-    const query = { pattern, since: since?.valueOf().toString(), until: until?.valueOf().toString() };
+    // As a number, an early date would be taken for seconds.
+    const format = (/** @type {typeof since} */ time) => (time instanceof Date ? time.toISOString() : time?.toString());
+    const query = { pattern, since: format(since), until: format(until) };
     for await (const entry of this.#pages(0, query)) yield readMessage(entry);
   }
 

@@ -112,6 +112,16 @@ test('a durable message has its time of publication', async (context) => {
   assert.ok(before - 100 <= time && time <= Date.now() + 100);
 });
 
+test('a history accepts dates from 1970, ages and Unix times', async (context) => {
+  const home = await client(context);
+  await mesh.nodes[0].run('log', 'capture', 'levels', 'tank');
+  await home.publish('tank', 'full');
+  await next(home.log('levels').tail());
+  for (const since of [new Date('1970-01-02'), new Date('1971-01-01'), '1h', Date.now() - 3_600_000]) {
+    assert.equal((await next(home.log('levels').history('tank', { since })))?.content, 'full', String(since));
+  }
+});
+
 test('the examples of the README print what their comments say', async (context) => {
   const node = await separateNode(context);
   const home = await client(context, `ws://${await gatewayAddress(node)}`);
