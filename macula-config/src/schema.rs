@@ -338,8 +338,8 @@ schema! {
         /// store messages for an absent node for this long.
         expiry: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), Change::Live;
 
-        /// Whether the system clock is reliable enough to date messages. With `auto`, it is on a machine with a hardware
-        /// clock, and once it has been set. A node that does not trust its clock takes the time from a peer that does.
+        /// Whether the system clock is reliable enough to date messages. `auto` trusts a hardware clock, or one that
+        /// has been set. A node that does not trust its clock takes the time from a peer that does.
         clock: ClockSetting = Kind::Choice(ClockSetting::WORDS), Some("auto"), Change::Restart("the outbox dates its messages from the start of a run");
     }
 
