@@ -99,10 +99,13 @@ impl Disk {
         CREATION_TIMES.lock().get(&(inode, real)).copied().unwrap_or(real)
     }
 
-    pub(crate) fn of(fd: RawFd) -> Option<Arc<Self>> {
+    /// Returns the disk of the file `fd`, which has this `inode`.
+    pub(crate) fn of(fd: RawFd, inode: u64) -> Option<Arc<Self>> {
         let disks: Vec<_> = DISKS.lock().iter().filter_map(Weak::upgrade).collect();
-        if disks.is_empty() {
-            return None;
+        // This only saves reading the link. The lock is taken while a crash copies the files.
+        let is_dirty = |disk: &&Arc<Self>| disk.dirty.try_lock().is_some_and(|it| it.contains_key(&inode));
+        if let Some(disk) = disks.iter().find(is_dirty) {
+            return Some(disk.clone());
         }
         let path = fs::read_link(link_to(fd)).ok()?;
         disks.into_iter().find(|disk| path.starts_with(&disk.root))
@@ -112,14 +115,14 @@ impl Disk {
         self.is_full.load(Relaxed)
     }
 
-    pub(crate) fn before_write(&self, fd: RawFd, range: Range<u64>) -> io::Result<()> {
-        let metadata = fs::metadata(link_to(fd))?;
+    pub(crate) fn before_write(&self, fd: RawFd, inode: u64, range: Range<u64>) -> io::Result<()> {
         let mut dirty = self.dirty.lock();
-        let synced = match dirty.entry(metadata.ino()) {
+        let synced = match dirty.entry(inode) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let file = File::open(link_to(fd))?;
-                entry.insert(SyncedContent { file, length: metadata.len(), sectors: BTreeMap::new() })
+                let length = file.metadata()?.len();
+                entry.insert(SyncedContent { file, length, sectors: BTreeMap::new() })
             }
         };
         let start = range.start - range.start % SECTOR_BYTES as u64;
@@ -132,11 +135,10 @@ impl Disk {
         Ok(())
     }
 
-    pub(crate) fn sync(&self, fd: RawFd) -> io::Result<()> {
+    pub(crate) fn sync(&self, inode: u64) {
         let action = self.before_next_sync.lock().take();
         action.into_iter().for_each(|action| action());
-        self.dirty.lock().remove(&fs::metadata(link_to(fd))?.ino());
-        Ok(())
+        self.dirty.lock().remove(&inode);
     }
 
     fn copy_directory(&self, from: &Path, to: &Path, unsynced: Unsynced) -> io::Result<()> {

@@ -1,6 +1,8 @@
 //! Functions that the linker prefers to those of the C library. Each has the contract of the original, and makes its
 //! system call unless the simulation is responsible.
 
+use std::mem::MaybeUninit;
+use std::sync::Arc;
 use std::time::Duration;
 
 use libc::{c_char, c_int, c_long, c_uint, c_void, clockid_t, iovec, off64_t, ssize_t, syscall, timespec};
@@ -88,7 +90,7 @@ fn tracked_write(
     count: usize,
     write: impl FnOnce() -> c_long,
 ) -> ssize_t {
-    if let Some(disk) = Disk::of(fd) {
+    if let Some((disk, inode)) = locate(fd) {
         if disk.is_full() {
             // SAFETY: this is the address of the thread's `errno`.
             unsafe { libc::__errno_location().write(libc::ENOSPC) };
@@ -96,16 +98,27 @@ fn tracked_write(
         }
         // SAFETY: the call has no pointers.
         let offset = offset.unwrap_or_else(|| unsafe { libc::lseek64(fd, 0, libc::SEEK_CUR) }) as u64;
-        disk.before_write(fd, offset..offset + count as u64).expect("the file should be readable");
+        disk.before_write(fd, inode, offset..offset + count as u64).expect("the file should be readable");
     }
     write() as ssize_t
 }
 
 fn tracked_sync(call: c_long, fd: c_int) -> c_int {
-    let Some(disk) = Disk::of(fd) else {
+    let Some((disk, inode)) = locate(fd) else {
         // SAFETY: the call has no pointers.
         return unsafe { syscall(call, fd) } as c_int;
     };
-    disk.sync(fd).expect("the file should be readable");
+    disk.sync(inode);
     0
+}
+
+/// Returns the simulated disk and the inode of a file or directory.
+fn locate(fd: c_int) -> Option<(Arc<Disk>, u64)> {
+    let mut status = MaybeUninit::uninit();
+    // SAFETY: `status` is writable, and is initialised if the call succeeds.
+    let status = unsafe { (libc::fstat64(fd, status.as_mut_ptr()) == 0).then(|| status.assume_init()) }?;
+    if !matches!(status.st_mode & libc::S_IFMT, libc::S_IFREG | libc::S_IFDIR) {
+        return None;
+    }
+    Some((Disk::of(fd, status.st_ino)?, status.st_ino))
 }
