@@ -15,6 +15,8 @@ mod file_watch;
 mod frame;
 #[cfg(feature = "testing")]
 pub(crate) mod fuzzing;
+#[cfg(feature = "testing")]
+mod inline;
 mod journal;
 mod memory;
 mod memtable;

@@ -9,6 +9,8 @@ use redb::{Database, StorageBackend};
 
 use super::file::StoreLocation;
 use super::file_watch::FileWatch;
+#[cfg(feature = "testing")]
+use super::inline::InlineWriter;
 use super::journal::{self, Journal, JournalFile, JournalPosition};
 use super::memtable::Memtable;
 use super::queue::Queue;
@@ -24,6 +26,9 @@ pub(super) struct OpenStore {
     pub tables: Arc<Tables>,
     pub queue: Arc<Queue>,
     writer: Mutex<Option<JoinHandle<()>>>,
+    /// Replaces the thread in a simulation.
+    #[cfg(feature = "testing")]
+    inline: Option<InlineWriter>,
     /// `None` if the backend has no reserved space.
     pub reserve: Option<Arc<Reserve>>,
     pub suspect_groups: SuspectGroups,
@@ -103,9 +108,24 @@ impl OpenStore {
             reserve: reserve.clone(),
             checked_at: now(),
         };
+        let mut store = Self {
+            tables,
+            queue,
+            writer: Mutex::default(),
+            #[cfg(feature = "testing")]
+            inline: None,
+            reserve,
+            suspect_groups,
+            is_named,
+        };
+        #[cfg(feature = "testing")]
+        if InlineWriter::is_enabled() {
+            store.inline = Some(InlineWriter::new(writer));
+            return Ok(store);
+        }
         let thread = std::thread::Builder::new().name("macula-store".into());
-        let writer = thread.spawn(move || writer.run()).map_err(failure)?;
-        Ok(Self { tables, queue, writer: Mutex::new(Some(writer)), reserve, suspect_groups, is_named })
+        *store.writer.get_mut() = Some(thread.spawn(move || writer.run()).map_err(failure)?);
+        Ok(store)
     }
 
     /// Returns the error that stopped writes, unless the store was closed.
@@ -120,12 +140,17 @@ impl OpenStore {
         if batch.writes.iter().any(|write| matches!(write, Write::Forget)) {
             self.suspect_groups.forget(batch.group);
         }
-        self.queue.push(batch)
+        self.queue.push(batch)?;
+        #[cfg(feature = "testing")]
+        self.inline.iter().for_each(InlineWriter::write_queued);
+        Ok(())
     }
 
     /// Flushes queued batches and rejects further ones. Reads still work afterwards.
     pub(super) fn close(&self) {
         self.queue.close();
+        #[cfg(feature = "testing")]
+        self.inline.iter().for_each(InlineWriter::close);
         if let Some(writer) = self.writer.lock().take()
             && writer.join().is_err()
         {

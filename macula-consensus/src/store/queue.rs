@@ -95,6 +95,12 @@ impl Queue {
         self.state.lock().closed
     }
 
+    /// Takes the queued batches, if there are any.
+    #[cfg(feature = "testing")]
+    pub(super) fn try_take(&self) -> Option<Vec<Batch>> {
+        Some(std::mem::take(&mut self.state.lock().waiting)).filter(|batches| !batches.is_empty())
+    }
+
     /// Waits for batches, or until the queue has been idle for `idle_timeout`.
     pub(super) fn next(&self, idle_timeout: Option<Duration>) -> Next {
         let mut state = self.state.lock();

@@ -238,6 +238,12 @@ impl RedbStore {
         OpenStore::on_backend(backend, options, &metrics).map(Self::of_opened)
     }
 
+    /// Makes the stores that this process opens from now on write on their callers' threads, for a deterministic simulation.
+    #[cfg(feature = "testing")]
+    pub fn disable_writer_threads() {
+        super::inline::IS_ENABLED.store(true, Relaxed);
+    }
+
     /// Stops members from checking their stored state against their peers, for tests whose disk loses
     /// acknowledged data.
     #[cfg(feature = "testing")]

@@ -103,7 +103,7 @@ impl Writer {
     }
 
     /// Writes batches as one record and runs their callbacks.
-    fn write(&mut self, mut waiting: Vec<Batch>) {
+    pub(super) fn write(&mut self, mut waiting: Vec<Batch>) {
         if waiting.is_empty() {
             return;
         }

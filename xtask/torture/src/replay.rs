@@ -3,6 +3,7 @@
 use std::fmt;
 use std::process::Command;
 
+use macula::testing::RedbStore;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
@@ -25,6 +26,7 @@ pub(crate) fn run_if_child<F: Future<Output = Report>>(workload: impl FnOnce(u64
     if let Ok(filter) = EnvFilter::try_from_default_env() {
         tracing_subscriber::fmt().with_env_filter(filter).with_timer(VirtualTime).with_ansi(false).init();
     }
+    RedbStore::disable_writer_threads();
     let report = macula_simulated_os::run(seed, || workload(seed));
     print!("{}", serde_json::to_string(&report).expect("the keys are strings"));
     std::process::exit(0);

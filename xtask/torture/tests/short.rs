@@ -58,10 +58,12 @@ fn restored_nodes_keep_messages_logs_tokens_and_shared_state() {
 
 #[test]
 fn a_seed_determines_the_whole_history() {
-    let run = |seeds| {
-        printed(&torture(&["sessions", "--seeds", seeds, "--seconds=20", "--verbose", "--no-shrink"]))
-    };
-    let first = run("1..2");
-    assert!(first.matches(" as packet ").count() > 100, "{first}");
-    assert_eq!(first, run("1..2"));
+    // Restores bring in Raft and shared state.
+    for faults in [&[][..], &["--faults=restore,power-cut,move"]] {
+        let arguments =
+            [&["sessions", "--seeds=1..2", "--seconds=20", "--verbose", "--no-shrink"], faults].concat();
+        let first = printed(&torture(&arguments));
+        assert!(first.matches(" as packet ").count() > 100, "{first}");
+        assert_eq!(first, printed(&torture(&arguments)));
+    }
 }
