@@ -51,6 +51,7 @@ use self::groups::{Groups, Membership};
 use self::known_values::{KnownValues, Subscribers};
 use self::retained::LookUps;
 use self::similar::SimilarPatterns;
+use crate::clock::Moment;
 use crate::delivery::{SessionId, Subscription};
 use crate::legacy::TopicSeries;
 use crate::message::{Position, Routed, has_retain_flag};
@@ -65,6 +66,9 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum interval between two attempts to announce a subscription.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time without a wait for a session after which the durable subscription counts as caught up.
+const CATCH_UP_TIME: Duration = Duration::from_millis(100);
 
 /// Queue limits for messages that await routing. `session/overflow.rs` handles the loss of QoS 1 and 2 messages.
 const FEED: SubscribeOptions = SubscribeOptions {
@@ -82,6 +86,8 @@ pub(crate) struct Router {
     feed: FeedHandle,
     /// Notified when [`lost`](Self::lost) has increased.
     pub(crate) overflowed: Notify,
+    /// When the durable subscription last ended a wait for a session, or `None` while it is waiting.
+    resumed_at: Mutex<Option<Moment>>,
     audiences: Mutex<Audiences>,
     /// The feed's subscriptions, one per distinct pattern.
     interests: Mutex<BTreeMap<Pattern, Weak<OnceCell<Vec<FeedInterest>>>>>,
@@ -119,6 +125,7 @@ impl Router {
         let router = Arc::new(Self {
             feed: feed.handle().partial(),
             overflowed: Notify::new(),
+            resumed_at: Mutex::new(Some(Moment::ago(CATCH_UP_TIME))),
             audiences: Mutex::default(),
             interests: Mutex::default(),
             similar: Mutex::default(),
@@ -202,7 +209,9 @@ impl Router {
         while is_adopted || !self.cursors.lock().has_passed(&message.publisher, position) {
             let audience = self.audience(&message.topic);
             if let Some(session) = congested(&audience, message) {
+                *self.resumed_at.lock() = None;
                 session.make_room().await;
+                *self.resumed_at.lock() = Some(Moment::now());
                 continue;
             }
             let mut cursors = self.cursors.lock();
@@ -222,6 +231,13 @@ impl Router {
                 queue(message, Some(position), audience.iter().filter(is_recipient));
             }
             return;
+        }
+    }
+
+    /// Waits until no session holds up the durable subscription.
+    pub(crate) async fn caught_up(&self) {
+        while self.resumed_at.lock().is_none_or(|at| at.elapsed() < CATCH_UP_TIME) {
+            sleep(CATCH_UP_TIME).await;
         }
     }
 

@@ -336,8 +336,12 @@ impl Shortfall {
 
     /// Returns the number of messages that are not [accounted](SessionBacklog::accounted) for.
     pub(crate) fn lost(&self, accounted: &Holdings) -> u64 {
-        let listed = self.listed.values().filter(|span| !accounted.contains(**span));
-        self.unlisted.saturating_add(listed.count() as u64)
+        self.unlisted.saturating_add(self.missing(accounted).len() as u64)
+    }
+
+    /// Returns a span for each of those messages that is listed.
+    pub(crate) fn missing(&self, accounted: &Holdings) -> Vec<Span> {
+        self.listed.values().copied().filter(|span| !accounted.contains(*span)).collect()
     }
 }
 

@@ -37,6 +37,8 @@ pub struct Lapses {
 #[derive(Debug, Default)]
 struct Gateway {
     instance: u64,
+    /// When this one first saw any instance of it.
+    met_at: Duration,
     absent_since: Option<Duration>,
     lapse: Lapse,
     /// Times up to which wills and unresolved messages have been reported to the remote gateway.
@@ -172,8 +174,9 @@ impl Lapses {
             self.requests.clear();
         }
         self.requests.insert(*gateway, now.saturating_sub(period));
-        let since = Some(now.saturating_sub(period));
-        self.extend(gateway, Lapse { connections: since, wills: since, ..Lapse::default() });
+        if let Some(gateway) = self.gateways.get_mut(gateway) {
+            gateway.lapse.extend(Lapse::requested(now.saturating_sub(period), gateway.met_at));
+        }
     }
 
     fn extend(&mut self, gateway: &NodeId, lapse: Lapse) {
@@ -196,11 +199,11 @@ impl Lapses {
 
     /// Replaces the live gateways, each given with its instance. Returns whether one has appeared or returned.
     pub fn update(&mut self, live: &BTreeMap<NodeId, u64>, now: Duration) -> bool {
-        let mut restarted: BTreeMap<NodeId, Duration> = BTreeMap::new();
+        let mut restarted: BTreeMap<NodeId, Gateway> = BTreeMap::new();
         self.gateways.retain(|id, gateway| match live.get(id) {
             Some(instance) if *instance == gateway.instance => true,
             Some(_) => {
-                restarted.extend(gateway.absent_since.map(|since| (*id, since)));
+                restarted.insert(*id, std::mem::take(gateway));
                 false
             }
             None => now.saturating_sub(*gateway.absent_since.get_or_insert(now)) < ABSENCE_MAX,
@@ -209,16 +212,19 @@ impl Lapses {
         let has_newcomer = !live.keys().all(is_present);
         for (id, instance) in live {
             // A new gateway may have been running for a while on the other side of a partition.
-            let since = self.requests.get(id).copied();
-            let lapse =
-                Lapse { request: Some(Duration::ZERO), connections: since, wills: since, messages: None };
+            let met_at = restarted.get(id).map_or(now, |earlier| earlier.met_at);
+            let requested = self.requests.get(id).map(|since| Lapse::requested(*since, met_at));
             let gateway = self.gateways.entry(*id).or_insert_with(|| Gateway {
                 instance: *instance,
-                lapse,
+                met_at,
+                lapse: Lapse { request: Some(Duration::ZERO), ..requested.unwrap_or_default() },
                 ..Gateway::default()
             });
             // A restarted gateway must not repeat the wills that were published in its absence.
-            let wills = restarted.get(id).map(|since| since.saturating_sub(DETECTION_DELAY));
+            let wills = restarted
+                .get(id)
+                .and_then(|it| it.absent_since)
+                .map(|since| since.saturating_sub(DETECTION_DELAY));
             gateway.lapse.extend(Lapse { wills, ..Lapse::default() });
             if let Some(absent_since) = gateway.absent_since.take() {
                 let since = Some(absent_since.saturating_sub(DETECTION_DELAY));
@@ -315,6 +321,13 @@ impl Lapses {
 }
 
 impl Lapse {
+    /// Returns the lapse of a gateway that asks for the events after `since`, and was first seen at `met_at`.
+    fn requested(since: Duration, met_at: Duration) -> Self {
+        // A new machine that has served clients on its own knows no earlier will, and its clock may be behind them.
+        let wills = if met_at > since + DETECTION_DELAY { Duration::ZERO } else { since };
+        Self { connections: Some(since), wills: Some(wills), ..Self::default() }
+    }
+
     fn extend(&mut self, other: Self) {
         let earliest = |one: Option<Duration>, other| one.into_iter().chain(other).min();
         self.connections = earliest(self.connections, other.connections);
@@ -428,6 +441,19 @@ mod tests {
         assert!(lapses.due(at(15)).is_empty());
         lapses.connected_late(at(10));
         assert_eq!(lapses.due(at(15))[0].connections, Some(at(5)));
+    }
+
+    #[test]
+    fn a_new_gateway_gets_earlier_wills_only_if_it_has_run_on_its_own() {
+        let reported_wills = |uptime_secs| {
+            let mut lapses = Lapses::default();
+            lapses.will_published(7, at(10));
+            lapses.update(&[(other(), 1)].into(), at(100));
+            lapses.requested(&other(), at(uptime_secs), at(100));
+            lapses.due(at(100))[0].wills.keys.len()
+        };
+        assert_eq!(reported_wills(1), 0);
+        assert_eq!(reported_wills(40), 1);
     }
 
     #[test]

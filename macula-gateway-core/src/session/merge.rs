@@ -13,7 +13,7 @@ use super::unreleased::unreleased;
 use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, packet_of};
 use crate::protocol::{Holdings, SessionBacklog, Shortfall, merged};
-use crate::store::SavedDelivery;
+use crate::store::{SavedDelivery, SavedWill};
 
 impl SessionState {
     /// Returns a snapshot without subscriptions. Deliveries carry the numbers that the client may have seen.
@@ -35,6 +35,7 @@ impl SessionState {
             may_be_stale: self.ownership.is_unconfirmed(),
             is_partial: self.ownership.is_partial(),
             queue: self.queue.to_confirm().map(saved).collect(),
+            last_number: self.queue.last_number(),
             spilled: self.spill.messages(),
             page_start: Some(self.spill.start()),
             seen: self.exchanges.seen().collect(),
@@ -93,13 +94,14 @@ impl SessionState {
     }
 
     /// Makes this gateway the owner, and merges its own state with the snapshots in `found`. The spill must be paused.
-    /// `asked` has their gateways and this one.
+    /// `asked` has their gateways and this one, and `has_dropped` means that this one had no room for some messages.
     ///
     /// Returns whether the client has come back to the gateway that served it last.
     pub(super) fn acquire(
         &mut self,
         asked: &[macula::NodeId],
         mut found: Vec<Snapshot>,
+        has_dropped: bool,
         changes: &mut Changes,
     ) -> bool {
         self.age_subscriptions();
@@ -111,6 +113,10 @@ impl SessionState {
             self.ownership.set_revision(record.revision);
             self.subscribe_as(record, Provenance::Earlier, changes);
             self.expires_after = Duration::from_secs(record.expires_after_secs);
+            if self.will.is_none() {
+                // It is still due if the client gives up before it is attached.
+                self.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
+            }
         }
         // The first snapshot is the most recent, so apply it last.
         for snapshot in found.iter().rev() {
@@ -138,10 +144,15 @@ impl SessionState {
             self.release_later(unreleased(former.queue.iter().map(|saved| &saved.delivery)));
         }
         self.refill(&found, !record.is_copy);
-        // The messages of a subscription that this gateway lacked belong between its own ones.
+        // The messages that this gateway lacks belong between its own ones.
         let sources = if changes.are_new { &found[..] } else { &found[..1] };
-        if let Some(source) = sources.iter().find(|it| !it.is_own && it.spilled > 0) {
+        if let Some(source) = sources.iter().find(|it| !it.is_own && (it.spilled > 0 || has_dropped)) {
             self.spill_queue_after(&source.queue);
+        }
+        if !is_own && !found[0].is_settled() && !self.spill.is_empty() {
+            // The other gateway may have lost messages that precede its queue, and that are in this one's spill.
+            self.spill_queue_after(&[]);
+            self.sort_spill(Vec::new());
         }
         is_at_home
     }
@@ -192,6 +203,10 @@ impl SessionState {
         }
         let kept: BTreeSet<u64> = given.iter().map(|saved| saved.delivery.number).collect();
         self.queue.restore(given);
+        if is_from_owner && self.has_exactly_once && snapshots[0].last_number > 0 {
+            // This gateway's own numbering may be close to the unreleased identifiers of a still earlier owner.
+            self.queue.skip_to(snapshots[0].last_number);
+        }
         for SavedDelivery { delivery, is_received } in waiting {
             match is_received {
                 true => self.complete_message(&delivery.message),

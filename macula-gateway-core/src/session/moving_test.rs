@@ -9,6 +9,7 @@ use macula_testkit::wait_until;
 use super::*;
 use crate::delivery::Incoming;
 use crate::message::{Origin, Routed};
+use crate::protocol::Duty;
 
 /// The nodes on one in-memory network.
 struct TestMesh {
@@ -291,4 +292,51 @@ async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[0].number] });
     let rest = next(&anna, 3).await;
     assert_eq!((texts(&rest), rest[0].packet()), (vec!["1", "2", "3"], deliveries[1].packet()));
+}
+
+fn with_retained_will() -> SessionOptions {
+    let message = Outgoing { retain: true, ..outgoing("status.a", "offline", QoS::AtLeastOnce) };
+    SessionOptions {
+        will: Some(Will { message, delay: Duration::ZERO, is_inherited: false }),
+        ..persistent()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_keeps_its_retained_will_until_that_is_published() {
+    let gateways = Gateway::many(2).await;
+    let (observer, _) = gateways[0].attach("observer", brief()).await;
+    observer.subscribe(wanted("status.#", QoS::AtLeastOnce)).await.unwrap();
+    let (anna, _) = gateways[0].attach("a", with_retained_will()).await;
+    let session = anna.session.clone();
+    drop(anna);
+    assert!(session.state.lock().head().will.is_some());
+    assert_eq!(texts(&next(&observer, 1).await), ["offline"]);
+    wait_until("the will to be deleted", || session.state.lock().head().will.is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_delays_the_will_of_a_client_that_has_connected_elsewhere() {
+    let gateways = Gateway::many(3).await;
+    let (observer, _) = gateways[1].attach("observer", brief()).await;
+    observer.subscribe(wanted("status.#", QoS::AtLeastOnce)).await.unwrap();
+    let (anna, _) = gateways[0].attach("a", with_retained_will()).await;
+    until_replicated(&gateways, "a", 0).await;
+    gateways[1].sessions.hand_over(gateways[2].node.node_id(), &anna.session.name).unwrap();
+    gateways[1].sessions.review_owners(|_| Duty::Succeed, false);
+    assert!(timeout(Duration::from_secs(60), observer.next(&mut Vec::new(), 1)).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn packet_identifiers_continue_at_a_gateway_without_a_replica() {
+    let gateways = Gateway::many(4).await;
+    let (anna, _) = gateways[0].attach("a", persistent()).await;
+    anna.subscribe(wanted("home.#", QoS::ExactlyOnce)).await.unwrap();
+    gateways[0].publish("home.door", "open", QoS::ExactlyOnce).await;
+    let first = next(&anna, 1).await.remove(0);
+    assert!(anna.taken(first.number));
+    let stranger = gateways.iter().find(|gateway| !gateway.knows("a")).unwrap();
+    let (anna, _) = stranger.attach("a", persistent()).await;
+    gateways[0].publish("home.door", "closed", QoS::ExactlyOnce).await;
+    assert_eq!(next(&anna, 1).await[0].packet(), first.packet() + 1);
 }

@@ -30,7 +30,7 @@ impl Sessions {
 
     /// Disconnects every client with an unshared QoS 1 or 2 subscription, since the topics of the lost messages are
     /// unknown.
-    fn disconnect_reliable_subscribers(&self) {
+    pub(super) fn disconnect_reliable_subscribers(&self) {
         for session in self.all() {
             let mut state = session.state.lock();
             if state.subscriptions.values().any(|subscribed| subscribed.wanted.is_durable()) {

@@ -378,6 +378,10 @@ impl Queue {
         sent.next_back().map_or(0, |(number, _)| *number)
     }
 
+    pub(crate) const fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
     /// Continues the numbering after `number`, or after a higher one with the same packet identifier.
     pub(crate) fn skip_to(&mut self, number: u64) {
         let number = number.min(NUMBER_MAX);

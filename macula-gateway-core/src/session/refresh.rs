@@ -28,6 +28,9 @@ const DELAY_MAX: Duration = Duration::from_secs(256);
 /// Minimum interval between the series of refreshes for the outages of other sites.
 const POSTPONED_INTERVAL: Duration = Duration::from_secs(3_600);
 
+/// Upper bound on what ordinary changes and refutations add to an incarnation between two checks.
+const INCARNATION_STEP_MAX: u64 = 1_000;
+
 impl Sessions {
     /// Refreshes retained values after each outage. Never returns.
     pub(super) async fn refresh_retained(self) {
@@ -46,6 +49,11 @@ impl Sessions {
                     previous.get(&member.id()).copied().filter(|before| before.instance == member.instance);
                 if before.is_some_and(|before| before.incarnation == member.incarnation) {
                     continue;
+                }
+                if member.id() == self.node().node_id() && previous.len() > 1 && was_outranked(member, before)
+                {
+                    // Publishers have briefly taken that process for the current one, and dropped this one's subscriptions.
+                    self.disconnect_reliable_subscribers();
                 }
                 router.known_values.lock().peer_returned();
                 let is_urgent = self.may_have_missed_values(&member.id(), before);
@@ -107,6 +115,13 @@ impl Sessions {
             }
         }
     }
+}
+
+/// Returns whether a member has had to refute the record of an earlier process, whose clock was ahead of its own.
+fn was_outranked(member: &Member, before: Option<&Member>) -> bool {
+    before.is_some_and(|before| {
+        member.incarnation.0.saturating_sub(before.incarnation.0) > INCARNATION_STEP_MAX
+    })
 }
 
 impl Session {

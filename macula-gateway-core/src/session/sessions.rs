@@ -32,7 +32,7 @@ use super::types::SessionInfo;
 use super::wills::Wills;
 use crate::clock::Moment;
 use crate::delivery::{SessionId, SessionName, Subscription};
-use crate::publish::{self, Outgoing, PublishFailure, Reached, Will};
+use crate::publish::{self, Outgoing, PublishFailure, Reached};
 use crate::quota::Quotas;
 use crate::router::{RetainedValues, Router};
 use crate::session::replication::Replication;
@@ -365,17 +365,16 @@ impl Sessions {
         state.attachment = None;
         state.since = Moment::now();
         state.queue.detach();
-        if state.expires_after.is_zero() && self.end_after_will(session, &mut state) {
-            return;
+        if state.is_will_due() {
+            self.release_will(session, &mut state);
         }
-        self.connection_ended(&mut state, false);
-        if state.expires_after.is_zero() {
+        if !state.expires_after.is_zero() {
+            self.wait_for_client(session, &mut state, Duration::ZERO);
+            state.changed();
+        } else if !state.stored.is_will_under_way {
             drop(state);
             self.end_now(session);
-            return;
         }
-        self.wait_for_client(session, &mut state, Duration::ZERO);
-        state.changed();
     }
 
     /// Starts the will and expiry timer of a session that has been disconnected for `away`.
@@ -386,15 +385,11 @@ impl Sessions {
         state.timer = Some(AbortOnDropHandle::new(tokio::spawn(boxed(waiting))));
     }
 
-    /// Publishes the will of an ended connection, unless it is delayed. `is_followed` means that a new connection
-    /// replaces it, which cancels a delayed will.
-    pub(super) fn connection_ended(&self, state: &mut SessionState, is_followed: bool) {
-        let is_due = |will: &mut Box<Will>| will.delay.is_zero() || state.expires_after.is_zero();
-        let due = state.will.take_if(is_due);
-        if let Some(will) = due {
+    /// Publishes the will of a connection that a new one replaces, or cancels it if it is delayed.
+    pub(super) fn connection_replaced(&self, state: &mut SessionState) {
+        let is_due = state.is_will_due();
+        if let Some(will) = state.will.take().filter(|_| is_due) {
             self.publish_will(*will, state);
-        } else if is_followed {
-            state.will = None;
         }
     }
 
@@ -406,14 +401,7 @@ impl Sessions {
         if has_stored_will {
             self.wait_while_copy().await;
         }
-        {
-            let mut state = session.state.lock();
-            if let Some(will) = state.will.take() {
-                self.publish_will(*will, &mut state);
-                // Record that the will was published, so that it is not published again after a restart or takeover.
-                state.changed();
-            }
-        }
+        self.release_will(&session, &mut session.state.lock());
         tokio::time::sleep(expires_after.saturating_sub(will_after)).await;
         // Dropping the timer aborts this task, so hold it until the end.
         let timer = {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::delivery::{Delivery, RetainedWanted};
 use crate::exchanges::{Begun, Exchange};
-use crate::publish::{Outgoing, PublishFailure, Reached, publish};
+use crate::publish::{Outgoing, PublishFailure, Reached, Will, publish};
 use crate::session::{Attached, Next, Promise, Resumed, SessionOptions, SubscribeError};
 
 #[path = "moving_test.rs"]

@@ -345,6 +345,11 @@ impl SessionState {
         self.expires_after.is_zero() && self.attachment.is_none() && self.ownership.follows().is_none()
     }
 
+    /// Returns whether there is a will to publish as soon as the connection ends.
+    pub(super) fn is_will_due(&self) -> bool {
+        self.will.as_ref().is_some_and(|will| will.delay.is_zero() || self.expires_after.is_zero())
+    }
+
     /// Disconnects the client once it has received the messages queued before the lost one.
     pub(super) fn missed_message(&mut self) {
         if self.reconnects_on_loss && self.attachment.is_some() {

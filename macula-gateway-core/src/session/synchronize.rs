@@ -21,10 +21,13 @@ use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use super::subscriptions::Provenance;
 use crate::delivery::{Delivery, SessionName};
-use crate::protocol::{Decision, Holdings, remove_covered};
+use crate::protocol::{Decision, Holdings, SessionBacklog, remove_covered};
 
 /// Time allowed for a difference to shrink.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// Time for which a replica with holes leaves it to the publishers to supply its owner.
+const FORWARDING_TIME: Duration = Duration::from_secs(45);
 
 /// Delay before asking an owner again that has not answered, or is not ready.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -164,8 +167,10 @@ impl Synchronization {
 
         // Publishers that are cut off may have messages for a gateway that has yielded, even if that has none.
         let has_surplus = !difference.surplus.is_empty() || difference.has_unseen || has_yielded;
-        let must_offer =
-            has_yielded || difference.has_unseen || (has_surplus && difference.surplus == previous.surplus);
+        let may_overtake = self.begun.elapsed() < FORWARDING_TIME && self.state()?.may_overtake(&found);
+        let must_offer = has_yielded
+            || difference.has_unseen
+            || (has_surplus && !may_overtake && difference.surplus == previous.surplus);
         self.is_fetching &= !difference.missing.is_empty();
         let is_new = self.state().is_some_and(|state| state.ownership.is_partial() && state.spill.is_empty());
         let must_fetch = self.is_fetching && (is_new || difference.missing == previous.missing);
@@ -241,12 +246,22 @@ impl SessionState {
     /// Applies the owner's summary to a replica.
     fn follow_owner(&mut self, owner: &Snapshot) {
         self.merge_completed(owner);
-        self.adopt_numbers(owner);
-        self.exchanges.restore(owner.seen.iter().copied(), &owner.record.exchanges);
+        // An owner whose disk has gone back in time does not know the client's latest exchanges.
+        if owner.record.epoch() >= self.ownership.claim().epoch {
+            self.adopt_numbers(owner);
+            self.exchanges.restore(owner.seen.iter().copied(), &owner.record.exchanges);
+        }
         if !owner.is_self_sufficient() {
             self.age_subscriptions();
         }
         self.drop_unowed(owner);
+    }
+
+    /// Returns whether this replica has missed or dropped messages that publishers may still deliver to the owner.
+    fn may_overtake(&self, owner: &Snapshot) -> bool {
+        let dropped = self.queue.backlog().map(SessionBacklog::shortfall).filter(|it| !it.is_empty());
+        (self.losses.missed > 0 && owner.is_self_sufficient())
+            || dropped.is_some_and(|it| it.lost(&self.known_to(owner)) > 0)
     }
 
     /// Deletes the messages that a replica need not forward, and that its owner has left out.

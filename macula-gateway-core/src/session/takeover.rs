@@ -38,8 +38,10 @@ struct Acquisition {
     adopted: BTreeSet<NodeId>,
     /// The gateways that may have further messages.
     holders: Vec<NodeId>,
-    /// Whether some of those are on disk. This gateway's spill is then paused.
+    /// Whether some of those are on disk, or precede its own. This gateway's spill is then paused.
     has_spill: bool,
+    /// Whether an owner that lacked nothing has answered.
+    has_owner: bool,
     shortfall: Shortfall,
 }
 
@@ -92,7 +94,7 @@ impl Sessions {
         let session = self.known_or_new(name);
         let mut changes = Changes::default();
         let Some(plan) = self.merge_found(&session, is_complete, found, &mut changes) else { return };
-        let Acquisition { adopted, holders, has_spill, shortfall } = plan;
+        let Acquisition { adopted, holders, has_spill, has_owner, shortfall } = plan;
         let are_new = changes.are_new;
         self.subscriptions_changed(&session, changes);
         self.request_backlogs(&session, adopted, are_new);
@@ -101,13 +103,9 @@ impl Sessions {
         // This includes the messages that have arrived between the snapshots and the subscriptions.
         let sessions = self.clone();
         let fetching = tokio::spawn(boxed(async move {
-            for holder in &holders {
-                sessions.transfer(&session, *holder).await;
-            }
-            let mut state = session.state.lock();
-            state.count_shortfall(&shortfall);
+            sessions.finish_handover(&session, &holders, shortfall, has_owner).await;
             if has_spill {
-                state.end_fetching(&holders);
+                session.state.lock().end_fetching(&holders);
             }
         }));
         if !has_spill {
@@ -140,13 +138,17 @@ impl Sessions {
             state.drop_unowed(owner);
         }
         let mut shortfall = state.queue.remember().take_shortfall();
-        let is_complete = is_complete && shortfall.is_empty();
+        let has_dropped = !shortfall.is_empty();
+        let is_complete = is_complete && !has_dropped;
         let has_owner = found.iter().any(|(_, snapshot)| snapshot.is_settled());
-        found.iter_mut().for_each(|(_, snapshot)| shortfall.merge(std::mem::take(&mut snapshot.dropped)));
-        let sources = found.iter().filter(|(_, snapshot)| !has_owner || !snapshot.record.is_copy);
+        if !has_owner {
+            found.iter_mut().for_each(|(_, it)| shortfall.merge(std::mem::take(&mut it.dropped)));
+        }
+        // The owner may have yet to receive the messages for which this replica had no room.
+        let sources = found.iter().filter(|(_, it)| !has_owner || has_dropped || !it.record.is_copy);
         let mut holders: Vec<NodeId> = sources.clone().map(|(id, _)| *id).collect();
         let adopted = holders.iter().copied().chain(followed).collect();
-        let has_spill = sources.clone().any(|(_, snapshot)| snapshot.spilled > 0);
+        let has_spill = sources.clone().any(|(_, snapshot)| snapshot.spilled > 0 || has_dropped);
         // Messages may overflow the queue before the client is attached.
         if state.stored.writer.is_none() {
             state.persist_with(self.writer(session.id));
@@ -154,8 +156,12 @@ impl Sessions {
         state.await_backlogs();
         state.spill.pause();
         let asked: Vec<NodeId> = found.iter().map(|(id, _)| *id).chain([self.node().node_id()]).collect();
-        let is_at_home =
-            state.acquire(&asked, found.into_iter().map(|(_, snapshot)| snapshot).collect(), changes);
+        let is_at_home = state.acquire(
+            &asked,
+            found.into_iter().map(|(_, snapshot)| snapshot).collect(),
+            has_dropped,
+            changes,
+        );
         // The client's own gateway and a complete replica lack only messages that are on their way.
         holders
             .retain(|holder| changes.are_new || !(is_at_home || (is_complete && Some(*holder) == followed)));
@@ -167,8 +173,8 @@ impl Sessions {
             will.delay = will.delay.max(ATTACH_TIMEOUT);
         }
         self.own_without_client(session, &mut state);
-        let shortfall = if has_owner || is_at_home { Shortfall::default() } else { shortfall };
-        Some(Acquisition { adopted, holders, has_spill, shortfall })
+        let shortfall = if is_at_home { Shortfall::default() } else { shortfall };
+        Some(Acquisition { adopted, holders, has_spill, has_owner, shortfall })
     }
 
     /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
@@ -177,7 +183,7 @@ impl Sessions {
         let mut state = session.state.lock();
         if state.disconnect() {
             self.moves().record(name, to);
-            self.connection_ended(&mut state, true);
+            self.connection_replaced(&mut state);
         }
         if state.expires_after.is_zero() && !state.ownership.is_unconfirmed() {
             // The session ends with its connection, whose gateway has just published the will.
@@ -192,6 +198,9 @@ impl Sessions {
             state.adopt_numbers(&snapshot);
             leave_groups(state);
             self.resynchronize(session);
+        } else if let Some(will) = &mut state.will {
+            // This replica may succeed the previous owner before it hears from the new one.
+            will.delay = will.delay.max(ATTACH_TIMEOUT + QUERY_INTERVAL);
         }
         Some(snapshot)
     }

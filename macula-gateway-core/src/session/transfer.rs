@@ -29,7 +29,7 @@ use super::state::{Session, SessionState};
 use super::subscriptions::Changes;
 use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, Incoming, SessionName};
-use crate::protocol::{Holdings, merged, remove_covered};
+use crate::protocol::{Holdings, Shortfall, merged, remove_covered};
 use crate::store::{SavedDelivery, SessionWriter, SpillOffset};
 
 /// Number of consecutive failed requests after which a transfer ends.
@@ -38,6 +38,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a restarted gateway waits for the mesh before it delivers from an incomplete spill.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a summary waits for messages that a full session holds up. It exceeds the wait for a silent client.
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(35);
 
 struct Transfer<'a> {
     sessions: &'a Sessions,
@@ -53,16 +56,52 @@ struct Transfer<'a> {
     keys: Vec<u64>,
     /// Number of messages that were added to the spill.
     inserted: u64,
+    /// See [`Snapshot::dropped`].
+    dropped: Shortfall,
 }
 
 /// The receiver's side.
 impl Sessions {
     /// Fetches from `holder` what this gateway lacks of a session, and returns whether that has succeeded. Not cancel-safe.
     pub(super) async fn transfer(&self, session: &Arc<Session>, holder: NodeId) -> bool {
-        self.run_transfer(session, holder, false).await
+        self.run_transfer(session, holder, false).await.is_some()
     }
 
-    async fn run_transfer(&self, session: &Arc<Session>, holder: NodeId, is_offer: bool) -> bool {
+    /// Runs the transfers of a handover, and counts the messages in `shortfall` that none has brought. `has_owner` means that
+    /// one of the holders had the whole session.
+    pub(super) async fn finish_handover(
+        &self,
+        session: &Arc<Session>,
+        holders: &[NodeId],
+        mut shortfall: Shortfall,
+        has_owner: bool,
+    ) {
+        let mut is_complete = true;
+        for holder in holders {
+            match self.run_transfer(session, *holder, false).await {
+                Some(dropped) => shortfall.merge(dropped),
+                None => is_complete = false,
+            }
+        }
+        let mut state = session.state.lock();
+        state.sort_queue();
+        if !has_owner {
+            state.count_shortfall(&shortfall);
+        } else if is_complete && !shortfall.is_empty() && state.ownership.is_owner() {
+            // Neither owner had room for them, so they are dropped for good, as without a move.
+            let lost = shortfall.missing(&state.accounted());
+            state.lose_acknowledged(lost.len(), DropReason::Full);
+            state.complete(lost);
+        }
+    }
+
+    /// Returns the messages that a former owner has dropped, or `None` if the transfer has failed.
+    async fn run_transfer(
+        &self,
+        session: &Arc<Session>,
+        holder: NodeId,
+        is_offer: bool,
+    ) -> Option<Shortfall> {
         let turn = session.state.lock().pending.transfers.get_or_insert_default().clone();
         let _guard = turn.clone().lock_owned().await;
         let mut transfer = Transfer {
@@ -74,10 +113,11 @@ impl Sessions {
             listed: Holdings::default(),
             keys: Vec::new(),
             inserted: 0,
+            dropped: Shortfall::default(),
         };
         let is_complete = transfer.run().await.is_some();
         tracing::debug!(client = %session.name.label(), gateway = %holder.short(), is_complete, "fetched a session's messages");
-        is_complete
+        is_complete.then_some(transfer.dropped)
     }
 
     /// Finishes the handover that a restart has interrupted. The spill must be paused.
@@ -149,12 +189,9 @@ impl<'a> Transfer<'a> {
         }
         let copied = self.copy_to_spill(first).await;
         let mut state = self.session.state.lock();
-        if (1..state.spill.messages()).contains(&self.inserted)
-            && let Some(writer) = &state.stored.writer
-        {
+        if (1..state.spill.messages()).contains(&self.inserted) {
             self.keys.reverse();
-            writer.sort_spill(std::mem::take(&mut self.keys));
-            state.queue.remember().cancel_scan();
+            state.sort_spill(std::mem::take(&mut self.keys));
         }
         state.resume_spill();
         copied
@@ -214,14 +251,17 @@ impl<'a> Transfer<'a> {
         Some(())
     }
 
-    async fn fetch(&self, part: Part) -> Option<Snapshot> {
+    async fn fetch(&mut self, part: Part) -> Option<Snapshot> {
         for _ in 0..ATTEMPTS_MAX {
             match self.sessions.replication().fetch(self.holder, &self.session.name, part).await {
                 Ok(Some(found)) if self.is_offer => {
                     self.state()?.complete_unsubscribed(&found.queue);
                     return Some(found);
                 }
-                Ok(found) => return found,
+                Ok(mut found) => {
+                    self.dropped.merge(std::mem::take(&mut found.as_mut()?.dropped));
+                    return found;
+                }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }
@@ -288,14 +328,27 @@ impl SessionState {
     /// Merges another gateway's queue with the unsent deliveries.
     fn merge_queue(&mut self, holder: &Snapshot, listed: &Holdings) {
         let lacking = holder.queue.iter().filter(|saved| self.accept(saved, listed));
-        let mut all: Vec<Delivery> = lacking.map(|saved| saved.delivery.clone()).collect();
-        if all.is_empty() {
-            return;
+        let lacking: Vec<Delivery> = lacking.map(|saved| saved.delivery.clone()).collect();
+        if !lacking.is_empty() {
+            self.requeue(lacking, &holder.keys());
         }
+    }
+
+    /// Restores each publisher's order among the unsent deliveries, which an adopted backlog may have followed.
+    fn sort_queue(&mut self) {
+        let unsent: Vec<_> = self.queue.to_confirm().map(|(it, _)| it).filter(|it| is_movable(it)).collect();
+        let sorted = merged(&unsent, |delivery| &delivery.message, &[]);
+        if sorted.iter().zip(&unsent).any(|(new, old)| new.number != old.number) {
+            self.requeue(Vec::new(), &[]);
+        }
+    }
+
+    /// Queues `all` together with the unsent deliveries, in [merged] order.
+    fn requeue(&mut self, mut all: Vec<Delivery>, template: &[u64]) {
         let mut unsent = self.queue.discard(is_movable);
         unsent.sort_by_key(|delivery| delivery.number);
         all.extend_from_slice(&unsent);
-        for delivery in merged(&all, |delivery| &delivery.message, &holder.keys()) {
+        for delivery in merged(&all, |delivery| &delivery.message, template) {
             if let Pushed::Queued { .. } = self.queue.adopt(delivery.into()) {
                 self.store_newest(None);
             }
@@ -320,6 +373,14 @@ impl SessionState {
         self.supersede(&unsent);
     }
 
+    /// Sorts the paused spill. See [`merge_order`](crate::protocol::merge_order) for `template`.
+    pub(super) fn sort_spill(&mut self, template: Vec<u64>) {
+        if let Some(writer) = &self.stored.writer {
+            writer.sort_spill(template);
+            self.queue.remember().cancel_scan();
+        }
+    }
+
     fn supersede(&self, deliveries: &[Delivery]) {
         if let Some(writer) = &self.stored.writer {
             deliveries.iter().for_each(|delivery| writer.superseded(delivery.number));
@@ -338,12 +399,17 @@ impl Sessions {
     pub(super) async fn export(&self, receiver: NodeId, name: &SessionName, part: Part) -> Option<Snapshot> {
         let session = self.known(name)?;
         let mut snapshot = match part {
-            Part::Summary => return self.summary(&session).await,
+            Part::Summary => self.summary(&session).await?,
             Part::Queue => session.state.lock().snapshot(),
             Part::Spill { before } => session.spill_page(before).await?,
         };
         let state = session.state.lock();
         if state.ownership.follows() == Some(receiver) {
+            if let Some(backlog) = state.queue.backlog().filter(|_| !matches!(part, Part::Spill { .. }))
+                && state.replica.as_ref().is_some_and(|replica| replica.is_former_owner)
+            {
+                snapshot.dropped = backlog.shortfall().clone();
+            }
             let duties = state.duties();
             // A publisher's other messages go along, or they would be overtaken.
             let source = |saved: &SavedDelivery| saved.delivery.message.position.as_ref().map(|it| it.source);
@@ -358,6 +424,8 @@ impl Sessions {
     }
 
     async fn summary(&self, session: &Session) -> Option<Snapshot> {
+        // The receiver would otherwise take later messages from a copy that had no room for the unrouted ones.
+        let _ = timeout(ROUTING_TIMEOUT, self.router().caught_up()).await;
         let (mut snapshot, mut summary) = {
             let mut state = session.inventoried().await?;
             let mut snapshot = state.snapshot();

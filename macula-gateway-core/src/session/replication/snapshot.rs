@@ -22,13 +22,16 @@ pub(crate) struct Snapshot {
     pub(crate) is_partial: bool,
     #[serde(skip)]
     pub queue: Vec<SavedDelivery>,
+    /// The last delivery number that was assigned. Zero from older releases.
+    #[serde(default)]
+    pub(crate) last_number: u64,
     /// Number of further messages, which are on disk.
     #[serde(default)]
     pub(crate) spilled: u64,
     /// The offset of the oldest of those messages. If `queue` is a page of them, the offset of its oldest entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) page_start: Option<SpillOffset>,
-    /// The messages for which a replica had no room. Only set in a handover.
+    /// The messages for which a replica had no room. Only set in a handover, and by a former owner.
     #[serde(default, skip_serializing_if = "Shortfall::is_empty")]
     pub(crate) dropped: Shortfall,
     /// The same from an older release.

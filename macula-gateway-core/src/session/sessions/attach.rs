@@ -74,7 +74,7 @@ impl Sessions {
         let mut state = session.state.lock();
         if let Some(earlier) = state.attachment.replace(attachment.clone()) {
             earlier.displace();
-            self.connection_ended(&mut state, true);
+            self.connection_replaced(&mut state);
         }
         state.permissions.replace(rights.clone());
         // Force a policy check, since subscriptions and messages may have come from a gateway with a different policy.
@@ -83,6 +83,7 @@ impl Sessions {
         state.expires_after = self.allowed_expiry(options.expires_after);
         state.promise = options.promise;
         state.will = options.will.map(|will| Box::new(will.named()));
+        state.stored.is_will_under_way = false;
         self.wills().register(&state);
         state.timer = None;
         state.since = Moment::now();
@@ -102,6 +103,10 @@ impl Sessions {
             state.queue.remember();
             state.ownership.set_original(has_asked_all && !self.inbox().is_disabled());
             *state.revisions = Revisions::since(epoch.stamp);
+            if !has_asked_all {
+                // The client may return to a session that has begun with the same packet identifiers.
+                state.avoid_numbers_after(0);
+            }
         }
         let received = state.queue.attach(limits);
         self.update_persistence(&session, &mut state);

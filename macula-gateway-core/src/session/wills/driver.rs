@@ -85,29 +85,38 @@ impl Sessions {
         self.wills().tasks.spawn_on(boxed(publish), self.runtime());
     }
 
-    /// Publishes a retained will, and only then ends its session, whose record and replicas have the will until then.
-    /// Returns `false` if there is no such will.
-    pub(in crate::session) fn end_after_will(
-        &self,
-        session: &Arc<Session>,
-        state: &mut SessionState,
-    ) -> bool {
-        let Some(will) = state.will.clone().filter(|will| will.message.retain) else { return false };
+    /// Publishes a disconnected client's will, if there is one. The record and the replicas keep a retained will until that
+    /// has finished, and a session without an expiry interval ends then.
+    pub(in crate::session) fn release_will(&self, session: &Arc<Session>, state: &mut SessionState) {
+        let Some(will) = state.will.clone().filter(|_| !state.stored.is_will_under_way) else { return };
+        state.stored.is_will_under_way = will.message.retain;
         self.publish_will(*will, state);
-        state.stored.is_will_under_way = true;
-        let published = self.wills().latest.lock().get(&session.name).cloned();
-        let sessions = self.clone();
-        let session = session.clone();
-        let end = async move {
-            OptionFuture::from(published.map(CancellationToken::cancelled_owned)).await;
-            // The client may have connected again, here or elsewhere.
-            let is_current = sessions.known(&session.name).is_some_and(|it| Arc::ptr_eq(&it, &session));
-            if is_current && session.state.lock().stored.is_will_under_way {
-                sessions.end_now(&session);
+        if state.stored.is_will_under_way {
+            self.wills().tasks.spawn_on(boxed(self.clone().finish_will(session.clone())), self.runtime());
+        } else {
+            state.will = None;
+            state.changed();
+        }
+    }
+
+    /// Deletes a will from its session once it is published.
+    async fn finish_will(self, session: Arc<Session>) {
+        // The client may connect again meanwhile, here or elsewhere, and leave another will.
+        let latest = || self.wills().latest.lock().get(&session.name).cloned();
+        while let Some(published) = latest().filter(|it| !it.is_cancelled()) {
+            published.cancelled().await;
+        }
+        let is_current = self.known(&session.name).is_some_and(|it| Arc::ptr_eq(&it, &session));
+        let mut state = session.state.lock();
+        if is_current && std::mem::take(&mut state.stored.is_will_under_way) {
+            state.will = None;
+            if state.expires_after.is_zero() {
+                drop(state);
+                self.end_now(&session);
+            } else {
+                state.changed();
             }
-        };
-        self.wills().tasks.spawn_on(boxed(end), self.runtime());
-        true
+        }
     }
 
     /// Publishes a will that could not be stored, as soon as that is possible, unless its client is back by then.

@@ -111,6 +111,34 @@ async fn a_session_at_its_quota_drops_its_oldest_messages_and_counts_them() {
     expect_only(&gateway, dropped..100).await;
 }
 
+/// Resumes the session, and returns the numbers of its messages.
+async fn drain(gateway: &TestGateway) -> Vec<u32> {
+    let mut database = persistent("database").to(gateway).await;
+    let mut received = Vec::new();
+    while let Ok(Some(packet)) = timeout(MINUTE, database.bytes()).await {
+        let (topic, rest) = packet[4..].split_at(packet[3].into());
+        received.push(str::from_utf8(&topic[2..]).unwrap().parse::<u32>().unwrap());
+        database.send(0x40, &rest[..2]).await;
+    }
+    received
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_messages_that_a_gateway_drops_after_a_handover_are_counted() {
+    let sites = Sites::new(10);
+    let old = with_quota(&sites, 0, SMALL_QUOTA).await;
+    let new = with_quota(&sites, 1, SMALL_QUOTA).await;
+    let sensor = offline_session(&sites, &old).await;
+    // The old gateway holds the messages back for this silent connection, until the client has moved.
+    let _half_open = persistent("database").to(&old).await;
+    publish_from(&sensor, 0..100).await;
+    assert_eq!(losses(&old), 0);
+
+    let received = drain(&new).await;
+    assert!(received.is_sorted_by(u32::lt) && received.last() == Some(&99), "{received:?}");
+    assert_eq!(received.len() as u32 + losses(&old) + losses(&new), 100);
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_count_stays_exact_when_a_full_session_moves() {
     for (quota, is_replica) in [(SMALL_QUOTA, true), (SMALL_QUOTA, false), ("4000", true), ("4000", false)] {
@@ -125,13 +153,7 @@ async fn the_count_stays_exact_when_a_full_session_moves() {
         };
         sleep(10 * SECOND).await;
 
-        let mut database = persistent("database").to(&new).await;
-        let mut received = Vec::new();
-        while let Ok(Some(packet)) = timeout(MINUTE, database.bytes()).await {
-            let (topic, rest) = packet[4..].split_at(packet[3].into());
-            received.push(str::from_utf8(&topic[2..]).unwrap().parse::<u32>().unwrap());
-            database.send(0x40, &rest[..2]).await;
-        }
+        let received = drain(&new).await;
         assert!(received.is_sorted_by(u32::lt) && received.last() == Some(&99), "{received:?}");
         assert_eq!(received.len() as u32 + losses(&old) + losses(&new), 100, "{quota}, {is_replica}");
     }

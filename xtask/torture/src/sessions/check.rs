@@ -27,6 +27,7 @@ use crate::report::{ALLOWED, Report};
 pub(super) const VIOLATIONS: &str = "violations of kind";
 
 const COUNTED: &str = "a quota, messages that were counted as lost";
+const COUNTED_LATE: &str = "a quota, messages that were counted as lost and arrived late";
 const LOST_DISK: &str = "limit 1, messages on a destroyed disk";
 const LOST_STATUS: &str = "limit 1, statuses whose will or value was on a destroyed disk";
 const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
@@ -44,6 +45,9 @@ const DRAIN_TIME: Duration = Duration::from_secs(10);
 
 /// Minimum length of an outage, as recorded, in which a gateway is declared dead.
 const DETECTION_TIME: Duration = Duration::from_secs(6);
+
+/// Time for which subscribers wait for a backlog that a returning gateway has lost.
+const LOST_BACKLOG_TIME: Duration = Duration::from_secs(60);
 
 /// Number of gateways that hold a session: its owner and two replicas.
 const SESSION_HOLDERS: usize = 3;
@@ -93,8 +97,8 @@ pub(super) fn all(history: &History) -> (Report, Vec<Violation>) {
         checker.check_completeness(subscription);
         // A shared subscription promises no order.
         if !WORKERS.contains(&subscription.client) {
-            checker.check_deliveries(subscription);
-            checker.check_count(subscription);
+            let counted_in_excess = checker.check_count(subscription);
+            checker.check_deliveries(subscription, counted_in_excess);
         }
     }
     checker.check_clients();
@@ -170,8 +174,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks that the gateways report no more losses than the client has had.
-    fn check_count(&mut self, subscription: &Subscription) {
+    /// Checks that the gateways report no more losses than the client has had, and returns the excess.
+    fn check_count(&mut self, subscription: &Subscription) -> usize {
         let received: BTreeSet<MessageId> = subscription.deliveries.iter().map(|it| it.message).collect();
         let messages = self.facts.messages.iter();
         let missing = messages
@@ -182,16 +186,19 @@ impl<'a> Checker<'a> {
             || self.history.outages.iter().any(|outage| {
                 outage.cause == Cause::Network && outage.until.saturating_sub(outage.from) > DETECTION_TIME
             });
+        let excess = subscription.counted.saturating_sub(missing);
         if may_have_had_two_owners {
-            self.allow(COUNTED_TWICE, subscription.counted.saturating_sub(missing));
-        } else if subscription.counted > missing {
+            self.allow(COUNTED_TWICE, excess);
+        } else if excess > 0 {
             let text = format!("lacks {missing} messages, but {} were counted as lost", subscription.counted);
             self.report_client(Kind::Overcounted, subscription.client, Duration::MAX, text);
         }
+        excess
     }
 
-    /// Checks that no message is repeated at QoS 2, and that first deliveries are in each publisher's order.
-    fn check_deliveries(&mut self, subscription: &Subscription) {
+    /// Checks that no message is repeated at QoS 2, and that first deliveries are in each publisher's order. A number of
+    /// messages were `counted` as lost, and may be late.
+    fn check_deliveries(&mut self, subscription: &Subscription, mut counted: usize) {
         let facts = self.facts;
         let client = subscription.client;
         let mut seen = BTreeSet::new();
@@ -236,6 +243,11 @@ impl<'a> Checker<'a> {
             }
             if kind == Kind::Reordered && self.was_stranded(message, &facts.messages[&later], at) {
                 self.allow(STRANDED, 1);
+                continue;
+            }
+            if kind == Kind::Reordered && self.history.has_quota && counted > 0 {
+                counted -= 1;
+                self.allow(COUNTED_LATE, 1);
                 continue;
             }
             let mut moves = self.publisher_moves(id, later);
@@ -304,6 +316,9 @@ impl<'a> Checker<'a> {
             let since = losses.map(|loss| loss.from).fold(announced_at, Duration::max);
             let homes = subscription.arrivals.iter().filter(|(at, _)| *at <= since && since > announced_at);
             let home = homes.map(|(_, gateway)| *gateway).next_back().unwrap_or(home);
+            // If it had the session itself, only the client's next gateway can tell it.
+            let next = subscription.arrivals.iter().find(|(at, _)| (since..=message.first_sent).contains(at));
+            let home = next.filter(|_| home == *gateway && since > announced_at).map_or(home, |it| it.1);
             history.next_contact(*gateway, home, since, ANNOUNCE_TIME)
         };
         message.gateways.iter().any(|gateway| message.first_sent <= known_at(gateway))
@@ -321,8 +336,29 @@ impl<'a> Checker<'a> {
             let contact =
                 |other: &usize| self.history.next_transfer(source, *other, message.last_sent, ANNOUNCE_TIME);
             message.gateways.contains(&source)
-                && self.facts.gateways.iter().any(|other| contact(other) > loss.from)
+                && (self.facts.gateways.iter().any(|other| contact(other) > loss.from)
+                    || self.was_held_up(message, loss))
         })
+    }
+
+    /// Returns whether a message was still in the outbox at the `loss` of its disk, because subscribers were waiting for the
+    /// backlog on a disk that was lost earlier.
+    fn was_held_up(&self, message: &Message, loss: &Outage) -> bool {
+        let is_awaited = |earlier: &Outage| {
+            earlier.from < loss.from
+                && loss.from < earlier.until.saturating_add(LOST_BACKLOG_TIME)
+                && self.has_lost_backlog(earlier)
+        };
+        self.history.outages.iter().any(is_awaited)
+            && self
+                .history
+                .lost_backlogs
+                .iter()
+                .any(|it| *it.end() == loss.from && it.contains(&message.last_sent))
+    }
+
+    fn has_lost_backlog(&self, outage: &Outage) -> bool {
+        self.history.lost_backlogs.iter().any(|period| *period.end() == outage.from)
     }
 
     /// Returns whether a gateway lost its disk while it may have had the message for a member of the shared subscription.
@@ -354,8 +390,10 @@ impl<'a> Checker<'a> {
     /// delivered. Subscribers do not wait long for a backlog that cannot come.
     fn was_stranded(&self, earlier: &Message, later: &Message, delivered_at: Duration) -> bool {
         let period = earlier.first_sent..=delivered_at;
-        let outages =
-            self.history.outages.iter().filter(|it| it.cause != Cause::Join).map(|it| it.from..=it.until);
+        let outages = self.history.outages.iter().filter(|it| it.cause != Cause::Join).map(|it| {
+            let wait = if self.has_lost_backlog(it) { LOST_BACKLOG_TIME } else { Duration::ZERO };
+            it.from..=it.until.saturating_add(wait)
+        });
         let mut periods = outages.chain(self.history.full_disks.iter().map(|(_, period)| period.clone()));
         earlier.gateways.union(&later.gateways).count() > 1
             && periods.any(|it| it.start() <= period.end() && period.start() <= it.end())

@@ -219,3 +219,13 @@ fn explanation_shows_the_history_of_the_message() {
     let text = explain::run(&history, &check::all(&history).1, false);
     assert!(text.contains("sub never got pub#2") && text.contains("sends pub#2 at QoS 2"), "{text}");
 }
+
+#[test]
+fn a_message_may_be_late_only_if_it_was_counted_as_lost() {
+    let late = |counted| {
+        let history = persistent(&[deliver(&[3, 1, 2]), vec![("sub", Event::Counted(counted))]]);
+        kinds(&History { has_quota: true, ..isolated(history, 1, 4) })
+    };
+    assert!(late(2).is_empty());
+    assert_eq!(late(1), [Kind::Reordered]);
+}

@@ -214,6 +214,12 @@ impl Cluster {
         all.iter().map(|(_, messages)| messages).sum::<i64>().try_into().unwrap_or(0)
     }
 
+    /// Returns the age of the oldest message that a running gateway has stored for other nodes.
+    pub(crate) fn outbox_age(&self, index: usize) -> Option<Duration> {
+        let backlogs = self.node(index)?.0.operator().backlogs();
+        backlogs.iter().filter(|it| !it.is_local && it.messages > 0).filter_map(|it| it.age).max()
+    }
+
     pub(crate) fn disk(&self, index: usize) -> Option<Arc<Disk>> {
         Some(self.sites.borrow()[index].running.as_ref()?.disk.clone())
     }

@@ -121,7 +121,12 @@ impl Facts {
                             && outages
                                 .iter()
                                 .all(|outage| leaves_current_replica(history, outage, gateway, at));
-                        match outages.iter().map(|outage| outage.until).max() {
+                        // Another outage may separate the same gateways before these end.
+                        let ended_at = outages.iter().map(|outage| outage.until).max();
+                        let contact = |owner: &usize| {
+                            Some(history.next_contact(*owner, gateway, ended_at?, Duration::ZERO))
+                        };
+                        match owners.iter().filter_map(contact).max() {
                             Some(healed_at) => {
                                 self.moves.push(SeparatedMove {
                                     client,

@@ -245,6 +245,11 @@ impl Injector {
     }
 
     fn begin_outage(&self, fault: &PlannedFault, cause: Cause) -> usize {
+        if let Some(age) =
+            self.world.cluster.outbox_age(fault.victims[0]).filter(|_| cause == Cause::DiskLost)
+        {
+            self.world.recorder.lost_backlog(age);
+        }
         self.begin(fault);
         self.world.recorder.begin_outage(fault.victims.clone(), cause)
     }

@@ -138,6 +138,8 @@ pub(super) struct History {
     pub(super) outages: Vec<Outage>,
     /// The periods in which a gateway could not write to its disk.
     pub(super) full_disks: Vec<(usize, RangeInclusive<Duration>)>,
+    /// For each destroyed disk with undelivered messages, the period from the oldest of them to its loss.
+    pub(super) lost_backlogs: Vec<RangeInclusive<Duration>>,
     /// The gateways that are alone in their scope, or outside it.
     pub(super) without_replicas: Vec<usize>,
     /// Whether the sessions' disk quota is small enough to be reached.
@@ -237,6 +239,10 @@ impl Recorder {
 
     pub(super) fn full_disk(&self, gateway: usize, period: RangeInclusive<Duration>) {
         self.0.borrow_mut().full_disks.push((gateway, period));
+    }
+
+    pub(super) fn lost_backlog(&self, age: Duration) {
+        self.0.borrow_mut().lost_backlogs.push(now().saturating_sub(age)..=now());
     }
 
     pub(super) fn take(&self) -> History {

@@ -1,7 +1,7 @@
 //! The acknowledged writes to a lock, a log and a shared set, and their checks.
 //!
 //! A restore may undo a write only if no other node had to have it: a log entry of a sole voter or of a majority that is
-//! restored, and an element that its author could not pass on. It never lowers a token, and the log tells
+//! restored, and an element that was on no other disk. It never lowers a token, and the log tells
 //! its readers which offsets it reuses.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,9 @@ use crate::report::{ALLOWED, Report};
 
 /// Time in which an element reaches the other replicas, including a repair after an outage.
 const SPREAD_TIME: Duration = Duration::from_secs(30);
+
+/// Time in which a replica syncs the elements of other nodes.
+const SYNC_TIME: Duration = Duration::from_secs(16);
 
 #[derive(Default)]
 pub(super) struct Records {
@@ -81,8 +84,14 @@ impl Records {
             let acknowledged_at = *write.period.end();
             let restored = self.restored_during(&(*write.period.start()..=acknowledged_at + SPREAD_TIME));
             let was_passed_on = (0..gateways).filter(|other| !restored.contains(other)).any(|other| {
-                history.next_contact(write.gateway, other, acknowledged_at, Duration::from_secs(1))
-                    == acknowledged_at
+                let has_stopped = history.outages.iter().any(|it| {
+                    it.cause == Cause::Down
+                        && it.side == [other]
+                        && (acknowledged_at..acknowledged_at + SYNC_TIME).contains(&it.from)
+                });
+                !has_stopped
+                    && history.next_contact(write.gateway, other, acknowledged_at, Duration::from_secs(1))
+                        == acknowledged_at
             });
             match restored.contains(&write.gateway) && !was_passed_on {
                 true => report.count(&format!("{ALLOWED} limit 1, set elements on a destroyed disk"), 1),
