@@ -125,18 +125,25 @@ async fn drain(gateway: &TestGateway) -> Vec<u32> {
 
 #[tokio::test(start_paused = true)]
 async fn the_messages_that_a_gateway_drops_after_a_handover_are_counted() {
-    let sites = Sites::new(10);
-    let old = with_quota(&sites, 0, SMALL_QUOTA).await;
-    let new = with_quota(&sites, 1, SMALL_QUOTA).await;
-    let sensor = offline_session(&sites, &old).await;
-    // The old gateway holds the messages back for this silent connection, until the client has moved.
-    let _half_open = persistent("database").to(&old).await;
-    publish_from(&sensor, 0..100).await;
-    assert_eq!(losses(&old), 0);
+    for has_replica_caught_up in [true, false] {
+        let sites = Sites::new(10);
+        let old = with_quota(&sites, 0, SMALL_QUOTA).await;
+        let new = with_quota(&sites, 1, SMALL_QUOTA).await;
+        let sensor = offline_session(&sites, &old).await;
+        // The old gateway holds the messages back for this silent connection, until the client has moved.
+        let _half_open = persistent("database").to(&old).await;
+        publish_from(&sensor, 0..100).await;
+        if has_replica_caught_up {
+            sleep(5 * SECOND).await;
+        }
+        assert_eq!(losses(&old), 0);
 
-    let received = drain(&new).await;
-    assert!(received.is_sorted_by(u32::lt) && received.last() == Some(&99), "{received:?}");
-    assert_eq!(received.len() as u32 + losses(&old) + losses(&new), 100);
+        let received = drain(&new).await;
+        assert!(received.is_sorted_by(u32::lt), "{received:?}");
+        assert_eq!(received.len() as u32 + losses(&old) + losses(&new), 100, "{received:?}");
+        // A transfer into a full backlog drops the messages that it brings, even if they are the newest.
+        assert!(received.last() == Some(&99) || !has_replica_caught_up, "{received:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
