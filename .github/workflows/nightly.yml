@@ -31,9 +31,10 @@ jobs:
               cargo xtask torture backlogs --seeds "${SEED}00..${SEED}24" --jobs 4
           - name: planted
             run: |
-              for bug in forget-completed skip-spill drop-subscriptions reuse-ids renumber; do
+              for bug in forget-completed skip-spill drop-subscriptions reuse-ids; do
                 cargo xtask torture sessions --plant "$bug" --faults partition,move,drop,subscribe --seeds 1..100
               done
+              cargo xtask torture sessions --plant renumber --faults power-cut,move --seeds 1..200
           - name: proof
             run: cargo xtask proof crashes partition loss slow
           - name: nat
