@@ -339,7 +339,7 @@ impl Shortfall {
         self.unlisted.saturating_add(self.missing(accounted).len() as u64)
     }
 
-    /// Returns a span for each of those messages that is listed.
+    /// Returns the spans of the listed messages that `accounted` does not cover.
     pub(crate) fn missing(&self, accounted: &Holdings) -> Vec<Span> {
         self.listed.values().copied().filter(|span| !accounted.contains(*span)).collect()
     }

@@ -37,7 +37,7 @@ pub struct Lapses {
 #[derive(Debug, Default)]
 struct Gateway {
     instance: u64,
-    /// When this one first saw any instance of it.
+    /// Time of the first contact with the gateway, which its restarts do not reset.
     met_at: Duration,
     absent_since: Option<Duration>,
     lapse: Lapse,

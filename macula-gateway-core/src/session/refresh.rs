@@ -52,7 +52,7 @@ impl Sessions {
                 }
                 if member.id() == self.node().node_id() && previous.len() > 1 && was_outranked(member, before)
                 {
-                    // Publishers have briefly taken that process for the current one, and dropped this one's subscriptions.
+                    // Publishers have briefly taken an earlier process for this one, and dropped its subscriptions.
                     self.disconnect_reliable_subscribers();
                 }
                 router.known_values.lock().peer_returned();

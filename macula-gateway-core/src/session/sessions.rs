@@ -401,7 +401,14 @@ impl Sessions {
         if has_stored_will {
             self.wait_while_copy().await;
         }
-        self.release_will(&session, &mut session.state.lock());
+        {
+            let mut state = session.state.lock();
+            let had_will = state.will.is_some();
+            self.release_will(&session, &mut state);
+            if had_will && state.will.is_none() {
+                state.changed();
+            }
+        }
         tokio::time::sleep(expires_after.saturating_sub(will_after)).await;
         // Dropping the timer aborts this task, so hold it until the end.
         let timer = {

@@ -38,7 +38,7 @@ struct Acquisition {
     adopted: BTreeSet<NodeId>,
     /// The gateways that may have further messages.
     holders: Vec<NodeId>,
-    /// Whether some of those are on disk, or precede its own. This gateway's spill is then paused.
+    /// Whether this gateway's spill is paused, because the holders may have older messages.
     has_spill: bool,
     /// Whether an owner that lacked nothing has answered.
     has_owner: bool,

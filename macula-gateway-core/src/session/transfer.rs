@@ -56,7 +56,7 @@ struct Transfer<'a> {
     keys: Vec<u64>,
     /// Number of messages that were added to the spill.
     inserted: u64,
-    /// See [`Snapshot::dropped`].
+    /// The messages that the holder has dropped since it gave up the session.
     dropped: Shortfall,
 }
 

@@ -86,7 +86,8 @@ impl Sessions {
     }
 
     /// Publishes a disconnected client's will, if there is one. The record and the replicas keep a retained will until that
-    /// has finished, and a session without an expiry interval ends then.
+    /// has finished, and a session without an expiry interval ends then. Any other will is removed at once, which the
+    /// caller has to persist.
     pub(in crate::session) fn release_will(&self, session: &Arc<Session>, state: &mut SessionState) {
         let Some(will) = state.will.clone().filter(|_| !state.stored.is_will_under_way) else { return };
         state.stored.is_will_under_way = will.message.retain;
@@ -95,7 +96,6 @@ impl Sessions {
             self.wills().tasks.spawn_on(boxed(self.clone().finish_will(session.clone())), self.runtime());
         } else {
             state.will = None;
-            state.changed();
         }
     }
 
