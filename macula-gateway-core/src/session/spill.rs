@@ -44,6 +44,8 @@ struct Cursor {
     pauses: u32,
     /// Size of the messages that were dropped to make room, less that of those that have taken their place.
     freed_bytes: usize,
+    /// The size to which the spill has to shrink again, after a transfer has exceeded the session's share of the quota.
+    target_bytes: Option<u64>,
 }
 
 impl Empty for Cursor {
@@ -54,6 +56,7 @@ impl Empty for Cursor {
         is_read_outdated: false,
         pauses: 0,
         freed_bytes: 0,
+        target_bytes: None,
     };
 }
 
@@ -121,6 +124,19 @@ impl Spill {
     /// Returns the free quota that an entry of `bytes` requires. A session may only use half of what the others leave.
     fn quota_for(&self, bytes: usize) -> u64 {
         self.bytes() + 2 * bytes as u64
+    }
+
+    /// Returns whether a transfer that has brought `transferred` bytes may add an entry of `bytes`.
+    ///
+    /// The oldest messages are known only after sorting. Each transfer therefore gets a share of its own until then.
+    fn admit_transferred(&mut self, transferred: u64, bytes: u64) -> bool {
+        let share = self.bytes_max();
+        let fits = transferred + bytes <= share && self.charge.account().has_room(bytes);
+        if fits && self.bytes() + bytes > share {
+            let target = self.bytes().max(share);
+            self.cursor.target_bytes.get_or_insert(target);
+        }
+        fits
     }
 
     fn consume(&mut self, up_to: SpillOffset, writer: &SessionWriter) {

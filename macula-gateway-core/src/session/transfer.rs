@@ -22,7 +22,7 @@ use parking_lot::MutexGuard;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::queue::{Admission, Pushed};
+use super::queue::Pushed;
 use super::replication::{Part, Snapshot, Summary};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
@@ -83,7 +83,8 @@ impl Sessions {
                 None => is_complete = false,
             }
         }
-        let mut state = session.state.lock();
+        let inventoried = if shortfall.is_empty() { None } else { session.inventoried().await };
+        let mut state = inventoried.unwrap_or_else(|| session.state.lock());
         state.sort_queue();
         if !has_owner {
             state.count_shortfall(&shortfall);
@@ -199,12 +200,13 @@ impl<'a> Transfer<'a> {
 
     async fn copy_to_spill(&mut self, mut snapshot: Snapshot) -> Option<()> {
         if snapshot.spilled > 0 {
+            let front = self.state()?.spill.start();
             let mut before = SpillOffset::MAX;
             loop {
                 let page = self.fetch(Part::Spill { before }).await?;
                 let Some(start) = page.page_start.filter(|start| *start < before) else { break };
                 before = start;
-                self.prepend(page.queue, Admission::Offline)?;
+                self.prepend(page.queue, Some(front))?;
                 self.sessions.is_stored().await.then_some(())?;
             }
             // Messages may have moved from the holder's spill to its queue.
@@ -212,11 +214,12 @@ impl<'a> Transfer<'a> {
         }
         snapshot.queue.reverse();
         // These only pass through the spill on their way to the queue.
-        self.prepend(snapshot.queue, Admission::Always)
+        self.prepend(snapshot.queue, None)
     }
 
-    /// Inserts the messages that this gateway lacks before its spill. They start with the newest.
-    fn prepend(&mut self, messages: Vec<SavedDelivery>, admission: Admission) -> Option<()> {
+    /// Inserts the messages that this gateway lacks before its spill. They start with the newest. `front` is where the
+    /// spill began before the transfer, or `None` to ignore the quota.
+    fn prepend(&mut self, messages: Vec<SavedDelivery>, front: Option<SpillOffset>) -> Option<()> {
         let mut state = self.state()?;
         for saved in messages {
             let message = saved.delivery.message.clone();
@@ -224,7 +227,8 @@ impl<'a> Transfer<'a> {
             if !state.accept(&saved, &self.listed) || SessionBug::SkipSpill.is_planted() {
                 continue;
             }
-            if state.prepend_to_spill(saved.delivery.into(), admission) {
+            let transferred = front.map(|front| front.bytes.saturating_sub(state.spill.start().bytes));
+            if state.prepend_to_spill(saved.delivery.into(), transferred) {
                 self.inserted += 1;
             } else {
                 state.lose_acknowledged(1, DropReason::Full);
@@ -368,7 +372,7 @@ impl SessionState {
         let mut unsent = self.queue.discard(|it| is_movable(it) && !common.contains(&it.message.key()));
         unsent.sort_by_key(|delivery| delivery.number);
         for delivery in unsent.iter().rev() {
-            self.prepend_to_spill(delivery.clone().into(), Admission::Always);
+            self.prepend_to_spill(delivery.clone().into(), None);
         }
         self.supersede(&unsent);
     }

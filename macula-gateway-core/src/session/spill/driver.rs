@@ -130,18 +130,33 @@ impl SessionState {
         bytes
     }
 
-    /// Inserts a message before all others in a paused spill, and returns whether there was room. With `Admission::Always`,
-    /// only the disk can lack room.
+    /// Drops the oldest messages until the spill is back at its size from before a transfer, unless the client takes them.
+    fn shrink_spill(&mut self) {
+        let Some(target) = self.spill.cursor.target_bytes else { return };
+        let mut excess = self.spill.bytes().saturating_sub(target);
+        if excess == 0 {
+            self.spill.cursor.target_bytes = None;
+        }
+        while excess > 0
+            && !self.is_catching_up()
+            && let Some(bytes) = self.drop_oldest()
+        {
+            excess = excess.saturating_sub(bytes as u64);
+            self.spill.cursor.refill_at = self.spill.cursor.refill_at.map(|_| usize::MAX);
+        }
+    }
+
+    /// Inserts a message before all others in a paused spill, and returns whether there was room. `transferred` is the size of
+    /// the transfer's earlier messages, or `None` to ignore the quota.
     pub(in crate::session) fn prepend_to_spill(
         &mut self,
         mut incoming: Incoming,
-        admission: Admission,
+        transferred: Option<u64>,
     ) -> bool {
         self.queue.remember().identify(&mut incoming.message);
         let entry = SpillEntry::new(incoming.clone());
         let spill = &mut self.spill;
-        let has_quota =
-            admission == Admission::Always || spill.charge.account().has_room(spill.quota_for(entry.size()));
+        let has_quota = transferred.is_none_or(|bytes| spill.admit_transferred(bytes, entry.size() as u64));
         let offset = spill.cursor.entries.start.before(entry.size()).filter(|_| has_quota);
         let Some((offset, writer)) = offset.zip(self.stored.writer.as_ref()) else { return false };
         spill.cursor.entries.start = offset;
@@ -252,6 +267,9 @@ impl Session {
         let remaining = state.spill.messages();
         state.queue.remember().unspilled(remaining);
         state.spill.cursor.refill_at = Some(if is_full { state.queue.len() / 2 } else { usize::MAX });
+        if is_full || remaining == 0 {
+            state.shrink_spill();
+        }
         state.refill_from_spill();
         state.wake();
     }

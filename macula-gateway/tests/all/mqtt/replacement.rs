@@ -141,8 +141,7 @@ async fn the_messages_that_a_gateway_drops_after_a_handover_are_counted() {
         let received = drain(&new).await;
         assert!(received.is_sorted_by(u32::lt), "{received:?}");
         assert_eq!(received.len() as u32 + losses(&old) + losses(&new), 100, "{received:?}");
-        // A transfer into a full backlog drops the messages that it brings, even if they are the newest.
-        assert!(received.last() == Some(&99) || !has_replica_caught_up, "{received:?}");
+        assert_eq!(received.last(), Some(&99), "{received:?}");
     }
 }
 
