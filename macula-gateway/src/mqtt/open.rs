@@ -87,6 +87,11 @@ pub(super) async fn open(
     attached.reconnect_on_loss();
     attached.taken_over().await;
     attached.resumed().await;
+    if hub.stop.is_cancelled() {
+        // The store may have closed meanwhile, and would not keep a new session.
+        let fault = Fault { reason: Reason::ServerUnavailable, why: "the gateway is shutting down" };
+        return refuse(transport, version, fault, takes_reasons).await;
+    }
     let expiry_max = hub.node.operator().config().gateway.session_expiry_max;
     let accepted = Accepted {
         session_present: resumed.was_there && !connect.starts_clean && version != Version::V31,
