@@ -64,7 +64,7 @@ impl Router {
         entries
     }
 
-    async fn stored(&self, pattern: &str) -> RetainedEntries {
+    pub(crate) async fn stored(&self, pattern: &str) -> RetainedEntries {
         let Ok(pattern) = pattern.parse() else { return RetainedEntries::default() };
         self.namespace.retained_entries(&self.node, &pattern).await
     }

@@ -12,12 +12,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::membership::MemberState;
-use macula::pubsub::Pattern;
+use macula::pubsub::{MESSAGE_ID, Pattern, RetainedEntry};
 use macula::{Member, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::state::SessionState;
 use super::{Session, Sessions};
+use crate::publish::Outgoing;
 
 /// Interval between checks of the members and subscriptions, and the first delay between refreshes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,6 +32,9 @@ const POSTPONED_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Upper bound on what ordinary changes and refutations add to an incarnation between two checks.
 const INCARNATION_STEP_MAX: u64 = 1_000;
 
+/// Time after this node has refuted a suspicion by which the wills that other gateways have published are in the store.
+const WILL_CHECK_DELAY: Duration = Duration::from_secs(60);
+
 impl Sessions {
     /// Refreshes retained values after each outage. Never returns.
     pub(super) async fn refresh_retained(self) {
@@ -40,6 +44,7 @@ impl Sessions {
         let mut delay = POLL_INTERVAL;
         let mut began_at = Instant::now();
         let mut is_refresh_postponed = false;
+        let mut will_check = None;
         loop {
             let previous = std::mem::replace(&mut members, self.node().members());
             let previous: BTreeMap<NodeId, &Member> = previous.iter().map(|it| (it.id(), it)).collect();
@@ -49,6 +54,9 @@ impl Sessions {
                     previous.get(&member.id()).copied().filter(|before| before.instance == member.instance);
                 if before.is_some_and(|before| before.incarnation == member.incarnation) {
                     continue;
+                }
+                if member.id() == self.node().node_id() && before.is_some() {
+                    will_check = Some(Instant::now() + WILL_CHECK_DELAY);
                 }
                 if member.id() == self.node().node_id() && previous.len() > 1 && was_outranked(member, before)
                 {
@@ -67,6 +75,9 @@ impl Sessions {
                 began_at = Instant::now();
                 due = Some(Instant::now());
                 delay = POLL_INTERVAL;
+            }
+            if will_check.take_if(|due| *due <= Instant::now()).is_some() {
+                self.correct_statuses().await;
             }
             self.record_baselines().await;
             if due.is_some_and(|due| due <= Instant::now()) {
@@ -89,6 +100,22 @@ impl Sessions {
         let was_reachable = before.is_some_and(|before| before.state == MemberState::Alive);
         let is_beyond_scope = self.node().operator().scope().is_some_and(|scope| !scope.has_member(id));
         !(was_reachable && (is_beyond_scope || self.replication().is_registered_with(id)))
+    }
+
+    /// Disconnects the clients whose wills another gateway has retained during their connections, so that they announce
+    /// themselves again. That gateway normally reports this, but may have lost its disk first.
+    async fn correct_statuses(&self) {
+        for session in self.all() {
+            let topic = session.state.lock().status_will().map(|will| will.topic.clone());
+            let Some(topic) = topic else { continue };
+            let stored = self.router().stored(topic.as_str()).await;
+            let Some(RetainedEntry::Value(value)) = stored.by_topic.get(&topic) else { continue };
+            let mut state = session.state.lock();
+            // Each connection's will has an id of its own.
+            if state.status_will().is_some_and(|will| will.payload.headers.get(MESSAGE_ID) == value.id()) {
+                state.force_reconnect();
+            }
+        }
     }
 
     /// Reads the store for the subscriptions that made no lookup here, because they were resumed or declined retained
@@ -140,6 +167,11 @@ impl SessionState {
         if let Some(subscribed) = self.subscriptions.get_mut(&(pattern.clone(), None)) {
             subscribed.looked_up_at = at;
         }
+    }
+
+    /// Returns the will of a connected MQTT client, if it is retained.
+    fn status_will(&self) -> Option<&Outgoing> {
+        self.will.as_ref().map(|will| &will.message).filter(|will| will.retain && self.has_mqtt_client())
     }
 
     const fn has_mqtt_client(&self) -> bool {
