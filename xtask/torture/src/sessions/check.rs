@@ -131,6 +131,13 @@ impl<'a> Checker<'a> {
             if !message.is_acknowledged || received.contains(&id) || !is_sent_after(message, subscription) {
                 continue;
             }
+            let has_lapsed = subscription
+                .lapses
+                .iter()
+                .any(|(topic, period)| *topic == message.topic && period.contains(&message.first_sent));
+            if has_lapsed {
+                continue;
+            }
             let previous =
                 received.range(..id).next_back().copied().filter(|it| it.publisher == id.publisher);
             let next = received.range(id..).next().copied().filter(|it| it.publisher == id.publisher);

@@ -146,6 +146,24 @@ fn only_the_topic_that_a_client_leaves_is_no_longer_owed() {
 }
 
 #[test]
+fn a_subscription_that_a_new_session_does_not_repeat_is_owed_only_its_earlier_messages() {
+    let moved = |second_connection, delivered: &[u32]| {
+        let subscribe = vec![("sub", Event::Subscribed(0))];
+        let steps = [
+            connect("sub", 2, Presence::Absent),
+            publish(&[4]),
+            second_connection,
+            subscribe,
+            deliver(delivered),
+        ];
+        kinds(&isolated(persistent(&steps), 1, 10))
+    };
+    assert!(moved(connect("sub", 2, Presence::Present), &[1, 2, 3]).is_empty());
+    assert_eq!(moved(connect("sub", 2, Presence::Present), &[1, 2]), [Kind::Lost]);
+    assert_eq!(moved(Vec::new(), &[1, 2, 3]), [Kind::Lost]);
+}
+
+#[test]
 fn subscriber_move_across_an_outage_allows_duplicates_and_reordering_but_no_loss() {
     let moved =
         |session, after: &[u32]| persistent(&[deliver(&[2]), connect("sub", 2, session), deliver(after)]);

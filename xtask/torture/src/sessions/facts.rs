@@ -1,6 +1,7 @@
 //! A history regrouped by message, subscription and move.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use super::history::{Cause, Entry, Event, History, MessageId, Outage, Presence, Topic};
@@ -40,6 +41,8 @@ pub(super) struct Subscription {
     pub(super) is_persistent: bool,
     /// The time and the gateway of the first SUBACK since each topic's last UNSUBSCRIBE.
     pub(super) starts: BTreeMap<Topic, (Duration, usize)>,
+    /// The periods without a subscription: from a CONNACK without a session until a later connection has repeated it.
+    pub(super) lapses: Vec<(Topic, Range<Duration>)>,
     /// Every topic to which the client has subscribed.
     pub(super) topics: BTreeSet<Topic>,
     /// Number of messages that were reported as lost.
@@ -88,6 +91,7 @@ impl Facts {
         let mut connecting_at = Duration::ZERO;
         // The gateways that may own the session: that of the last connection, and those tried since.
         let mut owners = Vec::new();
+        let mut unrepeated = BTreeMap::new();
         for entry in history.entries.iter().filter(|entry| entry.client == client) {
             let at = entry.at;
             has_state |= matches!(entry.event, Event::Subscribed(_) | Event::Acknowledged(_))
@@ -140,6 +144,9 @@ impl Facts {
                             None => self.lost_sessions.push(entry.clone()),
                         }
                     }
+                    for topic in subscription.starts.keys().filter(|_| session == Presence::Absent) {
+                        unrepeated.entry(*topic).or_insert(at);
+                    }
                     subscription.is_persistent = session != Presence::Clean;
                     subscription.is_open = true;
                     last_connected_at = Some(at);
@@ -154,6 +161,11 @@ impl Facts {
                 Event::Subscribed(topic) => {
                     subscription.starts.entry(topic).or_insert((at, current));
                     subscription.topics.insert(topic);
+                    if let Some(since) =
+                        unrepeated.remove(&topic).filter(|since| last_connected_at > Some(*since))
+                    {
+                        subscription.lapses.push((topic, since..at));
+                    }
                 }
                 Event::Counted(count) => subscription.counted = count,
                 Event::Unsubscribing(topic) => _ = subscription.starts.remove(&topic),
