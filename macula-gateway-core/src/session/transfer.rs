@@ -181,6 +181,10 @@ impl<'a> Transfer<'a> {
         {
             let mut state = self.state()?;
             state.merge_completed(&first);
+            // In memory, the messages would overtake the spill. The holder keeps them until the next attempt.
+            if !state.spill.is_empty() && !state.is_writable() {
+                return None;
+            }
             if (first.spilled == 0 && state.spill.is_empty()) || !state.can_prepend() {
                 state.merge_queue(&first, &self.listed);
                 return (first.spilled == 0).then_some(());
@@ -313,7 +317,11 @@ impl SessionState {
     }
 
     fn can_prepend(&self) -> bool {
-        self.spill.can_prepend() && self.stored.writer.as_ref().is_some_and(SessionWriter::is_writable)
+        self.spill.can_prepend() && self.is_writable()
+    }
+
+    fn is_writable(&self) -> bool {
+        self.stored.writer.as_ref().is_some_and(SessionWriter::is_writable)
     }
 
     /// Records a message from another gateway, and returns whether the caller has to store it.
