@@ -18,6 +18,7 @@ use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::{Changes, Provenance};
 use crate::clock::{Moment, unix_millis};
+use crate::delivery::SessionName;
 use crate::delivery::{SessionId, Subscription};
 use crate::legacy;
 use crate::protocol::{Claim, Completed, Decision, Ownership};
@@ -167,11 +168,16 @@ impl Sessions {
         let has_will = session.state.lock().will.is_some();
         self.end_now(&session);
         if has_will {
-            // A gateway that has not answered may have the client, which then has to announce itself again.
-            self.wills_published(std::slice::from_ref(&session.name)).await;
-            self.replication().will_was_late(&session.name);
+            self.report_stored_will(&session.name).await;
         }
         drop(timer);
+    }
+
+    /// Reports the will of an earlier run once it is published. A gateway that has not answered may have the client,
+    /// which then has to announce itself again.
+    pub(super) async fn report_stored_will(&self, name: &SessionName) {
+        self.wills_published(std::slice::from_ref(name)).await;
+        self.replication().will_was_late(name);
     }
 
     /// Delays a stored will while this node may be a copy, whose original has the client.

@@ -401,13 +401,17 @@ impl Sessions {
         if has_stored_will {
             self.wait_while_copy().await;
         }
-        {
+        let had_will = {
             let mut state = session.state.lock();
             let had_will = state.will.is_some();
             self.release_will(&session, &mut state);
             if had_will && state.will.is_none() {
                 state.changed();
             }
+            had_will
+        };
+        if has_stored_will && had_will {
+            self.report_stored_will(&session.name).await;
         }
         tokio::time::sleep(expires_after.saturating_sub(will_after)).await;
         // Dropping the timer aborts this task, so hold it until the end.
