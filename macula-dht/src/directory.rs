@@ -1,14 +1,14 @@
 //! The [`Directory`] trait and its result types.
 
 use std::future::Future;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use macula_proto::{Contact, Key, NodeId};
-use tokio::sync::watch;
+
+mod watch;
+
+pub use self::watch::{Watch, WatchSource};
 
 /// Maximum size of a record's value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024;
@@ -144,137 +144,4 @@ pub enum DirectoryError {
     /// This node is shutting down.
     #[error("the directory is shut down")]
     Closed,
-}
-
-/// A lookup result that is kept up to date. Reading the result costs one atomic pointer load. Dropping the
-/// last clone ends the watch.
-#[derive(Clone, Debug)]
-pub struct Watch {
-    shared: Arc<Shared>,
-    ready: watch::Receiver<Option<Result<(), DirectoryError>>>,
-}
-
-/// The sending half of a [`Watch`], for implementations of [`Directory`].
-#[derive(Debug)]
-pub struct WatchSource {
-    shared: Arc<Shared>,
-    ready: watch::Sender<Option<Result<(), DirectoryError>>>,
-}
-
-#[derive(Debug)]
-struct Shared {
-    found: ArcSwap<Found>,
-    generation: AtomicU64,
-}
-
-impl Watch {
-    /// Creates a watch and the source that updates it.
-    pub fn new() -> (WatchSource, Self) {
-        let shared = Arc::new(Shared { found: ArcSwap::default(), generation: AtomicU64::new(0) });
-        let (ready, is_ready) = watch::channel(None);
-        (WatchSource { shared: shared.clone(), ready }, Self { shared, ready: is_ready })
-    }
-
-    /// Returns the latest result, which is empty until the first lookup completes.
-    pub fn current(&self) -> Arc<Found> {
-        self.shared.found.load_full()
-    }
-
-    /// Returns a counter that increases whenever the result changes, so that callers can detect stale caches.
-    #[inline]
-    pub fn generation(&self) -> u64 {
-        self.shared.generation.load(Ordering::Acquire)
-    }
-
-    /// Waits for the first lookup and returns its result.
-    ///
-    /// # Errors
-    /// The error of the first lookup, which is retried in the background, or [`DirectoryError::Closed`].
-    pub async fn ready(&self) -> Result<Arc<Found>, DirectoryError> {
-        let mut ready = self.ready.clone();
-        let outcome = ready.wait_for(Option::is_some).await.map_err(|_| DirectoryError::Closed)?;
-        match outcome.as_ref() {
-            Some(Err(error)) => Err(error.clone()),
-            _ => Ok(self.current()),
-        }
-    }
-
-    /// Waits until a lookup succeeds or fails with [`DirectoryError::NoPeers`], ignoring other failures. Call
-    /// [`ready`](Self::ready) afterwards to get the outcome.
-    pub async fn retried(&self) {
-        let is_over = |outcome: &Option<_>| matches!(outcome, Some(Ok(()) | Err(DirectoryError::NoPeers)));
-        // This fails only if the directory is closed, which `ready` reports.
-        let _ = self.ready.clone().wait_for(is_over).await;
-    }
-
-    /// Returns whether the first lookup has completed, successfully or not.
-    pub fn is_ready(&self) -> bool {
-        self.ready.borrow().is_some()
-    }
-}
-
-impl WatchSource {
-    /// Publishes a new result. It is visible to readers when this call returns.
-    pub fn update(&self, found: Found) {
-        if **self.shared.found.load() != found {
-            self.shared.found.store(Arc::new(found));
-            self.shared.generation.fetch_add(1, Ordering::Release);
-        }
-        self.ready.send_replace(Some(Ok(())));
-    }
-
-    /// Reports a failed lookup. Has no effect once a result has been published.
-    pub fn failed(&self, error: DirectoryError) {
-        let answered = matches!(*self.ready.borrow(), Some(Ok(())));
-        if !answered {
-            self.ready.send_replace(Some(Err(error)));
-        }
-    }
-
-    /// Returns the most recently published result.
-    pub fn current(&self) -> Arc<Found> {
-        self.shared.found.load_full()
-    }
-
-    /// Returns whether all clones of the watch have been dropped.
-    pub fn is_abandoned(&self) -> bool {
-        self.ready.is_closed()
-    }
-
-    /// Waits until all clones of the watch have been dropped.
-    pub async fn abandoned(&self) {
-        self.ready.closed().await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn watch_shows_updates_and_signals_drop() {
-        let (source, watch) = Watch::new();
-        assert!(!watch.is_ready());
-        source.update(Found { records: Vec::new(), estimate: 3 });
-        assert_eq!(watch.ready().await.unwrap().estimate, 3);
-        assert_eq!(watch.generation(), 1);
-        source.update(Found { records: Vec::new(), estimate: 3 });
-        assert_eq!(watch.generation(), 1, "an identical result should not raise the generation");
-        let second = watch.clone();
-        drop(watch);
-        assert!(!source.is_abandoned());
-        drop(second);
-        source.abandoned().await;
-    }
-
-    #[tokio::test]
-    async fn ready_fails_until_first_successful_lookup() {
-        let (source, watch) = Watch::new();
-        source.failed(DirectoryError::NoPeers);
-        assert_eq!(watch.ready().await, Err(DirectoryError::NoPeers));
-        source.update(Found::default());
-        assert!(watch.ready().await.is_ok());
-        source.failed(DirectoryError::NoPeers);
-        assert!(watch.ready().await.is_ok(), "a later failure should not hide the result");
-    }
 }

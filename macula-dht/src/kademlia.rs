@@ -126,6 +126,7 @@ mod skew;
 mod store;
 mod subnet;
 mod table;
+mod watch_holders;
 mod watch_registry;
 mod watchers;
 

@@ -119,6 +119,9 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
         if let Some(oldest) = now.since_start().checked_sub(idle_max) {
             self.evict(nanos(Timestamp::from_start(oldest)), usize::MAX, now, evicts);
         }
+        if self.entries.len() < self.entries.capacity() / 8 {
+            self.entries.shrink_to_fit();
+        }
     }
 
     /// Returns all values in arbitrary order.

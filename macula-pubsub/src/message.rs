@@ -194,7 +194,9 @@ impl Payload {
     /// Adds a header.
     #[must_use]
     pub fn header(mut self, name: &str, value: impl Into<Bytes>) -> Self {
-        Arc::make_mut(self.headers.0.get_or_insert_default()).push((name.into(), value.into()));
+        // Most messages have at most one, and caches keep the last list of each topic.
+        let headers = self.headers.0.get_or_insert_with(|| Arc::new(Vec::with_capacity(1)));
+        Arc::make_mut(headers).push((name.into(), value.into()));
         self
     }
 

@@ -36,6 +36,7 @@ use super::roles::Roles;
 use super::skew::Skew;
 use super::store::Store;
 use super::table::{InsertOutcome, Table, TableSnapshot};
+use super::watch_holders::SharedContacts;
 use super::watchers::Watchers;
 
 pub use effect::{Done, Effect, Failure, Now, Op, ReplyTo, RequestId};
@@ -77,6 +78,7 @@ pub struct Node {
     skew: Skew,
     own: BTreeMap<Key, OwnRecord>,
     watched: BTreeMap<Key, WatchedKey>,
+    watch_contacts: SharedContacts,
     /// Dead or departed nodes whose records are hidden from at least one watch.
     hidden: BTreeSet<NodeId>,
     /// Contacts that are suspected dead or whose last request failed. Lookups do not wait for them.
@@ -215,6 +217,7 @@ impl Node {
             skew: Skew::default(),
             own: BTreeMap::new(),
             watched: BTreeMap::new(),
+            watch_contacts: SharedContacts::default(),
             hidden: BTreeSet::new(),
             silent: BTreeSet::new(),
             running: BTreeMap::new(),

@@ -37,7 +37,7 @@ impl WatchRegistry {
             source.failed(DirectoryError::Closed);
             return watch;
         }
-        state.sources.entry(key).or_default().push(source);
+        state.sources.entry(key).or_insert_with(|| Vec::with_capacity(1)).push(source);
         state.wanted.push(key);
         drop(state);
         self.wanted.notify_one();

@@ -598,7 +598,7 @@ impl StoreOp {
 }
 
 /// Returns whether `contact` should become a holder of the record or watch under `key`.
-pub(super) fn is_wanted(
+fn is_wanted(
     key: &Key,
     contact: &Contact,
     holders: &BTreeMap<NodeId, Contact>,
@@ -609,7 +609,7 @@ pub(super) fn is_wanted(
 }
 
 /// Returns the distance of the farthest holder, or `None` if there are fewer than `wanted`.
-pub(super) fn reach(key: &Key, holders: &BTreeMap<NodeId, Contact>, wanted: usize) -> Option<Distance> {
+fn reach(key: &Key, holders: &BTreeMap<NodeId, Contact>, wanted: usize) -> Option<Distance> {
     if holders.len() < wanted {
         return None;
     }

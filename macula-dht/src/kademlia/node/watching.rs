@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Contact, Distance, Key, NodeId, Timestamp};
+use macula_proto::{Contact, Key, NodeId, Timestamp};
 
 use super::super::lookup::{LookupParams, Outcome};
 use super::super::record::SignedRecord;
+use super::super::watch_holders::WatchHolders;
 use super::super::watchers::LAPSE_MAX;
-use super::announcing::{is_wanted, reach};
 use super::fallback::Fallback;
 use super::finding::{LookupPurpose, PATHS_MAX, merge, to_found, unreachable};
 use super::serving::may_announce;
@@ -49,9 +49,7 @@ pub(super) struct WatchedKey {
     pushed: BTreeSet<NodeId>,
     /// The estimated number of records that the last lookup did not return.
     unseen: usize,
-    holders: BTreeMap<NodeId, Contact>,
-    /// The distance of the farthest holder from the key; `None` while there are fewer holders than wanted.
-    reach: Option<Distance>,
+    holders: WatchHolders,
     is_looking: bool,
     /// Whether the holders changed during the current lookup.
     is_due_again: bool,
@@ -118,13 +116,13 @@ impl Node {
 
     /// Schedules a renewal of each watch that should be registered with the new contact.
     pub(super) fn rewatch_at(&mut self, now: Now, contact: &Contact) {
-        self.rewatch(now, |key, watched| is_wanted(key, contact, &watched.holders, watched.reach));
+        let wanted = self.config.watch_holders;
+        self.rewatch(now, |key, watched| watched.holders.lack(key, &contact.id, wanted));
     }
 
     pub(super) fn rewatch_without(&mut self, now: Now, id: &NodeId) {
         self.rewatch(now, |_, watched| {
-            let had = watched.holders.remove(id).is_some();
-            watched.reach = watched.reach.filter(|_| !had);
+            let had = watched.holders.remove(id);
             // Also retry failed lookups, which may have failed because they were waiting for the removed
             // node.
             had || watched.failures > 0
@@ -228,7 +226,6 @@ impl Node {
         fallback: &Fallback,
         out: &mut Vec<Effect>,
     ) {
-        let wanted = self.config.watch_holders;
         let local = self.local_records(&key);
         let cache_ttl = self.config.cache_ttl;
         // If no holder registered the watch, changes will not be pushed, so poll at the base interval.
@@ -286,8 +283,7 @@ impl Node {
         merge(&mut watched.records, found);
         merge(&mut watched.records, local);
         watched.lost.retain(|announcer, _| watched.records.contains_key(announcer));
-        watched.holders = outcome.closest.into_iter().map(|contact| (contact.id, contact)).collect();
-        watched.reach = reach(&key, &watched.holders, wanted);
+        watched.holders = self.watch_contacts.holders(outcome.closest);
         let at = if again { watched.next_lookup(now) } else { now.at + pause };
         self.timers.set(Timer::Renew(key), at);
         self.show(now, &key, out);
@@ -319,7 +315,7 @@ impl Node {
         watched.is_looking = true;
         watched.is_registered_long = is_client;
         watched.pushed.clear();
-        let hints = watched.holders.values().cloned().collect();
+        let hints = watched.holders.contacts();
         let params = LookupParams {
             records: true,
             watch: Some(if is_client { LAPSE_MAX } else { self.config.watch_lapse * self.interval_scale() }),
@@ -383,7 +379,7 @@ impl WatchedKey {
     }
 
     pub(super) fn may_be_held_by(&self, id: &NodeId) -> bool {
-        self.is_looking || self.holders.contains_key(id)
+        self.is_looking || self.holders.contains(id)
     }
 
     /// Returns the records that are visible to users.
