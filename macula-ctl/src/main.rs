@@ -6,6 +6,7 @@
 //!
 //! Both sides use the admin API of `macula-console`. This crate must not depend on protocol internals.
 
+mod allocator;
 mod cli;
 mod client;
 mod commands;
@@ -48,6 +49,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    runtime.spawn(allocator::release_free_memory());
     let outcome = runtime.block_on(async {
         let terminated = signals::terminated_early();
         let cli = Cli::read();
