@@ -10,7 +10,7 @@
 
 use std::fmt;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use crate::limits::{
@@ -584,7 +584,15 @@ impl FrameDecoder {
     /// Moves bytes from the current chunk to `partial` until it holds `total` bytes or the chunk is empty.
     fn fill_partial(&mut self, total: usize) {
         let missing = total.saturating_sub(self.partial.len()).min(self.chunk.len());
-        self.partial.extend_from_slice(&self.chunk.split_to(missing));
+        let received = self.partial.len() + missing;
+        if received > self.partial.capacity() {
+            // Doubling would copy the beginning more often, and could exceed the frame's size.
+            let mut larger = BytesMut::with_capacity(total.min(FRAME_PENDING_FACTOR * received));
+            larger.extend_from_slice(&self.partial);
+            self.partial = larger;
+        }
+        self.partial.extend_from_slice(&self.chunk[..missing]);
+        self.chunk.advance(missing);
     }
 
     /// Moves any bytes that were read past the end of a short frame from `partial` back to the chunk.

@@ -43,7 +43,8 @@ crate::from_causes!(MessageError: Decode(prost::DecodeError));
 /// Returns [`MessageError::TooManyElements`] before allocating anything, or [`MessageError::Decode`] if the
 /// bytes are not a valid `M`.
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, MessageError> {
-    let elements = count_elements(&message);
+    // An element takes at least two bytes, so the headers of most frames cannot have too many.
+    let elements = if message.len() < 2 * MESSAGE_ELEMENTS_FREE { 0 } else { count_elements(&message) };
     if elements > MESSAGE_ELEMENTS_FREE + message.len() / MESSAGE_BYTES_PER_ELEMENT {
         return Err(MessageError::TooManyElements { elements, message_bytes: message.len() });
     }

@@ -88,13 +88,21 @@ impl FromStr for Name {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Err(NameError::Length(name.len()));
         }
-        if let Some(found) = name.chars().find(|c| *c != '.' && !Self::allows(*c)) {
-            return Err(NameError::Character { name: name.into(), found });
+        let mut segments = 1;
+        let mut has_empty_segment = false;
+        let mut previous = '.';
+        for found in name.chars() {
+            if found == '.' {
+                segments += 1;
+                has_empty_segment |= previous == '.';
+            } else if !Self::allows(found) {
+                return Err(NameError::Character { name: name.into(), found });
+            }
+            previous = found;
         }
-        if name.split('.').any(str::is_empty) {
+        if has_empty_segment || previous == '.' {
             return Err(NameError::EmptySegment(name.into()));
         }
-        let segments = name.split('.').count();
         if segments > NAME_SEGMENTS_MAX {
             return Err(NameError::Segments { name: name.into(), segments });
         }

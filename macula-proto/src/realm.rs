@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use crate::limits::REALM_BYTES_MAX;
 
@@ -61,7 +61,8 @@ impl Realm {
 
 impl Default for Realm {
     fn default() -> Self {
-        Self(DEFAULT.into())
+        static SHARED: LazyLock<Realm> = LazyLock::new(|| Realm(DEFAULT.into()));
+        SHARED.clone()
     }
 }
 

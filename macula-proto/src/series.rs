@@ -127,6 +127,7 @@ impl Series {
 
 impl SeriesBuilder<'_> {
     /// Returns whether a payload of `bytes` bytes still fits.
+    #[inline]
     pub fn takes(&self, bytes: usize) -> bool {
         let SharedHeader { before, after, .. } = &*self.series.0;
         let head = 3 * LENGTH_BYTES + before.len() + NUMBER_BYTES_MAX + after.len();
@@ -134,6 +135,7 @@ impl SeriesBuilder<'_> {
     }
 
     /// Appends the next message. Check with [`takes`](Self::takes) that it fits.
+    #[inline]
     pub fn push(&mut self, payload: &[u8]) {
         varint::put(&mut self.payloads, payload.len() as u64);
         self.payloads.put_slice(payload);
@@ -159,6 +161,7 @@ impl Part<'_> {
 
     /// Returns an upper bound on the bytes that this message adds to a batch frame, including the frame's
     /// header in case this is the first message.
+    #[inline]
     pub fn bytes_max(&self) -> usize {
         let SharedHeader { before, after, .. } = &*self.series.0;
         // Four varints: the frame's length, kind and header length, and the payload's length.
@@ -194,6 +197,7 @@ impl From<Part<'_>> for Frame {
 
 impl OpenSeries {
     /// Returns whether `part` is the next message of this series and fits in the frame.
+    #[inline]
     pub fn takes(&self, part: &Part<'_>, out: &BytesMut) -> bool {
         part.number == self.next
             && Arc::ptr_eq(&self.series.0, &part.series.0)
@@ -202,6 +206,7 @@ impl OpenSeries {
 
     /// Appends a message that [`takes`](Self::takes) has accepted. `out` must be the buffer in which the
     /// frame was started, and the frame must still be at its end.
+    #[inline]
     pub fn push(&mut self, part: &Part<'_>, out: &mut BytesMut) {
         varint::put(out, part.payload.len() as u64);
         out.put_slice(part.payload);

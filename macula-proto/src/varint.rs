@@ -16,6 +16,7 @@ pub(crate) const fn len(value: u64) -> usize {
 }
 
 /// Appends `value`, which must not exceed [`MAX`].
+#[inline]
 pub(crate) fn put(out: &mut impl BufMut, value: u64) {
     debug_assert!(value <= MAX, "varint out of range");
     match len(value) {
@@ -28,8 +29,15 @@ pub(crate) fn put(out: &mut impl BufMut, value: u64) {
 
 /// Reads a value from the start of `input` and returns it with its encoded size, or `None` if it is
 /// incomplete.
+#[inline]
 pub(crate) fn get(input: &[u8]) -> Option<(u64, usize)> {
     let first = *input.first()?;
+    // Almost all values have one or two bytes.
+    match (first >> 6, input.get(1)) {
+        (0, _) => return Some((first.into(), 1)),
+        (1, Some(second)) => return Some((u16::from_be_bytes([first & 0x3f, *second]).into(), 2)),
+        _ => {}
+    }
     let len = 1usize << (first >> 6);
     let bytes = input.get(..len)?;
     let value = bytes[1..].iter().fold(u64::from(first & 0x3f), |value, byte| value << 8 | u64::from(*byte));

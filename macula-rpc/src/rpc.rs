@@ -217,6 +217,17 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         &self.inner.metrics
     }
 
+    /// Like [`call`](Procedures::call), but borrows the request, which makes the future much smaller.
+    ///
+    /// # Errors
+    /// Returns a [`CallError`] if the call fails.
+    pub async fn call_borrowed(&self, request: &CallRequest) -> Result<Reply, CallError> {
+        let mut record = CallRecord::start(&self.inner.metrics, &self.inner.clock, request);
+        let outcome = self.unary(request, record.started()).await;
+        record.end(outcome.as_ref().err());
+        outcome
+    }
+
     pub(crate) fn inner(&self) -> &Inner<T, D> {
         &self.inner
     }
@@ -227,18 +238,17 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
             Ok(reply) => return Ok(reply),
             Err(ticket) => ticket,
         };
-        let route = self.inner.route(request, now);
-        let after = limits.after;
-        let deadline = limits.expiry.deadline;
-        let send = |route| self.inner.send(&route, request.payload.clone(), after, deadline);
-        let fast_path = match route.and_then(send) {
-            Some(fast_path) => fast_path.end(request).await,
-            None => None,
-        };
-        let event = match fast_path {
-            Some(ended) => ended?,
+        let fast_path = self.inner.route(request, now).and_then(|route| {
+            self.inner.send(&route, request.payload.clone(), limits.after, limits.expiry.deadline)
+        });
+        let event = 'event: {
+            if let Some(mut fast_path) = fast_path
+                && let Some(ended) = fast_path.end(request).await
+            {
+                break 'event ended?;
+            }
             // Boxed so that the fast path does not pay for this future's size.
-            None => Box::pin(self.slow_path(request, &limits)).await?,
+            Box::pin(self.slow_path(request, &limits)).await?
         };
         match event {
             Event::Done { outcome: Ok(reply), cache_for, .. } => {
@@ -329,10 +339,7 @@ impl<T: Transport, D: Directory> Procedures for Rpc<T, D> {
     }
 
     async fn call(&self, request: CallRequest) -> Result<Reply, CallError> {
-        let mut record = CallRecord::start(&self.inner.metrics, &self.inner.clock, &request);
-        let outcome = self.unary(&request, record.started()).await;
-        record.end(outcome.as_ref().err());
-        outcome
+        self.call_borrowed(&request).await
     }
 
     async fn call_stream(&self, request: CallRequest) -> Result<ResultStream, CallError> {

@@ -120,9 +120,18 @@ impl Node {
     ///   [`may_have_run`](crate::rpc::CallError::may_have_run) tells whether the handler may have started.
     /// - [`Error::NotJoined`] if joining the mesh took all the time; the call ran nowhere then.
     pub fn call(&self, procedure: &str, payload: impl IntoPayload) -> Answer<Reply> {
-        let request = request(procedure, payload.into_payload());
-        let node = self.clone();
-        Answer::new(async move { node.call_now(request?.realm(node.realm())).await })
+        self.call_encoded(procedure, payload.into_payload())
+    }
+
+    fn call_encoded(
+        &self,
+        procedure: &str,
+        payload: Result<(Bytes, &'static str), CodecError>,
+    ) -> Answer<Reply> {
+        match request(procedure, payload) {
+            Ok(request) => self.call_with(request.realm(self.realm())),
+            Err(error) => Answer::new(std::future::ready(Err(error))),
+        }
     }
 
     /// Makes a call with the timeout, strategy, headers and target of a [`CallRequest`].
@@ -148,9 +157,16 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Call`], or [`Error::NotJoined`] as for [`call`](Self::call).
-    pub fn call_with(&self, request: CallRequest) -> Answer<Reply> {
+    pub fn call_with(&self, mut request: CallRequest) -> Answer<Reply> {
         let node = self.clone();
-        Answer::new(async move { node.call_now(request).await })
+        Answer::new(async move {
+            if !node.inner.discovery.has_arrived() || spans::are_on() {
+                // Boxed to keep the future of the usual path small.
+                return Box::pin(node.call_now(request)).await;
+            }
+            node.set_defaults(&mut request);
+            Ok(node.inner.core.rpc.call_borrowed(&request).await?)
+        })
     }
 
     async fn call_now(&self, request: CallRequest) -> Result<Reply, Error> {
@@ -252,13 +268,17 @@ impl Node {
 
     /// Fills in unset options from the configuration, which may change between calls.
     pub(crate) fn with_defaults(&self, mut request: CallRequest) -> CallRequest {
+        self.set_defaults(&mut request);
+        request
+    }
+
+    fn set_defaults(&self, request: &mut CallRequest) {
         let config = self.inner.config.load();
         request.timeout.get_or_insert(config.rpc.default_timeout);
         request.strategy.get_or_insert(config.rpc.routing_strategy.into());
         if !config.rpc.cache_enabled {
             request.caching = Some(Caching::Off);
         }
-        request
     }
 }
 

@@ -65,7 +65,7 @@ impl<T: Transport, D: Directory> Caller<T, D> {
         let mut record = CallRecord::start(&inner.metrics, &inner.clock, &self.request);
         let now = record.started();
         let fast_path = match self.send(&payload, content_type, now) {
-            Some(fast_path) => fast_path.end(&self.request).await,
+            Some(mut fast_path) => fast_path.end(&self.request).await,
             None => None,
         };
         let outcome = match fast_path {

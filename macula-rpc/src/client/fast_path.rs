@@ -101,7 +101,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
 impl FastCall {
     /// Waits for the result. Returns `None` if the call was not sent and needs the slow path.
-    pub(crate) async fn end(mut self, request: &CallRequest) -> Option<Result<Event, CallError>> {
+    pub(crate) async fn end(&mut self, request: &CallRequest) -> Option<Result<Event, CallError>> {
         let event = self.context.numbered((&mut self.pending).await)?;
         let Event::Done { outcome, load, cache_for } = event else { return Some(Ok(event)) };
         if load.is_some() {

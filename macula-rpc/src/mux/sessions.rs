@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dashmap::DashMap;
+use foldhash::fast::FixedState;
 use macula_proto::{Capabilities, Frame, NodeId};
 use macula_transport::{PeerEvent, ResetCode, StreamRx, Transport};
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ use crate::RpcMetrics;
 /// The connected peers that support multiplexed calls, and the sessions with them.
 pub(crate) struct Sessions {
     /// At most one session per connected peer.
-    peers: DashMap<NodeId, Option<Arc<Session>>>,
+    peers: DashMap<NodeId, Option<Arc<Session>>, FixedState>,
     /// Number of incoming multiplexed streams per caller.
     served: Mutex<BTreeMap<NodeId, usize>>,
     rng: Mutex<StdRng>,
@@ -31,7 +32,7 @@ pub(crate) struct Sessions {
 impl Sessions {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            peers: DashMap::new(),
+            peers: DashMap::default(),
             served: Mutex::default(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
             runtime: Handle::try_current().ok(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
+use foldhash::fast::FixedState;
 use macula_proto::{Key, Name, Permit, Realm, report, wire};
 use prost::Message;
 use tokio::sync::Semaphore;
@@ -197,7 +198,7 @@ impl Offer {
 
 /// All registered procedures of one node.
 pub(crate) struct Registry {
-    offers: DashMap<Procedure, Arc<Offer>>,
+    offers: DashMap<Procedure, Arc<Offer>, FixedState>,
     ids: AtomicU64,
     /// Number of entries, for a lock-free emptiness check.
     count: AtomicUsize,
@@ -208,7 +209,7 @@ pub(crate) struct Registry {
 impl Registry {
     pub(crate) fn new(metrics: Arc<RpcMetrics>) -> Self {
         Self {
-            offers: DashMap::new(),
+            offers: DashMap::default(),
             ids: AtomicU64::new(0),
             count: AtomicUsize::new(0),
             closing: AtomicBool::new(false),
