@@ -23,6 +23,7 @@ pub(crate) mod progress;
 pub(crate) mod publish;
 pub(crate) mod publisher;
 pub(crate) mod recent;
+mod repeat;
 mod selective;
 pub(crate) mod sequence;
 pub(crate) mod traced;

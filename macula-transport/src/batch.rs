@@ -94,6 +94,7 @@ impl FrameBatch {
 
     /// Appends a message of a series. If it directly follows the previous message of that series, both share
     /// one frame.
+    #[inline]
     pub fn push_part(&mut self, part: &Part<'_>) {
         if part.payload().len() >= COPY_BYTES_MAX {
             return self.push(Frame::from(*part));

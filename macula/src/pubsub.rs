@@ -9,6 +9,7 @@ mod send;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use macula_config::TopicSpelling;
 use macula_diagnostics::spans;
 pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
@@ -212,7 +213,12 @@ impl Node {
     /// looked up in time. A topic without subscribers is not an error.
     pub async fn publish(&self, topic: &str, payload: impl IntoPayload) -> Result<Published, Error> {
         let (bytes, content_type) = payload.into_payload()?;
-        Ok(self.begin_to(topic, typed(bytes, content_type))?.end().await?)
+        let sending = match self.begin_repeated(topic, &bytes, content_type) {
+            Some(Sending::Done(published)) => return Ok(published),
+            Some(sending) => sending,
+            None => self.begin_to(topic, typed(bytes, content_type))?,
+        };
+        Ok(sending.end().await?)
     }
 
     /// Like [`publish`](Self::publish), with the realm, headers, id and queueing options of a [`Publish`].
@@ -227,8 +233,16 @@ impl Node {
         Ok(self.begin(&pubsub, message)?.end().await?)
     }
 
-    // These two are neither `async` nor generic, so that the pub/sub layer is compiled in this crate. See
+    // These three are neither `async` nor generic, so that the pub/sub layer is compiled in this crate. See
     // `Answer`.
+
+    fn begin_repeated(&self, topic: &str, bytes: &Bytes, content_type: &str) -> Option<Sending<'_>> {
+        let Inner { core, realm, .. } = &*self.inner;
+        if spans::are_on() || core.durable.may_match(realm, topic, false) {
+            return None;
+        }
+        core.pubsub.begin_repeated(realm, topic, bytes, content_type)
+    }
 
     fn begin_to(&self, topic: &str, payload: Payload) -> Result<Sending<'_>, Error> {
         let pubsub = &self.inner.core.pubsub;

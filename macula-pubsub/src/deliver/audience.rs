@@ -96,8 +96,16 @@ impl Audience {
         } else {
             return;
         }
-        self.content_type = content_type.clone();
-        self.headers = headers.clone();
+        if !self.is_empty() {
+            self.content_type = content_type.clone();
+            self.headers = headers.clone();
+        }
+    }
+
+    /// Returns whether no subscription has changed since the last [renewal](Self::renew).
+    #[inline]
+    pub(crate) fn is_current(&self, local: &LocalTable) -> bool {
+        self.generation == Some(local.generation())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -462,6 +462,7 @@ impl Mailbox {
         Parked { mailbox: self.clone(), ticket, admitted }
     }
 
+    #[inline]
     fn take(&self, state: &mut State) -> Option<Message> {
         if state.is_deferring && state.first.is_empty() {
             return None;
@@ -497,6 +498,7 @@ impl Mailbox {
 
     /// Restores the normal limits once all retained values have been received and the backlog is within those
     /// limits.
+    #[inline]
     fn catch_up(&self, state: &mut State) {
         let State { first, queue, is_catching_up, is_deferring, .. } = state;
         if *is_deferring {

@@ -90,6 +90,7 @@ impl Queue {
         self.entries.push_back(Entry::Run(run, envelope));
     }
 
+    #[inline]
     pub(crate) fn pop_front(&mut self) -> Option<Message> {
         let message = match self.entries.front_mut()? {
             Entry::Run(run, envelope) if run.messages > 1 => next_message(run, envelope.clone()),
@@ -238,6 +239,7 @@ impl QueueSummary {
     }
 }
 
+#[inline]
 fn next_message(run: &mut Run, envelope: Arc<Envelope>) -> Message {
     Message {
         sequence: run.sequence,

@@ -46,6 +46,7 @@ impl Run {
     }
 
     /// Removes the first message and returns its payload. The run must not be empty.
+    #[inline]
     pub(crate) fn next_payload(&mut self) -> Bytes {
         let payload = match self.is_series {
             true => next_payload(&mut self.payloads).expect("payloads were validated when the run was read"),

@@ -112,7 +112,10 @@ impl Subscription {
     /// and the queue is empty.
     pub async fn recv(&mut self) -> Option<Message> {
         self.waiting = None;
-        self.subscriber.mailbox.recv().await
+        match self.try_recv() {
+            None => self.subscriber.mailbox.recv().await,
+            queued => queued,
+        }
     }
 
     /// Waits for a message, then appends up to `messages_max` queued messages to `messages`. Cancel-safe.

@@ -402,6 +402,7 @@ impl TopicRoute {
         }
     }
 
+    #[inline]
     fn records_generation(&self) -> u64 {
         self.watches.iter().map(|watch| watch.generation()).sum()
     }
@@ -449,9 +450,13 @@ impl TopicRoute {
 
     /// Returns whether all lookups have succeeded and no message is still waiting for them.
     pub(crate) fn is_complete(&self) -> bool {
-        self.complete.load(Ordering::Acquire)
-            && self.has_current_pages()
-            && self.waiters.load(Ordering::Acquire) == 0
+        self.complete.load(Ordering::Acquire) && self.has_current_pages() && !self.has_waiters()
+    }
+
+    /// Returns whether any message is waiting for lookups.
+    #[inline]
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.waiters.load(Ordering::Acquire) > 0
     }
 
     /// Waits for the earlier messages that await lookups. Later ones wait until the guard is dropped.
@@ -462,6 +467,7 @@ impl TopicRoute {
     }
 
     /// Returns whether the route was evicted and must not be used for further messages.
+    #[inline]
     pub(crate) fn is_retired(&self) -> bool {
         self.retired.load(Ordering::Acquire)
     }
@@ -481,6 +487,7 @@ impl TopicRoute {
     }
 
     /// Locks the topic for sending a message, or returns `None` if the route was evicted.
+    #[inline]
     pub(crate) fn order(&self) -> Option<MutexGuard<'_, Order>> {
         let order = self.order.lock();
         (!self.is_retired()).then_some(order)

@@ -89,11 +89,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         plan.unload();
         if progress.is_ok() {
             order.last_sequence += 1;
-            self.metrics.published.inc();
-            tracing::trace!(realm = %route.realm(), topic = %route.topic(), bytes, "published");
-            self.metrics.message_bytes.observe(bytes);
+            self.count_published(route, bytes);
         }
         progress
+    }
+
+    #[inline]
+    pub(super) fn count_published(&self, route: &Route, bytes: usize) {
+        self.metrics.published.inc();
+        tracing::trace!(realm = %route.realm(), topic = %route.topic(), bytes, "published");
+        self.metrics.message_bytes.observe(bytes);
     }
 
     /// Dispatches as many consecutive messages as can share one frame. Returns `None` if the next message
@@ -160,7 +165,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Sends a batch to each subscribing node, using a topic alias where possible and the full header
     /// otherwise.
-    fn send_batch(
+    #[inline]
+    pub(super) fn send_batch(
         &self,
         batch: &Batch<'_>,
         remote: &Subscribers,
@@ -174,6 +180,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             let aliased =
                 aliases.next().and_then(|aliases| link.send_aliased(batch, aliases, may_wait(options)));
             let offered = match aliased {
+                Some(Offered::Sent) => {
+                    progress.published.peers += 1;
+                    continue;
+                }
                 Some(offered) => offered,
                 None => {
                     let frame = match whole.take() {

@@ -532,11 +532,13 @@ impl State {
         self.lane.is_none() && self.unacked.values_mut().any(|unacked| !unacked.waits())
     }
 
+    #[inline]
     fn sends(&mut self, what: Outgoing<'_>) -> bool {
         matches!(self.try_send(what), Attempt::Sent)
     }
 
     /// Writes to the lane, unless earlier frames are still queued.
+    #[inline]
     fn try_send(&mut self, what: Outgoing<'_>) -> Attempt {
         let Some(lane) = self.lane.as_ref().filter(|_| !self.draining) else {
             return Attempt::Back(what.into());

@@ -33,6 +33,7 @@ thread_local! {
 }
 
 /// Adds a message to this thread's byte count, and returns whether the publisher should pause after it.
+#[inline]
 pub(super) fn is_due(message_bytes: usize) -> bool {
     let published = PUBLISHED_BYTES.get() + message_bytes.max(MESSAGE_BYTES_MIN);
     let is_due = published >= YIELD_BYTES;

@@ -42,6 +42,8 @@ pub(crate) struct Plan {
     /// Topic alias for each peer in `remote.links`, in the same order. Empty until two consecutive messages
     /// have the same header.
     pub(crate) aliases: Vec<PeerAlias>,
+    /// The route's generation at which messages may take the [short path](super::repeat).
+    pub(crate) checked_at: Option<u64>,
 }
 
 /// Messages that share a header and are sent unchanged to every subscriber.
@@ -74,6 +76,16 @@ impl Plan {
         content.retained_as = terms.retained_as;
     }
 
+    /// Returns whether a message has the header of the last two, and no local subscriber.
+    #[inline]
+    pub(crate) fn is_repeatable(&self, content_type: &str, wait: Duration) -> bool {
+        self.local.is_empty()
+            && self.aliases.len() == self.remote.links.len()
+            && self.content.retained_as == 0
+            && self.wait == wait
+            && *self.content.payload.content_type == *content_type
+    }
+
     /// Releases the payload and headers, since the plan stays cached.
     #[inline]
     pub(crate) fn unload(&mut self) {
@@ -104,6 +116,7 @@ impl Batch<'_> {
     }
 
     /// Encodes the batch with the short `header` that refers to its topic alias.
+    #[inline]
     pub(crate) fn under<'a>(&'a self, header: &'a Series) -> Result<Outgoing<'a>, ProtoError> {
         Ok(if self.is_multiple {
             Outgoing::Frame(header.frame(self.content.sequence, self.payload.clone())?)
@@ -137,6 +150,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 remote: self.routes.subscribers(route, self.gate.as_ref(), &self.metrics),
                 local: Audience::default(),
                 aliases: Vec::new(),
+                checked_at: None,
             })
         })
     }

@@ -53,6 +53,7 @@ struct WaitingCopy {
 
 impl Progress {
     /// Creates the initial progress for a batch of `messages`.
+    #[inline]
     pub(crate) fn of(messages: usize) -> Self {
         Self { published: Published::default(), messages, pending: None }
     }
@@ -131,6 +132,7 @@ impl Published {
 
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Wraps the progress of dispatched messages for the caller to await.
+    #[inline]
     pub(crate) fn sending(&self, progress: Progress, options: PublishOptions) -> Sending<'_> {
         match progress.pending {
             None => Sending::Done(progress.published),

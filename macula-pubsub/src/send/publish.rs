@@ -16,6 +16,7 @@ use crate::interest::route::Route;
 use crate::message::Content;
 use crate::pubsub::{Inner, PubSub};
 use crate::send::dispatch::SendOptions;
+use crate::send::link::Link;
 use crate::send::pause;
 use crate::send::progress::Progress;
 use crate::{Payload, PayloadError, PublishError, PublishOptions, SendContext, Sending};
@@ -156,16 +157,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             && self.context.turn.is_due()
             && let Some(mut order) = route.order()
         {
-            let is_pause_due = pause::is_due(payload.bytes.len());
+            let bytes = payload.bytes.len();
             let progress = inner.dispatch(route, &mut order, payload, options.into(), None)?;
             self.context.turn.end();
-            return Ok(match inner.sending(progress, options) {
-                Sending::Done(published) if is_pause_due => {
-                    let links = &inner.plan_for(route, &mut order.plan).remote.links;
-                    Sending::Waits(Box::pin(pause::after(published, links)))
-                }
-                sending => sending,
-            });
+            let plan = order.plan.as_deref_mut().expect("dispatching leaves a plan");
+            inner.allow_repeats(route, plan);
+            return Ok(inner.paced(progress, options, bytes, &plan.remote.links));
         }
         Ok(Sending::Waits(Box::pin(inner.publish(route.clone(), payload, options.into(), &self.context))))
     }
@@ -240,6 +237,21 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Err(PublishError::NotInRealm(realm.clone()));
         }
         Ok(self.check(realm, Action::Publish(topic))?)
+    }
+
+    /// Like [`sending`](Self::sending), but adds a pause if a message of `bytes` makes one due.
+    #[inline]
+    pub(super) fn paced(
+        &self,
+        progress: Progress,
+        options: PublishOptions,
+        bytes: usize,
+        links: &[Arc<Link>],
+    ) -> Sending<'_> {
+        if pause::is_due(bytes) && progress.pending.is_none() {
+            return Sending::Waits(Box::pin(pause::after(progress.published, links)));
+        }
+        self.sending(progress, options)
     }
 
     /// Builds a message from this node, without a sequence number.

@@ -4,6 +4,7 @@ use std::iter::Peekable;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use macula_dht::Directory;
 use macula_proto::{Name, Realm};
 use macula_transport::Transport;
@@ -88,6 +89,16 @@ impl<T: Transport, D: Directory> Publisher<T, D> {
     pub fn begin(&self, payload: Payload, options: PublishOptions) -> Result<Sending<'_>, PublishError> {
         self.pubsub.inner.may_publish_on(&self.route, &payload)?;
         self.on_route(|route| self.pubsub.begin_on(route, payload, options))
+    }
+
+    /// Like [`PubSub::begin_repeated`]. After `None`, the caller has to use [`begin`](Self::begin).
+    pub fn begin_repeated(
+        &self,
+        bytes: &Bytes,
+        content_type: &str,
+        options: PublishOptions,
+    ) -> Option<Sending<'_>> {
+        self.on_route(|route| self.pubsub.repeat_on(route, bytes, content_type, options))
     }
 
     /// Publishes a sequence of messages, for rates of hundreds of thousands per second.

@@ -17,6 +17,7 @@ mod filters;
 mod groups;
 mod large;
 mod publisher;
+mod repeats;
 mod retained;
 mod routes;
 mod sealed;

@@ -252,7 +252,12 @@ impl Publisher {
     /// [`Error::Codec`] or [`Error::Publish`], as for [`Node::publish`](crate::Node::publish).
     pub async fn publish(&self, payload: impl IntoPayload) -> Result<Published, Error> {
         let (bytes, content_type) = payload.into_payload()?;
-        Ok(self.begin(typed(bytes, content_type))?.end().await?)
+        let sending = match self.begin_repeated(&bytes, content_type) {
+            Some(Sending::Done(published)) => return Ok(published),
+            Some(sending) => sending,
+            None => self.begin(typed(bytes, content_type))?,
+        };
+        Ok(sending.end().await?)
     }
 
     /// Publishes several messages in order. They share frames, so each costs a fraction of a single
@@ -292,7 +297,14 @@ impl Publisher {
         }
     }
 
-    // These two are not generic, so that the pub/sub layer is compiled in this crate. See `Answer`.
+    // These three are not generic, so that the pub/sub layer is compiled in this crate. See `Answer`.
+
+    fn begin_repeated(&self, bytes: &Bytes, content_type: &str) -> Option<Sending<'_>> {
+        if spans::are_on() || self.may_match() {
+            return None;
+        }
+        self.inner.begin_repeated(bytes, content_type, self.options)
+    }
 
     fn begin(&self, payload: Payload) -> Result<Sending<'_>, Error> {
         spans::publish(self.topic(), payload, |payload| {
