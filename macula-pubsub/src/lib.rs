@@ -159,7 +159,7 @@ pub use metrics::{
     RefuseReason,
 };
 pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions, WhenFull};
-pub use pubsub::{HeadersObserver, PubSub};
+pub use pubsub::{HeadersObserver, LiveCopy, PubSub};
 pub use retain::entries::{RetainedEntries, RetainedEntry};
 pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, retained_at};
 pub use retain::large::{DeferredValue, PayloadDigest, RetainedLookup};

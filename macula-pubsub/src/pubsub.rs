@@ -28,6 +28,7 @@ use crate::deliver::window::Window;
 use crate::fanout::{Fanout, TreeInfo};
 use crate::interest::keys::Interests;
 use crate::interest::route::{Route, Routes};
+use crate::message::Content;
 use crate::retain::keys::RetainedTable;
 use crate::retain::shared::Shared;
 use crate::sealed::Sealed;
@@ -47,6 +48,37 @@ const SWEEPS_PER_TTL: u32 = 4;
 
 /// Callback that receives the topic, publisher and headers of a message. Must not block.
 pub type HeadersObserver = fn(&Name, &NodeId, &Headers);
+
+/// A message with an [outbox position](crate::Envelope::outbox_position), on its way between this node and another.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct LiveCopy<'a> {
+    /// The node that sends it.
+    pub publisher: NodeId,
+    /// The node to which it is sent.
+    pub subscriber: NodeId,
+    /// The encoded position.
+    pub outbox_position: &'a [u8],
+    /// The topic on which it is published.
+    pub topic: &'a Name,
+    /// The content, with its type and headers.
+    pub payload: &'a Payload,
+}
+
+impl<'a> LiveCopy<'a> {
+    /// Describes a message from `publisher` to `subscriber`.
+    pub const fn new(
+        publisher: NodeId,
+        subscriber: NodeId,
+        outbox_position: &'a [u8],
+        topic: &'a Name,
+        payload: &'a Payload,
+    ) -> Self {
+        Self { publisher, subscriber, outbox_position, topic, payload }
+    }
+}
+
+type CopyObserver = Box<dyn Fn(LiveCopy<'_>) + Send + Sync>;
 
 /// The pub/sub service of one node. Cheap to clone; clones share their state.
 ///
@@ -97,6 +129,7 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     pub(crate) shared: OnceLock<Shared>,
     /// Called for each delivered remote message that has headers.
     pub(crate) observer: OnceLock<HeadersObserver>,
+    copy_observer: OnceLock<CopyObserver>,
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
@@ -154,6 +187,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             fanout: OnceLock::new(),
             shared: OnceLock::new(),
             observer: OnceLock::new(),
+            copy_observer: OnceLock::new(),
             transport,
             gate_generation: AtomicU64::new(gate.generation()),
             gate,
@@ -215,6 +249,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     pub fn observe_headers(&self, observer: HeadersObserver) {
         // Only the first call takes effect.
         let _ = self.inner.observer.set(observer);
+    }
+
+    /// Sets a callback for each [`LiveCopy`] that this node sends or receives, which must not block. Call it once, before use.
+    pub fn observe_live_copies(&self, observer: impl Fn(LiveCopy<'_>) + Send + Sync + 'static) {
+        // Only the first call takes effect.
+        let _ = self.inner.copy_observer.set(Box::new(observer));
     }
 
     /// Subscribes to a topic or pattern.
@@ -436,6 +476,14 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 impl<T: Transport, D: Directory> Inner<T, D> {
     pub(crate) fn scope(&self) -> Option<&Arc<Scope>> {
         self.routes.scope.get().map(|(scope, _)| scope)
+    }
+
+    /// Passes a message for `subscriber` to the observer, if it is a [`LiveCopy`].
+    pub(crate) fn report_live_copy(&self, content: &Content, subscriber: NodeId) {
+        let Content { publisher, outbox_position, topic, payload, .. } = content;
+        if let Some(observe) = self.copy_observer.get().filter(|_| !outbox_position.is_empty()) {
+            observe(LiveCopy::new(*publisher, subscriber, outbox_position, topic, payload));
+        }
     }
 
     /// Checks whether the gate permits this node to perform `action`.

@@ -51,6 +51,7 @@ mod forward;
 pub mod fuzzing;
 mod groups;
 mod interest;
+mod live_copies;
 mod maintenance;
 mod message;
 mod metrics;

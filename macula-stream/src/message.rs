@@ -71,6 +71,13 @@ pub(crate) fn with_time(encoded: &Bytes, time: impl FnOnce() -> PublicationTime)
     }
 }
 
+/// Splits an encoded message after its time. The first part is empty if it has none.
+pub(crate) fn split_time(encoded: &[u8]) -> (&[u8], &[u8]) {
+    let last_byte =
+        encoded.strip_prefix(&[TIME_KEY]).and_then(|varint| varint.iter().position(|byte| *byte < 0x80));
+    encoded.split_at(last_byte.map_or(0, |at| at + 2))
+}
+
 fn prepend_time(time: PublicationTime, encoded: &[u8]) -> Vec<u8> {
     let mut dated = Vec::with_capacity(10 + encoded.len());
     dated.push(TIME_KEY);

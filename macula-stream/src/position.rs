@@ -80,7 +80,7 @@ impl OutboxPosition {
         position.get(RECEIVED_BYTES..).and_then(|mut it| it.try_get_u64().ok()).unwrap_or(0)
     }
 
-    fn decode(mut encoded: &[u8], proxy: &NodeId) -> Option<Self> {
+    pub(crate) fn decode(mut encoded: &[u8], proxy: &NodeId) -> Option<Self> {
         let run = encoded.try_get_u64().ok()?;
         let sequence = encoded.try_get_u64().ok()?;
         let is_truncated = encoded.try_get_u8().ok()? != 0;
@@ -132,7 +132,7 @@ pub(crate) fn with_series(mut position: Vec<u8>, series: &[u8]) -> Bytes {
 }
 
 /// Reverses [`with_series`]. A position without series has an odd length.
-fn split_series(encoded: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn split_series(encoded: &[u8]) -> (&[u8], &[u8]) {
     match encoded.split_last().filter(|_| encoded.len().is_multiple_of(2)) {
         Some((length, rest)) => rest.split_at(rest.len().saturating_sub(usize::from(*length))),
         None => (encoded, &[]),

@@ -11,6 +11,7 @@ use macula_proto::{NodeId, PublicationTime};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::interest::Matches;
+use crate::live_copies;
 use crate::series::SERIES_BYTES;
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal, hash_id};
@@ -123,7 +124,9 @@ impl Shared {
         let mut ordinals = Vec::new();
         let mut local = 0;
         for tag in entry.iter().flat_map(|entry| &entry.tags) {
-            let Some(Reader { destination, barriers, .. }) = ledger.reader(tag.reader) else { continue };
+            let Some(reader @ Reader { destination, barriers, .. }) = ledger.reader(tag.reader) else {
+                continue;
+            };
             match destination.remote_owner() {
                 Some(owner) => {
                     owners.push(owner);
@@ -131,6 +134,14 @@ impl Shared {
                         // Zero makes the proxy wait for the durable copy.
                         let is_next = barriers.is_empty() && destination.inherited.is_empty();
                         ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
+                        // The live copy of a retained message has to wait until the value is stored.
+                        if message.is_acknowledged
+                            && !message.is_retained
+                            && reader.queued_bytes() <= live_copies::BACKLOG_BYTES_MAX
+                            && let Some(stream) = self.live_copies.stream(self.me, owner)
+                        {
+                            stream.expect(tag.offset.index);
+                        }
                     }
                     self.wake_forwarder(tag.reader);
                 }

@@ -12,7 +12,7 @@ use macula_proto::{
     Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, PublicationTime, Realm, Signer, Verifier,
     wire,
 };
-use macula_pubsub::{DurableOptions, Group, Pattern, SubscribeOptions, WhenFull};
+use macula_pubsub::{DurableOptions, Group, LiveCopy, Pattern, SubscribeOptions, WhenFull};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -24,6 +24,7 @@ use crate::clock::MessageClock;
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_sums};
+use crate::live_copies::LiveCopies;
 use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
 use crate::{
@@ -83,6 +84,8 @@ pub(crate) struct Shared {
     /// See [`Durable::set_proxy_restored`].
     pub(crate) is_proxy_restored: AtomicBool,
     pub(crate) group_backlogs: GroupBacklogs,
+    /// Locked after the ledger.
+    pub(crate) live_copies: Arc<LiveCopies>,
     pub(crate) mark_timeouts: MarkTimeouts,
     /// Size of the largest message in the last batch that did not fit, by local reader and publisher. The publisher is
     /// invited again once it does.
@@ -141,6 +144,7 @@ impl<T: Transport> Durable<T> {
             series: Mutex::default(),
             is_proxy_restored: AtomicBool::new(false),
             group_backlogs,
+            live_copies: Arc::default(),
             mark_timeouts: MarkTimeouts::default(),
             refused_batches: Mutex::default(),
             needs_forwarder: Notify::new(),
@@ -152,6 +156,12 @@ impl<T: Transport> Durable<T> {
         });
         shared.matcher.rebuild(&shared.store.ledger(), &shared.realms);
         Ok(Self { gossip: Gossip::new(transport.clone(), shared.clone()), shared, transport })
+    }
+
+    /// Returns the callback for [`PubSub::observe_live_copies`](macula_pubsub::PubSub::observe_live_copies). With it, the
+    /// payload of a message for a proxy crosses the network once instead of twice.
+    pub fn live_copy_observer(&self) -> impl Fn(LiveCopy<'_>) + Send + Sync + use<T> {
+        self.shared.live_copies.clone().observer(self.shared.me)
     }
 
     /// Attaches a consumer to a local durable subscription, creating the subscription if it does not exist.

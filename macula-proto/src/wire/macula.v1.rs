@@ -3059,6 +3059,9 @@ pub struct DurableStored {
     /// in the invitation: the subscriber's clock, if it trusts that
     #[prost(uint64, tag = "3")]
     pub unix_ms: u64,
+    /// in the invitation: entries may be abridged
+    #[prost(bool, tag = "4")]
+    pub keeps_live_copies: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableEntry {
@@ -3083,6 +3086,9 @@ pub struct DurableEntry {
     /// it was stored both for an adopted gateway and for the receiver
     #[prost(bool, tag = "7")]
     pub is_shared: bool,
+    /// `message` lacks fields 1 to 4 and 7, which are those of the PUBLISH with this position
+    #[prost(bool, tag = "8")]
+    pub is_abridged: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DurableMessage {

@@ -180,8 +180,8 @@ macro_rules! with_all_messages {
             DurableDigest { (1, "sum", false, "TYPE_FIXED64", ""), (2, "unix_ms", false, "TYPE_UINT64", "") }
             DurableOpen { (1, "subscription", false, "TYPE_FIXED64", ""), (2, "is_volatile", false, "TYPE_BOOL", ""), (3, "predecessor", false, "TYPE_FIXED64", ""), (4, "ordinal", false, "TYPE_UINT64", ""), (5, "adoption", false, "TYPE_UINT64", "") }
             DurableBatch { (1, "is_deflated", false, "TYPE_BOOL", ""), (2, "continues", false, "TYPE_BOOL", "") }
-            DurableStored { (1, "batches", false, "TYPE_UINT64", ""), (2, "adoptions", false, "TYPE_UINT64", ""), (3, "unix_ms", false, "TYPE_UINT64", "") }
-            DurableEntry { (1, "run", false, "TYPE_FIXED64", ""), (2, "sequence", false, "TYPE_UINT64", ""), (3, "ordinal", false, "TYPE_UINT64", ""), (4, "message", false, "TYPE_BYTES", ""), (5, "publisher", false, "TYPE_BYTES", ""), (6, "is_inherited", false, "TYPE_BOOL", ""), (7, "is_shared", false, "TYPE_BOOL", "") }
+            DurableStored { (1, "batches", false, "TYPE_UINT64", ""), (2, "adoptions", false, "TYPE_UINT64", ""), (3, "unix_ms", false, "TYPE_UINT64", ""), (4, "keeps_live_copies", false, "TYPE_BOOL", "") }
+            DurableEntry { (1, "run", false, "TYPE_FIXED64", ""), (2, "sequence", false, "TYPE_UINT64", ""), (3, "ordinal", false, "TYPE_UINT64", ""), (4, "message", false, "TYPE_BYTES", ""), (5, "publisher", false, "TYPE_BYTES", ""), (6, "is_inherited", false, "TYPE_BOOL", ""), (7, "is_shared", false, "TYPE_BOOL", ""), (8, "is_abridged", false, "TYPE_BOOL", "") }
             DurableMessage { (1, "topic", false, "TYPE_STRING", ""), (2, "content_type", false, "TYPE_STRING", ""), (3, "headers", true, "TYPE_MESSAGE", "PublishHeader"), (4, "payload", false, "TYPE_BYTES", ""), (5, "is_retained", false, "TYPE_BOOL", ""), (6, "is_acknowledged", false, "TYPE_BOOL", ""), (7, "series", false, "TYPE_BYTES", ""), (8, "time", false, "TYPE_UINT64", "") }
         }
     };

@@ -154,6 +154,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let content = &mut cached.incoming.content;
         content.sequence = run.sequence;
         content.payload.bytes = run.next_payload();
+        self.report_live_copy(content, self.me);
         let delivery = if self.is_retransmission(&cached.incoming) {
             self.metrics.duplicates.inc();
             Delivery::default()

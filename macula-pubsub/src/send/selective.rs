@@ -78,7 +78,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             links.for_each(|link| match number {
                 None => progress.add(self.offer(link, frame.clone(), options), Vec::new()),
                 Some(number) => {
-                    progress.send_reliably(self.send_reliably(link, frame.clone(), number, terms));
+                    let copy = self.send_reliably(link, frame.clone(), number, terms);
+                    progress.send_reliably(copy.inspect(|_| self.report_live_copy(content, link.peer())));
                 }
             });
         }

@@ -1,5 +1,6 @@
 //! The subscriber's side: stores the entries of one stream, and acknowledges them once they are on disk.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 use super::SessionError;
 use super::batch::Batch;
 use crate::access::ReadRights;
+use crate::live_copies::StreamCopies;
 use crate::message::Content;
 use crate::service::Shared;
 use crate::store::{Ledger, Origin, ReaderId, hash_id};
@@ -28,6 +30,8 @@ pub(super) struct Receiver<'a> {
     /// Whether the peer had the subscription before this node, and may therefore pass on other nodes' messages.
     is_predecessor: bool,
     is_proxy: bool,
+    /// Set if the publisher may abridge entries.
+    live_copies: Option<Arc<StreamCopies>>,
     /// The subscription's current and recent patterns, as text and as an index.
     patterns: Mutex<(Vec<String>, Trie<(), ()>)>,
     rights: Mutex<ReadRights>,
@@ -52,7 +56,7 @@ pub(crate) async fn receive(
     tx: &mut impl StreamTx,
     rx: &mut impl StreamRx,
 ) -> Result<(), SessionError> {
-    let receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
+    let mut receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
     let has_room = async {
         shared.reach_marks(receiver.reader, from, open.payload()).await;
         receiver.wait_for_room().await
@@ -64,6 +68,9 @@ pub(crate) async fn receive(
         () = draining.cancelled() => return Ok(tx.finish()?),
         // The publisher sends nothing before the first DURABLE_STORED, so it must have closed the stream.
         _ = rx.recv() => return Ok(()),
+    }
+    if receiver.is_proxy && receiver.open.predecessor == 0 {
+        receiver.live_copies = shared.live_copies.open(from, shared.me);
     }
     let mut reported = 0;
     tx.send(receiver.stored(0, &mut reported)?).await?;
@@ -104,6 +111,7 @@ impl<'a> Receiver<'a> {
             open,
             is_predecessor,
             is_proxy,
+            live_copies: None,
             patterns: Mutex::default(),
             rights: Mutex::default(),
         };
@@ -162,9 +170,10 @@ impl<'a> Receiver<'a> {
         let sum = self.adoption_sum();
         let adoptions = if std::mem::replace(reported, sum) == sum { 0 } else { sum };
         let unix_ms = if batches == 0 { self.shared.message_clock.reference() } else { 0 };
+        let keeps_live_copies = batches == 0 && self.live_copies.is_some();
         Ok(Frame::new(
             FrameKind::DURABLE_STORED,
-            &wire::DurableStored { batches, adoptions, unix_ms },
+            &wire::DurableStored { batches, adoptions, unix_ms, keeps_live_copies },
             Bytes::new(),
         )?)
     }
@@ -183,7 +192,14 @@ impl<'a> Receiver<'a> {
     ) -> Result<(), SessionError> {
         let store = &self.shared.store;
         while let Some(batch) = Batch::receive(rx).await? {
-            let entries = batch.decode().ok_or(SessionError::Protocol)?;
+            let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
+            if let Some(live_copies) = &self.live_copies {
+                live_copies.complete(&mut entries).await;
+            }
+            if entries.iter().any(|entry| entry.is_abridged) {
+                tracing::debug!(peer = %self.from.short(), "a live copy is missing; the publisher has to send the whole entry");
+                break;
+            }
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
             // The batch may lack the messages of sessions that have moved here, which a new stream merges in order.
             // Every stream stores a batch, so that frequent moves cannot stop the publisher.
@@ -222,8 +238,16 @@ impl<'a> Receiver<'a> {
         let mut unclaimed_queue = None;
         let mut claimed = 0;
         for (checked, entry) in checked {
-            let wire::DurableEntry { run, sequence, ordinal, message, publisher, is_inherited, is_shared } =
-                entry;
+            let wire::DurableEntry {
+                run,
+                sequence,
+                ordinal,
+                message,
+                publisher,
+                is_inherited,
+                is_shared,
+                ..
+            } = entry;
             let is_shared = is_shared && self.is_proxy;
             let mut origin = Origin {
                 node: self.from_bytes.clone(),

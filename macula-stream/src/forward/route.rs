@@ -11,6 +11,7 @@ use macula_pubsub::Pattern;
 
 use crate::DropReason;
 use crate::access::ReadRights;
+use crate::live_copies::StreamCopies;
 use crate::message::{Content, with_time};
 use crate::service::Shared;
 use crate::store::{Destination, Entry, Ledger, Offset, Reader, ReaderId, Store};
@@ -25,6 +26,8 @@ pub(super) struct Route {
     pub(super) open: wire::DurableOpen,
     /// Replaced once a peer has accepted the stream.
     pub(super) recipient: Recipient,
+    /// Set if that peer accepts abridged entries.
+    pub(super) live_copies: Option<Arc<StreamCopies>>,
     reader: ReaderId,
     /// The reader's own queue, unless that belongs to this node's proxy.
     own: Option<Source>,
@@ -94,6 +97,7 @@ impl Route {
             node,
             open,
             recipient: Recipient::Local,
+            live_copies: None,
             reader: id,
             own,
             inherited,
@@ -194,6 +198,7 @@ impl Route {
                 run: entry.run,
                 sequence: entry.index,
                 ordinal: self.ordinal.load(Relaxed),
+                is_abridged: false,
                 is_inherited: own.is_none(),
                 is_shared: is_adopted && entry.offset(self.reader).is_some(),
                 message: if is_denied { Bytes::new() } else { with_time(&entry.message, time) },

@@ -171,7 +171,10 @@ impl<T: Transport> Forwarder<T> {
         let opened = Instant::now();
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
-        let wire::DurableStored { unix_ms, .. } = invitation.header()?;
+        let wire::DurableStored { unix_ms, keeps_live_copies, .. } = invitation.header()?;
+        if keeps_live_copies {
+            route.live_copies = self.shared.live_copies.open(self.shared.me, route.node);
+        }
         route.recipient = Recipient::Peer(self.shared.message_clock.compare(unix_ms, opened.elapsed()));
         self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
@@ -241,7 +244,7 @@ impl<T: Transport> Forwarder<T> {
         window: &Mutex<Window>,
     ) -> Result<(), SessionError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
-        let prepared = route.prepare(&self.shared, rights, entries);
+        let mut prepared = route.prepare(&self.shared, rights, entries);
         let ends = route.ends(entries);
         if prepared.is_empty() {
             // Skipped entries leave their queues together with the entries before them.
@@ -251,6 +254,9 @@ impl<T: Transport> Forwarder<T> {
                 None => self.release(route, &ends, last.stored_at),
             }
             return Ok(());
+        }
+        if let Some(live_copies) = &route.live_copies {
+            live_copies.abridge(&mut prepared).await;
         }
         let mut batch = Batch::encode(&prepared);
         // Also treat the batch as backlog if the clock has jumped backwards since it was stored.

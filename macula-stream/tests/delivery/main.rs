@@ -9,6 +9,7 @@ mod groups;
 mod history;
 mod ids;
 mod limits;
+mod live_copies;
 mod mesh;
 mod moves;
 mod outage;

@@ -261,6 +261,7 @@ impl Core {
         )
         .with_trees(signer, verifier, seed.wrapping_add(2));
         pubsub.observe_headers(spans::delivered);
+        pubsub.observe_live_copies(durable.live_copy_observer());
         if let Some(member) = &scope {
             pubsub.set_scope(member.scope.clone(), AnyDirectory::custom(member.directory.clone()));
         }

@@ -195,6 +195,30 @@ pub(super) async fn expect_disconnect(client: &mut Probe, reason: u8) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reading_for_a_persistent_session_crosses_the_uplink_once() {
+    const READINGS: usize = 50;
+    let sites = Sites::new(100);
+    let [server] = sites.start().await;
+    let mut database = subscriber(&server, persistent("database")).await;
+    let sensor = sites.mesh.node(sites.builder(1)).await;
+    sleep(MINUTE).await;
+    let payload: Vec<u8> = (0..100).collect();
+    for _ in 0..READINGS {
+        sensor.publish_acknowledged(Publish::new("n.0", payload.clone()).unwrap(), SECOND).await.unwrap();
+        let packet = packet(&mut database).await;
+        assert!(packet.ends_with(&payload));
+        database.send(0x40, &packet[7..9]).await;
+    }
+    let metrics = sensor.operator().metrics();
+    let [entries, bytes] = ["total", "bytes_total"].map(|name| {
+        let prefix = format!("macula_durable_forwarded_{name} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse::<usize>().ok()).unwrap()
+    });
+    assert_eq!(entries, READINGS);
+    assert!(bytes / entries < payload.len() / 2, "the outbox has sent {bytes} bytes");
+}
+
+#[tokio::test(start_paused = true)]
 async fn persistent_sessions_on_both_sides_of_a_partition_get_each_message_once() {
     let sites = Sites::new(10_000);
     let [a, b, c] = sites.start().await;
