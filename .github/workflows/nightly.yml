@@ -37,6 +37,11 @@ jobs:
               cargo xtask torture sessions --plant renumber --faults power-cut,move --seeds 1..200
           - name: proof
             run: cargo xtask proof crashes partition loss slow
+          - name: costs
+            run: |
+              sudo apt-get update
+              sudo apt-get install --yes --no-install-recommends valgrind
+              cargo run -p macula-bench -- costs
           - name: nat
             run: cargo xtask nat
           - name: house

@@ -6,10 +6,11 @@
 //!      ├───► plot     scaling curves                └──► mesh     Macula
 //!      ├───► floor    one node, many peers, packet loss
 //!      ├───► coordination   writes compared with etcd; failover times
+//!      ├───► costs    instructions, allocations, system calls and wake-ups
 //!      ├───► durable  durable delivery compared with NATS JetStream
 //!      ├───► forward  a forwarded TCP connection compared with socat
 //!      ├───► mqtt     the gateway compared with other brokers
-//!      ├───► peers    the default calls compared with NATS and Zenoh
+//!      ├───► peers    messages and calls compared with NATS and Zenoh
 //!      ├───► plugins  WebAssembly plugins compared with native code
 //!      └───► state    propagation latency and counter accuracy
 //! ```
@@ -21,6 +22,7 @@
 mod case;
 mod child;
 mod coordination;
+mod costs;
 mod durable;
 mod floor;
 mod forward;
@@ -31,6 +33,7 @@ mod outcome;
 mod peers;
 mod plot;
 mod plugins;
+mod program;
 mod protocol;
 mod report;
 mod role;
@@ -79,11 +82,16 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Role {
-    /// Compare the default calls with raw QUIC, NATS and Zenoh, over loopback or a lossy link
+    /// Compare messages and calls with raw QUIC, NATS and Zenoh, over loopback or a lossy link
     Peers(peers::Options),
     /// Node process of `peers`
     #[command(hide = true)]
     PeersNode { assignment: String },
+    /// Count the work per message and call, and check it against budgets. Needs valgrind
+    Costs(program::Program),
+    /// Counted process of `costs`
+    #[command(hide = true)]
+    CostsRounds { rounds: String },
     /// Publish to and call one node from many peers, with packet loss
     Floor(floor::Floor),
     /// Measure write throughput of a three-node group compared with etcd, and failover times
@@ -129,6 +137,8 @@ fn main() -> ExitCode {
     let outcome = match arguments.role {
         Some(Role::Peers(options)) => peers::run(&options),
         Some(Role::PeersNode { assignment }) => peers::node::run(&assignment),
+        Some(Role::Costs(program)) => costs::run(&program),
+        Some(Role::CostsRounds { rounds }) => costs::rounds::run(&rounds),
         Some(Role::Floor(floor)) => floor::run(&floor),
         Some(Role::Coordination(options)) => coordination::run(&options),
         Some(Role::CoordinationMember(options)) => role::run(coordination::member(options)),

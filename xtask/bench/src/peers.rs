@@ -1,8 +1,8 @@
 //! Compares Macula with raw QUIC, NATS and Zenoh, over loopback or a lossy link.
 //!
-//! Each product runs with its default settings and the calls of its own introduction, under `#[tokio::main]`. Raw
-//! QUIC is the lower bound of the cost: it uses one thread and writes in batches. The clients of NATS and Zenoh are
-//! in the package `peers/`, outside the workspace.
+//! Each product runs with its default settings under `#[tokio::main]`, once with each [`Api`]. Raw QUIC is the lower bound
+//! of the cost: it uses one thread and writes in batches. The clients of NATS and Zenoh are in the package `peers/`,
+//! outside the workspace.
 
 mod network;
 pub(crate) mod node;
@@ -18,6 +18,8 @@ use self::stack::{Clients, Stack, Testbed};
 use self::table::Measured;
 use crate::case::{Case, by_default, by_name, call, one_by_one};
 use crate::durable;
+use crate::program::Program;
+use crate::workload::Api;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -39,6 +41,8 @@ pub(crate) struct Options {
     lossy: bool,
     #[command(flatten)]
     link: Link,
+    #[command(flatten)]
+    program: Program,
 }
 
 #[derive(Clone, Debug)]
@@ -75,17 +79,18 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         absences.push(format!("- {} is absent: {reason}.", stack.title()));
         false
     });
+    let program = options.program.path()?;
     let network = if options.lossy {
         clients.check_built().map_err(|reason| format!("`--lossy` needs the delay line, but {reason}"))?;
         Network::lossy(&options.link, &clients.path)?
     } else {
         Network::loopback()
     };
-    let testbed = Testbed { network, clients, span: Duration::from_secs_f64(seconds) };
+    let testbed = Testbed { network, clients, program, span: Duration::from_secs_f64(seconds) };
 
     let mut failures = Vec::new();
     let measured: Vec<_> =
-        cases.into_iter().map(|case| measure(&testbed, case, &stacks, runs, &mut failures)).collect();
+        cases.into_iter().flat_map(|case| measure(&testbed, case, &stacks, runs, &mut failures)).collect();
     println!("{}", table::of(&stacks, &measured));
     print_caption(&testbed, &stacks, runs);
     for note in absences.iter().chain(&failures) {
@@ -94,48 +99,54 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     if failures.is_empty() { Ok(()) } else { Err("some runs failed".into()) }
 }
 
-/// Runs `named` in rounds with one run of each stack. A stack that fails is added to `failures` and left out.
+/// Runs `named` in rounds with one run of each stack and API. A stack that fails is added to `failures` and left out.
 fn measure(
     testbed: &Testbed,
     named: NamedCase,
     stacks: &[Stack],
     runs: usize,
     failures: &mut Vec<String>,
-) -> Measured {
-    let NamedCase { title, case, .. } = named;
-    let mut samples = vec![Vec::new(); stacks.len()];
+) -> [Measured; 2] {
+    let mut rows = [(Api::Simplest, "simplest"), (Api::Fastest, "fastest")].map(|(api, name)| {
+        let title = format!("{}, {name} API", named.title);
+        (api, Measured { title, case: named.case.clone(), samples: vec![Vec::new(); stacks.len()] })
+    });
     for round in 0..runs {
-        eprintln!("{title}, round {} of {runs}", round + 1);
-        for (stack, samples) in stacks.iter().zip(&mut samples).filter(|(_, samples)| samples.len() == round)
-        {
-            match testbed.run(&case, *stack) {
-                Ok(sample) => {
-                    eprintln!("  {}: {sample}", stack.id());
-                    samples.push(sample);
+        for (api, Measured { title, case, samples }) in &mut rows {
+            eprintln!("{title}, round {} of {runs}", round + 1);
+            for (stack, samples) in stacks.iter().zip(samples) {
+                if samples.len() < round || (*stack, *api) == (Stack::Raw, Api::Simplest) {
+                    continue;
                 }
-                Err(problem) => {
-                    failures.push(format!("- {} failed in \"{title}\": {problem}.", stack.title()));
-                    samples.clear();
+                match testbed.run(case, *stack, *api) {
+                    Ok(sample) => {
+                        eprintln!("  {}: {sample}", stack.id());
+                        samples.push(sample);
+                    }
+                    Err(problem) => {
+                        failures.push(format!("- {} failed in \"{title}\": {problem}.", stack.title()));
+                        samples.clear();
+                    }
                 }
             }
         }
     }
-    Measured { title, case, samples }
+    rows.map(|(_, measured)| measured)
 }
 
 fn print_caption(testbed: &Testbed, stacks: &[Stack], runs: usize) {
     let Testbed { network, span, .. } = testbed;
     println!("Medians of {runs} alternating runs of {span:?} over {}.", network.description);
     println!(
-        "In parentheses: Macula's figure divided by the baseline's. Memory is the highest of all cases."
+        "In parentheses: Macula's median divided by the baseline's. Memory is the highest of all cases."
     );
     let queued = if network.is_loopback() { "" } else { ", or still queued at the end" };
     println!("Rates count only deliveries. Undelivered messages were lost{queued}.");
     if stacks.iter().any(|stack| stack.has_server()) {
         println!("The NATS server is {}.", durable::nats::version().unwrap_or_default());
     }
-    if cfg!(debug_assertions) {
-        println!("Macula and raw QUIC are not optimised in this build.");
+    if cfg!(debug_assertions) && stacks.contains(&Stack::Raw) {
+        println!("Raw QUIC is not optimised in this build.");
     }
 }
 

@@ -21,6 +21,9 @@ pub(crate) const CERTIFICATE_FILE: &str = "certificate.pem";
 /// File name of the certificate's private key.
 pub(crate) const KEY_FILE: &str = "key.pem";
 
+/// Number of messages that are published or received at once, where the API has batches.
+pub(crate) const BATCH_MESSAGES: usize = 256;
+
 /// Time for the source to reach its sink.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Messages between two clock reads.
@@ -32,12 +35,22 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Assignment {
     pub(crate) side: Side,
+    pub(crate) api: Api,
     /// Address of the sink, or of the server if the product has one.
     pub(crate) addr: SocketAddr,
     /// Address of the host on which this process runs.
     pub(crate) own_ip: IpAddr,
     /// Directory of the certificate. NATS uses TLS and Zenoh uses QUIC if it is set.
     pub(crate) tls_dir: Option<PathBuf>,
+}
+
+/// The part of a product's API that a run uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Api {
+    /// The calls in its introduction.
+    Simplest,
+    /// The calls that it offers for high rates, such as declared handles, callbacks and batches.
+    Fastest,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -60,28 +73,28 @@ pub(crate) struct Workload {
 
 /// Deliveries of a sink. Another task watches them, so that the receive loop needs no timer and reads no clock.
 #[derive(Default)]
-struct Deliveries {
+pub(crate) struct Deliveries {
     count: AtomicU64,
     first: OnceLock<Instant>,
 }
 
-/// Runs a sink that counts the messages whose sizes `receive` returns. Empty messages are discovery probes.
+impl Deliveries {
+    /// Counts a message of `bytes`, unless it is an empty discovery probe. Calls must not be concurrent.
+    pub(crate) fn record(&self, bytes: usize) {
+        if bytes > 0 {
+            self.first.get_or_init(Instant::now);
+            self.count.store(self.count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Runs a sink. `counting` records the deliveries until the subscription ends.
 pub(crate) async fn sink(
     drains: bool,
-    mut receive: impl AsyncFnMut() -> Option<usize>,
+    deliveries: &Arc<Deliveries>,
+    counting: impl Future<Output = ()>,
 ) -> Result<(), String> {
-    let deliveries = Arc::new(Deliveries::default());
     let reporting = tokio::spawn(report_deliveries(deliveries.clone(), drains));
-    let counting = async {
-        let mut count = 0;
-        while let Some(bytes) = receive().await {
-            if bytes > 0 {
-                count += 1;
-                deliveries.first.get_or_init(Instant::now);
-                deliveries.count.store(count, Ordering::Relaxed);
-            }
-        }
-    };
     tokio::select! {
         () = counting => Err("the subscription has ended".into()),
         reported = reporting => reported.map_err(text)?,
@@ -116,10 +129,11 @@ async fn last_change(count: &AtomicU64) -> Instant {
     changed
 }
 
-/// Runs a source. It starts once a call is answered, so the sink must subscribe before it serves calls.
+/// Runs a source. It starts once a call is answered, so the sink must subscribe before it serves calls. `publish`
+/// returns the number of messages that it has sent.
 pub(crate) async fn source<F>(
     workload: Workload,
-    publish: impl AsyncFn() -> Result<(), String>,
+    publish: impl AsyncFn() -> Result<u64, String>,
     call: impl Fn() -> F + Clone + Send + 'static,
 ) -> Result<(), String>
 where
@@ -146,14 +160,13 @@ where
 }
 
 /// Publishes as fast as the product allows, and returns the number of messages.
-async fn publish_for(span: Duration, publish: impl AsyncFn() -> Result<(), String>) -> Result<u64, String> {
+async fn publish_for(span: Duration, publish: impl AsyncFn() -> Result<u64, String>) -> Result<u64, String> {
     let end = Instant::now() + span;
     let mut sent = 0;
     let publishing = async {
         while Instant::now() < end {
             for _ in 0..CLOCK_MESSAGES {
-                publish().await?;
-                sent += 1;
+                sent += publish().await?;
             }
         }
         Ok::<_, String>(())
@@ -220,7 +233,7 @@ mod tests {
     async fn a_blocked_publisher_stops_on_time() {
         let publish = async || {
             sleep(Duration::from_millis(400)).await;
-            Ok(())
+            Ok(1)
         };
         assert_eq!(publish_for(Duration::from_secs(1), publish).await, Ok(2));
     }

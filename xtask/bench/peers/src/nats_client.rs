@@ -1,11 +1,13 @@
 //! The source and sink for NATS, with the official client's default settings.
 
-use async_nats::{Client, ConnectOptions, Subscriber};
+use std::sync::Arc;
+
+use async_nats::{Client, ConnectOptions, Request, Subscriber};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 
 use crate::protocol::text;
-use crate::workload::{self, Assignment, CERTIFICATE_FILE, Side, Workload};
+use crate::workload::{self, Api, Assignment, BATCH_MESSAGES, CERTIFICATE_FILE, Deliveries, Side, Workload};
 
 const MESSAGES: &str = "bench.messages";
 const ECHO: &str = "bench.echo";
@@ -19,16 +21,29 @@ pub(crate) async fn run(assignment: Assignment) -> Result<(), String> {
     let client = options.connect(assignment.addr.to_string()).await.map_err(text)?;
     let client = Box::leak(Box::new(client));
     match assignment.side {
-        Side::Sink { drains } => sink(client, drains).await,
-        Side::Source(workload) => source(client, workload).await,
+        Side::Sink { drains } => sink(client, assignment.api, drains).await,
+        Side::Source(workload) => source(client, assignment.api, workload).await,
     }
 }
 
-async fn sink(client: &'static Client, drains: bool) -> Result<(), String> {
+async fn sink(client: &'static Client, api: Api, drains: bool) -> Result<(), String> {
     let mut messages = client.subscribe(MESSAGES).await.map_err(text)?;
     let requests = client.subscribe(ECHO).await.map_err(text)?;
     tokio::spawn(echo(client, requests));
-    workload::sink(drains, async || Some(messages.next().await?.payload.len())).await
+    let deliveries = Arc::<Deliveries>::default();
+    let counting = async {
+        if api == Api::Fastest {
+            let mut batches = messages.ready_chunks(BATCH_MESSAGES);
+            while let Some(batch) = batches.next().await {
+                batch.iter().for_each(|message| deliveries.record(message.payload.len()));
+            }
+        } else {
+            while let Some(message) = messages.next().await {
+                deliveries.record(message.payload.len());
+            }
+        }
+    };
+    workload::sink(drains, &deliveries, counting).await
 }
 
 async fn echo(client: &Client, mut requests: Subscriber) {
@@ -41,13 +56,33 @@ async fn echo(client: &Client, mut requests: Subscriber) {
     }
 }
 
-async fn source(client: &'static Client, workload: Workload) -> Result<(), String> {
+async fn source(client: &'static Client, api: Api, workload: Workload) -> Result<(), String> {
     let payload = Bytes::from(vec![7; workload.payload_bytes]);
     let request = payload.clone();
-    let publish = async || client.publish(MESSAGES, payload.clone()).await.map_err(text);
+    let publish = async || match api {
+        Api::Simplest => client.publish(MESSAGES, payload.clone()).await.map(|()| 1).map_err(text),
+        Api::Fastest => tokio::spawn(publish_on_worker(client, payload.clone())).await.map_err(text)?,
+    };
     let call = move || {
         let request = request.clone();
-        async move { client.request(ECHO, request).await.map(drop).map_err(text) }
+        async move {
+            let reply = match api {
+                Api::Simplest => client.request(ECHO, request).await,
+                Api::Fastest => {
+                    client.send_request(ECHO, Request::new().payload(request).timeout(None)).await
+                }
+            };
+            reply.map(drop).map_err(text)
+        }
     };
     workload::source(workload, publish, call).await
+}
+
+/// Publishes from a task, which can share a thread with the client's connection.
+async fn publish_on_worker(client: &Client, payload: Bytes) -> Result<u64, String> {
+    const MESSAGES_PER_TASK: u64 = 4_096;
+    for _ in 0..MESSAGES_PER_TASK {
+        client.publish(MESSAGES, payload.clone()).await.map_err(text)?;
+    }
+    Ok(MESSAGES_PER_TASK)
 }

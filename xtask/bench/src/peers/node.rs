@@ -1,13 +1,13 @@
-//! Macula's source and sink, with default settings and the calls that the README shows.
+//! Macula's source and sink, with default settings. The [program](crate::program) compiles this file too.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::{Call, Node, Reply};
+use macula::{Answer, Call, Node, Reply};
 
 use crate::protocol::text;
-use crate::role::discover_subscribers;
-use crate::workload::{self, Assignment, Side, Workload};
+use crate::workload::{self, Api, Assignment, BATCH_MESSAGES, Deliveries, Side, Workload};
 
 const TOPIC: &str = "bench.messages";
 const PROCEDURE: &str = "bench.echo";
@@ -19,32 +19,57 @@ pub(crate) async fn run(assignment: &str) -> Result<(), String> {
     match assignment.side {
         Side::Sink { drains } => {
             let node = Node::builder().listen(&sink_addr).start().await.map_err(text)?;
-            sink(&node, drains).await
+            sink(&node, assignment.api, drains).await
         }
         Side::Source(workload) => {
             let listen = SocketAddr::new(assignment.own_ip, 0).to_string();
             let node = Node::builder().listen(&listen).seed(&sink_addr).start().await.map_err(text)?;
-            source(&node, workload).await
+            source(&node, assignment.api, workload).await
         }
     }
 }
 
-async fn sink(node: &Node, drains: bool) -> Result<(), String> {
+async fn sink(node: &Node, api: Api, drains: bool) -> Result<(), String> {
     let mut messages = node.subscribe(TOPIC).await.map_err(text)?;
     let echo = |call: Call| async move { Ok(Reply::new(call.payload)) };
     let _offer = node.register(PROCEDURE, echo).await.map_err(text)?;
-    workload::sink(drains, async || Some(messages.recv().await?.payload.len())).await
+    let deliveries = Arc::<Deliveries>::default();
+    let counting = async {
+        if api == Api::Fastest {
+            let mut batch = Vec::new();
+            while messages.recv_many(&mut batch, BATCH_MESSAGES).await > 0 {
+                batch.drain(..).for_each(|message| deliveries.record(message.payload.len()));
+            }
+        } else {
+            while let Some(message) = messages.recv().await {
+                deliveries.record(message.payload.len());
+            }
+        }
+    };
+    workload::sink(drains, &deliveries, counting).await
 }
 
-async fn source(node: &Node, workload: Workload) -> Result<(), String> {
-    discover_subscribers(node, TOPIC, 1).await?;
+async fn source(node: &Node, api: Api, workload: Workload) -> Result<(), String> {
+    node.arrived().await;
+    // An empty message is not counted. It completes the lookup of the subscribers.
+    node.publish(TOPIC, Bytes::new()).await.map_err(text)?;
     let payload = Bytes::from(vec![7; workload.payload_bytes]);
     let request = payload.clone();
-    let publish = async || node.publish(TOPIC, payload.clone()).await.map(drop).map_err(text);
-    let node = node.clone();
-    let call = move || {
-        let answer = node.call(PROCEDURE, request.clone());
-        async move { answer.await.map(drop).map_err(text) }
+    if api == Api::Simplest {
+        let publish = async || node.publish(TOPIC, payload.clone()).await.map(|_| 1).map_err(text);
+        let node = node.clone();
+        return workload::source(workload, publish, move || answered(node.call(PROCEDURE, request.clone())))
+            .await;
+    }
+    let publisher = node.publisher(TOPIC).map_err(text)?.wait(workload.span);
+    let caller = node.caller(PROCEDURE).map_err(text)?;
+    let publish = async || {
+        publisher.publish_many(std::iter::repeat_n(payload.clone(), BATCH_MESSAGES)).await.map_err(text)?;
+        Ok(BATCH_MESSAGES as u64)
     };
-    workload::source(workload, publish, call).await
+    workload::source(workload, publish, move || answered(caller.call(request.clone()))).await
+}
+
+async fn answered(answer: Answer<Reply>) -> Result<(), String> {
+    answer.await.map(drop).map_err(text)
 }

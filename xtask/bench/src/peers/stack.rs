@@ -12,7 +12,7 @@ use crate::case::{Case, Load};
 use crate::child::Child;
 use crate::outcome::Outcome;
 use crate::protocol::{SinkReport, text};
-use crate::workload::{Assignment, Side, Workload};
+use crate::workload::{Api, Assignment, Side, Workload};
 use crate::{durable, role, run};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,16 +68,11 @@ impl Stack {
 /// The executable of the package in `peers/`.
 pub(super) struct Clients {
     pub(super) path: PathBuf,
-    profile: &'static str,
 }
 
 impl Clients {
-    /// Uses `path`, or else the build with the same link-time optimisation as this executable.
     pub(super) fn new(path: Option<PathBuf>) -> Self {
-        let is_dist = std::env::current_exe().is_ok_and(|own| own.ends_with("dist/macula-bench"));
-        let profile = if is_dist { "dist" } else { "release" };
-        let path = path.unwrap_or_else(|| format!("target/peers/{profile}/macula-bench-peers").into());
-        Self { path, profile }
+        Self { path: path.unwrap_or_else(|| "target/peers/release/macula-bench-peers".into()) }
     }
 
     pub(super) fn check_built(&self) -> Result<(), String> {
@@ -85,10 +80,9 @@ impl Clients {
             return Ok(());
         }
         Err(format!(
-            "`{}` is missing; build it with `cargo build --locked --profile {} \
+            "`{}` is missing; build it with `cargo build --locked --release \
              --manifest-path xtask/bench/peers/Cargo.toml --target-dir target/peers`",
             self.path.display(),
-            self.profile
         ))
     }
 
@@ -112,18 +106,19 @@ pub(super) struct Sample {
 pub(super) struct Testbed {
     pub(super) network: Network,
     pub(super) clients: Clients,
+    /// The executable of Macula's source and sink.
+    pub(super) program: PathBuf,
     pub(super) span: Duration,
 }
 
 impl Testbed {
-    pub(super) fn run(&self, case: &Case, stack: Stack) -> Result<Sample, String> {
-        let own = std::env::current_exe().map_err(text)?;
+    pub(super) fn run(&self, case: &Case, stack: Stack, api: Api) -> Result<Sample, String> {
         let (program, role) = match stack {
             Stack::Raw => {
                 let outcome = run::run(case, role::Stack::Raw, self.span.as_secs_f64())?;
                 return Ok(Sample { outcome, server_bytes: None });
             }
-            Stack::Macula => (&own, "peers-node"),
+            Stack::Macula => (&self.program, "peers-node"),
             Stack::Nats | Stack::NatsTls => (&self.clients.path, "nats"),
             Stack::ZenohTcp | Stack::ZenohQuic => (&self.clients.path, "zenoh"),
         };
@@ -138,7 +133,8 @@ impl Testbed {
         let server = stack.has_server().then(|| Server::start(sink_host, addr, tls_dir)).transpose()?;
 
         let start = |host: &Host, side| {
-            let assignment = Assignment { side, addr, own_ip: host.ip, tls_dir: tls_dir.map(Path::to_owned) };
+            let assignment =
+                Assignment { side, api, addr, own_ip: host.ip, tls_dir: tls_dir.map(Path::to_owned) };
             let assignment = serde_json::to_string(&assignment).map_err(text)?;
             let mut child = Child::spawn(host.command(program).arg(role).arg(assignment))?;
             child.line()?;

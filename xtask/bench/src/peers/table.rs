@@ -8,7 +8,7 @@ use crate::report::{markdown, median, short};
 
 /// The runs of one case.
 pub(super) struct Measured {
-    pub(super) title: &'static str,
+    pub(super) title: String,
     pub(super) case: Case,
     /// The samples of each stack in the order of the runs, with Macula first. Empty if the stack failed.
     pub(super) samples: Vec<Vec<Sample>>,
@@ -48,9 +48,7 @@ pub(super) fn of(stacks: &[Stack], cases: &[Measured]) -> String {
             |stack| cases.iter().filter_map(|case| case.medians(quantity).nth(stack)?).reduce(f64::max);
         let peaks: Vec<_> = (0..stacks.len()).map(peak).collect();
         if peaks.iter().any(Option::is_some) {
-            let ratio = |stack: usize| Some(peaks[0].filter(|_| stack > 0)? / peaks[stack]?);
-            let cells = (0..stacks.len()).map(|stack| cell(peaks[stack], ratio(stack))).collect();
-            rows.push(row(format!("peak memory of the {process}, MB"), cells));
+            rows.push(row(format!("peak memory of the {process}, MB"), with_quotients(&peaks)));
         }
     }
     markdown(&rows)
@@ -61,15 +59,15 @@ impl Measured {
         self.samples.iter().map(move |samples| median_of(samples.iter().filter_map(quantity)))
     }
 
-    /// Returns each stack's median, with the median ratio of Macula's figure to the stack's in the same round.
+    /// Returns each stack's median, with the quotient of Macula's median and that one.
     fn with_ratios(&self, quantity: Quantity) -> Vec<String> {
-        let ratio = |stack: usize| {
-            let rounds = self.samples[0].iter().zip(&self.samples[stack]);
-            let ratios = rounds.filter_map(|(ours, theirs)| Some(quantity(ours)? / quantity(theirs)?));
-            median_of(ratios).filter(|_| stack > 0)
-        };
-        self.medians(quantity).enumerate().map(|(stack, value)| cell(value, ratio(stack))).collect()
+        with_quotients(&self.medians(quantity).collect::<Vec<_>>())
     }
+}
+
+fn with_quotients(values: &[Option<f64>]) -> Vec<String> {
+    let quotient = |stack: usize| Some(values[0].filter(|_| stack > 0)? / values[stack]?);
+    (0..values.len()).map(|stack| cell(values[stack], quotient(stack))).collect()
 }
 
 fn median_of(values: impl Iterator<Item = f64>) -> Option<f64> {
@@ -106,19 +104,19 @@ mod tests {
     use crate::outcome::Outcome;
 
     #[test]
-    fn ratios_compare_runs_of_one_round_and_failed_stacks_have_no_figures() {
+    fn ratios_are_quotients_of_medians_and_failed_stacks_have_no_figures() {
         let sample = |rate| Sample {
             outcome: Outcome { rate, lost_share: 0.25, source_bytes: 8_000_000, ..Outcome::default() },
             server_bytes: None,
         };
         let samples =
             vec![[4e3, 1e3, 9e3].map(sample).into(), [2e3, 4e3, 3e3].map(sample).into(), Vec::new()];
-        let measured = Measured { title: "messages", case: one_by_one(0, 16), samples };
+        let measured = Measured { title: "messages".into(), case: one_by_one(0, 16), samples };
         let table = of(&[Stack::Macula, Stack::Raw, Stack::Nats], &[measured]);
         let table = table.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
         for row in [
             "| measurement | Macula | raw QUIC | NATS, plain |",
-            "| messages, thousands a second | 4.00 | 3.00 (2.00) | – |",
+            "| messages, thousands a second | 4.00 | 3.00 (1.33) | – |",
             "| messages, % undelivered | 25.0 | 25.0 | – |",
             "| peak memory of the sender, MB | 8.00 | 8.00 (1.00) | – |",
         ] {

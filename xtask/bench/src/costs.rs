@@ -1,0 +1,143 @@
+//! Counts the work per message and per call, and checks it against budgets. Counts vary far less than timings.
+//!
+//! Each figure is the difference between a long and a short run, which removes the cost of starting the nodes. Callgrind
+//! counts all but the wake-ups, since it schedules the threads itself.
+
+pub(crate) mod rounds;
+
+use std::path::Path;
+use std::process::Command;
+
+use self::rounds::{Operation, Round};
+use crate::program::Program;
+use crate::protocol::text;
+use crate::report::markdown;
+
+const QUANTITIES: [&str; 4] = ["instructions", "allocations", "system calls", "wake-ups"];
+
+/// A value for each of the [`QUANTITIES`].
+type Counts = [f64; 4];
+
+struct Budget {
+    title: &'static str,
+    round: Round,
+    /// Number of rounds in the short run. The long run has five times as many.
+    rounds: u32,
+    /// Limits per operation for both nodes together, on x86-64.
+    limits: Counts,
+}
+
+const fn round(operation: Operation, payload_bytes: usize, operations: u32) -> Round {
+    Round { operation, payload_bytes, operations }
+}
+
+const BUDGETS: [Budget; 5] = [
+    Budget {
+        title: "256 B message, in bursts of 512",
+        round: round(Operation::Publish, 256, 512),
+        rounds: 40,
+        limits: [5_200.0, 0.2, 0.1, 0.05],
+    },
+    Budget {
+        title: "8 KiB message, in bursts of 32",
+        round: round(Operation::Publish, 8_192, 32),
+        rounds: 40,
+        limits: [85_000.0, 6.0, 2.0, 0.4],
+    },
+    Budget {
+        title: "single 256 B message",
+        round: round(Operation::Publish, 256, 1),
+        rounds: 600,
+        limits: [52_000.0, 10.0, 15.0, 4.0],
+    },
+    Budget {
+        title: "call, in bursts of 64",
+        round: round(Operation::Call, 64, 64),
+        rounds: 40,
+        limits: [29_000.0, 13.0, 2.0, 0.8],
+    },
+    Budget {
+        title: "single call",
+        round: round(Operation::Call, 64, 1),
+        rounds: 400,
+        limits: [90_000.0, 26.0, 25.0, 6.0],
+    },
+];
+
+/// Prints the counts, and fails if any exceeds its budget.
+pub(crate) fn run(program: &Program) -> Result<(), String> {
+    let program = program.path()?;
+    let mut rows = vec![["operation"].iter().chain(&QUANTITIES).map(ToString::to_string).collect()];
+    let mut exceeded = Vec::new();
+    for Budget { title, round, rounds, limits } in BUDGETS {
+        eprintln!("{title} …");
+        let short = count(&program, round, rounds)?;
+        let long = count(&program, round, 5 * rounds)?;
+        let mut row = vec![title.to_owned()];
+        for (at, quantity) in QUANTITIES.iter().enumerate() {
+            let each = (long[at] - short[at]) / f64::from(4 * rounds * round.operations);
+            row.push(format!("{each:.*}", if each < 100.0 { 2 } else { 0 }));
+            if each > limits[at] {
+                exceeded.push(format!("{title}: {each:.2} {quantity}, with a budget of {}", limits[at]));
+            }
+        }
+        rows.push(row);
+    }
+    println!("{}", markdown(&rows));
+    if exceeded.is_empty() { Ok(()) } else { Err(exceeded.join("\n")) }
+}
+
+fn count(program: &Path, round: Round, rounds: u32) -> Result<Counts, String> {
+    let arguments = ["costs-rounds".to_owned(), serde_json::to_string(&(round, rounds)).map_err(text)?];
+    let wakeups = output(Command::new(program).args(&arguments))?.trim().parse().map_err(text)?;
+    let file = tempfile::NamedTempFile::new().map_err(text)?;
+    let mut callgrind = Command::new("valgrind");
+    callgrind.args(["--tool=callgrind", "--collect-systime=yes", "--compress-strings=no"]);
+    callgrind.arg(format!("--callgrind-out-file={}", file.path().display()));
+    output(callgrind.arg(program).args(&arguments))?;
+    let profile = std::fs::read_to_string(file.path()).map_err(text)?;
+    let [instructions, allocations, system_calls] =
+        parse(&profile).ok_or("cannot parse callgrind's profile")?;
+    Ok([instructions, allocations, system_calls, wakeups])
+}
+
+fn output(command: &mut Command) -> Result<String, String> {
+    let output =
+        command.output().map_err(|cause| format!("cannot start {:?}: {cause}", command.get_program()))?;
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into());
+    }
+    String::from_utf8(output.stdout).map_err(text)
+}
+
+/// Returns the instructions, allocations and system calls in a profile.
+fn parse(profile: &str) -> Option<[f64; 3]> {
+    let calls_of = |names: &[&str]| -> Option<f64> {
+        let is_named = |line: &str| {
+            line.strip_prefix("cfn=")
+                .and_then(|it| it.split('@').next())
+                .is_some_and(|it| names.contains(&it))
+        };
+        let calls = profile.lines().zip(profile.lines().skip(1)).filter(|(line, _)| is_named(line));
+        calls.map(|(_, next)| next.strip_prefix("calls=")?.split(' ').next()?.parse::<f64>().ok()).sum()
+    };
+    let allocations = calls_of(&["malloc", "calloc", "realloc", "posix_memalign"])?;
+    let mut totals = profile.lines().find_map(|line| line.strip_prefix("totals: "))?.split(' ');
+    let instructions = totals.next()?.parse().ok()?;
+    // Reading the clock is a system call only under valgrind.
+    let system_calls = totals.next()?.parse::<f64>().ok()? - calls_of(&["clock_gettime"])?;
+    (allocations > 0.0).then_some([instructions, allocations, system_calls])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_calls_of_the_allocator_count_as_allocations() {
+        let profile =
+            "cfn=malloc\ncalls=7 0\n0 90\ncfn=free\ncalls=9 0\ncfn=realloc\ncalls=2 0\ntotals: 500 12 3\n";
+        assert_eq!(parse(profile), Some([500.0, 9.0, 12.0]));
+        assert_eq!(parse("totals: 500 12 3\n"), None, "a profile without symbols must not pass");
+    }
+}
