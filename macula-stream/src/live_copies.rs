@@ -19,7 +19,7 @@ use macula_pubsub::LiveCopy;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::message::split_time;
 use crate::position::{DurableCopy, OutboxPosition, split_series};
@@ -36,6 +36,9 @@ const SEND_TIMEOUT: Duration = Duration::from_millis(5);
 /// How long an abridged entry waits for its live copy, whose packet may have to be retransmitted.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a proxy asks for whole entries after a live copy was late. On a congested link, the next ones would be late too.
+const SUSPENSION: Duration = Duration::from_mins(10);
+
 /// The copies of all streams to and from proxies.
 #[derive(Default)]
 pub(crate) struct LiveCopies {
@@ -43,6 +46,8 @@ pub(crate) struct LiveCopies {
     is_observing: AtomicBool,
     /// The latest stream by publisher and subscriber.
     streams: Mutex<BTreeMap<(NodeId, NodeId), Weak<StreamCopies>>>,
+    /// The end of each publisher's [`SUSPENSION`].
+    suspensions: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// One end of a stream's live copies whose entries have yet to pass.
@@ -88,6 +93,18 @@ impl LiveCopies {
             streams.retain(|_, stream| stream.strong_count() > 0);
         }
         Some(stream)
+    }
+
+    /// Starts a [`SUSPENSION`] for `publisher`.
+    pub(crate) fn suspend(&self, publisher: NodeId) {
+        let now = Instant::now();
+        let mut suspensions = self.suspensions.lock();
+        suspensions.retain(|_, end| *end > now);
+        suspensions.insert(publisher, now + SUSPENSION);
+    }
+
+    pub(crate) fn is_suspended(&self, publisher: NodeId) -> bool {
+        self.suspensions.lock().get(&publisher).is_some_and(|end| *end > Instant::now())
     }
 
     pub(crate) fn stream(&self, publisher: NodeId, subscriber: NodeId) -> Option<Arc<StreamCopies>> {

@@ -69,7 +69,7 @@ pub(crate) async fn receive(
         // The publisher sends nothing before the first DURABLE_STORED, so it must have closed the stream.
         _ = rx.recv() => return Ok(()),
     }
-    if receiver.is_proxy && receiver.open.predecessor == 0 {
+    if receiver.is_proxy && receiver.open.predecessor == 0 && !shared.live_copies.is_suspended(from) {
         receiver.live_copies = shared.live_copies.open(from, shared.me);
     }
     let mut reported = 0;
@@ -191,6 +191,8 @@ impl<'a> Receiver<'a> {
         invited: u64,
     ) -> Result<(), SessionError> {
         let store = &self.shared.store;
+        let is_suspended = || self.is_proxy && self.shared.live_copies.is_suspended(self.from);
+        let was_suspended = is_suspended();
         while let Some(batch) = Batch::receive(rx).await? {
             let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
             if let Some(live_copies) = &self.live_copies {
@@ -198,6 +200,7 @@ impl<'a> Receiver<'a> {
             }
             if entries.iter().any(|entry| entry.is_abridged) {
                 tracing::debug!(peer = %self.from.short(), "a live copy is missing; the publisher has to send the whole entry");
+                self.shared.live_copies.suspend(self.from);
                 break;
             }
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
@@ -208,6 +211,10 @@ impl<'a> Receiver<'a> {
                 break;
             }
             batches.send_modify(|count| *count += 1);
+            // Only a new stream can allow abridged entries again.
+            if was_suspended && !is_suspended() {
+                break;
+            }
             tokio::task::coop::consume_budget().await;
         }
         Ok(())
