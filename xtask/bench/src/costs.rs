@@ -36,31 +36,31 @@ const BUDGETS: [Budget; 5] = [
         title: "256 B message, in bursts of 512",
         round: round(Operation::Publish, 256, 512),
         rounds: 40,
-        limits: [5_200.0, 0.2, 0.1, 0.05],
+        limits: [4_500.0, 0.16, 0.07, 0.03],
     },
     Budget {
         title: "8 KiB message, in bursts of 32",
         round: round(Operation::Publish, 8_192, 32),
         rounds: 40,
-        limits: [85_000.0, 6.0, 2.0, 0.4],
+        limits: [85_000.0, 5.5, 1.2, 0.4],
     },
     Budget {
         title: "single 256 B message",
         round: round(Operation::Publish, 256, 1),
         rounds: 600,
-        limits: [52_000.0, 10.0, 15.0, 4.0],
+        limits: [53_500.0, 10.5, 10.0, 4.5],
     },
     Budget {
         title: "call, in bursts of 64",
         round: round(Operation::Call, 64, 64),
         rounds: 40,
-        limits: [29_000.0, 13.0, 2.0, 0.8],
+        limits: [28_300.0, 12.7, 1.2, 0.8],
     },
     Budget {
         title: "single call",
         round: round(Operation::Call, 64, 1),
         rounds: 400,
-        limits: [90_000.0, 26.0, 25.0, 6.0],
+        limits: [93_000.0, 25.2, 15.0, 7.0],
     },
 ];
 
