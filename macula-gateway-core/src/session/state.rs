@@ -581,8 +581,7 @@ impl SessionState {
             && routed.outbox_position().is_some()
             && message.publisher != me
             && routed.mesh_group().is_none();
-        let is_stored =
-            self.is_persistent() && self.stored.writer.as_ref().is_some_and(SessionWriter::is_writable);
+        let is_stored = self.is_persistent() && self.stored.is_writable();
         match is_in_outbox && is_stored && quality == QoS::AtLeastOnce {
             true => Receipt::InOutbox,
             false => Receipt::Publisher(message.is_awaited().then(|| message.clone())),

@@ -57,6 +57,11 @@ pub(super) struct Stored {
 }
 
 impl Stored {
+    /// Returns whether the session is on a disk that accepts writes.
+    pub(super) fn is_writable(&self) -> bool {
+        self.writer.as_ref().is_some_and(SessionWriter::is_writable)
+    }
+
     pub(super) const fn new(session: Weak<dyn StoredSession>) -> Self {
         Self { session, writer: None, will_writer: None, is_will_under_way: false }
     }

@@ -30,7 +30,7 @@ use super::subscriptions::Changes;
 use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, Incoming, SessionName};
 use crate::protocol::{Holdings, Shortfall, merged, remove_covered};
-use crate::store::{SavedDelivery, SessionWriter, SpillOffset};
+use crate::store::{SavedDelivery, SpillOffset};
 
 /// Number of consecutive failed requests after which a transfer ends.
 const ATTEMPTS_MAX: usize = 3;
@@ -182,7 +182,7 @@ impl<'a> Transfer<'a> {
             let mut state = self.state()?;
             state.merge_completed(&first);
             // In memory, the messages would overtake the spill. The holder keeps them until the next attempt.
-            if !state.spill.is_empty() && !state.is_writable() {
+            if !state.spill.is_empty() && !state.stored.is_writable() {
                 return None;
             }
             if (first.spilled == 0 && state.spill.is_empty()) || !state.can_prepend() {
@@ -317,11 +317,7 @@ impl SessionState {
     }
 
     fn can_prepend(&self) -> bool {
-        self.spill.can_prepend() && self.is_writable()
-    }
-
-    fn is_writable(&self) -> bool {
-        self.stored.writer.as_ref().is_some_and(SessionWriter::is_writable)
+        self.spill.can_prepend() && self.stored.is_writable()
     }
 
     /// Records a message from another gateway, and returns whether the caller has to store it.
