@@ -597,7 +597,7 @@ impl StoreOp {
     }
 }
 
-/// Returns whether `contact` should become a holder of the record or watch under `key`.
+/// Returns whether `contact` should become a holder of the record under `key`.
 fn is_wanted(
     key: &Key,
     contact: &Contact,
