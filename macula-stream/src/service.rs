@@ -630,6 +630,11 @@ impl<T: Transport> Durable<T> {
         self.shared.store.ledger().losses.add(name, &bytes::Bytes::new(), reason, messages);
     }
 
+    /// Reverses [`record_loss`](Self::record_loss) for messages that have been recovered.
+    pub fn retract_loss(&self, name: &str, reason: DropReason, messages: u64) {
+        self.shared.store.ledger().losses.retract(name, reason, messages);
+    }
+
     /// Returns the losses and forgets them, because an operator has seen them.
     pub fn clear_losses(&self) -> Vec<Loss> {
         self.shared.take_losses()

@@ -46,6 +46,8 @@ pub(crate) struct SessionBacklog {
     /// Set once the backlog has been compared with another gateway's.
     inventory: Option<Box<Inventory>>,
     shortfall: Shortfall,
+    /// The source and position of each message that this gateway has counted as lost, but that another node may still have.
+    presumed_lost: BTreeSet<(u64, u64)>,
     /// The source and the last number of the positions that this copy has assigned.
     assigned: (u64, u64),
 }
@@ -316,6 +318,38 @@ impl SessionBacklog {
     pub(crate) fn take_shortfall(&mut self) -> Shortfall {
         self.inventory.take_if(|_| !self.shortfall.is_empty());
         std::mem::take(&mut self.shortfall)
+    }
+}
+
+/// Losses that a new owner counts without having heard from the previous one.
+///
+/// A gateway completes a message only if it has delivered it, or has counted it itself. Retracting each presumed loss that
+/// is completed therefore makes the sum of all gateways' counts exact.
+impl SessionBacklog {
+    /// Presumes the messages of `shortfall` lost that are not `accounted` for, and returns how many were not presumed lost before.
+    pub(crate) fn presume_lost(&mut self, shortfall: &Shortfall, accounted: &Holdings) -> u64 {
+        let before = self.presumed_lost.len();
+        self.presumed_lost.extend(shortfall.missing(accounted).iter().map(|span| (span.source, span.last)));
+        let added = self.presumed_lost.len() - before;
+        while self.presumed_lost.len() > DROPPED_MAX {
+            self.presumed_lost.pop_first();
+        }
+        shortfall.unlisted.saturating_add(added as u64)
+    }
+
+    pub(crate) fn is_presumed_lost(&self, message: &Routed) -> bool {
+        !self.presumed_lost.is_empty()
+            && self.all_spans(message).any(|span| self.presumed_lost.contains(&(span.source, span.last)))
+    }
+
+    /// Forgets the presumed losses of `sources` that are completed, and returns their number.
+    pub(crate) fn take_recovered(&mut self, sources: &BTreeSet<u64>) -> u64 {
+        if self.presumed_lost.is_empty() {
+            return 0;
+        }
+        let completed = sources.iter().flat_map(|source| self.completed.of(*source));
+        let ranges = completed.map(|span| (span.source, span.first)..=(span.source, span.last));
+        ranges.map(|range| self.presumed_lost.extract_if(range, |_| true).count() as u64).sum()
     }
 }
 

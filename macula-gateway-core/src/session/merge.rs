@@ -174,10 +174,12 @@ impl SessionState {
         }
     }
 
-    /// Counts the messages that this gateway, the owner, lacks because it has its backlog from replicas.
+    /// Counts the messages that this gateway, the owner, lacks because it has its backlog from replicas. The count
+    /// is corrected if they arrive after all.
     pub(super) fn count_shortfall(&mut self, shortfall: &Shortfall) {
-        if !shortfall.is_empty() {
-            let lost = shortfall.lost(&self.accounted());
+        if !shortfall.is_empty() && !self.ownership.is_copy() {
+            let accounted = self.accounted();
+            let lost = self.queue.remember().presume_lost(shortfall, &accounted);
             self.lose_acknowledged(u32::try_from(lost).unwrap_or(u32::MAX) as usize, DropReason::Full);
         }
     }

@@ -370,6 +370,11 @@ impl SessionState {
     pub(super) fn complete(&mut self, spans: impl IntoIterator<Item = Span>) {
         let backlog = self.queue.remember();
         let changed = backlog.complete(spans);
+        let recovered = backlog.take_recovered(&changed);
+        if recovered > 0 {
+            self.losses.total = self.losses.total.saturating_sub(recovered);
+            self.replication.node().operator().retract_loss(&self.name.label(), DropReason::Full, recovered);
+        }
         if let Some(writer) = &self.stored.writer {
             changed.into_iter().for_each(|source| writer.completed(source, backlog.completed().of(source)));
         }

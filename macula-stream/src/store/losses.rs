@@ -77,6 +77,17 @@ impl Losses {
         self.is_changed = true;
     }
 
+    /// Reverses an [`add`](Self::add) for this node, as far as the loss is still listed by name.
+    pub(crate) fn retract(&mut self, name: &str, reason: DropReason, messages: u64) {
+        self.stored.losses.retain_mut(|loss| {
+            if loss.name == name && loss.owner.is_empty() && loss.reason == reason.as_str() {
+                loss.messages = loss.messages.saturating_sub(messages);
+                self.is_changed = true;
+            }
+            loss.messages > 0
+        });
+    }
+
     pub(crate) fn take(&mut self) -> Vec<StoredLoss> {
         self.is_changed |= !self.stored.losses.is_empty();
         std::mem::take(&mut self.stored.losses)

@@ -178,6 +178,11 @@ impl Operator<'_> {
         self.node.inner.core.durable.record_loss(name, reason, messages);
     }
 
+    /// Reverses [`record_loss`](Self::record_loss) for messages that have been recovered.
+    pub fn retract_loss(self, name: &str, reason: DropReason, messages: u64) {
+        self.node.inner.core.durable.retract_loss(name, reason, messages);
+    }
+
     /// Like [`discard_backlog`](Self::discard_backlog), for all subscriptions of `owner` that have not moved.
     ///
     /// # Errors

@@ -35,6 +35,10 @@ impl SessionState {
         let receipt = self.receipt(&incoming.message, incoming.quality, message);
         let entry = SpillEntry::new(incoming.clone());
         let has_quota = self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_ok();
+        if !has_quota && self.queue.remember().is_presumed_lost(&incoming.message) {
+            // It has made room for the queued messages once, and must not displace them now.
+            return false;
+        }
         if !has_quota && !self.spill.is_in_use() {
             return self.replace_oldest(incoming, message);
         }

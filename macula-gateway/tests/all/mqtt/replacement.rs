@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use macula::Node;
+use futures_util::future::try_join_all;
+use macula::{Node, Publish};
 use macula_gateway::testing::TestGateway;
 use macula_testkit::wait_until;
 use tokio::time::{sleep, timeout};
@@ -221,4 +222,30 @@ async fn a_new_replica_gets_the_backlog_of_a_publisher_that_was_cut_off() {
     publish_from(&sensor, 40..50).await;
     sites.mesh.crash(owner).await;
     expect_only(&replica, 0..50).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn losses_are_exact_after_a_full_replica_has_succeeded_a_crashed_owner() {
+    for client_delay in [SECOND / 10, MINUTE] {
+        let sites = Sites::new(10);
+        let owner = with_quota(&sites, 0, SMALL_QUOTA).await;
+        let replica = with_quota(&sites, 1, SMALL_QUOTA).await;
+        let sensor = offline_session(&sites, &owner).await;
+        publish_from(&sensor, 0..20).await;
+        sleep(10 * SECOND).await;
+        sites.mesh.crash(owner).await;
+        let publish = |number| {
+            sensor.publish_acknowledged(Publish::new(&format!("n.{number}"), "").unwrap(), 10 * SECOND)
+        };
+        try_join_all((20..150).map(publish)).await.unwrap();
+        sleep(client_delay).await;
+
+        let mut received = drain(&replica).await;
+        assert!(received.contains(&149), "the newest message was dropped: {received:?}");
+        assert_eq!(received.len() as u32 + losses(&replica), 150, "{received:?}");
+
+        let owner = with_quota(&sites, 0, SMALL_QUOTA).await;
+        received.extend(drain(&replica).await);
+        assert_eq!(received.len() as u32 + losses(&replica) + losses(&owner), 150, "{received:?}");
+    }
 }
