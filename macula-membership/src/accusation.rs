@@ -10,7 +10,7 @@ use macula_proto::{Domain, NodeId, PublicKey, Signer, Verifier, decode, open, se
 use prost::Message as _;
 
 use crate::Incarnation;
-use crate::codec::CodecError;
+use crate::error::CodecError;
 use crate::statement::{StatementError, compact};
 
 /// Maximum size of an accusation body, which holds an id and two numbers.

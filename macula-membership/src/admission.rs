@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use macula_proto::NodeId;
 
-use crate::machine::Machine;
+use crate::roster::Roster;
 
 /// Maximum number of unvouched members. Some are allowed because a new member's certificate may not have
 /// arrived yet.
@@ -31,20 +31,19 @@ impl fmt::Debug for UnvouchedMembers {
     }
 }
 
-impl Machine {
-    /// Limits the members that `voucher` does not vouch for to 256, counting from this call.
-    pub fn set_voucher(&mut self, voucher: Voucher) {
-        self.unvouched = UnvouchedMembers { voucher: Some(voucher), ids: BTreeSet::new() };
+impl UnvouchedMembers {
+    pub(crate) fn new(voucher: Voucher) -> Self {
+        Self { voucher: Some(voucher), ids: BTreeSet::new() }
     }
 
     /// Returns whether a new member may be added, and tracks it if it is unvouched.
-    pub(crate) fn admits(&mut self, id: &NodeId) -> bool {
-        let UnvouchedMembers { voucher: Some(voucher), ids } = &mut self.unvouched else { return true };
+    pub(crate) fn admit(&mut self, id: &NodeId, roster: &Roster) -> bool {
+        let Self { voucher: Some(voucher), ids } = self else { return true };
         if voucher(id) {
             return true;
         }
         if ids.len() >= UNVOUCHED_MAX {
-            ids.retain(|id| self.roster.get(id).is_some() && !voucher(id));
+            ids.retain(|id| roster.get(id).is_some() && !voucher(id));
         }
         ids.len() < UNVOUCHED_MAX && ids.insert(*id)
     }

@@ -382,7 +382,7 @@ fn tag_flood_does_not_starve_other_updates() {
 fn spoofed_acks_and_nacks_do_not_end_probe() {
     let mut machine = machine(&[2, 3, LIAR]);
     let mut out = Effects::new();
-    machine.start_probe(at(100), id(2), None, &mut out);
+    machine.start_probe(at(100), id(2), &mut out);
     let Some(Effect::Send { packet: Packet { sequence, .. }, .. }) = out.pop() else { panic!("no ping") };
     let answer = |kind| Packet { kind, sequence, target: None, updates: Vec::new() };
     for ms in 100..1_000 {
@@ -390,7 +390,7 @@ fn spoofed_acks_and_nacks_do_not_end_probe() {
         machine.on_packet(at(ms), id(77), &answer(PacketKind::Ack), &mut Effects::new());
     }
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
-    assert_eq!(machine.probes.len(), 1, "neither response should end the probe");
+    assert_eq!(machine.prober.queues()[0].len, 1, "neither response should end the probe");
     machine.on_packet(at(1_000), id(2), &answer(PacketKind::Ack), &mut Effects::new());
-    assert_eq!((machine.probes.len(), machine.state_of(&id(2))), (0, Some(MemberState::Alive)));
+    assert_eq!((machine.prober.queues()[0].len, machine.state_of(&id(2))), (0, Some(MemberState::Alive)));
 }

@@ -6,10 +6,9 @@ use bytes::Bytes;
 use macula_proto::wire::swim_update::Kind;
 use macula_proto::{Frame, FrameKind, IdError, NodeId, ProtoError, wire};
 
-use crate::message::{
-    BUCKETS, BucketDigest, DigestEntry, PACKET_BYTES_MAX, Packet, PacketKind, UnconfirmedSuspicion,
-};
-use crate::statement::StatementError;
+use crate::config::PACKET_BYTES_MAX;
+use crate::error::CodecError;
+use crate::message::{BUCKETS, BucketDigest, DigestEntry, Packet, PacketKind, UnconfirmedSuspicion};
 use crate::{Accusation, Incarnation, MemberState, Statement, SyncMessage, Update};
 
 /// Encoded size of a digest entry (id, incarnation and state).
@@ -17,33 +16,6 @@ pub(crate) const ENTRY_BYTES: usize = 41;
 
 /// Maximum number of ids that one frame may request.
 const WANTS_MAX: usize = 1_024;
-
-/// An error decoding a membership frame.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum CodecError {
-    /// The packet exceeds [`PACKET_BYTES_MAX`].
-    #[error("packet of {0} bytes exceeds the limit of {PACKET_BYTES_MAX}")]
-    TooLong(usize),
-    /// The frame kind belongs to another layer or is not valid in this context.
-    #[error("unexpected frame kind {0}")]
-    Kind(FrameKind),
-    /// The header could not be decoded as the message for this frame kind.
-    #[error(transparent)]
-    Proto(#[from] ProtoError),
-    /// A node id is invalid.
-    #[error(transparent)]
-    Id(#[from] IdError),
-    /// A statement or accusation is invalid.
-    #[error(transparent)]
-    Statement(#[from] StatementError),
-    /// A sync message is out of order or contains an invalid bucket or digest.
-    #[error("malformed or out-of-order sync message")]
-    Sync,
-    /// An update has no content.
-    #[error("empty update")]
-    EmptyUpdate,
-}
 
 /// A decoded message and the number of invalid updates removed from it.
 #[derive(Debug)]

@@ -4,7 +4,11 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::overlay::RINGS_MAX;
+/// Maximum size of a datagram in bytes, including framing.
+pub const PACKET_BYTES_MAX: usize = 1_150;
+
+/// Maximum number of rings.
+pub(crate) const RINGS_MAX: usize = 8;
 
 /// Parameters of the SWIM protocol. The defaults suit a mesh of up to about 10,000 nodes on a LAN or a good
 /// WAN.

@@ -4,16 +4,16 @@
 //! members, and those that are still presumed dead, count as alive again once a peer's bucket hash shows that it lists
 //! exactly the same ones. An outdated statement therefore only makes its bucket differ.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_proto::{NodeId, Timestamp, wire};
+use macula_proto::{NodeId, wire};
 use prost::Message as _;
 
-use crate::effect::Effects;
-use crate::machine::Machine;
 use crate::message::BUCKETS;
 use crate::roster::{Entry, bucket_of, hash_of};
+use crate::topology::Topology;
 use crate::{Statement, SyncMessage};
 
 /// The members that an initiator has added to its hashes, although it does not list them as alive.
@@ -27,87 +27,99 @@ impl AssumedMembers {
             self.0.retain(|it| buckets.iter().all(|bucket| usize::from(bucket.index) != index(it)));
         }
     }
+
+    pub(crate) fn into_statements(self) -> Vec<Arc<Statement>> {
+        self.0
+    }
 }
 
-impl Machine {
-    /// Like [`begin_sync`](Self::begin_sync), but cheaper after an outage. The caller must pass each reply to
-    /// [`AssumedMembers::on_reply`], and call [`close_sync`](Self::close_sync) after the last one.
-    pub fn open_sync(&self) -> (SyncMessage, AssumedMembers) {
-        let hashes = self.restored_buckets();
-        (SyncMessage::Buckets(Box::new(hashes)), AssumedMembers(self.restorable().cloned().collect()))
+/// The dormant statements, by member.
+#[derive(Debug)]
+pub(crate) struct DormantMembers {
+    statements: BTreeMap<NodeId, Arc<Statement>>,
+    len_max: usize,
+}
+
+impl DormantMembers {
+    pub(crate) const fn new(len_max: usize) -> Self {
+        Self { statements: BTreeMap::new(), len_max }
     }
 
-    /// Restores the members that `peer` has not contradicted in a complete sync.
-    pub fn close_sync(&mut self, now: Timestamp, peer: NodeId, assumed: AssumedMembers, out: &mut Effects) {
-        self.tiers.synced_with = Some(peer);
-        for statement in assumed.0 {
-            self.on_statement(now, None, &statement, false, out);
-            self.revive(now, statement.id(), out);
-        }
-        // A private peer may have lost its uplink as well.
-        if !self.is_private(&peer) {
-            self.dormant.clear();
+    /// Adds a statement if there is room.
+    pub(crate) fn insert(&mut self, statement: Arc<Statement>) {
+        if self.statements.len() < self.len_max {
+            self.statements.insert(statement.id(), statement);
         }
     }
 
-    /// Restores a restarted hub's members from the hashes of a dependant that has kept running. Those of a restarted
+    pub(crate) fn clear(&mut self) {
+        self.statements.clear();
+    }
+
+    pub(crate) fn assumed(&self, topology: &Topology) -> AssumedMembers {
+        AssumedMembers(self.restorable(topology).cloned().collect())
+    }
+
+    /// Returns a restarted hub's members, given the hashes of a dependant that has kept running. Those of a restarted
     /// one may be as outdated as the hub's.
     pub(crate) fn restore_for_dependant(
         &mut self,
-        now: Timestamp,
+        topology: &Topology,
         from: NodeId,
         theirs: &[u64; BUCKETS],
-        out: &mut Effects,
-    ) {
-        let Some(dependant) = self.dormant.get(&from).filter(|it| it.relays().contains(&self.me.into()))
+    ) -> Vec<Arc<Statement>> {
+        let Some(dependant) =
+            self.statements.get(&from).filter(|it| it.relays().contains(&topology.me().into()))
         else {
-            return;
+            return Vec::new();
         };
-        let saved = add_hashes([0; BUCKETS], self.dormant.values().filter(|it| it.id() != self.me));
+        let saved = add_hashes([0; BUCKETS], self.statements.values().filter(|it| it.id() != topology.me()));
         // The dependant may list neither run of this node, the earlier one or the current one.
-        let own =
-            [0, self.dormant.get(&self.me).map_or(0, |it| hash_of(it)), hash_of(self.own().statement())];
+        let own = [
+            0,
+            self.statements.get(&topology.me()).map_or(0, |it| hash_of(it)),
+            hash_of(topology.own().statement()),
+        ];
         let is_listed = |it: &Statement| own.contains(&theirs[index(it)].wrapping_sub(saved[index(it)]));
         if !is_listed(dependant) {
-            return;
+            return Vec::new();
         }
-        for (id, statement) in std::mem::take(&mut self.dormant) {
-            if id != self.me && is_listed(&statement) {
-                self.on_statement(now, None, &statement, false, out);
-            }
-        }
+        std::mem::take(&mut self.statements)
+            .into_values()
+            .filter(|it| it.id() != topology.me() && is_listed(it))
+            .collect()
     }
 
     /// Encodes the statements that are worth saving. Returns `None` unless some member is private.
-    pub(crate) fn export_members(&self) -> Option<Vec<u8>> {
-        let live = self.roster.iter().filter(|entry| entry.state().is_present()).map(Entry::statement);
-        let statements: Vec<_> = live.chain(self.restorable()).collect();
+    pub(crate) fn export(&self, topology: &Topology) -> Option<Vec<u8>> {
+        let live = topology.roster().iter().filter(|entry| entry.state().is_present()).map(Entry::statement);
+        let statements: Vec<_> = live.chain(self.restorable(topology)).collect();
         let encoded = statements.iter().flat_map(|it| it.signed().encode_length_delimited_to_vec());
         statements.iter().any(|it| it.is_private()).then(|| encoded.collect())
     }
 
     /// Makes exported statements dormant, up to the first damaged one. They are verified when they are restored.
-    pub(crate) fn import_members(&mut self, mut saved: Bytes) {
-        while self.dormant.len() < self.config.members_max
+    pub(crate) fn import(&mut self, mut saved: Bytes) {
+        while self.statements.len() < self.len_max
             && let Ok(signed) = wire::Signed::decode_length_delimited(&mut saved)
             && let Ok(statement) = Statement::parse_alive(signed)
         {
-            self.dormant.insert(statement.id(), Arc::new(statement));
+            self.statements.insert(statement.id(), Arc::new(statement));
         }
     }
 
     /// Returns the hashes that the buckets would have with all members restored.
-    pub(crate) fn restored_buckets(&self) -> [u64; BUCKETS] {
-        add_hashes(*self.roster.buckets(), self.restorable())
+    pub(crate) fn restored_buckets(&self, topology: &Topology) -> [u64; BUCKETS] {
+        add_hashes(*topology.roster().buckets(), self.restorable(topology))
     }
 
-    pub(crate) fn is_or_was_private(&self, id: &NodeId) -> bool {
-        self.is_private(id) || self.dormant.get(id).is_some_and(|it| it.is_private())
+    pub(crate) fn is_private(&self, id: &NodeId) -> bool {
+        self.statements.get(id).is_some_and(|it| it.is_private())
     }
 
-    fn restorable(&self) -> impl Iterator<Item = &Arc<Statement>> {
-        let presumed = self.tiers.presumed_dead.iter().filter_map(|id| self.roster.get(id));
-        let dormant = self.dormant.values().filter(|it| self.roster.get(&it.id()).is_none());
+    fn restorable<'a>(&'a self, topology: &'a Topology) -> impl Iterator<Item = &'a Arc<Statement>> {
+        let presumed = topology.presumed_dead().iter().filter_map(|id| topology.roster().get(id));
+        let dormant = self.statements.values().filter(|it| topology.roster().get(&it.id()).is_none());
         presumed.map(Entry::statement).chain(dormant)
     }
 }

@@ -9,31 +9,37 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::effect::Effects;
-use crate::exchange;
+use crate::exchange::{self, join_through};
 use crate::inbox::{Input, IoTask};
 use crate::machine::Machine;
 use crate::metrics::Refused;
-use crate::swim::{Shared, Swim, join_through};
+use crate::shared::Shared;
 use crate::{Packet, SyncError};
 
 /// Maximum number of inputs handled before yielding. Each may need several signature checks.
 const INPUT_BATCH_MAX: usize = 32;
 
-/// The background task of a [`Swim`]. If it ends, [`Swim::driver`] creates a replacement with the same state.
-#[derive(Debug)]
+/// The background task of a [`Swim`](crate::Swim). If it ends, [`Swim::driver`](crate::Swim::driver) creates
+/// a replacement with the same state.
 #[must_use = "the driver does nothing unless it is run"]
 pub struct SwimDriver<T: Transport> {
-    swim: Swim<T>,
+    shared: Arc<Shared<T>>,
+}
+
+impl<T: Transport> std::fmt::Debug for SwimDriver<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "SwimDriver({})", self.shared.id.short())
+    }
 }
 
 impl<T: Transport> SwimDriver<T> {
-    pub(crate) const fn new(swim: Swim<T>) -> Self {
-        Self { swim }
+    pub(crate) const fn new(shared: Arc<Shared<T>>) -> Self {
+        Self { shared }
     }
 
     /// Runs until `stop` is cancelled. To leave the mesh, call [`leave`](crate::Membership::leave) first.
     pub async fn run(self, stop: CancellationToken) {
-        let shared = self.swim.shared;
+        let shared = self.shared;
         let mut io_tasks = JoinSet::new();
         relink(&shared, true);
         loop {

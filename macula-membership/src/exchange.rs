@@ -3,12 +3,20 @@
 //! Each side sends its next step only after it has read the peer's step in full. This prevents a deadlock in
 //! which both block on full flow-control windows.
 
+use std::time::Duration;
+
 use macula_proto::{Frame, NodeId};
-use macula_transport::{StreamRx, StreamTx, Transport};
+use macula_transport::{StreamRx, StreamTx, Target, Transport};
 
 use crate::metrics::Refused;
-use crate::swim::Shared;
+use crate::shared::Shared;
 use crate::{CodecError, Decoded, SyncError, SyncMessage};
+
+/// Maximum number of sync attempts with a seed that is reachable but overloaded.
+const JOIN_ATTEMPTS: u32 = 4;
+
+/// Maximum time that a sync with one seed waits for a sync with another seed to finish.
+const JOIN_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of frames read per step. Each frame lists up to 1,000 members.
 const PAGES_MAX: usize = 1_100;
@@ -103,4 +111,22 @@ pub(crate) async fn send_all(tx: &mut impl StreamTx, messages: &[SyncMessage]) -
         tx.send(message.to_frame()?).await?;
     }
     Ok(())
+}
+
+/// Connects to a seed and syncs with it. Waits up to a second for a sync with another seed, and retries if
+/// the seed is overloaded.
+pub(crate) async fn join_through<T: Transport>(shared: &Shared<T>, seed: Target) -> Result<(), SyncError> {
+    let timeout = shared.config.stream_timeout;
+    let connect = tokio::time::timeout(timeout, shared.transport.connect(seed));
+    let peer = connect.await.map_err(|_| SyncError::TimedOut(timeout))??;
+    let _permit = tokio::time::timeout(JOIN_LOCK_TIMEOUT, shared.joining.lock()).await;
+    let mut pause = Duration::from_millis(250);
+    for _ in 1..JOIN_ATTEMPTS {
+        match initiate(shared, peer.id).await {
+            Err(SyncError::Stream(_)) => tokio::time::sleep(pause).await,
+            outcome => return outcome,
+        }
+        pause *= 2;
+    }
+    initiate(shared, peer.id).await
 }

@@ -12,8 +12,8 @@ use hashbrown::HashTable;
 use macula_proto::{NodeId, Timestamp};
 
 use crate::Update;
+use crate::config::RINGS_MAX;
 use crate::message::ACCUSATION_BYTES_MAX;
-use crate::overlay::RINGS_MAX;
 use crate::roster::keyed;
 
 /// Maximum number of updates skipped while filling a packet, because they do not fit or the receiver has

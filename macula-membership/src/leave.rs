@@ -1,4 +1,4 @@
-//! Leaving and rejoining the mesh.
+//! Repeats a leave until the neighbours have acknowledged it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,16 +6,11 @@ use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
 
+use crate::Statement;
+use crate::disseminator::Disseminator;
 use crate::effect::{Effect, Effects};
-use crate::feed::Feed;
-use crate::machine::{Machine, first_timers};
-use crate::message::{PacketKind, Update};
-use crate::overlay::{Overlay, positions};
-use crate::roster::Entry;
-use crate::suspicion::Suspicions;
-use crate::sync::SyncBackoff;
-use crate::tiers::Tiers;
-use crate::{Incarnation, MemberState, Statement};
+use crate::message::{Packet, PacketKind, Update};
+use crate::topology::Topology;
 
 /// Maximum number of times a leave is sent once any neighbour has acknowledged it. That neighbour gossips it
 /// further, and the unresponsive ones may have just crashed.
@@ -29,99 +24,66 @@ pub(crate) struct Leaving {
     /// Whether at least one neighbour has acknowledged the leave.
     is_acked: bool,
     sent: u32,
-    pub(crate) resend: Timestamp,
+    resend: Timestamp,
+    interval: Duration,
     statement: Arc<Statement>,
 }
 
-impl Machine {
-    /// Announces that this node is leaving, and retries until the responsive neighbours have acknowledged it.
-    /// [`Effect::Departed`] signals completion. After this call the node only responds to messages.
-    pub fn leave(&mut self, now: Timestamp, out: &mut Effects) {
-        self.announce_leave(now, false, out);
-    }
-
-    /// Like [`leave`](Self::leave), but tells the other members not to expect this node back.
-    pub fn leave_for_good(&mut self, now: Timestamp, out: &mut Effects) {
-        self.announce_leave(now, true, out);
-    }
-
-    /// Returns whether `id` has announced that it is not coming back, until this node forgets that member.
-    pub fn has_left_for_good(&self, id: &NodeId) -> bool {
-        self.roster.get(id).is_some_and(|entry| entry.statement().is_final_leave())
-    }
-
-    fn announce_leave(&mut self, now: Timestamp, is_final: bool, out: &mut Effects) {
-        if self.leaving.is_some() {
-            return;
-        }
-        let incarnation = self.own().incarnation();
-        let statement =
-            Arc::new(Statement::leave(&*self.signer, self.me, incarnation, self.unix(now), is_final));
-        self.roster.put(statement.clone(), MemberState::Left, now);
-        self.gossip_queue.push(now, Update::Statement(statement.clone()), None);
-        self.feed = Feed::default();
-        self.feed(&Update::Statement(statement.clone()), None);
-        self.flush_feed(out);
-        self.probes.clear();
-        self.relays.clear();
-        let sequence = self.next_sequence();
-        let waiting = self.gossip_partners(2 * self.config.rings).into_iter().collect();
-        self.leaving = Some(Leaving { sequence, waiting, is_acked: false, sent: 0, resend: now, statement });
-        self.resend_leave(now, out);
-    }
-
-    /// Rejoins the mesh if this node has left. The member list is then learned from scratch.
-    pub fn rejoin(&mut self, now: Timestamp) {
-        if self.leaving.take().is_some() {
-            self.forget_others();
-            self.timers = first_timers(&self.config, now, &mut self.rng);
-            self.sync_backoff = SyncBackoff::new(self.config.protocol_period);
-            self.raise_incarnation(now, Incarnation::default());
+impl Leaving {
+    pub(crate) fn new(
+        statement: Arc<Statement>,
+        sequence: u64,
+        neighbours: Vec<NodeId>,
+        interval: Duration,
+    ) -> Self {
+        let waiting = neighbours.into_iter().collect();
+        Self {
+            sequence,
+            waiting,
+            is_acked: false,
+            sent: 0,
+            resend: Timestamp::default(),
+            interval,
+            statement,
         }
     }
 
-    /// Removes the live members known from before the leave. Some may have died and been forgotten since, and
-    /// this node would otherwise reintroduce them to the mesh.
-    fn forget_others(&mut self) {
-        let present = self.roster.iter().filter(|entry| entry.state().is_present());
-        let others: Vec<NodeId> = present.map(Entry::id).filter(|id| *id != self.me).collect();
-        others.iter().for_each(|id| self.roster.remove(id));
-        self.overlay = Overlay::new(self.me, positions(&self.me), self.config.rings);
-        self.tiers = Tiers::default();
-        self.suspicions = Suspicions::default();
-        self.checks.clear();
-        self.rtts.clear();
+    pub(crate) const fn deadline(&self) -> Timestamp {
+        self.resend
     }
 
-    pub(crate) fn resend_leave(&mut self, now: Timestamp, out: &mut Effects) {
-        let Some(mut leaving) = self.leaving.take() else { return };
-        if now >= leaving.resend {
-            leaving.resend = now + self.config.gossip_interval;
-            leaving.waiting.retain(|id| self.links.contains(id));
-            if leaving.is_acked && leaving.sent >= LEAVE_SENDS_MAX {
-                leaving.waiting.clear();
+    pub(crate) fn on_timeout(
+        &mut self,
+        now: Timestamp,
+        topology: &Topology,
+        disseminator: &mut Disseminator,
+        out: &mut Effects,
+    ) {
+        if now >= self.resend {
+            self.resend = now + self.interval;
+            self.waiting.retain(|id| topology.links().contains(id));
+            if self.is_acked && self.sent >= LEAVE_SENDS_MAX {
+                self.waiting.clear();
             }
-            leaving.sent += 1;
-            for id in &leaving.waiting {
-                let updates = vec![Update::Statement(leaving.statement.clone())];
-                self.send(*id, PacketKind::Ping, leaving.sequence, None, updates, out);
+            self.sent += 1;
+            for id in &self.waiting {
+                let updates = vec![Update::Statement(self.statement.clone())];
+                disseminator.send(topology, *id, Packet::new(PacketKind::Ping, self.sequence, updates), out);
             }
-            if leaving.waiting.is_empty() {
-                leaving.resend = never();
+            if self.waiting.is_empty() {
+                self.resend = never();
                 out.push(Effect::Departed);
             }
         }
-        self.leaving = Some(leaving);
     }
 
-    pub(crate) fn on_leave_acked(&mut self, from: NodeId, sequence: u64, out: &mut Effects) {
-        let Some(leaving) = &mut self.leaving else { return };
-        if leaving.sequence != sequence || !leaving.waiting.remove(&from) {
+    pub(crate) fn on_ack(&mut self, from: NodeId, sequence: u64, out: &mut Effects) {
+        if self.sequence != sequence || !self.waiting.remove(&from) {
             return;
         }
-        leaving.is_acked = true;
-        if leaving.waiting.is_empty() {
-            leaving.resend = never();
+        self.is_acked = true;
+        if self.waiting.is_empty() {
+            self.resend = never();
             out.push(Effect::Departed);
         }
     }
@@ -135,7 +97,7 @@ const fn never() -> Timestamp {
 mod tests {
     use super::*;
     use crate::machine::tests::{alive, at, events, id, receive, sends, tick, with_peer};
-    use crate::{Event, Tags};
+    use crate::{Event, MemberState, Tags};
 
     #[test]
     fn rejoin_starts_with_empty_member_list() {
@@ -163,7 +125,7 @@ mod tests {
         assert_eq!((*machine.local().tags).clone(), tags);
         machine.rejoin(at(7_000));
         assert_eq!((machine.local().state, machine.local().since), (MemberState::Alive, at(7_000)));
-        let announced = machine.own().statement().presence().unwrap().tags.clone();
+        let announced = machine.topology.own().statement().presence().unwrap().tags.clone();
         assert_eq!(*announced, tags);
     }
 

@@ -120,17 +120,21 @@ mod config;
 #[cfg(feature = "testing")]
 pub mod conformance;
 mod deprecated;
+mod digest;
+mod disseminator;
 mod dormant;
 mod driver;
 mod effect;
+mod error;
 mod event;
 mod exchange;
 mod expulsion;
-mod feed;
 mod gossip;
 mod health;
+mod heartbeat;
 mod inbox;
 mod leave;
+mod lost_members;
 mod machine;
 mod member;
 mod member_log;
@@ -139,12 +143,11 @@ mod message;
 mod metrics;
 pub mod names;
 mod overlay;
-mod partition;
 mod probe;
-mod public_members;
 mod queues;
 mod remote_list;
 mod roster;
+mod shared;
 mod size;
 mod statement;
 #[cfg(feature = "testing")]
@@ -152,26 +155,28 @@ mod static_membership;
 mod suspicion;
 mod swim;
 mod sync;
+mod sync_schedule;
 mod tiers;
+mod topology;
 mod updates;
 
 pub use accusation::Accusation;
 pub use admission::Voucher;
-pub use codec::{CodecError, Decoded};
+pub use codec::Decoded;
+pub use config::PACKET_BYTES_MAX;
 pub use config::{ConfigError, SwimConfig};
 pub use deprecated::*;
 pub use dormant::AssumedMembers;
 pub use driver::SwimDriver;
 pub use effect::{Effect, Effects};
+pub use error::CodecError;
 pub use event::{Event, EventError, EventReceiver};
+pub use heartbeat::{HEARTBEAT_INTERVAL_MAX, HEARTBEAT_INTERVAL_MIN, TIERS_TAG, tiers_tag};
 pub use machine::{Machine, MachineParts};
 pub use member::{Incarnation, Member, MemberState, TAGS_BYTES_MAX, TAGS_MAX, Tags, TagsError};
 pub use member_log::MemberLog;
 pub use membership::{Joined, Membership, MembershipError, SeedFailure, SyncError};
-pub use message::{
-    BucketDigest, DigestEntry, PACKET_BYTES_MAX, Packet, PacketKind, SyncMessage, UnconfirmedSuspicion,
-    Update,
-};
+pub use message::{BucketDigest, DigestEntry, Packet, PacketKind, SyncMessage, UnconfirmedSuspicion, Update};
 pub use metrics::{KindLabel, Refused, RefusedLabel, SwimMetrics};
 pub use queues::Queue;
 pub use remote_list::fetch_members;
@@ -179,4 +184,3 @@ pub use statement::{Statement, StatementError};
 #[cfg(feature = "testing")]
 pub use static_membership::{StaticHub, StaticMembership};
 pub use swim::{Swim, SwimOptions};
-pub use tiers::{HEARTBEAT_INTERVAL_MAX, HEARTBEAT_INTERVAL_MIN, TIERS_TAG, tiers_tag};

@@ -1,9 +1,12 @@
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use macula_proto::{Ed25519Verifier, SecretKey};
 use proptest::prelude::*;
 
 use super::*;
+use crate::health::LocalHealth;
+use crate::message::UnconfirmedSuspicion;
 use crate::{Accusation, Event, Refused, RefusedLabel};
 
 fn key(n: u8) -> SecretKey {
@@ -107,7 +110,7 @@ pub(crate) fn with_peer(links: &[u8]) -> (Machine, Timestamp) {
     for n in links {
         machine.on_link_up(at(1), id(*n), &mut Effects::new());
     }
-    machine.gossip_queue = GossipQueue::new(64, 7);
+    machine.disseminator = Disseminator::new(machine.config.clone(), machine.metrics.clone(), 7);
     (machine, at(1))
 }
 
@@ -121,7 +124,7 @@ fn address_change_is_gossiped() {
     let moved = Contact { addrs: contact(7).addrs, ..contact(1) };
     machine.set_contact(now, moved.clone(), &mut out);
     assert!(matches!(events(&out)[..], [Event::Updated(member)] if *member.contact == moved));
-    assert!(machine.local().incarnation > before && !machine.gossip_queue.is_empty());
+    assert!(machine.local().incarnation > before && machine.disseminator.queued() > 0);
 }
 
 #[test]
@@ -207,10 +210,10 @@ fn ack_echoes_ping_sequence() {
 #[test]
 fn unresponsive_member_is_probed_indirectly_then_suspected_then_dead() {
     let (mut machine, mut now) = with_peer(&[2, 3]);
-    machine.links.remove(&id(3));
+    machine.topology.links_mut().remove(&id(3));
     // Probe only node 3, and fail its dial.
     let mut out = Effects::new();
-    machine.start_probe(now, id(3), None, &mut out);
+    machine.start_probe(now, id(3), &mut out);
     assert_eq!(out, [Effect::Connect(Arc::new(contact(3)))]);
     out.clear();
     machine.on_dial_failed(now, id(3), false, &mut out);
@@ -248,10 +251,10 @@ fn silence(machine: &mut Machine, now: &mut Timestamp, span: Duration) -> Effect
 #[test]
 fn newer_statement_counts_as_ack() {
     let (mut machine, mut now) = with_peer(&[2]);
-    machine.start_probe(now, id(2), None, &mut Effects::new());
+    machine.start_probe(now, id(2), &mut Effects::new());
     receive(&mut machine, now, vec![alive(2, 6)]);
-    let newer = machine.probes.keys().next_back().copied();
-    while machine.probes.keys().next_back() == newer.as_ref() {
+    let newer = machine.prober.due(at(u64::MAX)).pop();
+    while machine.prober.due(at(u64::MAX)).pop() == newer {
         tick(&mut machine, &mut now);
     }
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
@@ -272,7 +275,7 @@ fn unconfirmed_suspect_is_probed_repeatedly() {
 #[test]
 fn unresponsive_neighbour_is_suspected_within_one_and_a_half_periods() {
     let (mut machine, now) = with_peer(&[2, 3]);
-    machine.start_probe(now, id(3), None, &mut Effects::new());
+    machine.start_probe(now, id(3), &mut Effects::new());
     let mut at = now;
     let mut suspected = None;
     while suspected.is_none() && at.since(now) < Duration::from_secs(10) {
@@ -300,7 +303,7 @@ fn unresponsive_neighbour_is_suspected_within_one_and_a_half_periods() {
 fn each_probe_phase_is_retried_before_suspicion() {
     let (mut machine, now) = with_peer(&[2, 3]);
     let mut out = Effects::new();
-    machine.start_probe(now, id(3), None, &mut out);
+    machine.start_probe(now, id(3), &mut out);
     let mut at = now;
     let mut steps = sends(&out);
     let ping = steps[0];
@@ -331,35 +334,35 @@ fn duplicate_ping_req_pings_again_and_acks_once() {
 #[test]
 fn local_health_stays_zero_when_disabled() {
     let mut machine = machine_with(1, SwimConfig { health_max: 0, ..SwimConfig::default() });
-    machine.health.worsen(5);
+    machine.prober.on_suspected();
     assert_eq!(machine.health_score(), 0);
-    assert_eq!(machine.health.scale(Duration::from_secs(1)), Duration::from_secs(1));
+    assert_eq!(machine.prober.health().scale(Duration::from_secs(1)), Duration::from_secs(1));
 }
 
 #[test]
 fn only_target_and_helpers_can_ack_probe() {
     let (mut machine, now) = with_peer(&[2, 3]);
-    machine.links.remove(&id(3));
+    machine.topology.links_mut().remove(&id(3));
     let mut out = Effects::new();
-    machine.start_probe(now, id(3), None, &mut out);
+    machine.start_probe(now, id(3), &mut out);
     machine.on_dial_failed(now, id(3), false, &mut out);
     let (_, _, sequence) = sends(&out)[0];
     machine.on_ack(now, id(9), sequence, &mut out);
-    assert_eq!(machine.probes.len(), 1);
+    assert_eq!(machine.prober.queues()[0].len, 1);
     machine.on_ack(now, id(2), sequence, &mut out);
-    assert!(machine.probes.is_empty());
+    assert!(machine.prober.queues()[0].len == 0);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
 }
 
 #[test]
 fn local_dial_failure_does_not_blame_member() {
     let (mut machine, now) = with_peer(&[2, 3]);
-    machine.links.remove(&id(3));
+    machine.topology.links_mut().remove(&id(3));
     let mut out = Effects::new();
-    machine.start_probe(now, id(3), None, &mut out);
+    machine.start_probe(now, id(3), &mut out);
     out.clear();
     machine.on_dial_failed(now, id(3), true, &mut out);
-    assert!(out.is_empty() && machine.probes.is_empty());
+    assert!(out.is_empty() && machine.prober.queues()[0].len == 0);
 }
 
 #[test]
@@ -371,7 +374,7 @@ fn helper_relays_ack_and_sends_nack_on_timeout() {
     let [(to, PacketKind::Ping, sequence)] = sends(&out)[..] else { panic!("{out:?}") };
     assert_eq!(to, id(3));
     let mut late = Effects::new();
-    machine.expire_relays(now + Duration::from_millis(400), &mut late);
+    machine.expire_probes(now + Duration::from_millis(400), &mut late);
     assert_eq!(sends(&late), [(id(2), PacketKind::Nack, 7)]);
     out.clear();
     machine.on_ack(now, id(3), sequence, &mut out);
@@ -506,7 +509,9 @@ fn forgotten_dead_members_are_redialled() {
     assert_eq!(machine.state_of(&id(2)), None);
     let tries = |machine: &mut Machine, now| {
         let mut out = Effects::new();
-        machine.recontact_next(now, &mut out);
+        machine.lost.cancel_redials();
+        machine.recontact_at = now;
+        machine.redial(now, &mut out);
         out.contains(&Effect::Sync(Arc::new(contact(2))))
     };
     assert!(tries(&mut machine, later));
@@ -519,7 +524,7 @@ fn forgotten_dead_members_are_redialled() {
     let later = later + machine.config.forget_after;
     machine.forget(later);
     receive(&mut machine, later, vec![alive(3, 6)]);
-    assert!(machine.lost_contacts.is_empty(), "a returning member should leave the lost contacts");
+    assert!(machine.lost.queues()[1].len == 0, "a returning member should leave the lost contacts");
 }
 
 #[test]
@@ -583,7 +588,7 @@ proptest! {
             view.into_iter().map(|seen| seen.filter(|(state, _)| state.is_present())).collect()
         };
         prop_assert_eq!(present(view(&one)), present(view(&two)));
-        prop_assert_eq!(one.roster.buckets(), two.roster.buckets());
+        prop_assert_eq!(one.topology.roster().buckets(), two.topology.roster().buckets());
     }
 }
 

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use macula_proto::NodeId;
 use prost::Message as _;
 
+use crate::config::PACKET_BYTES_MAX;
 use crate::{Accusation, Incarnation, MemberState, Statement};
-
-/// Maximum size of a datagram in bytes, including framing.
-pub const PACKET_BYTES_MAX: usize = 1_150;
 
 /// Maximum packet overhead: 5 bytes of framing, 11 for the sequence number and 34 for the target.
 const PACKET_OVERHEAD_BYTES: usize = 50;
@@ -150,4 +148,10 @@ pub struct DigestEntry {
     pub incarnation: Incarnation,
     /// The member's state as seen by the sender.
     pub state: MemberState,
+}
+
+impl Packet {
+    pub(crate) const fn new(kind: PacketKind, sequence: u64, updates: Vec<Update>) -> Self {
+        Self { kind, sequence, target: None, updates }
+    }
 }

@@ -7,26 +7,15 @@
 use std::net::IpAddr;
 
 use macula_proto::NodeId;
-use sha2::{Digest, Sha256};
 
 use crate::Statement;
-
-/// Maximum number of rings.
-pub(crate) const RINGS_MAX: usize = 8;
+use crate::config::RINGS_MAX;
 
 /// An accuser is trusted if, on some ring, fewer than this many members are expected between it and the
 /// subject.
 const MONITOR_DISTANCE_MAX: u128 = 8;
 
-/// Returns the position of `id` on each ring.
-pub(crate) fn positions(id: &NodeId) -> [u64; RINGS_MAX] {
-    std::array::from_fn(|ring| {
-        let hash = Sha256::new().chain_update([ring as u8]).chain_update(id.as_bytes()).finalize();
-        u64::from_be_bytes(std::array::from_fn(|i| hash[i]))
-    })
-}
-
-/// The members that are on this node's rings. See the `tiers` module.
+/// The members that are on this node's rings. See the `topology` module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     All,

@@ -7,7 +7,7 @@ use macula_transport::{StreamTx, Transport};
 
 use crate::exchange::{read_step, send_all};
 use crate::message::{BUCKETS, Update};
-use crate::{Member, MemberState, SyncError, SyncMessage, sync};
+use crate::{Member, MemberState, SyncError, SyncMessage, digest};
 
 /// Returns the members that `peer` considers alive or suspect, including `peer` itself, sorted by id.
 ///
@@ -34,7 +34,7 @@ pub async fn fetch_members<T: Transport>(
 
     let ids = states.keys().copied().collect::<Vec<_>>();
     let mut wants = Vec::new();
-    sync::exchange(Vec::new(), &ids, true, &mut wants);
+    digest::exchange(Vec::new(), &ids, true, &mut wants);
     send_all(&mut tx, &wants).await?;
     tx.finish()?;
     let mut members = BTreeMap::new();

@@ -8,9 +8,13 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as Slot;
 use macula_proto::{Contact, NodeId, Reachability, Timestamp};
 
-use crate::message::BUCKETS;
+use crate::message::{BUCKETS, UPDATES_BYTES_MAX, UnconfirmedSuspicion, Update};
 use crate::statement::Presence;
 use crate::{Incarnation, Member, MemberState, Statement};
+
+/// Maximum size of the statements sent in reply to stale accusations. Half a packet leaves space for updates
+/// about the peer itself.
+const CORRECTIONS_BYTES_MAX: usize = UPDATES_BYTES_MAX / 2;
 
 /// A member list entry. It takes 24 bytes, excluding the shared statement.
 #[derive(Clone, Debug)]
@@ -315,6 +319,56 @@ impl Roster {
 
     fn hash(&self, id: &NodeId) -> u64 {
         keyed(self.hash_key, id)
+    }
+
+    pub(crate) fn state_of(&self, id: &NodeId) -> Option<MemberState> {
+        self.get(id).map(Entry::state)
+    }
+
+    /// Returns the contact of a member that has not left.
+    pub(crate) fn contact_of(&self, id: &NodeId) -> Option<Arc<Contact>> {
+        Some(self.get(id)?.statement.presence()?.contact.clone())
+    }
+
+    /// Returns the updates that let `id` refute this node's view that it is not alive (Lifeguard §IV-C). A
+    /// dead member also receives its own latest statement, since it may have lost its incarnation in a
+    /// restart.
+    pub(crate) fn updates_to_refute(&self, id: &NodeId) -> Vec<Update> {
+        let Some(entry) = self.get(id) else { return Vec::new() };
+        let doubt = Update::Doubt(UnconfirmedSuspicion { id: *id, incarnation: entry.incarnation() });
+        match entry.state() {
+            MemberState::Alive => Vec::new(),
+            MemberState::Suspect => vec![doubt],
+            MemberState::Dead => vec![Update::Statement(entry.statement().clone()), doubt],
+            MemberState::Left => vec![Update::Statement(entry.statement().clone())],
+        }
+    }
+
+    /// If `update` is a stale accusation, appends the subject's newer statement to `corrections`, space
+    /// permitting. The subject may be this node.
+    pub(crate) fn correct(&self, update: &Update, corrections: &mut Vec<Update>) {
+        let (id, incarnation) = match update {
+            Update::Suspect(accusation) | Update::Dead(accusation) => {
+                (accusation.subject(), accusation.incarnation())
+            }
+            Update::Doubt(doubt) => (doubt.id, doubt.incarnation),
+            Update::Statement(_) => return,
+        };
+        let Some(entry) = self.get(&id) else { return };
+        let is_outdated = match entry.state() {
+            MemberState::Left => incarnation <= entry.incarnation(),
+            MemberState::Alive | MemberState::Suspect | MemberState::Dead => {
+                incarnation < entry.incarnation()
+            }
+        };
+        if !is_outdated {
+            return;
+        }
+        let newer = Update::Statement(entry.statement().clone());
+        let bytes = corrections.iter().chain([&newer]).map(Update::wire_len).sum::<usize>();
+        if bytes <= CORRECTIONS_BYTES_MAX && !corrections.contains(&newer) {
+            corrections.push(newer);
+        }
     }
 }
 

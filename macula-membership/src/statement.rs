@@ -14,10 +14,11 @@ use macula_proto::{
     PublicKey, Reachability, SignedError, Signer, UnixMillis, Verifier, decode, open, seal, wire,
 };
 use prost::Message as _;
+use sha2::{Digest, Sha256};
 
+use crate::config::RINGS_MAX;
+use crate::heartbeat::chosen_heartbeat_interval;
 use crate::member::{TagsError, check_tags};
-use crate::overlay::{self, RINGS_MAX};
-use crate::tiers::chosen_heartbeat_interval;
 use crate::{Incarnation, TIERS_TAG, Tags};
 
 /// Maximum size of a statement body, enough for eight addresses, the largest tags and the numeric fields.
@@ -217,7 +218,7 @@ impl Statement {
 
     /// Returns the member's position on each overlay ring.
     pub(crate) fn positions(&self) -> &[u64; RINGS_MAX] {
-        self.positions.get_or_init(|| overlay::positions(&self.id))
+        self.positions.get_or_init(|| positions(&self.id))
     }
 
     /// Orders two statements by the same member, so that the greater one wins. Compares incarnations, then
@@ -302,4 +303,12 @@ pub(crate) fn compact(signed: wire::Signed) -> wire::Signed {
         public_key: copy(&signed.public_key),
         signature: copy(&signed.signature),
     }
+}
+
+/// Returns the position of `id` on each ring.
+pub(crate) fn positions(id: &NodeId) -> [u64; RINGS_MAX] {
+    std::array::from_fn(|ring| {
+        let hash = Sha256::new().chain_update([ring as u8]).chain_update(id.as_bytes()).finalize();
+        u64::from_be_bytes(std::array::from_fn(|i| hash[i]))
+    })
 }

@@ -21,6 +21,13 @@ use macula_proto::{NodeId, Timestamp};
 
 use crate::Accusation;
 
+/// Suspicion timeouts are extended once more than a quarter of the members, and more than four, are
+/// suspected.
+const MASS_SUSPICION_SHARE: usize = 4;
+
+/// Growth of the timeout multiplier with the fraction of members suspected beyond that threshold.
+const MASS_SUSPICION_SCALE: f64 = 8.0;
+
 /// Maximum number of confirmations that shorten a suspicion.
 const CONFIRMATIONS_MAX: usize = 8;
 
@@ -238,6 +245,14 @@ impl Suspicion {
         let share = ((confirmed + 1) as f64).ln() / ((confirmations + 1) as f64).ln();
         self.started + max.saturating_sub(max.saturating_sub(min).mul_f64(share.clamp(0.0, 1.0)))
     }
+}
+
+/// Returns the multiplier of the minimum suspicion timeout while many members are suspected at once. A
+/// malicious member or a local network fault is then more likely than mass failure, and the refutations take
+/// longer to spread.
+pub(crate) fn mass_suspicion_scale(suspects: usize, present: usize) -> f64 {
+    let usual = (present / MASS_SUSPICION_SHARE).max(MASS_SUSPICION_SHARE);
+    1.0 + MASS_SUSPICION_SCALE * suspects.saturating_sub(usual) as f64 / present.max(1) as f64
 }
 
 #[cfg(test)]

@@ -2,31 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use macula_proto::erase::boxed;
-use macula_proto::{Clock, Contact, Frame, NodeId, Signer, Timestamp, Verifier};
+use macula_proto::{Clock, Contact, Frame, NodeId, Signer, Verifier};
 use macula_transport::{FairLimiter, PeerEvent, ResetCode, StreamTx as _, Target, Transport, TransportError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::task::JoinSet;
 
 use crate::driver::SwimDriver;
-use crate::effect::{Effect, Effects};
-use crate::exchange;
-use crate::inbox::{Inbox, Input, IoTask};
+use crate::exchange::{self, join_through};
+use crate::inbox::{Inbox, Input};
 use crate::machine::{Machine, MachineParts};
 use crate::member::check_tags;
 use crate::metrics::{Refused, SwimMetrics};
+use crate::shared::{SEEDS_MAX, Shared, Snapshot};
 use crate::{
     EventReceiver, Incarnation, Joined, Member, MemberState, Membership, MembershipError, SeedFailure,
     SwimConfig, SyncError, Tags, TagsError, Voucher,
 };
-
-/// Maximum number of seeds remembered for retries.
-const SEEDS_MAX: usize = 16;
 
 /// Maximum number of concurrent syncs served for one peer. A peer needs two if it joins through two addresses
 /// of this node.
@@ -37,12 +34,6 @@ const SYNCS_PER_PEER_MAX: usize = 2;
 const FILLING_WAIT_DIVISOR: u32 = 4;
 
 const ADMISSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Maximum number of sync attempts with a seed that is reachable but overloaded.
-const JOIN_ATTEMPTS: u32 = 4;
-
-/// Maximum time that a sync with one seed waits for a sync with another seed to finish.
-const JOIN_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Number of protocol periods without any message after which a node has lost contact. It exceeds the
 /// slowest probe interval that the default `health_max` allows.
@@ -72,39 +63,6 @@ impl<T: Transport> std::fmt::Debug for Swim<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Swim({}, {} members)", self.shared.id.short(), self.shared.metrics.members.get())
     }
-}
-
-/// The state that all clones share.
-pub(crate) struct Shared<T> {
-    pub(crate) id: NodeId,
-    pub(crate) transport: T,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) config: SwimConfig,
-    pub(crate) metrics: SwimMetrics,
-    pub(crate) inbox: Inbox,
-    /// Wakes the driver when an input arrived or a timer may have changed.
-    pub(crate) wake: Notify,
-    machine: Mutex<Machine>,
-    /// Current version of the member list. The snapshot is rebuilt lazily when it falls behind.
-    version: AtomicU64,
-    snapshot: ArcSwap<Snapshot>,
-    events: broadcast::Sender<crate::Event>,
-    departed: watch::Sender<bool>,
-    pub(crate) seeds: Mutex<Vec<Target>>,
-    /// Serialises syncs with seeds, so that later ones only transfer the remaining differences.
-    joining: tokio::sync::Mutex<()>,
-    /// Held by an inbound sync that began while this node knew no other member.
-    filling: tokio::sync::Mutex<()>,
-    /// Limits concurrent inbound syncs.
-    answering: FairLimiter,
-    /// When another node last sent a membership message or answered a join.
-    last_heard: Mutex<Timestamp>,
-}
-
-/// The members at one version of the member list, in order of id.
-struct Snapshot {
-    version: u64,
-    members: Arc<[Member]>,
 }
 
 /// Optional settings of a [`Swim`].
@@ -193,7 +151,7 @@ impl<T: Transport> Swim<T> {
     /// Creates a driver to replace one that has ended. It resumes with the same state. Run only one at a
     /// time.
     pub fn driver(&self) -> SwimDriver<T> {
-        SwimDriver::new(self.clone())
+        SwimDriver::new(self.shared.clone())
     }
 
     /// Returns the membership metrics.
@@ -231,13 +189,14 @@ impl<T: Transport> Swim<T> {
     /// Encodes the member list for [`import_members`](Self::import_members). Returns `None` unless some member is
     /// private, since the list is cheap to transfer otherwise.
     pub fn export_members(&self) -> Option<Vec<u8>> {
-        self.shared.machine.lock().export_members()
+        let machine = self.shared.machine.lock();
+        machine.dormant.export(&machine.topology)
     }
 
     /// Supplies the member list of an earlier run, so that only its changes have to be transferred. Its members are not
     /// listed until a peer confirms them. Damaged entries are ignored.
     pub fn import_members(&self, saved: Vec<u8>) {
-        self.shared.machine.lock().import_members(saved.into());
+        self.shared.machine.lock().dormant.import(saved.into());
     }
 
     /// Starts to leave, and tells the other members not to expect this node back. Call
@@ -284,8 +243,9 @@ impl<T: Transport> Swim<T> {
             return None;
         }
         let machine = self.shared.machine.lock();
-        let is_unanswered = machine.tiers.unanswered_since.is_some_and(|at| now.since(at) >= UNANSWERED_MIN);
-        (is_unanswered || !machine.relies_on_heartbeats()).then_some(silence)
+        let is_unanswered =
+            machine.prober.unanswered_since().is_some_and(|at| now.since(at) >= UNANSWERED_MIN);
+        (is_unanswered || !machine.topology.relies_on_heartbeats()).then_some(silence)
     }
 
     /// Reports that `id` has left traffic or a dial unanswered. If either node is private and the member is
@@ -325,7 +285,10 @@ impl<T: Transport> Swim<T> {
         self.note_contact();
         let timeout = self.shared.config.stream_timeout;
         // All sites return to a restarted hub at once. They wait, since each retry would cross an uplink.
-        let may_wait = self.shared.machine.lock().is_or_was_private(&from);
+        let may_wait = {
+            let machine = self.shared.machine.lock();
+            machine.topology.is_private(&from) || machine.dormant.is_private(&from)
+        };
         let admission = async {
             loop {
                 match self.shared.answering.begin(from) {
@@ -404,100 +367,4 @@ impl<T: Transport> Membership for Swim<T> {
     fn set_tags(&self, tags: Tags) -> Result<(), MembershipError> {
         Ok(self.shared.with_machine(|machine, now, out| machine.set_tags(now, tags, out))?)
     }
-}
-
-impl<T: Transport> Shared<T> {
-    /// Calls the state machine and performs its effects. The lock is held throughout to keep versions, events
-    /// and packets in order, so nothing here may block.
-    pub(crate) fn with_machine<R>(&self, act: impl FnOnce(&mut Machine, Timestamp, &mut Effects) -> R) -> R {
-        let mut machine = self.machine.lock();
-        let mut out = Effects::new();
-        let result = act(&mut machine, self.clock.now(), &mut out);
-        self.publish(&machine);
-        for effect in out {
-            self.perform(effect);
-        }
-        self.wake.notify_one();
-        result
-    }
-
-    pub(crate) fn deadline(&self) -> Timestamp {
-        self.machine.lock().deadline()
-    }
-
-    fn publish(&self, machine: &Machine) {
-        self.metrics.suspects.set(machine.suspects_len() as i64);
-        self.metrics.local_health.set(machine.health_score().into());
-        self.metrics.members.set(if machine.has_left() { 1 } else { machine.members_len() as i64 });
-        self.version.store(machine.version(), Ordering::Release);
-    }
-
-    /// Returns the current snapshot, rebuilding it if necessary. This is lazy because sorting thousands of
-    /// members on every change would dominate the cost of the protocol.
-    fn members(&self) -> Arc<[Member]> {
-        let snapshot = self.snapshot.load();
-        if snapshot.version == self.version.load(Ordering::Acquire) {
-            return snapshot.members.clone();
-        }
-        let machine = self.machine.lock();
-        let version = machine.version();
-        let mut members: Vec<Member> =
-            if machine.has_left() { vec![machine.local()] } else { machine.members().collect() };
-        drop(machine);
-        members.sort_unstable_by_key(Member::id);
-        let members: Arc<[Member]> = members.into();
-        self.snapshot.store(Arc::new(Snapshot { version, members: members.clone() }));
-        members
-    }
-
-    fn perform(&self, effect: Effect) {
-        match effect {
-            Effect::Send { to, packet } => {
-                // Send errors are treated as packet loss, except that the state machine must learn of a lost
-                // connection.
-                let sent = packet.to_frame().map(|frame| self.transport.datagram(to, frame));
-                if matches!(sent, Ok(Err(TransportError::NotConnected(_)))) {
-                    self.inbox.push_link(Input::LinkDown(to));
-                }
-            }
-            Effect::Connect(contact) => self.inbox.push_io_task(IoTask::Dial(contact)),
-            Effect::Sync(contact) => self.inbox.push_io_task(IoTask::Sync(contact)),
-            Effect::RetrySeeds => self.inbox.push_io_task(IoTask::RetrySeeds),
-            Effect::Event(event) => {
-                tracing::debug!(?event, "membership");
-                // Sending fails only if there are no subscribers.
-                let _ = self.events.send(event);
-            }
-            Effect::Departed => {
-                self.departed.send_replace(true);
-            }
-        }
-    }
-
-    fn remember(&self, seeds: &[Target]) {
-        let mut known = self.seeds.lock();
-        for seed in seeds {
-            if !known.contains(seed) && known.len() < SEEDS_MAX {
-                known.push(seed.clone());
-            }
-        }
-    }
-}
-
-/// Connects to a seed and syncs with it. Waits up to a second for a sync with another seed, and retries if
-/// the seed is overloaded.
-pub(crate) async fn join_through<T: Transport>(shared: &Shared<T>, seed: Target) -> Result<(), SyncError> {
-    let timeout = shared.config.stream_timeout;
-    let connect = tokio::time::timeout(timeout, shared.transport.connect(seed));
-    let peer = connect.await.map_err(|_| SyncError::TimedOut(timeout))??;
-    let _permit = tokio::time::timeout(JOIN_LOCK_TIMEOUT, shared.joining.lock()).await;
-    let mut pause = Duration::from_millis(250);
-    for _ in 1..JOIN_ATTEMPTS {
-        match exchange::initiate(shared, peer.id).await {
-            Err(SyncError::Stream(_)) => tokio::time::sleep(pause).await,
-            outcome => return outcome,
-        }
-        pause *= 2;
-    }
-    exchange::initiate(shared, peer.id).await
 }

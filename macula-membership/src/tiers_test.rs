@@ -1,13 +1,20 @@
 use std::sync::Arc;
+use std::time::Duration;
 
-use macula_proto::{Contact, NETWORK_TAG, SecretKey, UnixMillis};
+use macula_proto::{Contact, IdPrefix, NETWORK_TAG, SecretKey, UnixMillis};
 
 use super::*;
+use crate::heartbeat::{
+    HEARTBEAT_INTERVAL_MAX, HEARTBEAT_INTERVAL_MIN, HEARTBEAT_PERIODS, TIERS_TAG, chosen_heartbeat_interval,
+    tiers_tag,
+};
 use crate::machine::MachineParts;
 use crate::machine::tests::{id, receive, sends, with_peer};
 use crate::message::{BucketDigest, DigestEntry, Packet, PacketKind};
 use crate::statement::Presence;
-use crate::{Accusation, Incarnation, SwimConfig, SwimMetrics, SyncMessage, Tags, Update};
+use crate::sync_schedule::SyncSchedule;
+use crate::topology::UNTESTED_PERIODS;
+use crate::{Accusation, Incarnation, Statement, SwimConfig, SwimMetrics, SyncMessage, Tags, Update};
 
 const HUB: u8 = 2;
 const SECOND: Duration = Duration::from_secs(1);
@@ -139,7 +146,7 @@ fn member_of_an_earlier_release_restores_the_common_rings() {
     assert_eq!(machine.neighbours(), [id(HUB)]);
     receive(&mut machine, now, vec![alive(3, 1, Tags::new())]);
     run(&mut machine, &mut now, 2, true);
-    assert!(machine.neighbours().iter().any(|id| machine.is_private(id)));
+    assert!(machine.neighbours().iter().any(|id| machine.topology.is_private(id)));
 }
 
 #[test]
@@ -169,7 +176,7 @@ fn differing_hashes_start_syncs_with_backoff() {
         }
         synced(&out).len()
     };
-    let own = machine.roster.list_hash();
+    let own = machine.topology.roster().list_hash();
     assert_eq!(syncs(&mut machine, own, 10), 0);
     assert_eq!(syncs(&mut machine, !own, 1), 0);
     assert_eq!(syncs(&mut machine, !own, 200), 8);
@@ -315,7 +322,10 @@ fn returning_site_is_sent_only_the_changes_however_long_it_was_away() {
         hub.raise_incarnation(now, Incarnation::default());
         assert!(sync(now, &mut hub, &mut site) <= 6);
         assert!(sync(now, &mut site, &mut hub) <= 6);
-        assert_eq!((site.members_len(), site.roster.list_hash()), (21, hub.roster.list_hash()));
+        assert_eq!(
+            (site.members_len(), site.topology.roster().list_hash()),
+            (21, hub.topology.roster().list_hash())
+        );
     }
 }
 
@@ -324,7 +334,7 @@ fn restarted_hub_restores_the_saved_members_that_a_running_site_confirms() {
     let (mut site, before, now) = site_and_hub();
     site.mark_dead(now, id(10), &mut Effects::new());
     let mut hub = restarted_hub(now);
-    hub.import_members(before.export_members().unwrap().into());
+    hub.dormant.import(before.dormant.export(&before.topology).unwrap().into());
     assert_eq!(hub.members_len(), 1);
     assert!(sync(now, &mut site, &mut hub) <= 6);
     assert_eq!((hub.members_len(), hub.state_of(&id(10))), (21, None));
@@ -336,7 +346,7 @@ fn two_restarted_nodes_do_not_confirm_each_others_saved_members() {
     let (mut site, _) = with_peer(&[]);
     let mut hub = restarted_hub(now);
     for machine in [&mut site, &mut hub] {
-        machine.import_members(before.export_members().unwrap().into());
+        machine.dormant.import(before.dormant.export(&before.topology).unwrap().into());
     }
     sync(now, &mut site, &mut hub);
     assert!((10..30).all(|n| hub.state_of(&id(n)).or(site.state_of(&id(n))).is_none()));
@@ -345,12 +355,12 @@ fn two_restarted_nodes_do_not_confirm_each_others_saved_members() {
 #[test]
 fn damaged_saved_members_are_fetched_again() {
     let (_, mut hub, now) = site_and_hub();
-    let saved = hub.export_members().unwrap();
+    let saved = hub.dormant.export(&hub.topology).unwrap();
     for at in (0..saved.len()).step_by(97) {
         let mut damaged = saved.clone();
         damaged[at] ^= 0x55;
         let (mut site, _) = with_peer(&[]);
-        site.import_members(damaged.into());
+        site.dormant.import(damaged.into());
         sync(now, &mut site, &mut hub);
         sync(now, &mut site, &mut hub);
         assert!((10..30).all(|n| site.state_of(&id(n)) == Some(MemberState::Alive)), "byte {at}");
@@ -363,8 +373,8 @@ fn first_sync_after_a_join_does_not_go_to_another_site() {
     machine.set_tags(now, tags("local"), &mut Effects::new()).unwrap();
     receive(&mut machine, now, vec![alive(HUB, 6, tags("public relay"))]);
     receive(&mut machine, now, (10..60).map(|n| alive(n, 6, tags("private"))).collect());
-    machine.timers.probe = now + SECOND;
-    machine.timers.sync = now;
+    machine.prober.reset(now + SECOND);
+    machine.sync_schedule = SyncSchedule::new(machine.config.clone(), now);
     let mut out = Effects::new();
     machine.on_timeout(now, &mut out);
     assert_eq!(synced(&out), [id(HUB)]);
@@ -381,14 +391,14 @@ fn first_site_gives_a_restarted_hub_the_sites_that_it_has_presumed_dead() {
     assert_eq!(hub.members_len(), 22);
     sync(now, &mut machine, &mut hub);
     sync(now, &mut machine, &mut hub);
-    assert_eq!(machine.roster.list_hash(), hub.roster.list_hash());
+    assert_eq!(machine.topology.roster().list_hash(), hub.topology.roster().list_hash());
 }
 
 #[test]
 fn returning_site_announces_itself_only_if_the_hub_does_not_list_it() {
     for is_listed in [true, false] {
         let (mut machine, mut now) = node("private");
-        let before = machine.own().statement().clone();
+        let before = machine.topology.own().statement().clone();
         run(&mut machine, &mut now, 120, false);
         let mut hub = restarted_hub(now);
         let mut known = vec![alive(10, 6, tags("private site=8.8.8.10"))];
@@ -407,7 +417,10 @@ fn sites_stay_off_each_others_rings_while_a_restarted_hub_tests_its_reachability
     let out = run(&mut machine, &mut now, UNTESTED_PERIODS - 1, true);
     assert_eq!((machine.neighbours(), dials(&out)), (vec![id(HUB)], 0));
     run(&mut machine, &mut now, 3, true);
-    assert!(machine.neighbours().iter().any(|id| machine.is_private(id)), "the hub has stayed local");
+    assert!(
+        machine.neighbours().iter().any(|id| machine.topology.is_private(id)),
+        "the hub has stayed local"
+    );
 }
 
 #[test]
@@ -432,7 +445,7 @@ fn reconnected_site_syncs_once_and_then_only_if_the_hash_differs() {
     machine.on_link_up(now, id(HUB), &mut Effects::new());
     assert_eq!(synced(&run(&mut machine, &mut now, 5, true)), [id(HUB)]);
     let mut out = Effects::new();
-    machine.on_list_hash(now, id(HUB), !machine.roster.list_hash(), &mut out);
+    machine.on_list_hash(now, id(HUB), !machine.topology.roster().list_hash(), &mut out);
     assert_eq!(synced(&out), [id(HUB)]);
 }
 

@@ -8,36 +8,14 @@ use std::time::Duration;
 use macula_proto::{Contact, NodeId, Timestamp};
 
 use crate::effect::{Effect, Effects};
-use crate::machine::{Machine, recipients};
-use crate::message::{PacketKind, UPDATES_BYTES_MAX, Update};
+use crate::machine::Machine;
+use crate::message::{Packet, PacketKind, Update};
 use crate::metrics::Refused;
-use crate::overlay::{is_monitor, monitors};
 use crate::roster::Entry;
-use crate::suspicion::TimeoutBounds;
 use crate::{Accusation, Event, Incarnation, Member, MemberState, Statement};
-
-/// Largest mesh in which a suspect's distinct monitors are counted. Larger meshes assume one per ring.
-const COUNTED_MONITORS_MAX: usize = 256;
-
-/// Maximum number of contacts retained for dead members whose tombstones have expired.
-pub(crate) const LOST_CONTACTS_MAX: usize = 64;
-
-/// Retention of those contacts, as a multiple of [`forget_after`](crate::SwimConfig::forget_after).
-const LOST_CONTACTS_AGE_FACTOR: u32 = 24;
-
-/// Maximum size of the statements sent in reply to stale accusations. Half a packet leaves space for updates
-/// about the peer itself.
-const CORRECTIONS_BYTES_MAX: usize = UPDATES_BYTES_MAX / 2;
 
 /// Maximum number of refutations by this node within the minimum suspicion timeout.
 const REFUTATIONS_PER_SUSPICION: u32 = 3;
-
-/// Suspicion timeouts are extended once more than a quarter of the members, and more than four, are
-/// suspected.
-const MASS_SUSPICION_SHARE: usize = 4;
-
-/// Growth of the timeout multiplier with the fraction of members suspected beyond that threshold.
-const MASS_SUSPICION_SCALE: f64 = 8.0;
 
 /// Time without a statement after which another process with this node's key is considered gone. While it is
 /// in the same mesh, its statements arrive every few seconds, and at least with every sync.
@@ -59,7 +37,7 @@ impl Machine {
             Update::Statement(statement) => self.on_statement(now, source, statement, true, out),
             Update::Suspect(accusation) | Update::Dead(accusation) => {
                 if !self.on_accusation(now, source, accusation, out) {
-                    self.mark_known(source, update);
+                    self.disseminator.mark_known(&self.topology, source, update);
                 }
             }
             Update::Doubt(doubt) => {
@@ -67,13 +45,6 @@ impl Machine {
                     self.refute(now, doubt.incarnation);
                 }
             }
-        }
-    }
-
-    /// Records that `source` already has `update`, so that it is not sent there.
-    fn mark_known(&mut self, source: Option<NodeId>, update: &Update) {
-        if let Some(source) = source {
-            self.gossip_queue.mark_known(&source, update, recipients(&self.config, &self.overlay));
         }
     }
 
@@ -94,7 +65,7 @@ impl Machine {
         if self.expelled.contains(&id) {
             return;
         }
-        let known = self.roster.get(&id);
+        let known = self.topology.roster().get(&id);
         if let Some(entry) = known {
             match statement.precedence(entry.statement()) {
                 Ordering::Less => {
@@ -102,21 +73,30 @@ impl Machine {
                     // it can supersede it.
                     if source == Some(id) && statement.incarnation() < entry.incarnation() {
                         let proof = Update::Statement(entry.statement().clone());
-                        self.send(id, PacketKind::Gossip, 0, None, vec![proof], out);
+                        self.disseminator.send(
+                            &self.topology,
+                            id,
+                            Packet::new(PacketKind::Gossip, 0, vec![proof]),
+                            out,
+                        );
                     }
                     return;
                 }
                 Ordering::Equal => {
                     if spread {
-                        self.mark_known(source, &Update::Statement(statement.clone()));
+                        self.disseminator.mark_known(
+                            &self.topology,
+                            source,
+                            &Update::Statement(statement.clone()),
+                        );
                     }
                     return;
                 }
                 Ordering::Greater => {}
             }
         }
-        let full = known.is_none() && self.roster.len() >= self.config.members_max;
-        if full && self.tombstones.is_empty() {
+        let full = known.is_none() && self.topology.roster().len() >= self.config.members_max;
+        if full && !self.lost.has_tombstones() {
             self.metrics.refuse(Refused::MembersFull);
             return;
         }
@@ -124,7 +104,9 @@ impl Machine {
             self.metrics.refuse(Refused::Forged);
             return;
         }
-        if known.is_none() && !self.admits(&id) || full && !self.forget_oldest(now) {
+        if known.is_none() && !self.unvouched.admit(&id, self.topology.roster())
+            || full && !self.forget_oldest(now, Duration::ZERO)
+        {
             self.metrics.refuse(Refused::MembersFull);
             return;
         }
@@ -133,11 +115,11 @@ impl Machine {
             None => self.apply_leave(now, statement, out),
         }
         if spread {
-            self.spread(now, Update::Statement(statement.clone()), source);
+            self.disseminator.spread(&self.topology, now, Update::Statement(statement.clone()), source);
         }
     }
 
-    /// Starts or confirms a suspicion if the accuser is a [plausible monitor](is_monitor) of the subject, or
+    /// Starts or confirms a suspicion if the accuser is a [plausible monitor](crate::overlay::is_monitor) of the subject, or
     /// refutes the accusation if it concerns this node. Returns whether it was new and accepted.
     ///
     /// The accusation must name the subject's currently known incarnation. One for a newer incarnation will
@@ -154,7 +136,10 @@ impl Machine {
         if self.expelled.contains(&by) {
             return false;
         }
-        let Some((subject, accuser)) = self.roster.get(&id).zip(self.roster.get(&by)) else { return false };
+        let Some((subject, accuser)) = self.topology.roster().get(&id).zip(self.topology.roster().get(&by))
+        else {
+            return false;
+        };
         let state = subject.state();
         let protected_until = subject.protected_until();
         let ends_grace = self.ends_grace(accuser, subject);
@@ -168,7 +153,7 @@ impl Machine {
         if !is_new || !named {
             return false;
         }
-        if !self.is_credible(accuser, subject) {
+        if !self.topology.is_credible(accuser, subject) {
             self.metrics.refuse(Refused::NoWatcher);
             return false;
         }
@@ -210,15 +195,7 @@ impl Machine {
             self.suspicions.end_grace(accusation.subject());
         }
         self.suspicions.confirm(accusation.subject(), accusation.accuser());
-        self.spread(now, Update::Suspect(accusation), source);
-    }
-
-    /// Returns whether `accuser` is allowed to accuse `subject`.
-    fn is_credible(&self, accuser: &Entry, subject: &Entry) -> bool {
-        let rings = self.config.rings;
-        let present = self.roster.present();
-        is_monitor(accuser.statement(), subject.statement(), rings, present)
-            || self.is_tier_monitor(accuser.statement(), subject.statement())
+        self.disseminator.spread(&self.topology, now, Update::Suspect(accusation), source);
     }
 
     /// Refutes a suspicion of this node by raising its incarnation.
@@ -227,17 +204,20 @@ impl Machine {
     /// signed. Refutations are rate limited. Members that received the last one postpone accusations for a
     /// while, and a member whose own probes fail repeats its accusation.
     pub(crate) fn refute(&mut self, now: Timestamp, incarnation: Incarnation) {
-        if self.leaving.is_some() || incarnation != self.own().incarnation() || self.has_just_refuted(now) {
+        if self.leaving.is_some()
+            || incarnation != self.topology.own().incarnation()
+            || self.has_just_refuted(now)
+        {
             return;
         }
         self.refuted = Some(now);
         self.raise_incarnation(now, incarnation);
-        self.health.worsen(1);
+        self.prober.on_suspected();
         self.metrics.refutations.inc();
     }
 
     fn has_just_refuted(&self, now: Timestamp) -> bool {
-        let pause = self.shortest_suspicion() / REFUTATIONS_PER_SUSPICION;
+        let pause = self.topology.shortest_suspicion() / REFUTATIONS_PER_SUSPICION;
         self.refuted.is_some_and(|at| now.since(at) < pause)
     }
 
@@ -245,7 +225,7 @@ impl Machine {
     /// earlier run with a fast clock, or from another process with the same key. In both cases this node
     /// raises its incarnation above it.
     fn on_own_statement(&mut self, now: Timestamp, statement: &Arc<Statement>, out: &mut Effects) {
-        let is_newer = statement.precedence(self.own().statement()).is_gt();
+        let is_newer = statement.precedence(self.topology.own().statement()).is_gt();
         if !is_newer || self.leaving.is_some() {
             return;
         }
@@ -279,8 +259,8 @@ impl Machine {
 
     /// Starts or confirms a suspicion of `id` after a failed probe.
     pub(crate) fn accuse(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
-        let Some(entry) = self.roster.get(&id) else { return };
-        let ends_grace = self.ends_grace(self.own(), entry);
+        let Some(entry) = self.topology.roster().get(&id) else { return };
+        let ends_grace = self.ends_grace(self.topology.own(), entry);
         match entry.state() {
             MemberState::Alive => {
                 let accusation = self.accusation(now, entry);
@@ -295,7 +275,7 @@ impl Machine {
     }
 
     fn accusation(&self, now: Timestamp, entry: &Entry) -> Arc<Accusation> {
-        let grace = self.until_heartbeat(now, &entry.id());
+        let grace = self.topology.until_heartbeat(now, &entry.id());
         Arc::new(Accusation::with_grace(&*self.signer, entry.id(), entry.incarnation(), grace))
     }
 
@@ -308,138 +288,59 @@ impl Machine {
         out: &mut Effects,
     ) {
         let id = accusation.subject();
-        let Some(entry) = self.roster.get(&id) else { return };
+        let Some(entry) = self.topology.roster().get(&id) else { return };
         let statement = entry.statement().clone();
-        let bounds = self.bounds(entry);
-        self.roster.put(statement, MemberState::Suspect, now);
+        let bounds = self.topology.bounds(entry);
+        self.topology.roster_mut().put(statement, MemberState::Suspect, now);
         self.suspicions.start(now, accusation.clone(), bounds);
-        self.spread(now, Update::Suspect(accusation), source);
+        self.disseminator.spread(&self.topology, now, Update::Suspect(accusation), source);
         self.metrics.suspected.inc();
         self.emit(&id, Event::Suspected, out);
     }
 
-    /// Gossips an accusation again halfway through the minimum timeout, so that members with a newer
-    /// statement [reply with it](Self::correct).
-    pub(crate) fn repeat_accusation(&mut self, now: Timestamp, accusation: Arc<Accusation>) {
-        // Dependants are left out, because they know no more than their hubs.
-        if self.gossip_queue.push(now, Update::Suspect(accusation), None) {
-            self.metrics.gossip_dropped.inc();
-        }
-    }
-
-    /// If `update` is a stale accusation, appends the subject's newer statement to `corrections`, space
-    /// permitting. The subject may be this node.
-    pub(crate) fn correct(&self, update: &Update, corrections: &mut Vec<Update>) {
-        let (id, incarnation) = match update {
-            Update::Suspect(accusation) | Update::Dead(accusation) => {
-                (accusation.subject(), accusation.incarnation())
-            }
-            Update::Doubt(doubt) => (doubt.id, doubt.incarnation),
-            Update::Statement(_) => return,
-        };
-        let Some(entry) = self.roster.get(&id) else { return };
-        let is_outdated = match entry.state() {
-            MemberState::Left => incarnation <= entry.incarnation(),
-            MemberState::Alive | MemberState::Suspect | MemberState::Dead => {
-                incarnation < entry.incarnation()
-            }
-        };
-        if !is_outdated {
-            return;
-        }
-        let newer = Update::Statement(entry.statement().clone());
-        let bytes = corrections.iter().chain([&newer]).map(Update::wire_len).sum::<usize>();
-        if bytes <= CORRECTIONS_BYTES_MAX && !corrections.contains(&newer) {
-            corrections.push(newer);
-        }
-    }
-
     /// Declares a member dead after its suspicion timed out.
     pub(crate) fn declare_dead(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
-        let Some(entry) = self.roster.get(&id) else { return };
+        let Some(entry) = self.topology.roster().get(&id) else { return };
         // Peers would reject the accusation unless this node is a plausible monitor. Another site's death is for
         // its hubs to report.
-        let is_other_site = self.is_private(&self.me)
-            && self.is_across_uplink(&id)
-            && !self.hubs_of(entry.statement()).is_empty();
-        let accusation =
-            (!is_other_site && self.is_credible(self.own(), entry)).then(|| self.accusation(now, entry));
+        let is_other_site = self.topology.is_private(&self.me)
+            && self.topology.is_across_uplink(&id)
+            && !self.topology.hubs_of(entry.statement()).is_empty();
+        let accusation = (!is_other_site && self.topology.is_credible(self.topology.own(), entry))
+            .then(|| self.accusation(now, entry));
         self.mark_dead(now, id, out);
         if let Some(accusation) = accusation {
-            self.spread(now, Update::Dead(accusation), None);
+            self.disseminator.spread(&self.topology, now, Update::Dead(accusation), None);
         }
     }
 
     /// Marks a member as dead locally and emits the event.
     pub(crate) fn mark_dead(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
-        let Some(entry) = self.roster.get(&id) else { return };
-        self.roster.put(entry.statement().clone(), MemberState::Dead, now);
+        let Some(entry) = self.topology.roster().get(&id) else { return };
+        let statement = entry.statement().clone();
+        self.topology.roster_mut().put(statement.clone(), MemberState::Dead, now);
         self.stop_tracking(now, id);
-        self.schedule_redial(now);
-        self.on_member_lost(now, &id);
+        if self.lost.on_dead(now, &statement, &self.topology, &mut self.rng) {
+            self.topology.set_may_be_missed(true);
+        }
         self.metrics.confirmed.inc();
         self.emit(&id, Event::Confirmed, out);
-    }
-
-    /// Removes expired tombstones and lost contacts.
-    pub(crate) fn forget(&mut self, now: Timestamp) {
-        while let Some((at, id)) = self.tombstones.front().copied()
-            && now.since(at) >= self.config.forget_after
-        {
-            self.tombstones.pop_front();
-            self.forget_if_gone_since(now, at, &id);
-        }
-        while let Some((at, _)) = self.lost_contacts.front()
-            && now.since(*at) >= self.config.forget_after * LOST_CONTACTS_AGE_FACTOR
-        {
-            self.lost_contacts.pop_front();
-        }
-    }
-
-    /// Evicts the oldest tombstone. Returns whether there was one.
-    fn forget_oldest(&mut self, now: Timestamp) -> bool {
-        while let Some((at, id)) = self.tombstones.pop_front() {
-            if self.forget_if_gone_since(now, at, &id) {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Removes `id` if its tombstone dates from `at`. The member may have returned since, or died again and
-    /// have a later entry in the queue.
-    fn forget_if_gone_since(&mut self, now: Timestamp, at: Timestamp, id: &NodeId) -> bool {
-        let Some(entry) = self.roster.get(id).filter(|entry| entry.is_gone_since(at)) else { return false };
-        if entry.state() == MemberState::Dead
-            && self.redials(id)
-            && let Some(member) = entry.member()
-        {
-            if self.lost_contacts.len() >= LOST_CONTACTS_MAX {
-                self.lost_contacts.pop_front();
-            }
-            self.lost_contacts.push_back((now, member.contact));
-        }
-        if self.tiers.presumed_dead.remove(id) && self.dormant.len() < self.config.members_max {
-            self.dormant.insert(*id, entry.statement().clone());
-        }
-        self.roster.remove(id);
-        true
     }
 
     /// Applies a newer, verified alive statement.
     fn apply_alive(&mut self, now: Timestamp, statement: &Arc<Statement>, out: &mut Effects) {
         let id = statement.id();
-        let before = self.roster.get(&id).cloned();
+        let before = self.topology.roster().get(&id).cloned();
         // A statement with the same incarnation is not a refutation.
         let not_raised = before.as_ref().filter(|entry| entry.incarnation() == statement.incarnation());
         let state = not_raised.map_or(MemberState::Alive, Entry::state);
-        self.roster.put(statement.clone(), state, now);
-        let Some(after) = self.roster.get(&id).and_then(Entry::member) else { return };
+        self.topology.roster_mut().put(statement.clone(), state, now);
+        let Some(after) = self.topology.roster().get(&id).and_then(Entry::member) else { return };
         if !state.is_present() {
             return;
         }
-        if self.overlay.insert(statement) {
-            self.link_successors(now);
+        if self.topology.monitor(statement) {
+            self.prober.link_successors(&self.topology, now);
         }
         let known = before.as_ref().and_then(Entry::member);
         let refutes = |known: &Member| known.incarnation < after.incarnation && !differs(known, &after);
@@ -447,7 +348,8 @@ impl Machine {
             // A higher incarnation with no other change is a refutation. This node may have missed the
             // accusation or only just learned of the member, so protect the member in case that accusation
             // arrives late.
-            self.roster.protect(&id, now + self.shortest_suspicion());
+            let until = now + self.topology.shortest_suspicion();
+            self.topology.roster_mut().protect(&id, until);
             self.suspicions.drop_postponed(&id);
         }
         let was = before.as_ref().map(Entry::state);
@@ -457,9 +359,10 @@ impl Machine {
             out.push(Effect::Event(Event::Refuted(after.clone())));
         }
         if !was.is_some_and(MemberState::is_present) {
-            self.lost_contacts.retain(|(_, contact)| contact.id != id);
-            self.tiers.on_joined(&id);
-            self.on_member_back(now, &id);
+            self.topology.on_joined(&id);
+            if self.lost.on_joined(&id) && self.leaving.is_none() {
+                self.sync_schedule.restart(now);
+            }
             self.metrics.joined.inc();
             out.push(Effect::Event(Event::Joined(after)));
         } else if known.is_some_and(|known| differs(&known, &after)) {
@@ -470,8 +373,8 @@ impl Machine {
     /// Applies a verified leave statement.
     fn apply_leave(&mut self, now: Timestamp, statement: &Arc<Statement>, out: &mut Effects) {
         let id = statement.id();
-        let before = self.roster.get(&id).cloned();
-        self.roster.put(statement.clone(), MemberState::Left, now);
+        let before = self.topology.roster().get(&id).cloned();
+        self.topology.roster_mut().put(statement.clone(), MemberState::Left, now);
         self.stop_tracking(now, id);
         let was_present = before.as_ref().filter(|entry| entry.state().is_present());
         if let Some(member) = was_present.and_then(Entry::member) {
@@ -483,53 +386,33 @@ impl Machine {
     /// Cancels the suspicion and probes of a dead or departed member, and queues its tombstone.
     fn stop_tracking(&mut self, now: Timestamp, id: NodeId) {
         self.suspicions.end(&id);
-        self.tiers.presumed_dead.remove(&id);
-        self.probes.retain(|_, probe| probe.target != id);
-        self.rtts.remove(&id);
-        if self.overlay.remove(&id, self.roster.present_statements()) {
-            self.link_successors(now);
+        self.prober.forget(&id);
+        if self.topology.stop_monitoring(&id) {
+            self.prober.link_successors(&self.topology, now);
         }
-        self.tombstones.push_back((now, id));
-        // Entries for members that came back stay in the queue, so it needs its own bound.
-        if self.tombstones.len() > 2 * self.config.members_max {
-            self.tombstones.pop_front();
-        }
-    }
-
-    /// Returns the minimum suspicion timeout for the current mesh size.
-    fn shortest_suspicion(&self) -> Duration {
-        let scale = (self.roster.present().max(10) as f64).log10();
-        self.config.suspect_timeout.mul_f64(scale)
-    }
-
-    /// Returns the timeout bounds for a new suspicion of `entry` (Lifeguard §IV-B).
-    fn bounds(&self, entry: &Entry) -> TimeoutBounds {
-        let present = self.roster.present();
-        let min = self.shortest_suspicion();
-        let watchers = if self.is_tiered() {
-            self.tier_monitors(entry.statement())
-        } else if present <= COUNTED_MONITORS_MAX {
-            monitors(entry.statement(), self.config.rings, self.roster.present_statements())
-        } else {
-            self.config.rings
-        };
-        let confirmations = watchers.saturating_sub(1);
-        // With only two members, no third member can confirm, so waiting longer does not help.
-        let factor = if present <= 2 { 1 } else { self.config.suspect_timeout_max_factor };
-        TimeoutBounds { min, max: min * factor, confirmations }
+        self.lost.add_tombstone(now, id);
     }
 
     fn emit(&self, id: &NodeId, event: fn(Member) -> Event, out: &mut Effects) {
-        out.extend(self.roster.get(id).and_then(Entry::member).map(event).map(Effect::Event));
+        out.extend(self.topology.roster().get(id).and_then(Entry::member).map(event).map(Effect::Event));
     }
-}
 
-/// Returns the multiplier of the minimum suspicion timeout while many members are suspected at once. A
-/// malicious member or a local network fault is then more likely than mass failure, and the refutations take
-/// longer to spread.
-pub(crate) fn mass_suspicion_scale(suspects: usize, present: usize) -> f64 {
-    let usual = (present / MASS_SUSPICION_SHARE).max(MASS_SUSPICION_SHARE);
-    1.0 + MASS_SUSPICION_SCALE * suspects.saturating_sub(usual) as f64 / present.max(1) as f64
+    /// Removes expired tombstones and lost contacts.
+    pub(crate) fn forget(&mut self, now: Timestamp) {
+        while self.forget_oldest(now, self.config.forget_after) {}
+        self.lost.expire_contacts(now);
+    }
+
+    /// Removes the member with the oldest tombstone if that has reached `age_min`. Returns whether there was one.
+    fn forget_oldest(&mut self, now: Timestamp, age_min: Duration) -> bool {
+        let Some(statement) = self.lost.take_tombstone(now, age_min, &self.topology) else { return false };
+        let id = statement.id();
+        if self.topology.end_presumption(&id) {
+            self.dormant.insert(statement);
+        }
+        self.topology.roster_mut().remove(&id);
+        true
+    }
 }
 
 /// Returns whether the contact, tags or instance of a member changed.
