@@ -130,17 +130,18 @@ mod watch_holders;
 mod watch_registry;
 mod watchers;
 
+pub use bucket::TableEntry;
 pub use config::{KademliaConfig, Quotas, SubnetLimits};
 pub use deprecated::*;
 pub use driver::KademliaDriver;
 pub use lookup::{LookupStep, LookupTrace, StepOutcome};
-pub use message::{Find, Findings, MessageError, Request, Response, StoreOutcome, Stored};
+pub use message::{Find, Findings, MessageError, Refusal, Request, Response, StoreOutcome, Stored};
 pub use metrics::{DhtMetrics, RefusalLabel};
 pub use node::{Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
 pub use record::{RecordBody, RecordError, SignedRecord, TTL_MAX};
 pub use service::Kademlia;
-pub use store::{Page, Put, Refusal, Store};
-pub use table::{BucketSnapshot, InsertOutcome, Table, TableEntry, TableSnapshot};
+pub use store::{Page, Put, Store};
+pub use table::{BucketSnapshot, InsertOutcome, Table, TableSnapshot};
 
 #[cfg(test)]
 mod attack_test;

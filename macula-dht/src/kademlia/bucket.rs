@@ -14,9 +14,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use macula_proto::{NodeId, Timestamp};
-
-use super::table::TableEntry;
+use macula_proto::{Contact, NodeId, Timestamp};
 
 /// A k-bucket and its replacement cache.
 #[derive(Debug, Default)]
@@ -92,6 +90,22 @@ impl Bucket {
             self.waiting.remove(at);
         }
     }
+}
+
+/// A contact in the routing table and its liveness data.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TableEntry {
+    /// The node's id and addresses.
+    pub contact: Contact,
+    /// Time at which the contact was added. For an entry in the replacement cache, the time at which it was
+    /// last seen.
+    pub since: Timestamp,
+    /// Time at which the contact was last seen.
+    pub seen: Timestamp,
+    /// Smoothed round-trip time, or `None` if it has not been measured.
+    pub rtt: Option<Duration>,
+    /// Number of consecutive failed requests.
+    pub failures: u32,
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Capabilities, Clock, Contact, Key, NodeId, wire};
-use macula_transport::Transport;
+use macula_transport::{PeerInfo, Transport};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -16,7 +16,6 @@ use super::member_queue::{MemberQueue, MemberReport};
 use super::message::{Request, Response};
 use super::node::{ConnectedPeer, Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
 use super::requester::{Answer, Completion, Requester};
-use super::service::contact_of;
 use super::table::TableSnapshot;
 use super::watch_registry::WatchRegistry;
 use crate::{Announced, DirectoryError, Found};
@@ -399,4 +398,14 @@ fn connected_peers(transport: &impl Transport) -> Vec<ConnectedPeer> {
 /// Sends a reply, ignoring the error if the caller is no longer waiting.
 fn send_reply<A>(reply: ReplySender<A>, answer: A) {
     let _ = reply.send(answer);
+}
+
+/// Returns a peer's advertised contact. If it has no addresses and this node dialled it, the dialled address
+/// is used.
+pub(super) fn contact_of(peer: &PeerInfo) -> Contact {
+    let mut contact = peer.contact.clone();
+    if contact.addrs.is_empty() && peer.dialled {
+        contact.addrs.push(peer.remote);
+    }
+    contact
 }

@@ -30,6 +30,7 @@ use macula_proto::{Contact, Distance, Key, NodeId, Timestamp};
 use super::config::SubnetLimits;
 use super::message::Find;
 use super::record::SignedRecord;
+pub(super) use path::Answer;
 use path::{Path, QueriedSubnets, State, fingerprint};
 
 /// The target and limits of a lookup.
@@ -58,20 +59,6 @@ pub(super) struct LookupParams {
     pub(super) hops_max: u32,
     /// Time at which the lookup returns its partial result.
     pub(super) deadline: Timestamp,
-}
-
-/// A peer's response with verified records.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Answer {
-    /// Contacts referred by the peer.
-    pub(super) contacts: Vec<Contact>,
-    pub(super) records: Vec<Arc<SignedRecord>>,
-    /// Total number of records that the peer holds under the key, as reported by the peer.
-    pub(super) estimate: usize,
-    /// Whether there are further pages.
-    pub(super) more: bool,
-    /// Whether the peer registered the watch.
-    pub(super) watching: bool,
 }
 
 /// A running lookup.

@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets, linear_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
-use super::store::Refusal;
+use super::message::Refusal;
 
 /// A node's directory metrics. Clones share the same counts.
 #[derive(Clone, Debug)]

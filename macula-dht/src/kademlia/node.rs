@@ -3,41 +3,62 @@
 //! Pass the current time to every command and `on_*` method, and call [`Node::on_timeout`] when
 //! [`Node::deadline`] is reached. Methods append effects to `out`. The caller must perform these effects in
 //! order before the next call.
+//!
+//! Each part of the node keeps its own state, and reaches the mesh through the shared `Context`. The node passes the results
+//! of one part to the next, in `announcing.rs`, `finding.rs`, `serving.rs`, `assigning.rs` and `maintenance.rs`.
 
 mod announcing;
 mod assigning;
+mod bootstrap;
+mod context;
 mod effect;
 mod fallback;
 mod finding;
 mod hedge;
+mod holder;
+mod lookups;
 mod maintenance;
+mod own_records;
+mod probes;
+mod pushes;
 mod reminding;
 mod replication;
+mod results;
 mod serving;
+mod store_op;
 mod watching;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{
-    Contact, Events, Gate, Key, NodeId, Signer, Timers, Timestamp, UnixMillis, Verifier, report, wire,
-};
+use macula_proto::{Contact, Events, Gate, Key, NodeId, Signer, Timers, Timestamp, Verifier, report, wire};
 use rand::rngs::StdRng;
-use rand::{Rng, RngExt, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::config::KademliaConfig;
 use super::instances::PeerInstances;
-use super::message::{Find, Request, Response};
+use super::message::{Request, Response};
 use super::metrics::DhtMetrics;
 use super::record::SignedRecord;
 use super::roles::Roles;
 use super::skew::Skew;
 use super::store::Store;
 use super::table::{InsertOutcome, Table, TableSnapshot};
-use super::watch_holders::SharedContacts;
 use super::watchers::Watchers;
+use bootstrap::Bootstrap;
+use context::{Context, Purpose, Requests, StoreOpId};
+use fallback::{Connections, ListPeers};
+use holder::{Holder, LocalRecords};
+use lookups::Lookups;
+use own_records::OwnRecords;
+use probes::Probes;
+use pushes::{AfterPush, Pushes};
+use reminding::Reminders;
+use replication::Handovers;
+use store_op::StoreOp;
+use watching::Watches;
 
 pub use effect::{Done, Effect, Failure, Now, Op, ReplyTo, RequestId};
 
@@ -45,130 +66,27 @@ pub(super) use fallback::ConnectedPeer;
 #[cfg(test)]
 pub(super) use watching::WATCHES_SCANNED;
 
-use announcing::{OwnRecord, StoreOp};
-use fallback::Connections;
-use finding::{Bootstrap, RunningLookup};
-use hedge::HedgeTimer;
-use reminding::Reminders;
-use replication::Handover;
-use serving::{AfterPush, Push};
-use watching::WatchedKey;
-
 /// The sans-IO Kademlia state machine of one node.
 pub struct Node {
-    local: Contact,
-    config: KademliaConfig,
-    signer: Arc<dyn Signer>,
-    verifier: Arc<dyn Verifier>,
-    gate: Arc<dyn Gate>,
+    cx: Context,
+    own: OwnRecords,
+    holder: Holder,
+    watches: Watches,
+    lookups: Lookups,
+    pushes: Pushes,
+    handovers: Handovers,
+    probes: Probes,
     /// The gate's generation when the records were last checked against its policy.
     gate_generation: u64,
-    metrics: DhtMetrics,
-    events: Events,
-    rng: StdRng,
-    table: Table,
-    roles: Roles,
     connections: Connections,
-    store: Store,
-    /// Whether to retain persistent records that their announcer has stopped renewing.
-    keeps_abandoned: bool,
     watchers: Watchers,
     reminders: Reminders,
-    instances: PeerInstances,
     skew: Skew,
-    own: BTreeMap<Key, OwnRecord>,
-    watched: BTreeMap<Key, WatchedKey>,
-    watch_contacts: SharedContacts,
-    /// Dead or departed nodes whose records are hidden from at least one watch.
-    hidden: BTreeSet<NodeId>,
-    /// Contacts that are suspected dead or whose last request failed. Lookups do not wait for them.
-    silent: BTreeSet<NodeId>,
-    running: BTreeMap<LookupId, RunningLookup>,
-    /// Number of running background lookups.
-    background: usize,
     storing: BTreeMap<StoreOpId, StoreOp>,
-    pushes: BTreeMap<PushId, Push>,
-    handovers: BTreeMap<NodeId, Handover>,
-    requests: BTreeMap<RequestId, Sent>,
     bootstrap: Option<Bootstrap>,
     /// Delay before the next lookup of this node's own id.
     self_lookup_interval: Duration,
-    /// Contacts learned from a third party that are waiting to be probed.
-    unprobed: VecDeque<Contact>,
-    probing: BTreeSet<NodeId>,
-    timers: Timers<Timer>,
-    /// Maintenance tasks deferred by the limit on background lookups.
-    backlog: BTreeSet<Timer>,
-    /// The last task taken from `backlog`, used as a round-robin cursor.
-    caught_up: Option<Timer>,
-    hedge_timer: HedgeTimer,
-    /// Wall-clock time of the last activity, used to detect a long suspension.
-    last_active: UnixMillis,
-    last_sequence: u64,
-    last_number: u64,
 }
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct LookupId(u64);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct StoreOpId(u64);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct PushId(u64);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Timer {
-    /// A request has timed out.
-    Request(RequestId),
-    /// A lookup has a slow peer, or has timed out.
-    Lookup(LookupId),
-    /// Watchers did not acknowledge in time.
-    Push(PushId),
-    /// One of this node's records must be republished.
-    Republish(Key),
-    /// A watched key must be looked up again.
-    Renew(Key),
-    /// A stored record expires.
-    Expire,
-    /// The persistent records under a key may need to be replicated.
-    Replicate(Key),
-    /// The next batch of records must be sent to a new node.
-    HandOver(NodeId),
-    /// This node's own id must be looked up again.
-    Neighbours,
-    /// Stale buckets must be refreshed, and expired watches removed.
-    Maintenance,
-    /// The roles must be assigned again.
-    Roles,
-    /// Watchers must be reminded to renew their watches.
-    Remind,
-}
-
-#[derive(Debug)]
-struct Sent {
-    to: Contact,
-    at: Timestamp,
-    purpose: Purpose,
-}
-
-/// The operation that a request belongs to.
-#[derive(Clone, Copy, Debug)]
-enum Purpose {
-    Lookup(LookupId),
-    Fallback { lookup: LookupId, key: Key },
-    Store(StoreOpId),
-    Push { push: PushId, key: Key },
-    Handover(u64),
-    Reminder { until: Timestamp },
-    Probe,
-}
-
-/// Maximum number of contacts waiting to be probed.
-const UNPROBED_MAX: usize = 256;
-
-/// Maximum number of concurrent probes.
-const PROBING_MAX: usize = 16;
 
 /// The first self-lookup after a bootstrap is delayed by the refresh interval divided by this value, which
 /// gives 15 s by default.
@@ -194,47 +112,39 @@ impl Node {
         seed: u64,
     ) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut node = Self {
+        let cx = Context {
             table: Table::new(local.id, &config, rng.random()),
-            store: Store::new(local.id, config.quotas, config.subnets),
-            watchers: Watchers::new(config.quotas),
-            reminders: Reminders::default(),
-            hedge_timer: HedgeTimer::new(config.hedge_max),
-            self_lookup_interval: config.refresh_interval / SELF_LOOKUPS_PER_REFRESH,
-            rng,
             local,
             config,
             signer,
             verifier,
-            gate_generation: gate.generation(),
             gate,
             metrics,
             events: Events::default(),
+            rng,
             roles: Roles::default(),
-            connections: Connections::default(),
-            keeps_abandoned: true,
             instances: PeerInstances::default(),
-            skew: Skew::default(),
-            own: BTreeMap::new(),
-            watched: BTreeMap::new(),
-            watch_contacts: SharedContacts::default(),
-            hidden: BTreeSet::new(),
             silent: BTreeSet::new(),
-            running: BTreeMap::new(),
-            background: 0,
-            storing: BTreeMap::new(),
-            pushes: BTreeMap::new(),
-            handovers: BTreeMap::new(),
-            requests: BTreeMap::new(),
-            bootstrap: None,
-            unprobed: VecDeque::new(),
-            probing: BTreeSet::new(),
             timers: Timers::default(),
-            backlog: BTreeSet::new(),
-            caught_up: None,
-            last_active: now.unix,
-            last_sequence: 0,
-            last_number: 0,
+            requests: Requests::default(),
+        };
+        let mut node = Self {
+            own: OwnRecords::default(),
+            holder: Holder::new(Store::new(cx.local.id, cx.config.quotas, cx.config.subnets), now),
+            watches: Watches::default(),
+            lookups: Lookups::new(cx.config.hedge_max),
+            pushes: Pushes::default(),
+            handovers: Handovers::default(),
+            probes: Probes::default(),
+            gate_generation: cx.gate.generation(),
+            connections: Connections::default(),
+            watchers: Watchers::new(cx.config.quotas),
+            reminders: Reminders::default(),
+            skew: Skew::default(),
+            storing: BTreeMap::new(),
+            bootstrap: None,
+            self_lookup_interval: cx.config.refresh_interval / SELF_LOOKUPS_PER_REFRESH,
+            cx,
         };
         node.schedule_maintenance(now);
         node
@@ -242,34 +152,34 @@ impl Node {
 
     /// Returns this node's contact.
     pub fn local(&self) -> &Contact {
-        &self.local
+        &self.cx.local
     }
 
     /// Returns the node's event stream.
     pub const fn events(&self) -> &Events {
-        &self.events
+        &self.cx.events
     }
 
     /// Returns the routing table.
     pub fn table(&self) -> &Table {
-        &self.table
+        &self.cx.table
     }
 
     /// Returns the records held for other nodes.
     pub fn store(&self) -> &Store {
-        &self.store
+        self.holder.store()
     }
 
     /// Returns the contacts that failed their last request or are suspected dead, and have not been seen
     /// since.
     pub fn silent(&self) -> &BTreeSet<NodeId> {
-        &self.silent
+        &self.cx.silent
     }
 
     /// Returns the signed envelopes of all persistent records on this node, including its own.
     pub fn persistent_records(&self) -> Vec<wire::Signed> {
-        let held = self.store.keys().flat_map(|key| self.store.at(key));
-        let own = self.own.values().map(|own| &own.record);
+        let held = self.holder.store().keys().flat_map(|key| self.holder.store().at(key));
+        let own = self.own.iter();
         held.chain(own)
             .filter(|record| record.is_persistent())
             .map(|record| record.envelope().clone())
@@ -279,47 +189,31 @@ impl Node {
     /// Sets whether to retain persistent records that their announcer has stopped renewing. They are retained
     /// only while the store has space.
     pub fn keep_abandoned(&mut self, keeps: bool) {
-        self.keeps_abandoned = keeps;
+        self.holder.keep_abandoned(keeps);
     }
 
     /// Returns a snapshot of the routing table.
     pub fn snapshot(&self, now: Now) -> TableSnapshot {
-        self.table.snapshot(now.at)
+        self.cx.table.snapshot(now.at)
     }
 
     /// Returns the time at which [`on_timeout`](Self::on_timeout) must next be called.
     pub fn deadline(&self) -> Option<Timestamp> {
-        self.timers.next()
+        self.cx.timers.next()
     }
 
     /// Updates this node's contact and, if it changed, republishes the records that contain it.
     pub fn set_local(&mut self, now: Now, local: Contact) {
-        if self.local == local {
+        if self.cx.local == local {
             return;
         }
-        self.local = local;
-        let keys: Vec<Key> = self.own.keys().copied().collect();
-        for key in keys {
-            self.timers.set_by(Timer::Republish(key), now.at);
-        }
+        self.cx.local = local;
+        self.own.republish_all(&mut self.cx, now);
     }
 
     /// Probes a contact learned from a third party, and adds it to the routing table if it responds.
     pub fn add_contact(&mut self, now: Now, contact: Contact, out: &mut Vec<Effect>) {
-        let is_known = contact.id == self.local.id
-            || contact.addrs.is_empty()
-            || self.table.get(&contact.id).is_some()
-            || self.probing.contains(&contact.id);
-        if is_known || !self.roles.admits(&contact.id) {
-            return;
-        }
-        if self.probing.len() < PROBING_MAX {
-            self.probe(now, contact, out);
-        } else if self.unprobed.len() < UNPROBED_MAX {
-            self.unprobed.push_back(contact);
-        } else {
-            self.metrics.overloads.inc();
-        }
+        self.probes.offer(&mut self.cx, now, contact, out);
     }
 
     /// Handles a new authenticated connection to `contact`.
@@ -329,27 +223,25 @@ impl Node {
 
     /// Marks a node as suspected dead. Lookups do not wait for the node until it is seen again.
     pub fn peer_suspected(&mut self, id: &NodeId) {
-        if self.table.get(id).is_some() {
-            self.silent.insert(*id);
-        }
+        self.cx.suspect(id);
     }
 
     /// Removes a node that died or left, and hides its records. Do not call this merely because a connection
     /// closed.
     pub fn peer_lost(&mut self, now: Now, id: &NodeId, out: &mut Vec<Effect>) {
-        self.table.remove(id);
-        self.silent.remove(id);
+        self.cx.table.remove(id);
+        self.cx.silent.remove(id);
         self.connections.mark_lost(id);
         self.skew.forget(id);
-        self.store.hide(id);
-        self.hide_watched(id, now, out);
-        self.owe_reminder(now, id, Duration::ZERO);
-        self.forget_reminders_of(id);
+        self.holder.store_mut().hide(id);
+        self.watches.hide(id, now, out);
+        self.reminders.schedule(&mut self.cx, &self.watchers, now, id, Duration::ZERO);
+        self.watches.forget_reminders_of(id);
         self.watchers.forget(id);
         self.handovers.remove(id);
-        self.unprobed.retain(|contact| contact.id != *id);
+        self.probes.dequeue(id);
         let asked: Vec<RequestId> =
-            self.requests.iter().filter(|(_, sent)| sent.to.id == *id).map(|(id, _)| *id).collect();
+            self.cx.requests.iter().filter(|(_, sent)| sent.to.id == *id).map(|(id, _)| *id).collect();
         for request in asked {
             self.on_failure(now, request, Failure::Peer, out);
         }
@@ -364,33 +256,34 @@ impl Node {
 
     #[cfg(test)]
     pub(super) fn set_life(&mut self, life: u64) {
-        self.config.life = life;
+        self.cx.config.life = life;
     }
 
     /// Sets a peer's current process instance, as reported by the membership layer. Non-persistent records
     /// from the peer's earlier instances are discarded.
     pub fn set_peer_instance(&mut self, now: Now, id: &NodeId, life: u64, out: &mut Vec<Effect>) {
-        if self.instances.set(*id, life) {
-            self.store.forget(id, |body| self.instances.is_past(body));
-            self.forget_watched(id, now, out);
-            self.forget_reminders_of(id);
-            self.forget_persistent_at(id);
-            if self.roles.private_members() > 0 {
+        if self.cx.instances.set(*id, life) {
+            self.holder.store_mut().forget(id, |body| self.cx.instances.is_past(body));
+            self.watches.forget_past(&self.cx, id, now, out);
+            self.watches.forget_reminders_of(id);
+            self.own.forget_persistent_at(id);
+            if self.cx.roles.private_members() > 0 {
                 // The peer may have been the only holder.
                 self.replace_holder(now, id);
-            } else if let Some(known) = self.table.get(id).filter(|_| self.table.len() == 1) {
+            } else if let Some(known) = self.cx.table.get(id).filter(|_| self.cx.table.len() == 1) {
                 // Its clock may now be ahead, and a single peer cannot set that back.
-                self.probe(now, known.contact.clone(), out);
+                let contact = known.contact.clone();
+                self.probes.start(&mut self.cx, now, contact, out);
             }
-            self.hand_over_again(now, id);
+            self.handovers.restart(&mut self.cx, LocalRecords::new(&self.own, &self.holder), now, id);
             self.gauge();
         }
     }
 
     /// Restores the hidden records of a node that is alive again, and notifies the watchers of those records.
     pub fn peer_back(&mut self, now: Now, id: &NodeId, out: &mut Vec<Effect>) {
-        self.show_watched(id, now, out);
-        let records = self.store.show(id);
+        self.watches.unhide(id, now, out);
+        let records = self.holder.store_mut().show(id);
         if !records.is_empty() {
             self.notify_watchers(now, &records, AfterPush::Nothing, out);
         }
@@ -406,7 +299,7 @@ impl Node {
         to: ReplyTo,
         out: &mut Vec<Effect>,
     ) {
-        self.note_time(now.unix);
+        self.holder.note_time(now.unix);
         // A peer may only supply its own addresses.
         let sender = sender.filter(|sender| sender.id == from && !sender.addrs.is_empty());
         if let Some(sender) = sender.clone() {
@@ -417,9 +310,9 @@ impl Node {
             Request::Store(records) => self.on_store(now, records, to, out),
             Request::Notify(records) => {
                 if records.is_empty() {
-                    self.on_reminder(now, from);
+                    self.watches.on_reminder(&mut self.cx, now, from);
                 }
-                self.on_notify(now, records, to, out);
+                self.watches.on_notify(&self.cx, now, records, to, out);
             }
         }
         self.gauge();
@@ -427,11 +320,11 @@ impl Node {
 
     /// Handles a peer's response.
     pub fn on_response(&mut self, now: Now, id: RequestId, response: Response, out: &mut Vec<Effect>) {
-        let Some(sent) = self.take_request(id) else { return };
+        let Some(sent) = self.cx.take_request(id) else { return };
         let took = now.at - sent.at;
         // The round trips within a site would make every server appear slow.
-        if !(self.roles.is_client() && self.roles.is_private(&sent.to.id)) {
-            self.hedge_timer.sample(took);
+        if !(self.cx.roles.is_client() && self.cx.roles.is_private(&sent.to.id)) {
+            self.lookups.sample_round_trip(took);
         }
         self.observe(now, sent.to.clone(), Some(took), out);
         if let Response::Found(found) = &response {
@@ -445,52 +338,53 @@ impl Node {
                 self.fallback_answered(now, lookup, key, &sent.to.id, &found, out);
             }
             (Purpose::Store(storing), Response::Stored(stored)) => {
-                self.store_answered(now, storing, sent.to, stored, out);
+                self.advance_store(now, storing, out, |op, cx, _| op.on_stored(cx, sent.to, stored));
             }
             (Purpose::Push { push, key }, Response::Notified(unwatched)) => {
                 if unwatched.contains(&key) {
                     self.watchers.remove(&key, &sent.to.id);
                 }
-                self.push_settled(now, push, id, true, out);
+                let done = self.pushes.on_response(&mut self.cx, push, id, true);
+                self.finish_push(now, done, out);
             }
             (Purpose::Handover(number), Response::Stored(stored)) => {
                 self.handed_over(now, &sent.to.id, number, stored.outcomes, out);
             }
             (Purpose::Probe, Response::Found(_)) | (Purpose::Reminder { .. }, Response::Notified(_)) => {}
             (purpose, _) => {
-                self.metrics.garbage.inc();
+                self.cx.metrics.garbage.inc();
                 self.request_failed(now, id, &sent.to, purpose, out);
             }
         }
-        self.probe_next(now, out);
+        self.probes.start_queued(&mut self.cx, now, out);
         self.gauge();
     }
 
     /// Handles the failure of an outbound request.
     pub fn on_failure(&mut self, now: Now, id: RequestId, failure: Failure, out: &mut Vec<Effect>) {
-        let Some(sent) = self.take_request(id) else { return };
+        let Some(sent) = self.cx.take_request(id) else { return };
         match failure {
             Failure::Peer => {
-                self.metrics.requests_failed.inc();
+                self.cx.metrics.requests_failed.inc();
                 // An assigned holder has no replacement, so it stays until membership reports its death.
-                if !self.roles.is_holder(&sent.to.id) {
-                    self.table.failed(&sent.to.id, sent.at);
+                if !self.cx.roles.is_holder(&sent.to.id) {
+                    self.cx.table.failed(&sent.to.id, sent.at);
                 }
-                self.peer_suspected(&sent.to.id);
+                self.cx.suspect(&sent.to.id);
             }
             Failure::Local => {
-                self.metrics.overloads.inc();
+                self.cx.metrics.overloads.inc();
             }
         }
         self.request_failed(now, id, &sent.to, sent.purpose, out);
-        self.probe_next(now, out);
+        self.probes.start_queued(&mut self.cx, now, out);
         self.gauge();
     }
 
     /// Handles expired timers. Call this when the [`deadline`](Self::deadline) is reached.
     pub fn on_timeout(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.note_time(now.unix);
-        while let Some(timer) = self.timers.pop(now.at) {
+        self.holder.note_time(now.unix);
+        while let Some(timer) = self.cx.timers.pop(now.at) {
             self.fire(now, timer, out);
         }
         self.gauge();
@@ -498,90 +392,53 @@ impl Node {
 
     /// Serialises the routing table's contacts for storage on disk.
     pub fn save_table(&self) -> Bytes {
-        self.table.save()
+        self.cx.table.save()
     }
 
     /// Updates the routing table after a response or authenticated connection from `contact`.
     fn observe(&mut self, now: Now, contact: Contact, rtt: Option<Duration>, out: &mut Vec<Effect>) {
-        self.note_time(now.unix);
-        self.probing.remove(&contact.id);
-        if self.silent.remove(&contact.id) && self.roles.is_holder(&contact.id) {
+        self.holder.note_time(now.unix);
+        self.probes.end(&contact.id);
+        if self.cx.silent.remove(&contact.id) && self.cx.roles.is_holder(&contact.id) {
             self.on_holder_recovered(now, &contact);
         }
         self.peer_back(now, &contact.id, out);
-        if contact.addrs.is_empty() || !self.roles.admits(&contact.id) {
+        if contact.addrs.is_empty() || !self.cx.roles.admits(&contact.id) {
             return;
         }
-        let buckets = self.table.bucket_count();
-        match self.table.observe(now.at, contact.clone(), rtt) {
+        let buckets = self.cx.table.bucket_count();
+        match self.cx.table.observe(now.at, contact.clone(), rtt) {
             InsertOutcome::Added => self.new_contact(now, &contact, out),
             InsertOutcome::Drawn => {
-                self.metrics.contacts_drawn.inc();
+                self.cx.metrics.contacts_drawn.inc();
                 self.new_contact(now, &contact, out);
             }
             InsertOutcome::SubnetFull => {
-                self.metrics.contacts_crowded.inc();
+                self.cx.metrics.contacts_crowded.inc();
             }
             InsertOutcome::Waiting { oldest } => {
-                let is_silent = now.at.since(oldest.seen) >= self.config.probe_after;
-                if is_silent && self.probing.len() < PROBING_MAX && !self.probing.contains(&oldest.contact.id)
-                {
-                    self.probe(now, oldest.contact, out);
+                let is_silent = now.at.since(oldest.seen) >= self.cx.config.probe_after;
+                if is_silent && self.probes.has_room() && !self.probes.is_probing(&oldest.contact.id) {
+                    self.probes.start(&mut self.cx, now, oldest.contact, out);
                 }
             }
             InsertOutcome::Updated | InsertOutcome::Myself => {}
         }
-        let split = self.table.bucket_count() - buckets;
+        let split = self.cx.table.bucket_count() - buckets;
         if split > 0 {
-            self.metrics.buckets_split.inc_by(split as u64);
-            report!(self.events, Debug, "bucket_split", "a bucket was split", buckets = buckets + split);
+            self.cx.metrics.buckets_split.inc_by(split as u64);
+            report!(self.cx.events, Debug, "bucket_split", "a bucket was split", buckets = buckets + split);
         }
     }
 
     /// Schedules the record handover and watch registrations for a newly added contact.
     fn new_contact(&mut self, now: Now, contact: &Contact, out: &mut Vec<Effect>) {
-        if self.table.len() == 1 {
+        if self.cx.table.len() == 1 {
             self.start_bootstrap(now, out);
         }
-        self.republish_unplaced(now);
-        self.rewatch_at(now, contact);
-        self.hand_over_to(now, contact);
-    }
-
-    fn probe(&mut self, now: Now, contact: Contact, out: &mut Vec<Effect>) {
-        self.probing.insert(contact.id);
-        let find = Find { key: self.local.id.into(), records: false, watch: None, after: None };
-        self.send(now, contact, Request::Find(find), Purpose::Probe, self.config.request_timeout, out);
-    }
-
-    fn probe_next(&mut self, now: Now, out: &mut Vec<Effect>) {
-        while self.probing.len() < PROBING_MAX
-            && let Some(next) = self.unprobed.pop_front()
-        {
-            self.add_contact(now, next, out);
-        }
-    }
-
-    fn send(
-        &mut self,
-        now: Now,
-        to: Contact,
-        request: Request,
-        purpose: Purpose,
-        timeout: Duration,
-        out: &mut Vec<Effect>,
-    ) -> RequestId {
-        let id = RequestId(self.number());
-        self.requests.insert(id, Sent { to: to.clone(), at: now.at, purpose });
-        self.timers.set(Timer::Request(id), now.at + timeout);
-        self.metrics.requests_sent.inc();
-        out.push(Effect::Send { id, to, request, timeout });
-        id
-    }
-
-    fn take_request(&mut self, id: RequestId) -> Option<Sent> {
-        self.timers.cancel(Timer::Request(id));
-        self.requests.remove(&id)
+        self.own.republish_unplaced(&mut self.cx, now);
+        self.watches.rewatch_at(&mut self.cx, now, contact);
+        self.handovers.schedule(&mut self.cx, LocalRecords::new(&self.own, &self.holder), now, contact);
     }
 
     fn request_failed(
@@ -593,57 +450,70 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         match purpose {
-            Purpose::Lookup(lookup) => self.lookup_failed(now, lookup, &to.id, out),
-            Purpose::Fallback { lookup, .. } => self.fallback_failed(now, lookup, &to.id, out),
-            Purpose::Store(storing) => self.store_failed(now, storing, out),
-            Purpose::Push { push, .. } => {
-                self.owe_reminder(now, &to.id, self.config.request_timeout);
-                self.push_settled(now, push, id, false, out);
+            Purpose::Lookup(lookup) => {
+                self.lookups.on_failure(now, lookup, &to.id);
+                self.settle_lookup(now, lookup, out);
             }
-            Purpose::Reminder { until } => self.reminder_failed(now, to, until),
-            Purpose::Handover(number) => self.handover_failed(now, &to.id, number),
+            Purpose::Fallback { lookup, .. } => {
+                if let Some(fallback) = self.lookups.fallback_mut(lookup) {
+                    fallback.on_failure(&to.id);
+                    self.drive(now, lookup, out);
+                }
+            }
+            Purpose::Store(storing) => self.advance_store(now, storing, out, |op, _, _| op.on_failure()),
+            Purpose::Push { push, .. } => {
+                let delay = self.cx.config.request_timeout;
+                self.reminders.schedule(&mut self.cx, &self.watchers, now, &to.id, delay);
+                let done = self.pushes.on_response(&mut self.cx, push, id, false);
+                self.finish_push(now, done, out);
+            }
+            Purpose::Reminder { until } => self.reminders.on_failure(&mut self.cx, now, to, until),
+            Purpose::Handover(number) => self.handovers.on_failure(&mut self.cx, now, &to.id, number),
             Purpose::Probe => {
-                self.probing.remove(&to.id);
+                self.probes.end(&to.id);
             }
         }
     }
 
     /// Returns the newest local record of each announcer under `key`, including this node's own.
     fn local_records(&self, key: &Key) -> BTreeMap<NodeId, Arc<SignedRecord>> {
-        let mut records: BTreeMap<_, _> =
-            self.store.shown_at(key).map(|record| (record.body().announcer.id, record.clone())).collect();
+        let mut records: BTreeMap<_, _> = self
+            .holder
+            .store()
+            .shown_at(key)
+            .map(|record| (record.body().announcer.id, record.clone()))
+            .collect();
         if let Some(own) = self.own.get(key) {
-            records.insert(self.local.id, own.record.clone());
+            records.insert(self.cx.local.id, own.clone());
         }
         records
     }
 
-    fn number(&mut self) -> u64 {
-        self.last_number += 1;
-        self.last_number
-    }
-
-    fn random_bytes(&mut self) -> [u8; 32] {
-        let mut bytes = [0; 32];
-        self.rng.fill_bytes(&mut bytes);
-        bytes
-    }
-
     fn gauge(&self) {
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-        self.metrics.table_size.set(count(self.table.len()));
-        self.metrics.records_held.set(count(self.store.len()));
-        self.metrics.watches_held.set(count(self.watchers.len()));
-        self.metrics.records_announced.set(count(self.own.len()));
+        self.cx.metrics.table_size.set(count(self.cx.table.len()));
+        self.cx.metrics.records_held.set(count(self.holder.store().len()));
+        self.cx.metrics.watches_held.set(count(self.watchers.len()));
+        self.cx.metrics.records_announced.set(count(self.own.iter().len()));
+    }
+
+    /// Sets the source of the connected peers. Without one, nothing falls back.
+    pub(super) fn set_peer_list(&mut self, list: ListPeers) {
+        self.connections.set_peer_list(list);
+    }
+
+    /// Records a connection to a peer's process `instance`. It reveals a restart before membership does.
+    pub(super) fn note_connection(&mut self, now: Now, id: NodeId, instance: u64) {
+        self.connections.on_connected(now, id, instance);
     }
 }
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Node")
-            .field("id", &self.local.id)
-            .field("contacts", &self.table.len())
-            .field("records", &self.store.len())
+            .field("id", &self.cx.local.id)
+            .field("contacts", &self.cx.table.len())
+            .field("records", &self.holder.store().len())
             .finish_non_exhaustive()
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::config::KademliaConfig;
-use super::driver::{Command, KademliaDriver, State};
+use super::driver::{Command, KademliaDriver, State, contact_of};
 use super::lookup::LookupTrace;
 use super::member_queue::{MemberQueue, MemberReport};
 use super::message::{PIPELINED_MAX, Request, Response};
@@ -368,14 +368,4 @@ impl<T: Transport> Directory for Kademlia<T> {
     fn watch(&self, key: Key) -> Watch {
         self.registry.watch(key)
     }
-}
-
-/// Returns a peer's advertised contact. If it has no addresses and this node dialled it, the dialled address
-/// is used.
-pub(super) fn contact_of(peer: &PeerInfo) -> Contact {
-    let mut contact = peer.contact.clone();
-    if contact.addrs.is_empty() && peer.dialled {
-        contact.addrs.push(peer.remote);
-    }
-    contact
 }

@@ -1,7 +1,8 @@
 //! Storage for the records that this node holds for other nodes, subject to quotas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{self, Unbounded};
+use std::ops::Bound;
+use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,79 +10,12 @@ use macula_proto::{Distance, Key, NodeId, Timestamp, UnixMillis};
 use rand::{Rng, RngExt};
 
 use super::config::{Quotas, SubnetLimits};
-use super::message::RECORDS_BYTES_MAX;
+use super::message::{RECORDS_BYTES_MAX, Refusal};
 use super::record::{RecordBody, SignedRecord};
 use super::subnet::{Subnet, SubnetCounts};
 
 /// Bookkeeping overhead charged per record, in addition to its envelope.
 const RECORD_OVERHEAD_BYTES: usize = 256;
-
-/// The reason that a holder rejected a record. It is sent as a numeric code.
-// The `Display` texts are also metric label values, so they must not change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
-#[non_exhaustive]
-pub enum Refusal {
-    /// The record is invalid, or not signed by its announcer.
-    #[error("it is no valid record")]
-    Invalid,
-    /// The holder has a newer version.
-    #[error("a newer record is held")]
-    Outdated,
-    /// The per-key quota has been reached.
-    #[error("the key is full")]
-    KeyFull,
-    /// The per-announcer quota has been reached.
-    #[error("the announcer's share is full")]
-    AnnouncerFull,
-    /// The store is full, and none of its keys is farther from the holder than this record's key.
-    #[error("the store is full")]
-    Full,
-    /// The holder is not among the nodes closest to the key.
-    #[error("the key is too far away")]
-    Far,
-    /// The quota of the announcer's subnet has been reached, for this key or overall.
-    #[error("the announcer's subnet has its share")]
-    SubnetFull,
-    /// The holder's policy forbids the record.
-    #[error("forbidden")]
-    Forbidden,
-    /// The record has expired.
-    #[error("it has expired")]
-    Expired,
-    /// A code that this version does not know.
-    #[error("refused for another reason")]
-    Other,
-}
-
-impl Refusal {
-    const CODES: [(u32, Self); 9] = [
-        (1, Self::Invalid),
-        (2, Self::Outdated),
-        (3, Self::KeyFull),
-        (4, Self::AnnouncerFull),
-        (5, Self::Full),
-        (6, Self::Far),
-        (7, Self::Forbidden),
-        (8, Self::Expired),
-        (9, Self::SubnetFull),
-    ];
-
-    /// Returns whether the record was rejected because of a quota.
-    pub(super) const fn is_capacity_limit(self) -> bool {
-        matches!(self, Self::KeyFull | Self::AnnouncerFull | Self::SubnetFull | Self::Full)
-    }
-
-    /// Returns the wire code. Code 0 is reserved for success.
-    pub fn code(self) -> u32 {
-        Self::CODES.iter().find(|(_, refusal)| *refusal == self).map_or(u32::MAX, |(code, _)| *code)
-    }
-
-    /// Decodes a wire code. Returns `None` for success.
-    pub fn from_code(code: u32) -> Option<Self> {
-        let known = Self::CODES.iter().find(|(known, _)| *known == code);
-        (code != 0).then(|| known.map_or(Self::Other, |(_, refusal)| *refusal))
-    }
-}
 
 /// The effect of storing a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

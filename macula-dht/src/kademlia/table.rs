@@ -20,7 +20,7 @@ use prost::Message;
 use rand::Rng;
 use rand::seq::IteratorRandom as _;
 
-use super::bucket::{Bucket, SamplingKey};
+use super::bucket::{Bucket, SamplingKey, TableEntry};
 use super::config::{KademliaConfig, SubnetLimits};
 use super::subnet::SubnetCounts;
 
@@ -32,22 +32,6 @@ const FAILURES_MAX: u32 = 3;
 
 /// Maximum number of contacts in a saved table.
 const SAVED_MAX: usize = 10_000;
-
-/// A contact in the routing table and its liveness data.
-#[derive(Clone, Debug, PartialEq)]
-pub struct TableEntry {
-    /// The node's id and addresses.
-    pub contact: Contact,
-    /// Time at which the contact was added. For an entry in the replacement cache, the time at which it was
-    /// last seen.
-    pub since: Timestamp,
-    /// Time at which the contact was last seen.
-    pub seen: Timestamp,
-    /// Smoothed round-trip time, or `None` if it has not been measured.
-    pub rtt: Option<Duration>,
-    /// Number of consecutive failed requests.
-    pub failures: u32,
-}
 
 /// A Kademlia routing table of k-buckets.
 #[derive(Debug)]

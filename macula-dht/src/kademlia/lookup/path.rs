@@ -1,6 +1,7 @@
 //! Candidate selection for one path of a lookup.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::limits::CONTACT_ADDRS_MAX;
@@ -10,7 +11,6 @@ use super::super::config::SubnetLimits;
 use super::super::record::SignedRecord;
 use super::super::reputation::ReferrerReputation;
 use super::super::subnet::{Subnet, SubnetCounts};
-use super::Answer;
 
 /// Maximum number of pages read from one holder.
 const PAGES_MAX: u32 = 16;
@@ -348,4 +348,18 @@ pub(super) fn fingerprint(record: &SignedRecord) -> u64 {
     let sequence = body.sequence.to_be_bytes();
     let bytes = body.announcer.id.as_bytes().iter().chain(&sequence);
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+/// A peer's response with verified records.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Answer {
+    /// Contacts referred by the peer.
+    pub(crate) contacts: Vec<Contact>,
+    pub(crate) records: Vec<Arc<SignedRecord>>,
+    /// Total number of records that the peer holds under the key, as reported by the peer.
+    pub(crate) estimate: usize,
+    /// Whether there are further pages.
+    pub(crate) more: bool,
+    /// Whether the peer registered the watch.
+    pub(crate) watching: bool,
 }

@@ -17,12 +17,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Contact, Key, NodeId, Timestamp};
+use macula_proto::{Contact, NodeId, Timestamp};
 
-use super::super::message::{Find, Findings, Request};
+use super::super::message::{Find, Request};
 use super::super::record::SignedRecord;
-use super::finding::merge;
-use super::{Effect, LookupId, Node, Now, Purpose};
+use super::context::{Context, LookupId, Purpose};
+use super::results::merge;
+use super::{Effect, Now};
+use crate::kademlia::lookup::Lookup;
 
 /// Time after which a new server has the records of all clients. An idle, metered client takes up to 55 s to
 /// notice a restart.
@@ -113,25 +115,12 @@ impl Connections {
     fn has_arrived_within(&self, now: Timestamp, id: &NodeId, span: Duration) -> bool {
         self.arrivals.get(id).is_some_and(|arrival| now < arrival.at + span)
     }
-}
 
-impl Fallback {
-    /// Returns the next time at which the fallback needs attention, or `None` if it has finished.
-    pub(super) fn next_timeout(&self, now: Timestamp) -> Option<Timestamp> {
-        let waits = self.waiting.values().copied().chain([self.held_until]);
-        self.due.or_else(|| waits.filter(|until| *until > now).min())
+    pub(super) fn set_peer_list(&mut self, list: ListPeers) {
+        self.list = Some(list);
     }
-}
-
-impl Node {
-    /// Sets the source of the connected peers. Without one, nothing falls back.
-    pub(in super::super) fn set_peer_list(&mut self, list: ListPeers) {
-        self.connections.list = Some(list);
-    }
-
-    /// Records a connection to a peer's process `instance`. It reveals a restart before membership does.
-    pub(in super::super) fn note_connection(&mut self, now: Now, id: NodeId, instance: u64) {
-        let arrivals = &mut self.connections.arrivals;
+    pub(super) fn on_connected(&mut self, now: Now, id: NodeId, instance: u64) {
+        let arrivals = &mut self.arrivals;
         let known = arrivals.get(&id);
         let is_restart = known.is_some_and(|known| known.instance != instance);
         if known.map_or(arrivals.len() < ARRIVALS_MAX, |known| is_restart || known.is_lost) {
@@ -139,45 +128,45 @@ impl Node {
         }
     }
 
-    pub(super) fn prune_arrivals(&mut self, now: Now) {
-        let arrivals = &mut self.connections.arrivals;
-        arrivals.retain(|id, arrival| self.roles.is_member(id) || now.at < arrival.at + REFILL_TIME);
+    pub(super) fn prune_arrivals(&mut self, cx: &Context, now: Now) {
+        let arrivals = &mut self.arrivals;
+        arrivals.retain(|id, arrival| cx.roles.is_member(id) || now.at < arrival.at + REFILL_TIME);
     }
 
     /// Returns whether `id`, which may be this node, can be expected to hold the records of all clients.
-    pub(super) fn is_complete_holder(&self, now: Now, id: &NodeId) -> bool {
-        let is_new = if *id == self.local.id {
-            now.at < self.roles.assigned_at() + REFILL_TIME
+    pub(super) fn is_complete_holder(&self, cx: &Context, now: Now, id: &NodeId) -> bool {
+        let is_new = if *id == cx.local.id {
+            now.at < cx.roles.assigned_at() + REFILL_TIME
         } else {
-            self.connections.has_arrived_within(now.at, id, REFILL_TIME)
+            self.has_arrived_within(now.at, id, REFILL_TIME)
         };
-        self.roles.serves_all_sites(id) && !is_new
+        cx.roles.serves_all_sites(id) && !is_new
     }
 
     /// Returns whether a lookup or change is incomplete unless it reaches a complete holder.
-    pub(super) fn may_fall_back(&self, now: Now) -> bool {
-        self.connections.list.is_some()
-            && self.roles.private_members() > 0
-            && !self.is_complete_holder(now, &self.local.id)
+    pub(super) fn may_fall_back(&self, cx: &Context, now: Now) -> bool {
+        self.list.is_some()
+            && cx.roles.private_members() > 0
+            && !self.is_complete_holder(cx, now, &cx.local.id)
     }
 
     /// Returns whether a complete holder is likely to respond.
-    pub(super) fn expects_complete_holder(&self, now: Now) -> bool {
-        let mut responsive = self.roles.servers().filter(|server| !self.silent.contains(&server.id));
-        responsive.any(|server| self.is_complete_holder(now, &server.id))
+    pub(super) fn expects_complete_holder(&self, cx: &Context, now: Now) -> bool {
+        let mut responsive = cx.roles.servers().filter(|server| !cx.silent.contains(&server.id));
+        responsive.any(|server| self.is_complete_holder(cx, now, &server.id))
     }
 
     /// Returns whether a lookup would query any peer, even with an empty routing table.
-    pub(super) fn has_fallback_peers(&self, now: Now) -> bool {
-        self.may_fall_back(now) && self.fallback_peers(now).iter().any(|peer| !peer.is_silent)
+    pub(super) fn has_fallback_peers(&self, cx: &Context, now: Now) -> bool {
+        self.may_fall_back(cx, now) && self.fallback_peers(cx, now).iter().any(|peer| !peer.is_silent)
     }
 
     /// Returns the fallback for a new lookup of records, if it may need one.
-    pub(super) fn new_fallback(&self, now: Now) -> Option<Fallback> {
-        self.may_fall_back(now).then(|| match self.expects_complete_holder(now) {
+    pub(super) fn new_fallback(&self, cx: &Context, now: Now) -> Option<Fallback> {
+        self.may_fall_back(cx, now).then(|| match self.expects_complete_holder(cx, now) {
             // Even if a neighbour answers at once, a server that has just restarted needs time for a new handshake.
             true => Fallback {
-                due: Some(now.at + self.config.hedge_max),
+                due: Some(now.at + cx.config.hedge_max),
                 held_until: now.at + WAIT_MIN,
                 ..Fallback::default()
             },
@@ -185,104 +174,23 @@ impl Node {
         })
     }
 
-    /// Queries the connected peers if that is due, or if the holders have nothing more to add.
-    pub(super) fn drive_fallback(&mut self, now: Now, id: LookupId, out: &mut Vec<Effect>) {
-        let Some(running) = self.running.get(&id) else { return };
-        let Some(due) = running.fallback.as_ref().and_then(|fallback| fallback.due) else { return };
-        if now.at < due && !running.lookup.is_done(now.at) {
-            return;
-        }
-        let key = running.lookup.params().target;
-        let mut peers = self.fallback_peers(now);
-        let mut held_until = Timestamp::ZERO;
-        if self.roles.serves_all_sites(&self.local.id) && self.roles.private_members() > QUERIED_CLIENTS_MAX {
-            let clients = peers.extract_if(.., |peer| self.roles.is_private(&peer.contact.id));
-            let arrivals = clients.filter_map(|peer| self.connections.arrivals.get(&peer.contact.id));
-            held_until = arrivals.map(|arrival| arrival.at + RESTART_GRACE_PERIOD).fold(held_until, Ord::max);
-        }
-        let unanswered = peers.len();
-        let mut waiting = BTreeMap::new();
-        for peer in self.within_limits(peers) {
-            waiting.insert(peer.contact.id, now.at + peer.timeout());
-            let request = Request::Find(Find { key, records: true, watch: None, after: None });
-            let purpose = Purpose::Fallback { lookup: id, key };
-            self.send(now, peer.contact, request, purpose, self.config.request_timeout, out);
-        }
-        if let Some(fallback) = self.fallback_mut(id) {
-            fallback.due = None;
-            fallback.held_until = fallback.held_until.max(held_until);
-            fallback.waiting = waiting;
-            fallback.unanswered = unanswered;
-        }
-    }
-
-    /// Adjusts a lookup's fallback to the response of one of the lookup's own contacts.
-    pub(super) fn holder_answered(&mut self, now: Now, id: LookupId, holder: &NodeId) {
-        let is_complete = self.is_complete_holder(now, holder);
-        let restart = self.connections.arrivals.get(holder).filter(|arrival| arrival.is_restart);
-        let restart =
-            restart.filter(|_| !self.roles.is_private(holder) && !self.roles.is_site_holder(holder));
-        let Some(running) = self.running.get_mut(&id) else { return };
-        if is_complete {
-            running.fallback = None;
-        } else if let (Some(fallback), Some(restart)) = (&mut running.fallback, restart)
-            // The holder pushes the records to a watch as they arrive. A find would gain nothing from waiting.
-            && running.lookup.params().watch.is_some()
-        {
-            fallback.held_until = fallback.held_until.max(restart.at + RESTART_GRACE_PERIOD);
-        }
-    }
-
-    /// Handles a connected peer's response. A watch gets the records even if its lookup has finished.
-    pub(super) fn fallback_answered(
-        &mut self,
-        now: Now,
-        id: LookupId,
-        key: Key,
-        from: &NodeId,
-        found: &Findings,
-        out: &mut Vec<Effect>,
-    ) {
-        let records = self.checked(now, id, &key, found);
-        for record in &records {
-            self.apply_to_watch(now, record, out);
-        }
-        let Some(fallback) = self.fallback_mut(id) else { return };
-        fallback.waiting.remove(from);
-        fallback.unanswered -= 1;
-        fallback.answered += 1;
-        let by_announcer = records.into_iter().map(|record| (record.body().announcer.id, record));
-        merge(&mut fallback.records, by_announcer.collect());
-        self.drive(now, id, out);
-    }
-
-    pub(super) fn fallback_failed(&mut self, now: Now, id: LookupId, peer: &NodeId, out: &mut Vec<Effect>) {
-        if let Some(fallback) = self.fallback_mut(id) {
-            fallback.waiting.remove(peer);
-            self.drive(now, id, out);
-        }
-    }
-
     /// Returns the peers to notify of a change that no complete holder has stored.
-    pub(super) fn peers_to_notify(&self, now: Now) -> Vec<Contact> {
-        self.within_limits(self.fallback_peers(now)).into_iter().map(|peer| peer.contact).collect()
+    pub(super) fn peers_to_notify(&self, cx: &Context, now: Now) -> Vec<Contact> {
+        within_limits(cx, self.fallback_peers(cx, now)).into_iter().map(|peer| peer.contact).collect()
     }
 
     /// Returns the connected peers whose records the servers may lack.
-    fn fallback_peers(&self, now: Now) -> Vec<ConnectedPeer> {
-        let mut peers = self.connections.list.as_ref().map(|list| list()).unwrap_or_default();
+    fn fallback_peers(&self, cx: &Context, now: Now) -> Vec<ConnectedPeer> {
+        let mut peers = self.list.as_ref().map(|list| list()).unwrap_or_default();
         // Lookups wait for responsive servers anyway.
-        peers
-            .retain(|peer| !self.roles.is_server(&peer.contact.id) || self.silent.contains(&peer.contact.id));
-        if self.roles.serves_all_sites(&self.local.id) {
+        peers.retain(|peer| !cx.roles.is_server(&peer.contact.id) || cx.silent.contains(&peer.contact.id));
+        if cx.roles.serves_all_sites(&cx.local.id) {
             // A server is connected to all of its clients, and has the records of the earlier ones.
-            peers.retain(|peer| {
-                self.connections.has_arrived_within(now.at, &peer.contact.id, CLIENT_REFILL_TIME)
-            });
+            peers.retain(|peer| self.has_arrived_within(now.at, &peer.contact.id, CLIENT_REFILL_TIME));
         }
         // A transport may take a few seconds longer to notice that requests go unanswered.
         let mut oldest_queries = BTreeMap::new();
-        for sent in self.requests.values() {
+        for (_, sent) in cx.requests.iter() {
             if matches!(sent.purpose, Purpose::Lookup(_) | Purpose::Fallback { .. }) {
                 oldest_queries.entry(sent.to.id).or_insert(sent.at);
             }
@@ -293,16 +201,76 @@ impl Node {
         }
         peers
     }
+}
 
-    /// Removes the silent peers, and the most distant ones if there are too many.
-    fn within_limits(&self, mut peers: Vec<ConnectedPeer>) -> Vec<ConnectedPeer> {
-        peers.retain(|peer| !peer.is_silent);
-        peers.sort_by_key(|peer| peer.rtt);
-        peers.truncate(PEERS_MAX.min(REQUESTS_MAX.saturating_sub(self.requests.len())));
-        peers
+impl Fallback {
+    /// Returns the next time at which the fallback needs attention, or `None` if it has finished.
+    pub(super) fn next_timeout(&self, now: Timestamp) -> Option<Timestamp> {
+        let waits = self.waiting.values().copied().chain([self.held_until]);
+        self.due.or_else(|| waits.filter(|until| *until > now).min())
     }
 
-    fn fallback_mut(&mut self, id: LookupId) -> Option<&mut Fallback> {
-        self.running.get_mut(&id)?.fallback.as_mut()
+    /// Queries the connected peers if that is due, or if the holders have nothing more to add.
+    pub(super) fn drive(
+        &mut self,
+        cx: &mut Context,
+        connections: &Connections,
+        now: Now,
+        id: LookupId,
+        lookup: &Lookup,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some(due) = self.due else { return };
+        if now.at < due && !lookup.is_done(now.at) {
+            return;
+        }
+        let key = lookup.params().target;
+        let mut peers = connections.fallback_peers(cx, now);
+        if cx.roles.serves_all_sites(&cx.local.id) && cx.roles.private_members() > QUERIED_CLIENTS_MAX {
+            let clients = peers.extract_if(.., |peer| cx.roles.is_private(&peer.contact.id));
+            let arrivals = clients.filter_map(|peer| connections.arrivals.get(&peer.contact.id));
+            self.held_until =
+                arrivals.map(|arrival| arrival.at + RESTART_GRACE_PERIOD).fold(self.held_until, Ord::max);
+        }
+        self.due = None;
+        self.unanswered = peers.len();
+        for peer in within_limits(cx, peers) {
+            self.waiting.insert(peer.contact.id, now.at + peer.timeout());
+            let request = Request::Find(Find { key, records: true, watch: None, after: None });
+            let purpose = Purpose::Fallback { lookup: id, key };
+            cx.send(now, peer.contact, request, purpose, cx.config.request_timeout, out);
+        }
     }
+
+    /// Gives a server that has just restarted time to push its records to a watch. A find would gain nothing from waiting.
+    pub(super) fn await_refill(&mut self, cx: &Context, connections: &Connections, holder: &NodeId) {
+        let is_server = !cx.roles.is_private(holder) && !cx.roles.is_site_holder(holder);
+        if let Some(restart) =
+            connections.arrivals.get(holder).filter(|arrival| arrival.is_restart && is_server)
+        {
+            self.held_until = self.held_until.max(restart.at + RESTART_GRACE_PERIOD);
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, from: &NodeId, records: Vec<Arc<SignedRecord>>) {
+        self.waiting.remove(from);
+        self.unanswered -= 1;
+        self.answered += 1;
+        merge(
+            &mut self.records,
+            records.into_iter().map(|record| (record.body().announcer.id, record)).collect(),
+        );
+    }
+
+    pub(super) fn on_failure(&mut self, peer: &NodeId) {
+        self.waiting.remove(peer);
+    }
+}
+
+/// Removes the silent peers, and the most distant ones if there are too many.
+fn within_limits(cx: &Context, mut peers: Vec<ConnectedPeer>) -> Vec<ConnectedPeer> {
+    peers.retain(|peer| !peer.is_silent);
+    peers.sort_by_key(|peer| peer.rtt);
+    peers.truncate(PEERS_MAX.min(REQUESTS_MAX.saturating_sub(cx.requests.iter().len())));
+    peers
 }

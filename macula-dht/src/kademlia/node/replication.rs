@@ -8,17 +8,20 @@
 //! holder to notice republishes the record instead. The other holders then see it as recently republished, so
 //! only one holder does this per interval.
 
-use std::collections::VecDeque;
-use std::ops::Bound::{self, Excluded, Unbounded};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Contact, Distance, Key, NodeId, Timestamp, UnixMillis, wire};
+use macula_proto::{Contact, Distance, Key, NodeId, wire};
 
 use super::super::message::{BATCH_RECORDS_MAX, RECORDS_BYTES_MAX, Request, StoreOutcome};
-use super::super::record::{SignedRecord, WITHDRAWN_TTL};
-use super::serving::AfterPush;
-use super::{Effect, Node, Now, Purpose, Timer};
+use super::super::record::SignedRecord;
+use super::context::{Context, Purpose, Timer};
+use super::holder::LocalRecords;
+use super::own_records::OwnRecords;
+use super::{Effect, Now};
 
 /// A holder hands over a record only if it knows fewer than this many nodes that are closer to the key. The
 /// closest nodes have the best view of the key's neighbourhood, and three senders are enough.
@@ -41,9 +44,14 @@ const HANDOVERS_MAX: usize = 64;
 const RETRIES_MAX: u32 = 3;
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
+#[derive(Debug, Default)]
+pub(super) struct Handovers {
+    running: BTreeMap<NodeId, Handover>,
+}
+
 /// Progress of transferring records to one node.
 #[derive(Debug)]
-pub(super) struct Handover {
+struct Handover {
     to: Contact,
     /// Identifier of this handover, used to ignore responses to earlier handovers to the same node.
     number: u64,
@@ -60,83 +68,173 @@ pub(super) struct Handover {
     failures: u32,
 }
 
-impl Node {
+impl Handovers {
     /// Schedules a handover to a new node. The handover covers this node's own records, and stored records if
     /// this node is among the closest to their key.
-    pub(super) fn hand_over_to(&mut self, now: Now, contact: &Contact) {
-        if self.own.is_empty() && self.store.is_empty() {
+    pub(super) fn schedule(
+        &mut self,
+        cx: &mut Context,
+        local: LocalRecords<'_>,
+        now: Now,
+        contact: &Contact,
+    ) {
+        if local.own.iter().len() == 0 && local.held.is_empty() {
             return;
         }
-        if let Some(handover) = self.handover(contact) {
+        if let Some(handover) = self.get_or_start(cx, contact) {
             handover.own = Some(Unbounded);
             handover.rest = Some(Unbounded);
         }
-        self.timers.set_by(Timer::HandOver(contact.id), now.at + NEWCOMER_DELAY);
+        cx.timers.set_by(Timer::HandOver(contact.id), now.at + NEWCOMER_DELAY);
     }
 
     /// Schedules a handover of only those of this node's own records that `contact` lacks.
-    pub(super) fn hand_over_own(&mut self, now: Now, contact: &Contact) {
-        if let Some(handover) = self.handover(contact) {
+    pub(super) fn schedule_own(&mut self, cx: &mut Context, now: Now, contact: &Contact) {
+        if let Some(handover) = self.get_or_start(cx, contact) {
             handover.own = Some(Unbounded);
         }
-        self.timers.set_by(Timer::HandOver(contact.id), now.at + NEWCOMER_DELAY);
+        cx.timers.set_by(Timer::HandOver(contact.id), now.at + NEWCOMER_DELAY);
+    }
+
+    /// Starts a handover from the beginning, for a node that restarted or whose handover was deferred.
+    pub(super) fn restart(&mut self, cx: &mut Context, local: LocalRecords<'_>, now: Now, id: &NodeId) {
+        self.running.remove(id);
+        if let Some(contact) = cx.table.get(id).map(|known| known.contact.clone()) {
+            self.schedule(cx, local, now, &contact);
+        }
+    }
+
+    /// Queues the records under `key` for transfer to a node.
+    pub(super) fn send_key(
+        &mut self,
+        cx: &mut Context,
+        local: LocalRecords<'_>,
+        now: Now,
+        to: &Contact,
+        key: Key,
+        out: &mut Vec<Effect>,
+    ) {
+        let is_new = !self.running.contains_key(&to.id);
+        if let Some(handover) = self.get_or_start(cx, to) {
+            handover.keys.push_back((key, None));
+            // An existing handover picks up the key with its next batch.
+            if is_new {
+                self.send_next(cx, local, now, &to.id, out);
+            }
+        }
     }
 
     /// Passes the records of legacy members on to the servers. Such a member does not know that this node is a
     /// client, and may have stored them at clients only.
-    pub(super) fn forward_legacy(&mut self, now: Now, records: &[Arc<SignedRecord>], out: &mut Vec<Effect>) {
+    pub(super) fn forward_legacy(
+        &mut self,
+        cx: &mut Context,
+        local: LocalRecords<'_>,
+        now: Now,
+        records: &[Arc<SignedRecord>],
+        out: &mut Vec<Effect>,
+    ) {
         for body in records.iter().map(|record| record.body()) {
-            if self.roles.is_legacy(&body.announcer.id) {
-                let servers: Vec<Contact> = self.roles.servers().cloned().collect();
+            if cx.roles.is_legacy(&body.announcer.id) {
+                let servers: Vec<Contact> = cx.roles.servers().cloned().collect();
                 for server in &servers {
-                    self.hand_over(now, server, body.key, out);
+                    self.send_key(cx, local, now, server, body.key, out);
                 }
             }
         }
     }
 
     /// Sends the next batch, or retries a handover that was deferred by the concurrency limit.
-    pub(super) fn hand_over_due(&mut self, now: Now, to: &NodeId, out: &mut Vec<Effect>) {
-        if self.handovers.contains_key(to) {
-            self.hand_over_next(now, to, out);
+    pub(super) fn on_timeout(
+        &mut self,
+        cx: &mut Context,
+        local: LocalRecords<'_>,
+        now: Now,
+        to: &NodeId,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.running.contains_key(to) {
+            self.send_next(cx, local, now, to, out);
         } else {
-            self.hand_over_again(now, to);
+            self.restart(cx, local, now, to);
         }
     }
 
-    fn end_handover(&mut self, to: &NodeId) {
-        self.handovers.remove(to);
-        self.timers.cancel(Timer::HandOver(*to));
-    }
-
-    /// Starts a handover from the beginning, for a node that restarted or whose handover was deferred.
-    pub(super) fn hand_over_again(&mut self, now: Now, id: &NodeId) {
-        self.handovers.remove(id);
-        if let Some(contact) = self.table.get(id).map(|known| known.contact.clone()) {
-            self.hand_over_to(now, &contact);
+    /// Handles the response to a batch, and returns whether its handover is still running.
+    pub(super) fn on_batch_stored(
+        &mut self,
+        cx: &mut Context,
+        own: &mut OwnRecords,
+        now: Now,
+        to: &NodeId,
+        number: u64,
+        outcomes: &[StoreOutcome],
+    ) -> bool {
+        let Some(handover) = self.running.get_mut(to).filter(|handover| handover.number == number) else {
+            return false;
+        };
+        handover.is_in_flight = false;
+        for (key, outcome) in std::mem::take(&mut handover.sent).iter().zip(outcomes) {
+            own.on_handed_over(cx, now, key, &handover.to, outcome.refusal);
         }
+        true
     }
 
-    /// Queues the records under `key` for transfer to a node.
-    fn hand_over(&mut self, now: Now, to: &Contact, key: Key, out: &mut Vec<Effect>) {
-        let is_new = !self.handovers.contains_key(&to.id);
-        if let Some(handover) = self.handover(to) {
-            handover.keys.push_back((key, None));
-            // An existing handover picks up the key with its next batch.
-            if is_new {
-                self.hand_over_next(now, &to.id, out);
-            }
+    /// Schedules a retry after a batch failed, or gives up after [`RETRIES_MAX`] retries.
+    pub(super) fn on_failure(&mut self, cx: &mut Context, now: Now, to: &NodeId, number: u64) {
+        let Some(handover) = self.running.get_mut(to).filter(|handover| handover.number == number) else {
+            return;
+        };
+        handover.failures += 1;
+        if handover.failures > RETRIES_MAX {
+            self.end(cx, to);
+            return;
+        }
+        handover.is_in_flight = false;
+        handover.keys.clear();
+        handover.own = Some(Unbounded);
+        handover.rest = Some(Unbounded);
+        cx.timers.set(Timer::HandOver(*to), now.at + RETRY_AFTER);
+    }
+
+    /// Sends the next batch unless one is in flight.
+    pub(super) fn send_next(
+        &mut self,
+        cx: &mut Context,
+        local: LocalRecords<'_>,
+        now: Now,
+        to: &NodeId,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.running.get(to).is_none_or(|handover| handover.is_in_flight) {
+            return;
+        }
+        let mut batch = self.next_own(cx, local, to);
+        if batch.is_empty() {
+            self.look_for_more(cx, local, to);
+            batch = self.next_held(local, to);
+        }
+        let Some(handover) = self.running.get_mut(to) else { return };
+        if !batch.is_empty() {
+            handover.is_in_flight = true;
+            let to = handover.to.clone();
+            let purpose = Purpose::Handover(handover.number);
+            cx.send(now, to, Request::Store(batch), purpose, cx.config.request_timeout, out);
+        } else if handover.rest.is_some() {
+            cx.timers.set(Timer::HandOver(*to), now.at + PAUSE);
+        } else {
+            self.end(cx, to);
         }
     }
 
     /// Returns the handover for a node, creating one unless the concurrency limit has been reached.
-    fn handover(&mut self, to: &Contact) -> Option<&mut Handover> {
-        if !self.handovers.contains_key(&to.id) {
-            if self.handovers.len() >= HANDOVERS_MAX {
+    fn get_or_start(&mut self, cx: &mut Context, to: &Contact) -> Option<&mut Handover> {
+        if !self.running.contains_key(&to.id) {
+            if self.running.len() >= HANDOVERS_MAX {
                 return None;
             }
             let to = to.clone();
-            let number = self.number();
+            let number = cx.number();
             let handover = Handover {
                 to,
                 number,
@@ -147,89 +245,23 @@ impl Node {
                 rest: None,
                 failures: 0,
             };
-            self.handovers.insert(handover.to.id, handover);
+            self.running.insert(handover.to.id, handover);
         }
-        self.handovers.get_mut(&to.id)
+        self.running.get_mut(&to.id)
     }
 
-    /// Handles the response to the last batch of a handover.
-    pub(super) fn handed_over(
-        &mut self,
-        now: Now,
-        to: &NodeId,
-        number: u64,
-        outcomes: Vec<StoreOutcome>,
-        out: &mut Vec<Effect>,
-    ) {
-        let handover = self.handovers.get_mut(to).filter(|handover| handover.number == number);
-        let is_current = handover.is_some();
-        if let Some(handover) = handover {
-            handover.is_in_flight = false;
-            let by = handover.to.clone();
-            let sent = std::mem::take(&mut handover.sent);
-            for (key, outcome) in sent.iter().zip(&outcomes) {
-                self.on_own_record_stored(now, key, &by, outcome.refusal);
-            }
-        }
-        // Store any newer records that the peer returned.
-        let mut changed = Vec::new();
-        for newer in outcomes.into_iter().filter_map(|outcome| outcome.newer) {
-            self.store_one(now, newer, &mut changed);
-        }
-        if !changed.is_empty() {
-            self.notify_watchers(now, &changed, AfterPush::Nothing, out);
-        }
-        if is_current {
-            self.hand_over_next(now, to, out);
-        }
-    }
-
-    /// Schedules a retry after a batch failed, or gives up after [`RETRIES_MAX`] retries.
-    pub(super) fn handover_failed(&mut self, now: Now, to: &NodeId, number: u64) {
-        let Some(handover) = self.handovers.get_mut(to).filter(|handover| handover.number == number) else {
-            return;
-        };
-        handover.failures += 1;
-        if handover.failures > RETRIES_MAX {
-            self.end_handover(to);
-            return;
-        }
-        handover.is_in_flight = false;
-        handover.keys.clear();
-        handover.own = Some(Unbounded);
-        handover.rest = Some(Unbounded);
-        self.timers.set(Timer::HandOver(*to), now.at + RETRY_AFTER);
-    }
-
-    /// Sends the next batch unless one is in flight.
-    pub(super) fn hand_over_next(&mut self, now: Now, to: &NodeId, out: &mut Vec<Effect>) {
-        if self.handovers.get(to).is_none_or(|handover| handover.is_in_flight) {
-            return;
-        }
-        let mut batch = self.next_own(to);
-        if batch.is_empty() {
-            self.look_for_more(to);
-            batch = self.next_held(to);
-        }
-        let Some(handover) = self.handovers.get_mut(to) else { return };
-        if !batch.is_empty() {
-            handover.is_in_flight = true;
-            let to = handover.to.clone();
-            let purpose = Purpose::Handover(handover.number);
-            self.send(now, to, Request::Store(batch), purpose, self.config.request_timeout, out);
-        } else if handover.rest.is_some() {
-            self.timers.set(Timer::HandOver(*to), now.at + PAUSE);
-        } else {
-            self.end_handover(to);
-        }
+    fn end(&mut self, cx: &mut Context, to: &NodeId) {
+        self.running.remove(to);
+        cx.timers.cancel(Timer::HandOver(*to));
     }
 
     /// Returns the next batch of this node's own records that the new node lacks.
-    fn next_own(&mut self, to: &NodeId) -> Vec<wire::Signed> {
-        let Some(handover) = self.handovers.get(to) else { return Vec::new() };
-        let records = handover.own.map(|from| self.own_for(&handover.to, from)).unwrap_or_default();
+    fn next_own(&mut self, cx: &Context, local: LocalRecords<'_>, to: &NodeId) -> Vec<wire::Signed> {
+        let Some(handover) = self.running.get(to) else { return Vec::new() };
+        let records =
+            handover.own.map(|from| local.own.missing_at(cx, &handover.to, from)).unwrap_or_default();
         let sent: Vec<Key> = records.iter().map(|record| record.body().key).collect();
-        if let Some(handover) = self.handovers.get_mut(to) {
+        if let Some(handover) = self.running.get_mut(to) {
             handover.own = sent.last().copied().map(Excluded);
             handover.sent = sent;
         }
@@ -237,13 +269,13 @@ impl Node {
     }
 
     /// Returns the next batch of records held for other nodes.
-    fn next_held(&mut self, to: &NodeId) -> Vec<wire::Signed> {
+    fn next_held(&mut self, local: LocalRecords<'_>, to: &NodeId) -> Vec<wire::Signed> {
         let mut batch = Vec::new();
         let mut bytes = 0;
-        let Some(handover) = self.handovers.get_mut(to) else { return batch };
+        let Some(handover) = self.running.get_mut(to) else { return batch };
         'keys: while let Some((key, after)) = handover.keys.front_mut() {
             // Skip hidden records, because the new node does not know that their announcers died.
-            for record in self.store.shown_at(key) {
+            for record in local.held.shown_at(key) {
                 let announcer = record.body().announcer.id;
                 let has_it = announcer == *to && !record.body().lasting;
                 if has_it || after.is_some_and(|after| announcer <= after) {
@@ -263,62 +295,33 @@ impl Node {
 
     /// Refills a handover's queue, if it is empty, with the next stored keys that the new node should hold,
     /// closest first.
-    fn look_for_more(&mut self, to: &NodeId) {
-        let Some(handover) = self.handovers.get(to).filter(|handover| handover.keys.is_empty()) else {
+    fn look_for_more(&mut self, cx: &Context, local: LocalRecords<'_>, to: &NodeId) {
+        let Some(handover) = self.running.get(to).filter(|handover| handover.keys.is_empty()) else {
             return;
         };
         let Some(rest) = handover.rest else { return };
-        let next: Vec<(Distance, Key)> = self.store.keys_from(rest).take(KEYS_AT_A_TIME).collect();
+        let next: Vec<(Distance, Key)> = local.held.keys_from(rest).take(KEYS_AT_A_TIME).collect();
         let rest = next.last().filter(|_| next.len() == KEYS_AT_A_TIME).map(|(last, _)| Excluded(*last));
-        let belongs = |(_, key): &(Distance, Key)| self.hands_over(key, &handover.to);
+        let belongs = |(_, key): &(Distance, Key)| hands_over(cx, key, &handover.to);
         let keys = next.into_iter().filter(belongs).map(|(_, key)| (key, None)).collect();
-        if let Some(handover) = self.handovers.get_mut(to) {
+        if let Some(handover) = self.running.get_mut(to) {
             handover.keys = keys;
             handover.rest = rest;
         }
     }
 
-    /// Returns whether `contact` is among the k nodes closest to `key` and this node is one of those
-    /// responsible for the handover.
-    fn hands_over(&self, key: &Key, contact: &Contact) -> bool {
-        let newcomer = key.distance(&contact.id.into());
-        let own = key.distance(&self.local.id.into());
-        // Do not count the new node. The subtraction saturates because `closer_than` already omits the new
-        // node if its last request failed.
-        let closer = self.table.closer_than(key, &own).saturating_sub(usize::from(newcomer < own));
-        self.table.closer_than(key, &newcomer) + usize::from(own < newcomer) < self.config.k
-            && closer < RANK_MAX
+    pub(super) fn remove(&mut self, to: &NodeId) {
+        self.running.remove(to);
     }
+}
 
-    /// Schedules the next replication check for the persistent records under `key`.
-    pub(super) fn schedule_replication(&mut self, now: Now, key: Key) {
-        let pause = self.jitter(self.config.republish_interval * 2);
-        self.timers.set_by(Timer::Replicate(key), now.at + pause);
-    }
-
-    /// Sends the records under `key` to the other holders if a persistent one has not been republished
-    /// recently.
-    pub(super) fn replicate(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
-        // Drop persistent records past their TTL if space is short or retention is disabled.
-        self.store.drop_abandoned(&key, now.unix, self.keeps_abandoned);
-        let stale_after = self.config.republish_interval * 5 / 4;
-        let since = Timestamp::from_start(now.at.since_start().saturating_sub(stale_after));
-        let Some(is_neglected) = self.store.replicate(&key, since, now.at) else { return };
-        self.schedule_replication(now, key);
-        if is_neglected {
-            for contact in self.table.closest(&key, self.config.k, false) {
-                self.hand_over(now, &contact, key, out);
-            }
-        }
-    }
-
-    /// Records the current time. If this node was suspended for longer than withdrawals are retained, it
-    /// drops the persistent records that it holds, because it may have missed their withdrawal.
-    pub(super) fn note_time(&mut self, unix: UnixMillis) {
-        let slept = Duration::from_millis(unix.0.saturating_sub(self.last_active.0));
-        self.last_active = unix;
-        if slept >= WITHDRAWN_TTL {
-            self.store.drop_persistent();
-        }
-    }
+/// Returns whether `contact` is among the k nodes closest to `key` and this node is one of those
+/// responsible for the handover.
+fn hands_over(cx: &Context, key: &Key, contact: &Contact) -> bool {
+    let newcomer = key.distance(&contact.id.into());
+    let own = key.distance(&cx.local.id.into());
+    // Do not count the new node. The subtraction saturates because `closer_than` already omits the new
+    // node if its last request failed.
+    let closer = cx.table.closer_than(key, &own).saturating_sub(usize::from(newcomer < own));
+    cx.table.closer_than(key, &newcomer) + usize::from(own < newcomer) < cx.config.k && closer < RANK_MAX
 }

@@ -5,17 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Contact, Key, NodeId, Timestamp};
+use macula_proto::{Contact, Key, NodeId, Timestamp, wire};
 
 use super::super::lookup::{LookupParams, Outcome};
 use super::super::record::SignedRecord;
 use super::super::watch_holders::WatchHolders;
 use super::super::watchers::LAPSE_MAX;
-use super::fallback::Fallback;
-use super::finding::{LookupPurpose, PATHS_MAX, merge, to_found, unreachable};
-use super::serving::may_announce;
-use super::{Effect, Node, Now, Timer};
+use super::context::{Context, PATHS_MAX, Timer, may_announce};
+use super::fallback::{Connections, Fallback};
+use super::results::{merge, to_found, unreachable};
+use super::{Effect, Now, ReplyTo};
 use crate::Found;
+use crate::kademlia::message::{BATCH_RECORDS_MAX, Response};
+use crate::kademlia::watch_holders::SharedContacts;
+
+/// Interval at which a client renews a watch whose holders all remind it.
+const RARE_RENEWAL: Duration = Duration::from_mins(8);
 
 /// Delay before registering watches with a new node, since nodes often join in groups.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
@@ -38,7 +43,17 @@ const INTERVAL_SCALE_MAX: u32 = 10;
 const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct WatchedKey {
+pub(super) struct Watches {
+    watched: BTreeMap<Key, WatchedKey>,
+    contacts: SharedContacts,
+    /// Dead or departed nodes whose records are hidden from at least one watch.
+    hidden: BTreeSet<NodeId>,
+    /// The holders that have sent a [reminder](super::reminding), which shows that they will after a failed push.
+    reminding_holders: BTreeSet<NodeId>,
+}
+
+#[derive(Debug, Default)]
+struct WatchedKey {
     /// The newest record of each announcer, including withdrawals.
     records: BTreeMap<NodeId, Arc<SignedRecord>>,
     /// Dead or departed announcers, each with the sequence number of its record at the time. These records
@@ -66,62 +81,45 @@ pub(super) struct WatchedKey {
     looked_up: Option<Timestamp>,
 }
 
-impl Node {
-    /// Watches `key` and reports changes through [`Effect::Watched`] until [`unwatch`](Self::unwatch) is
-    /// called. If the key is already watched, the last result is reported again, unless it was produced
-    /// without any peers.
-    pub fn watch(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
+impl Watches {
+    /// Adds a watch. Returns `true`, and reports the last result again, if the key has been looked up already.
+    pub(super) fn insert(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) -> bool {
         let watched = self.watched.entry(key).or_default();
-        if watched.is_ready && watched.looked_up.is_some() {
+        let has_result = watched.is_ready && watched.looked_up.is_some();
+        if has_result {
             self.show(now, &key, out);
-        } else {
-            self.look_up_watched(now, key, out);
         }
+        has_result
     }
 
-    /// Stops watching `key`. Holders drop the watch after their next notification or when the registration
-    /// expires.
-    pub fn unwatch(&mut self, key: &Key) {
+    pub(super) fn remove(&mut self, key: &Key) {
         self.watched.remove(key);
-        self.timers.cancel(Timer::Renew(*key));
     }
 
-    /// Returns the number of watched keys.
-    pub fn watch_count(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.watched.len()
     }
 
-    /// Removes a node from `hidden` if none of its records is hidden from a watch any more.
-    pub(super) fn prune_hidden(&mut self) {
-        if !self.hidden.is_empty() {
-            self.hidden = self.watched.values().flat_map(|watched| watched.lost.keys().copied()).collect();
-        }
+    pub(super) fn is_ready(&self, key: &Key) -> bool {
+        self.watched.get(key).is_some_and(|watched| watched.is_ready)
     }
 
-    /// Returns the factor by which the renewal interval and the registration time are extended. The factor
-    /// grows with the number of watches. A larger factor delays the detection of changes that holders fail to
-    /// push.
-    fn interval_scale(&self) -> u32 {
-        let usual = RENEWALS_PER_SECOND * self.config.cache_ttl.as_secs().max(1);
-        u32::try_from(self.watched.len() as u64 / usual).unwrap_or(u32::MAX).clamp(1, INTERVAL_SCALE_MAX)
+    pub(super) fn needs_fallback(&self, key: &Key) -> bool {
+        self.watched.get(key).is_some_and(|watched| !watched.has_all_peers())
     }
 
-    pub(super) fn renew(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
-        if self.is_busy() && self.watched.get(&key).is_some_and(|watched| watched.is_ready) {
-            self.backlog.insert(Timer::Renew(key));
-            return;
-        }
-        self.look_up_watched(now, key, out);
+    pub(super) fn renew_all(&mut self, cx: &mut Context, now: Now) {
+        self.rewatch(cx, now, |_, _| true);
     }
 
     /// Schedules a renewal of each watch that should be registered with the new contact.
-    pub(super) fn rewatch_at(&mut self, now: Now, contact: &Contact) {
-        let wanted = self.config.watch_holders;
-        self.rewatch(now, |key, watched| watched.holders.lack(key, &contact.id, wanted));
+    pub(super) fn rewatch_at(&mut self, cx: &mut Context, now: Now, contact: &Contact) {
+        let wanted = cx.config.watch_holders;
+        self.rewatch(cx, now, |key, watched| watched.holders.lack(key, &contact.id, wanted));
     }
 
-    pub(super) fn rewatch_without(&mut self, now: Now, id: &NodeId) {
-        self.rewatch(now, |_, watched| {
+    pub(super) fn rewatch_without(&mut self, cx: &mut Context, now: Now, id: &NodeId) {
+        self.rewatch(cx, now, |_, watched| {
             let had = watched.holders.remove(id);
             // Also retry failed lookups, which may have failed because they were waiting for the removed
             // node.
@@ -129,25 +127,25 @@ impl Node {
         });
     }
 
-    pub(super) fn retry_failed_watches(&mut self, now: Now) {
-        self.rewatch(now, |_, watched| watched.failures > 0);
+    pub(super) fn retry_failed(&mut self, cx: &mut Context, now: Now) {
+        self.rewatch(cx, now, |_, watched| watched.failures > 0);
     }
 
-    /// Schedules staggered renewals of the watches that match `concerns`.
-    pub(super) fn rewatch(&mut self, now: Now, mut concerns: impl FnMut(&Key, &mut WatchedKey) -> bool) {
-        let mut wait = Duration::ZERO;
-        for (key, watched) in &mut self.watched {
-            if concerns(key, watched) {
-                watched.is_due_again = watched.is_looking;
-                self.timers.set_by(Timer::Renew(*key), watched.next_lookup(now) + wait);
-                wait += RENEWAL_SPACING;
-            }
+    pub(super) fn on_reminder(&mut self, cx: &mut Context, now: Now, holder: NodeId) {
+        if cx.roles.is_member(&holder) {
+            self.reminding_holders.insert(holder);
+            self.rewatch(cx, now, |_, watched| watched.may_be_held_by(&holder));
         }
+    }
+
+    /// Stops relying on a node that has died or restarted.
+    pub(super) fn forget_reminders_of(&mut self, id: &NodeId) {
+        self.reminding_holders.remove(id);
     }
 
     /// Hides the records of a dead or departed node from the watches until that node announces them again,
     /// even if holders still return them.
-    pub(super) fn hide_watched(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
+    pub(super) fn hide(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
         let hidden = &mut self.hidden;
         let changed = change(&mut self.watched, |watched| {
             let Some(record) = watched.records.get(announcer) else { return false };
@@ -158,18 +156,35 @@ impl Node {
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
+    /// Shows the hidden records of a node that is alive again. This runs whenever a contact is seen, so it
+    /// must be cheap if nothing is hidden.
+    pub(super) fn unhide(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
+        if !self.hidden.remove(announcer) {
+            return;
+        }
+        let changed = change(&mut self.watched, |watched| watched.lost.remove(announcer).is_some());
+        changed.iter().for_each(|key| self.show(now, key, out));
+    }
+
+    /// Removes a node from `hidden` if none of its records is hidden from a watch any more.
+    pub(super) fn prune_hidden(&mut self) {
+        if !self.hidden.is_empty() {
+            self.hidden = self.watched.values().flat_map(|watched| watched.lost.keys().copied()).collect();
+        }
+    }
+
     /// Removes the records of a node's earlier instances from the watches.
-    pub(super) fn forget_watched(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
+    pub(super) fn forget_past(&mut self, cx: &Context, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
         let changed = change(&mut self.watched, |watched| {
-            let is_past = |record: &Arc<SignedRecord>| self.instances.is_past(record.body());
+            let is_past = |record: &Arc<SignedRecord>| cx.instances.is_past(record.body());
             watched.records.get(announcer).is_some_and(is_past) && watched.records.remove(announcer).is_some()
         });
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
     /// Removes records from the watches if the gate no longer allows them.
-    pub(super) fn forget_forbidden(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let gate = &*self.gate;
+    pub(super) fn forget_forbidden(&mut self, cx: &Context, now: Now, out: &mut Vec<Effect>) {
+        let gate = &*cx.gate;
         let changed = change(&mut self.watched, |watched| {
             let before = watched.records.len();
             watched.records.retain(|_, record| may_announce(gate, record.body()));
@@ -178,27 +193,55 @@ impl Node {
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
-    /// Shows the hidden records of a node that is alive again. This runs whenever a contact is seen, so it
-    /// must be cheap if nothing is hidden.
-    pub(super) fn show_watched(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
-        if !self.hidden.remove(announcer) {
-            return;
+    pub(super) fn on_notify(
+        &mut self,
+        cx: &Context,
+        now: Now,
+        envelopes: Vec<wire::Signed>,
+        to: ReplyTo,
+        out: &mut Vec<Effect>,
+    ) {
+        cx.metrics.notifies_received.inc();
+        let mut unwatched = Vec::new();
+        for envelope in envelopes.into_iter().take(BATCH_RECORDS_MAX) {
+            let Ok(body) = SignedRecord::peek(&envelope) else {
+                cx.metrics.garbage.inc();
+                continue;
+            };
+            if !self.watched.contains_key(&body.key) {
+                unwatched.push(body.key);
+                continue;
+            }
+            let held = self.record(&body.key, &body.announcer.id);
+            if held.is_some_and(|held| !held.is_replaced_by(&body)) {
+                // Skip duplicates from other holders and changes that arrive out of order.
+                continue;
+            }
+            match SignedRecord::open(&*cx.verifier, envelope) {
+                Ok(record) if cx.accepts(now, &record) => {
+                    self.apply(cx, now, &Arc::new(record), out);
+                }
+                Ok(_) => {}
+                Err(_) => {
+                    cx.metrics.garbage.inc();
+                }
+            }
         }
-        let changed = change(&mut self.watched, |watched| watched.lost.remove(announcer).is_some());
-        changed.iter().for_each(|key| self.show(now, key, out));
+        out.push(Effect::Reply { to, response: Response::Notified(unwatched) });
     }
 
     /// Applies a changed record to the local watch of its key, and returns whether such a watch exists. Users
     /// see the change once the effects have been performed.
-    pub(super) fn apply_to_watch(
+    pub(super) fn apply(
         &mut self,
+        cx: &Context,
         now: Now,
         record: &Arc<SignedRecord>,
         out: &mut Vec<Effect>,
     ) -> bool {
         let key = record.body().key;
         let announcer = record.body().announcer.id;
-        let records_max = 2 * self.config.quotas.per_key;
+        let records_max = 2 * cx.config.quotas.per_key;
         let Some(watched) = self.watched.get_mut(&key) else { return false };
         let held = watched.records.get(&announcer);
         let is_newer = held.is_none_or(|held| held.is_replaced_by(record.body()));
@@ -214,28 +257,73 @@ impl Node {
     }
 
     /// Returns the watched record or withdrawal of `announcer` under `key`.
-    pub(super) fn record_watched(&self, key: &Key, announcer: &NodeId) -> Option<&Arc<SignedRecord>> {
+    pub(super) fn record(&self, key: &Key, announcer: &NodeId) -> Option<&Arc<SignedRecord>> {
         self.watched.get(key)?.records.get(announcer)
     }
 
-    pub(super) fn watch_found(
+    /// Returns the parameters and hints for the lookup of a watched key, unless one is running or this node is alone.
+    pub(super) fn begin_lookup(
         &mut self,
+        cx: &mut Context,
+        connections: &Connections,
         now: Now,
         key: Key,
+        local: BTreeMap<NodeId, Arc<SignedRecord>>,
+        out: &mut Vec<Effect>,
+    ) -> Option<(LookupParams, Vec<Contact>)> {
+        let is_new = self.watched.get(&key).is_some_and(|watched| !watched.is_ready);
+        let is_alone = cx.table.is_empty() && !(is_new && connections.has_fallback_peers(cx, now));
+        let is_only_server = cx.is_only_server();
+        let is_client = cx.roles.is_client();
+        let watched = self.watched.get_mut(&key)?;
+        if watched.is_looking {
+            return None;
+        }
+        if is_alone {
+            // Without contacts, serve the local records. The lookup runs once a contact is added.
+            merge(&mut watched.records, local);
+            if is_only_server {
+                // Republished records do not count as changes, so they must be read from the store regularly.
+                watched.records.retain(|_, record| !record.is_expired(now.unix));
+                watched.pushed.clear();
+                cx.timers.set(Timer::Renew(key), now.at + cx.config.cache_ttl);
+            }
+            watched.is_ready = true;
+            self.show(now, &key, out);
+            return None;
+        }
+        watched.is_looking = true;
+        watched.is_registered_long = is_client;
+        watched.pushed.clear();
+        let hints = watched.holders.contacts();
+        let params = LookupParams {
+            records: true,
+            watch: Some(if is_client { LAPSE_MAX } else { cx.config.watch_lapse * self.interval_scale(cx) }),
+            paths: cx.config.paths.clamp(1, PATHS_MAX),
+            ..cx.params(now, key, cx.config.watch_holders.max(1))
+        };
+        Some((params, hints))
+    }
+
+    pub(super) fn end_lookup(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
         outcome: Outcome,
         fallback: &Fallback,
+        local: BTreeMap<NodeId, Arc<SignedRecord>>,
         out: &mut Vec<Effect>,
     ) {
-        let local = self.local_records(&key);
-        let cache_ttl = self.config.cache_ttl;
+        let key = outcome.trace.key;
+        let cache_ttl = cx.config.cache_ttl;
         // If no holder registered the watch, changes will not be pushed, so poll at the base interval.
-        let interval_scale = if outcome.watching > 0 { self.interval_scale() } else { 1 };
+        let interval_scale = if outcome.watching > 0 { self.interval_scale(cx) } else { 1 };
         let is_registered = outcome.watching >= outcome.closest.len().max(1) && outcome.silent.is_empty();
         let is_long = self.watched.get(&key).is_some_and(|watched| watched.is_registered_long);
         let rare = self
-            .rare_renewal(outcome.closest.iter().map(|holder| &holder.id))
+            .rare_renewal(cx, outcome.closest.iter().map(|holder| &holder.id))
             .filter(|_| is_registered && is_long);
-        let pause = self.jitter((cache_ttl * interval_scale).max(rare.unwrap_or_default()));
+        let pause = cx.jitter((cache_ttl * interval_scale).max(rare.unwrap_or_default()));
         let Some(watched) = self.watched.get_mut(&key) else { return };
         watched.is_looking = false;
         watched.looked_up = Some(now.at);
@@ -256,7 +344,8 @@ impl Node {
             let retry = retry_after(watched.failures, cache_ttl);
             // Don't back off if a holder appeared during the lookup, because it has not been queried yet.
             let at = if is_due_again { watched.next_lookup(now) } else { now.at + retry };
-            self.timers.set(Timer::Renew(key), at);
+            cx.timers.set(Timer::Renew(key), at);
+            merge(&mut watched.records, local);
             self.show_failure(now, key, &outcome, out);
             return;
         }
@@ -267,9 +356,9 @@ impl Node {
         // with private members, the only server may be unreachable or have just restarted, so a regular record
         // stays until it expires or is withdrawn.
         let pushed = std::mem::take(&mut watched.pushed);
-        let may_be_incomplete = self.roles.private_members() > 0
+        let may_be_incomplete = cx.roles.private_members() > 0
             && outcome.unseen == 0
-            && watched.records.len() <= self.config.quotas.per_key;
+            && watched.records.len() <= cx.config.quotas.per_key;
         watched.records.retain(|announcer, record| {
             let is_valid = !record.body().lasting && !record.is_expired(now.unix);
             pushed.contains(announcer) || (may_be_incomplete && is_valid)
@@ -283,50 +372,50 @@ impl Node {
         merge(&mut watched.records, found);
         merge(&mut watched.records, local);
         watched.lost.retain(|announcer, _| watched.records.contains_key(announcer));
-        watched.holders = self.watch_contacts.holders(outcome.closest);
+        watched.holders = self.contacts.holders(outcome.closest);
         let at = if again { watched.next_lookup(now) } else { now.at + pause };
-        self.timers.set(Timer::Renew(key), at);
+        cx.timers.set(Timer::Renew(key), at);
         self.show(now, &key, out);
     }
 
-    fn look_up_watched(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
-        let local = self.local_records(&key);
-        let is_new = self.watched.get(&key).is_some_and(|watched| !watched.is_ready);
-        let is_alone = self.table.is_empty() && !(is_new && self.has_fallback_peers(now));
-        let is_only_server = self.is_only_server();
-        let is_client = self.roles.is_client();
-        let Some(watched) = self.watched.get_mut(&key) else { return };
-        if watched.is_looking {
-            return;
-        }
-        if is_alone {
-            // Without contacts, serve the local records. The lookup runs once a contact is added.
-            merge(&mut watched.records, local);
-            if is_only_server {
-                // Republished records do not count as changes, so they must be read from the store regularly.
-                watched.records.retain(|_, record| !record.is_expired(now.unix));
-                watched.pushed.clear();
-                self.timers.set(Timer::Renew(key), now.at + self.config.cache_ttl);
+    /// Schedules staggered renewals of the watches that match `concerns`.
+    fn rewatch(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        mut concerns: impl FnMut(&Key, &mut WatchedKey) -> bool,
+    ) {
+        let mut wait = Duration::ZERO;
+        for (key, watched) in &mut self.watched {
+            if concerns(key, watched) {
+                watched.is_due_again = watched.is_looking;
+                cx.timers.set_by(Timer::Renew(*key), watched.next_lookup(now) + wait);
+                wait += RENEWAL_SPACING;
             }
-            watched.is_ready = true;
-            self.show(now, &key, out);
-            return;
         }
-        watched.is_looking = true;
-        watched.is_registered_long = is_client;
-        watched.pushed.clear();
-        let hints = watched.holders.contacts();
-        let params = LookupParams {
-            records: true,
-            watch: Some(if is_client { LAPSE_MAX } else { self.config.watch_lapse * self.interval_scale() }),
-            paths: self.config.paths.clamp(1, PATHS_MAX),
-            ..self.params(now, key, self.config.watch_holders.max(1))
-        };
-        let background = self.watched.get(&key).is_some_and(|watched| watched.is_ready);
-        self.start(now, params, hints, LookupPurpose::Watch { key, background }, out);
     }
 
-    fn show(&mut self, now: Now, key: &Key, out: &mut Vec<Effect>) {
+    /// Returns the factor by which the renewal interval and the registration time are extended. The factor
+    /// grows with the number of watches. A larger factor delays the detection of changes that holders fail to
+    /// push.
+    fn interval_scale(&self, cx: &Context) -> u32 {
+        let usual = RENEWALS_PER_SECOND * cx.config.cache_ttl.as_secs().max(1);
+        u32::try_from(self.watched.len() as u64 / usual).unwrap_or(u32::MAX).clamp(1, INTERVAL_SCALE_MAX)
+    }
+
+    /// Returns the interval between renewals of a watch with these holders, if it may exceed the usual one.
+    fn rare_renewal<'a>(
+        &self,
+        cx: &Context,
+        mut holders: impl Iterator<Item = &'a NodeId>,
+    ) -> Option<Duration> {
+        // A republished record is not pushed, so it has to be fetched before its predecessor expires.
+        let interval = RARE_RENEWAL.min(cx.config.republish_interval / 2);
+        let may_be_rare = cx.roles.is_client() && interval > cx.config.cache_ttl;
+        (may_be_rare && holders.all(|id| self.reminding_holders.contains(id))).then_some(interval)
+    }
+
+    fn show(&self, now: Now, key: &Key, out: &mut Vec<Effect>) {
         if let Some(watched) = self.watched.get(key) {
             let found = watched.found(now);
             out.push(Effect::Watched { key: *key, found: Ok(found) });
@@ -336,9 +425,7 @@ impl Node {
     /// Handles a failed lookup by publishing the previous result or the local records. Reports an error only
     /// if neither is available.
     fn show_failure(&mut self, now: Now, key: Key, outcome: &Outcome, out: &mut Vec<Effect>) {
-        let local = self.local_records(&key);
         let Some(watched) = self.watched.get_mut(&key) else { return };
-        merge(&mut watched.records, local);
         if watched.is_ready || !watched.found(now).records.is_empty() {
             watched.is_ready = true;
             self.show(now, &key, out);
@@ -374,11 +461,11 @@ fn change(
 impl WatchedKey {
     /// Returns whether a lookup has covered all connected peers. They push their later changes, so renewals need
     /// no fallback.
-    pub(super) fn has_all_peers(&self) -> bool {
+    fn has_all_peers(&self) -> bool {
         self.is_ready && self.fallback_failures == Some(0)
     }
 
-    pub(super) fn may_be_held_by(&self, id: &NodeId) -> bool {
+    fn may_be_held_by(&self, id: &NodeId) -> bool {
         self.is_looking || self.holders.contains(id)
     }
 
