@@ -16,8 +16,8 @@ use crate::objects::{
     WriterSequence,
 };
 use crate::raft::{DurableState, codec};
-pub use crate::store::fuzzing::{journal_record, log_row};
 use crate::{GroupId, VoterId};
+pub use macula_consensus_store::fuzzing::{journal_record, log_row};
 
 /// Feeds `input` to every decoder for stored and received data. Returns how many accepted it.
 ///

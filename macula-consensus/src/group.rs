@@ -1,9 +1,22 @@
 //! A node's participation in the consensus group of each of its realms.
+//!
+//! Each part uses only those below it:
+//!
+//! ```text
+//!   Client        session/client.rs    the session and the watches behind the API
+//!   Participant   member/run.rs        founds, joins, resumes and leaves the group, and runs the leader task
+//!   Requester     wire/client.rs       finds the leader, and retries
+//!   Responder     wire/server.rs       answers requests
+//!   DiskAudit     member/rollback.rs   detects disks that have gone back in time
+//!   Messenger     wire/messenger.rs    sends one request to one node
+//!   Agent         member/agent.rs      the local replica, and what is known of the group
+//! ```
 
 mod access;
 mod admin;
 mod api;
 mod config;
+mod environment;
 mod error;
 mod injected_bug;
 mod leader;
@@ -22,13 +35,15 @@ pub use api::election::{CallbackId, Election, ElectionChanges, ElectionView};
 pub use api::lock::{Lock, LockGuard};
 pub use api::log::{HistoryPage, Log, LogPage, LogTail};
 pub use config::{CoordinationConfig, Founding};
+pub use environment::CoordinationEnvironment;
 pub use error::CoordinationError;
 #[cfg(feature = "testing")]
 pub use injected_bug::CoordinationBug;
-pub use member::recover::{GroupLineage, Recovered, RivalGroup};
+pub use member::lineage::{GroupLineage, RivalGroup};
+pub use member::recover::Recovered;
 pub use metrics::GroupMetrics;
 pub use peers::Peers;
-pub use service::{Coordination, CoordinationEnvironment};
+pub use service::Coordination;
 pub use status::RealmStatus;
 pub use wire::message::Manage;
 

@@ -30,11 +30,13 @@ mod raft;
 #[cfg(test)]
 #[path = "served_test.rs"]
 mod served;
-mod store;
 
 pub use self::fence::*;
 pub use self::group::*;
 #[doc(inline)]
 pub use self::objects::*;
 pub use self::raft::*;
-pub use self::store::*;
+pub use macula_consensus_store::{
+    Batch, Done, GroupId, LogStore, MemoryFaults, MemoryStore, RedbStore, Slot, StoreError, StoreMetrics,
+    StoreOptions, Write, mark_restored,
+};

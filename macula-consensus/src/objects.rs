@@ -11,6 +11,7 @@ mod duration_counts;
 mod election;
 #[cfg(test)]
 mod first_version_test;
+mod group_version;
 pub mod limits;
 mod lock;
 mod log;
@@ -28,6 +29,7 @@ mod queue_test;
 pub(crate) mod recovery;
 mod session;
 mod snapshot;
+mod step;
 pub(crate) mod time_index;
 mod usage;
 mod version;
@@ -35,12 +37,16 @@ mod window;
 
 pub use answer::{Answer, Ended, GrantStatus, Refusal};
 pub use capture::CaptureInfo;
+pub use change::LockMode;
 pub use change::{Change, Effects, Leader, LockChange, LogWrite, SessionChange};
 pub use codec::CodecError;
-pub use command::{Command, LockMode, Request, Retention};
+pub use command::ConsumerOptions;
+pub use command::QueueOperation;
+pub use command::{Command, Request, Retention};
 pub(crate) use consumer::PullOutcome;
-pub use consumer::{ConsumerInfo, ConsumerOptions, Handout};
+pub use consumer::{ConsumerInfo, Handout};
 pub(crate) use duration_counts::DurationCounts;
+pub use group_version::GroupVersion;
 pub use machine::Objects;
 pub use names::{ConsumerName, ElectionName, LockName, LogName};
 pub use position::{
@@ -48,10 +54,8 @@ pub use position::{
     SessionId, WriterId, WriterSequence,
 };
 pub use query::{CandidateInfo, Counts, ElectionInfo, LockInfo, LogInfo, RequestInfo, SessionInfo};
-pub use queue::QueueOperation;
 pub use recovery::LogRecovery;
 pub use snapshot::SnapshotError;
-pub use version::GroupVersion;
 
 #[deprecated(since = "0.2.0", note = "renamed to `GrantStatus`")]
 #[doc(hidden)]

@@ -6,6 +6,7 @@ pub(crate) mod codec;
 mod error;
 mod follower_offset;
 mod group;
+mod link;
 mod log;
 mod network;
 mod pace;
@@ -17,14 +18,16 @@ mod restore;
 mod server;
 mod state;
 mod ticker;
+mod timing;
 mod types;
 
 pub(crate) use candidacy::Claim;
 pub use error::GroupError;
-pub use group::{Group, GroupStatus, Roles, Timing};
+pub use group::{Group, GroupStatus, Roles};
 pub(crate) use log::DurableState;
 pub(crate) use panicked::Panicked;
 pub use state::LogEntry;
+pub use timing::Timing;
 pub use types::VoterId;
 pub(crate) use types::{Lead, Position};
 

@@ -71,6 +71,7 @@ fn with_traces(level: &str) -> Result<EnvFilter, ParseError> {
 /// Builds a filter that silences libraries unless `level` names them. Later directives override earlier ones.
 fn filter(level: &str) -> Result<EnvFilter, ParseError> {
     let level = level.split(',').flat_map(with_current_targets).collect::<Vec<_>>().join(",");
+    let level = level.replace("macula_consensus::store", "macula_consensus_store");
     let mut levels = level.split(',').filter_map(|part| part.trim().parse::<LevelFilter>().ok());
     // Leave a general level of `error` or `off` as it is.
     match levels.next_back() {
@@ -118,6 +119,7 @@ mod tests {
 
     #[test]
     fn old_targets_select_the_crates_that_replace_them() {
+        assert_eq!(directives("macula_consensus::store=debug"), ["macula_consensus_store=debug"]);
         assert_eq!(directives("macula_platform::state::store=debug"), ["macula_state::store=debug"]);
         assert_eq!(
             directives("macula_platform=debug"),

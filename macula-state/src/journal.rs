@@ -16,6 +16,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use macula_storage::journal::SECTOR_BYTES;
 use macula_storage::snapshot::{FileId, change_in_place};
 use macula_storage::sync_directory;
 use macula_transport::sys::{private_options, read_exact_at, sync_data, write_all_at};
@@ -24,15 +25,11 @@ use redb::StorageBackend;
 /// Size of the file. It bounds the duration of a fold, and the memory for the changes that await it.
 const JOURNAL_BYTES: usize = 256 << 10;
 
-/// Alignment of the first record after a sync, so that a torn write cannot damage a durable record.
-const SECTOR_BYTES: usize = 512;
-
 /// Unit in which the file is filled. After larger writes, Linux caches it in larger units, and counts a whole
 /// unit as written for each record.
 const PAGE_BYTES: usize = 4_096;
 
-/// Checksum, length, journal id and record number.
-const HEADER_BYTES: usize = 4 + 4 + 8 + 4;
+type Record<'a> = macula_storage::journal::Record<'a, 4>;
 
 /// The random id that ties the records between two folds to the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,11 +115,12 @@ impl Journal {
     /// journal is full or not started.
     pub(super) fn append(&mut self, body: &[u8]) -> io::Result<bool> {
         let (Some(file), Some(next)) = (&self.file, &mut self.next) else { return Ok(false) };
-        let end = next.offset + HEADER_BYTES + body.len();
+        let end = next.offset + Record::HEADER_BYTES + body.len();
         if end > JOURNAL_BYTES {
             return Ok(false);
         }
-        file.write(next.offset as u64, &[&header(body, *next)[..], body].concat())?;
+        let header = Record::new(u64::from_le_bytes(next.journal.0), next.number.into(), body).header();
+        file.write(next.offset as u64, &[&header, body].concat())?;
         next.number += 1;
         next.offset = end;
         self.has_unsynced = true;
@@ -163,54 +161,33 @@ impl Journal {
     }
 }
 
-/// Builds a record header. The checksum covers the rest of the header and the body.
-fn header(body: &[u8], at: Position) -> [u8; HEADER_BYTES] {
-    let mut header = [0; HEADER_BYTES];
-    header[4..8].copy_from_slice(&(body.len() as u32).to_le_bytes());
-    header[8..16].copy_from_slice(&at.journal.0);
-    header[16..].copy_from_slice(&at.number.to_le_bytes());
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&header[4..]);
-    hasher.update(body);
-    header[..4].copy_from_slice(&hasher.finalize().to_le_bytes());
-    header
-}
-
 /// Returns the bodies of the consecutive records of `journal`.
 fn bodies(content: &Bytes, journal: JournalId) -> Vec<Bytes> {
+    let read =
+        |offset| Record::read(content, offset).filter(|record| record.journal.to_le_bytes() == journal.0);
     let mut bodies = Vec::new();
-    let mut next = Position { journal, number: 0, offset: 0 };
+    let mut end: usize = 0;
     loop {
-        let after_sync = Position { offset: next.offset.next_multiple_of(SECTOR_BYTES), ..next };
-        let found = [next, after_sync].into_iter().find_map(|at| Some((at.offset, body_at(content, at)?)));
-        let Some((offset, body)) = found else { break };
-        next.number += 1;
-        next.offset = offset + HEADER_BYTES + body.len();
-        bodies.push(body);
+        let next_at =
+            |offset| Some((offset, read(offset).filter(|record| record.number == bodies.len() as u64)?));
+        // The first record after a sync starts a sector.
+        let Some((offset, record)) = next_at(end).or_else(|| next_at(end.next_multiple_of(SECTOR_BYTES)))
+        else {
+            break;
+        };
+        end = offset + Record::HEADER_BYTES + record.body.len();
+        bodies.push(content.slice_ref(record.body));
     }
-    if has_later_record(content, next) {
+    if (end.next_multiple_of(SECTOR_BYTES)..content.len())
+        .step_by(SECTOR_BYTES)
+        .any(|offset| read(offset).is_some())
+    {
         tracing::warn!(
-            record = next.number,
+            record = bodies.len(),
             "the journal of shared state has a gap; later changes will be restored if another node has them"
         );
     }
     bodies
-}
-
-/// Returns whether a valid record starts at a sector after `missing`, as those that follow a sync do.
-fn has_later_record(content: &Bytes, missing: Position) -> bool {
-    let mut sectors = (missing.offset.next_multiple_of(SECTOR_BYTES)..content.len()).step_by(SECTOR_BYTES);
-    sectors.any(|offset| {
-        let number =
-            content.get(offset + 16..).and_then(<[u8]>::first_chunk).copied().map(u32::from_le_bytes);
-        number.is_some_and(|number| body_at(content, Position { number, offset, ..missing }).is_some())
-    })
-}
-
-fn body_at(content: &Bytes, at: Position) -> Option<Bytes> {
-    let (found, rest) = content.get(at.offset..)?.split_first_chunk::<HEADER_BYTES>()?;
-    let body = rest.get(..u32::from_le_bytes(*found[4..].first_chunk()?) as usize)?;
-    (*found == header(body, at)).then(|| content.slice_ref(body))
 }
 
 /// A file whose writes fail once it has been deleted or replaced. The database's lock protects it.

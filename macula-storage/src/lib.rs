@@ -13,6 +13,7 @@ mod database;
 #[cfg(feature = "testing")]
 pub mod disk;
 mod file;
+pub mod journal;
 mod reserve;
 pub mod snapshot;
 mod sys;

@@ -16,33 +16,44 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use macula_proto::{Access, Action, Forbidden, Frame, Gate, NodeId, Object, Permit, Realm};
-use macula_transport::{ResetCode, StreamError, StreamRx, Transport};
+use macula_transport::{ResetCode, StreamError, StreamRx};
 use parking_lot::Mutex;
 
 use crate::LogStore;
 use crate::group::error::{CoordinationError, Result};
-use crate::group::member::agent::Agent;
 use crate::group::session::feed::Interest;
-use crate::group::session::query::{Query, QueryResult, run_query};
-use crate::group::wire::message::{Outcome, Reply, RequestBody};
+use crate::group::session::query::Query;
+use crate::group::wire::message::RequestBody;
 use crate::objects::{QueueOperation, Request, SessionId};
-use crate::raft::{Group, GroupError};
+use crate::raft::Group;
 
 /// For each node, the generation of the access policy under which the leader last checked the node's
 /// elections and locks.
-pub(crate) type CheckedGenerations = Mutex<BTreeMap<NodeId, u64>>;
+type CheckedGenerations = Mutex<BTreeMap<NodeId, u64>>;
 
 /// Maximum size of [`CheckedGenerations`]. A full cache is cleared.
 const CHECKED_NODES_MAX: usize = 10_000;
 
-impl<T: Transport, S: LogStore> Agent<T, S> {
-    pub(super) fn access<'a>(&'a self, peer: NodeId, action: Action<'a>) -> Access<'a> {
+/// Applies the access policy to one realm's group.
+pub(crate) struct Guard {
+    me: NodeId,
+    realm: Realm,
+    gate: Arc<dyn Gate>,
+    checked_generations: CheckedGenerations,
+}
+
+impl Guard {
+    pub(crate) fn new(me: NodeId, realm: Realm, gate: Arc<dyn Gate>) -> Self {
+        Self { me, realm, gate, checked_generations: CheckedGenerations::default() }
+    }
+
+    pub(crate) fn access<'a>(&'a self, peer: NodeId, action: Action<'a>) -> Access<'a> {
         Access { peer, realm: &self.realm, action }
     }
 
     /// Checks that `from` is allowed to send `body`.
     pub(crate) fn check(&self, from: NodeId, body: &RequestBody) -> Result<(), Forbidden> {
-        let gate = &*self.env.gate;
+        let gate = &*self.gate;
         let object = match body {
             // Every node of the realm may learn the membership, since it needs it to find the group.
             RequestBody::Discover => return gate.check_further(self.access(from, Action::Enter)),
@@ -75,33 +86,23 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         object.map_or(Ok(()), |object| gate.check_object(from, &self.realm, object))
     }
 
-    /// Reports a peer's forbidden request to the gate, and builds the reply.
-    pub(crate) fn forbid(&self, from: NodeId, forbidden: Forbidden) -> Reply {
-        if from != self.me() {
-            self.env.gate.refused(&forbidden);
-        }
-        let refused = self.refuse(Outcome::Forbidden, forbidden);
-        // A node that may enter the realm still gets the group information with the refusal.
-        if self.may_enter(from) { refused } else { Reply { info: None, ..refused } }
-    }
-
     /// Returns whether `node` may learn anything about the group.
     pub(crate) fn may_enter(&self, node: NodeId) -> bool {
-        self.env.gate.check_further(self.access(node, Action::Enter)).is_ok()
+        self.gate.check_further(self.access(node, Action::Enter)).is_ok()
     }
 
     /// Checks that `node` still has access to everything its session holds.
     ///
     /// On failure the session is no longer renewed, so its lease expires before the objects are granted to
     /// another node.
-    pub(crate) fn may_hold(
+    pub(crate) fn may_hold<S: LogStore>(
         &self,
         node: NodeId,
         group: &Group<S>,
         session: SessionId,
     ) -> Result<(), Forbidden> {
-        let gate = &self.env.gate;
-        let generation = self.env.gate.generation();
+        let gate = &self.gate;
+        let generation = self.gate.generation();
         // The policy is unchanged since the last check, and anything granted since then was checked when it
         // was requested.
         if self.checked_generations.lock().get(&node) == Some(&generation) {
@@ -123,8 +124,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Checks locally that this node may use `object`, or the group if it is `None`. Saves a round trip for a
     /// request that the group would reject.
     pub(crate) fn may_use(&self, object: Option<Object<'_>>) -> Result<()> {
-        let gate = &*self.env.gate;
-        let me = self.me();
+        let gate = &*self.gate;
+        let me = self.me;
         let verdict = gate.check_further(self.access(me, Action::Coordinate));
         let verdict =
             verdict.and_then(|()| object.map_or(Ok(()), |it| gate.check_object(me, &self.realm, it)));
@@ -134,7 +135,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Checks locally that this node may become a voter, so that peers do not have to reject and log each of
     /// its offers.
     pub(crate) fn may_offer(&self) -> Result<()> {
-        let verdict = self.env.gate.check(self.access(self.me(), Action::Govern));
+        let verdict = self.gate.check(self.access(self.me, Action::Govern));
         verdict.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
     }
 
@@ -148,38 +149,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.may_use(query_object(query))
     }
 
-    /// Runs a query and removes the logs that `from` may not see.
-    pub(crate) fn query_as(
-        &self,
-        from: NodeId,
-        group: &Group<S>,
-        query: Query,
-    ) -> Result<QueryResult, GroupError> {
-        let mut seen = run_query(group, &query)?;
-        if let Query::Log(log) = &query {
-            let now = self.env.clock.unix();
-            seen.consumers = group.with_objects(|objects| objects.consumers(log, now));
-            seen.capture = group.with_objects(|objects| objects.capture(log));
-        }
-        if !matches!(query, Query::Logs(_)) {
-            return Ok(seen);
-        }
-        // Skip pages on which every log was filtered out, since an empty page marks the end of the list.
-        while let Some(last) = seen.logs.last().map(|log| log.log.clone()) {
-            let is_shown =
-                |log: &str| self.env.gate.check_object(from, &self.realm, Object::Log(log)).is_ok();
-            seen.logs.retain(|log| is_shown(log.log.as_str()));
-            if !seen.logs.is_empty() {
-                break;
-            }
-            seen = run_query(group, &Query::Logs(Some(last)))?;
-        }
-        Ok(seen)
-    }
-
     /// Restricts `interest` to the objects that `from` may watch.
     pub(crate) fn allowed(&self, from: NodeId, mut interest: Interest) -> Interest {
-        let gate = &self.env.gate;
+        let gate = &self.gate;
         if gate.admit_further(self.access(from, Action::Coordinate)).is_err() {
             return Interest::default();
         }
@@ -192,17 +164,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns whether `node` may be a member.
     pub(crate) fn may_be_member(&self, node: NodeId) -> bool {
-        self.env.gate.check_further(self.access(node, Action::Govern)).is_ok()
+        self.gate.check_further(self.access(node, Action::Govern)).is_ok()
     }
 
     /// Returns whether `node` may send Raft traffic, and reports a refusal to the gate.
     pub(crate) fn may_govern(&self, node: NodeId) -> bool {
-        self.env.gate.admit_further(self.access(node, Action::Govern)).is_ok()
+        self.gate.admit_further(self.access(node, Action::Govern)).is_ok()
     }
 
     /// Wraps a member's stream so that it fails once the member's permission is revoked.
     pub(crate) fn frames_of_member<R: StreamRx>(&self, from: NodeId, rx: R) -> FromMember<R> {
-        let gate = self.env.gate.clone();
+        let gate = self.gate.clone();
         let realm = self.realm.clone();
         FromMember { rx, from, gate, realm, permit: Permit::default() }
     }

@@ -1,16 +1,14 @@
-//! Decides and logs the requests that change another node's capture or membership.
+//! The requests that change another node's capture or membership.
 //!
 //! The leader decides before it proposes a command. The state machine knows nothing of rights, so members of all releases
 //! apply the same commands alike.
 
 use std::fmt;
 
-use macula_proto::{Action, NodeId, report};
-use macula_transport::Transport;
+use macula_proto::{Action, NodeId};
 
 use crate::LogStore;
-use crate::group::member::agent::Agent;
-use crate::group::wire::message::{Manage, Reply, RequestBody};
+use crate::group::wire::message::{Manage, RequestBody};
 use crate::objects::{LogName, QueueOperation, Request};
 use crate::raft::Group;
 
@@ -21,43 +19,6 @@ pub(crate) enum AdminChange<'a> {
     DeleteLog(&'a LogName),
     SetRetention(&'a LogName),
     RemoveMember(NodeId),
-}
-
-impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Returns the refusal if `from` may not make `change`. Otherwise logs the change if it affects another node.
-    pub(crate) async fn review(
-        &self,
-        from: NodeId,
-        group: &Group<S>,
-        change: AdminChange<'_>,
-    ) -> Option<Reply> {
-        let leader = group.leader();
-        if leader != Some(group.me()) {
-            return Some(self.not_leader(leader));
-        }
-        let verdict = self.env.gate.check_further(self.access(from, change.action()));
-        // A new leader may not have applied the command that opened a capture yet.
-        if verdict.is_err()
-            && let Err(error) = group.read_barrier().await
-        {
-            return Some(self.outcome(Err(error)));
-        }
-        let affected = change.affected(group).filter(|node| *node != from)?;
-        if let Err(forbidden) = verdict {
-            return Some(self.forbid(from, forbidden));
-        }
-        report!(
-            self.events,
-            Info,
-            "group_change_requested",
-            "a node requested a change to another node's capture or membership",
-            realm = self.realm,
-            peer = from,
-            request = change,
-            node = affected,
-        );
-        None
-    }
 }
 
 impl<'a> AdminChange<'a> {
@@ -74,7 +35,7 @@ impl<'a> AdminChange<'a> {
         }
     }
 
-    fn action(self) -> Action<'a> {
+    pub(super) fn action(self) -> Action<'a> {
         match self {
             Self::StopCapture(log) | Self::DeleteLog(log) | Self::SetRetention(log) => {
                 Action::ManageCapture(log.as_str())
@@ -84,7 +45,7 @@ impl<'a> AdminChange<'a> {
     }
 
     /// Returns the node that captures into the log, or the one to remove.
-    fn affected<S: LogStore>(self, group: &Group<S>) -> Option<NodeId> {
+    pub(super) fn affected<S: LogStore>(self, group: &Group<S>) -> Option<NodeId> {
         match self {
             Self::StopCapture(log) | Self::DeleteLog(log) | Self::SetRetention(log) => {
                 group.with_objects(|objects| objects.capture(log)).map(|capture| capture.owner)

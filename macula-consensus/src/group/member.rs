@@ -3,8 +3,11 @@
 pub(crate) mod agent;
 pub(crate) mod compare;
 pub(crate) mod damage;
+pub(crate) mod faults;
 pub(crate) mod founding;
+pub(crate) mod lineage;
 pub(crate) mod participation;
+pub(crate) mod presence;
 pub(crate) mod recover;
 pub(crate) mod refresh;
 pub(crate) mod replica;

@@ -39,7 +39,7 @@ impl Mesh {
 
     fn transport_metrics(&self, at: usize) -> String {
         let mut registry = prometheus_client::registry::Registry::default();
-        self.node(at).agent().env.transport.metrics().register(&mut registry);
+        self.node(at).default_client().agent.env.transport.metrics().register(&mut registry);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         text

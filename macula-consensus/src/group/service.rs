@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use macula_proto::{Clock, Events, Frame, FrameKind, Gate, NodeId, Realm};
+use macula_proto::{Events, Frame, FrameKind, NodeId, Realm};
 use macula_transport::{FairLimiter, ResetCode, StreamRx, StreamTx, Transport};
 use tokio_util::sync::CancellationToken;
 
 use super::config::CoordinationConfig;
+use super::environment::CoordinationEnvironment;
 use super::error::{CoordinationError, Result};
-use super::peers::Peers;
 use super::status::RealmStatus;
+use super::wire::fields::MessageError;
 use crate::group::api::delegated::{DelegatedLease, LeaseTarget};
 use crate::group::api::election::{Election, REQUEST_TIMEOUT};
 use crate::group::api::lock::Lock;
@@ -23,7 +24,7 @@ use crate::group::metrics::GroupMetrics;
 use crate::group::session::client::Client;
 use crate::group::session::feed::Interest;
 use crate::group::session::query::Query;
-use crate::group::wire::message::{Manage, MessageError, RequestBody, RequestEnvelope};
+use crate::group::wire::message::{Manage, RequestBody, RequestEnvelope};
 use crate::objects::{
     ElectionInfo, ElectionName, LockInfo, LockName, LogInfo, LogName, SessionId, SessionInfo,
 };
@@ -53,22 +54,6 @@ impl<T: Transport, S: LogStore> Clone for Coordination<T, S> {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
-}
-
-/// The dependencies of [`Coordination`].
-pub struct CoordinationEnvironment<T, S> {
-    /// Transport to other nodes.
-    pub transport: T,
-    /// Storage for group replicas.
-    pub store: Arc<S>,
-    /// Source of peers and their liveness.
-    pub peers: Arc<dyn Peers>,
-    /// Clock for leases. It must advance during suspend, or an expired lease could appear valid on resume.
-    pub clock: Arc<dyn Clock>,
-    /// Access policy.
-    pub gate: Arc<dyn Gate>,
-    /// Seed for all randomness. Must differ on every start.
-    pub seed: u64,
 }
 
 impl<T: Transport, S: LogStore> Coordination<T, S> {
@@ -131,7 +116,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// Requests fail with [`CoordinationError::Left`] until [`return_to_mesh`](Self::return_to_mesh) is
     /// called. Replicas stay in the store, and a group whose only voter is this node keeps running.
     pub async fn leave_mesh(&self) {
-        join_all(self.inner.realms.values().map(|client| client.agent.leave_mesh())).await;
+        join_all(self.inner.realms.values().map(|client| client.participant.leave_mesh())).await;
     }
 
     /// Returns whether this node has left the group of `realm` through [`leave_mesh`](Self::leave_mesh).
@@ -141,7 +126,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
 
     /// Resumes participation from the stored replicas after the node has joined a mesh again.
     pub fn return_to_mesh(&self) {
-        self.inner.realms.values().for_each(|client| client.agent.return_to_mesh());
+        self.inner.realms.values().for_each(|client| client.participant.return_to_mesh());
     }
 
     /// Starts discovering or founding the groups of all realms now, instead of on first use.
@@ -199,7 +184,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn elections(&self, realm: &Realm, after: Option<ElectionName>) -> Result<Vec<ElectionInfo>> {
-        Ok(self.client(realm)?.agent.query(Query::Elections(after), REQUEST_TIMEOUT).await?.elections)
+        Ok(self.client(realm)?.requester.query(Query::Elections(after), REQUEST_TIMEOUT).await?.elections)
     }
 
     /// Fetches one page of held locks, sorted by name and starting after `after`.
@@ -207,7 +192,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn locks(&self, realm: &Realm, after: Option<LockName>) -> Result<Vec<LockInfo>> {
-        Ok(self.client(realm)?.agent.query(Query::Locks(after), REQUEST_TIMEOUT).await?.locks)
+        Ok(self.client(realm)?.requester.query(Query::Locks(after), REQUEST_TIMEOUT).await?.locks)
     }
 
     /// Fetches one page of logs, sorted by name and starting after `after`.
@@ -215,7 +200,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn logs(&self, realm: &Realm, after: Option<LogName>) -> Result<Vec<LogInfo>> {
-        Ok(self.client(realm)?.agent.query(Query::Logs(after), REQUEST_TIMEOUT).await?.logs)
+        Ok(self.client(realm)?.requester.query(Query::Logs(after), REQUEST_TIMEOUT).await?.logs)
     }
 
     /// Fetches one page of sessions, oldest first and starting after `after`.
@@ -223,7 +208,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn sessions(&self, realm: &Realm, after: Option<SessionId>) -> Result<Vec<SessionInfo>> {
-        Ok(self.client(realm)?.agent.query(Query::Sessions(after), REQUEST_TIMEOUT).await?.sessions)
+        Ok(self.client(realm)?.requester.query(Query::Sessions(after), REQUEST_TIMEOUT).await?.sessions)
     }
 
     /// Changes the membership or the leader of a realm's group.
@@ -234,7 +219,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// another voter may have.
     pub async fn manage(&self, realm: &Realm, change: Manage) -> Result<()> {
         let reply =
-            self.client(realm)?.agent.call(RequestBody::Manage(change.clone()), REQUEST_TIMEOUT).await?;
+            self.client(realm)?.requester.call(RequestBody::Manage(change.clone()), REQUEST_TIMEOUT).await?;
         match change {
             Manage::Transfer(Some(to)) => check_transfer(to, reply.leader()),
             Manage::Transfer(None) | Manage::Add(_) | Manage::Remove(_) => Ok(()),
@@ -251,17 +236,17 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// the only voter and no other group is known, since all data would be lost, or if the other group fails
     /// to raise its fencing tokens above those of this group first.
     pub async fn abandon(&self, realm: &Realm) -> Result<GroupId> {
-        let agent = &self.client(realm)?.agent;
+        let Client { agent, participant, .. } = &**self.client(realm)?;
         let status = agent.member().map(|member| member.group.status());
         if status.is_some_and(|status| status.voters == [status.me].into()) && agent.rival().is_none() {
             let why = "this node is the only voter of the group, and no other group is known: add another voter first";
             return Err(CoordinationError::Unwilling(why.into()));
         }
         if let Some(rival) = agent.rival() {
-            agent.request_epoch_raise(rival).await?;
+            participant.request_epoch_raise(rival).await?;
             agent.state.lock().participation.avoid();
         }
-        agent.abandon(None).await
+        participant.abandon(None).await
     }
 
     /// Creates a new group from this member's replica, after a majority of the voters is permanently lost.
@@ -278,7 +263,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// has a leader or a running majority and `force` is not set. After [`CoordinationError::Store`], nothing
     /// has changed.
     pub async fn recover(&self, realm: &Realm, force: bool) -> Result<Recovered> {
-        self.client(realm)?.agent.recover(force).await
+        self.client(realm)?.participant.recover(force).await
     }
 
     /// Returns whether the store has a replica of the realm's group, usable or not, for
@@ -303,7 +288,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// Like [`status`](Self::status), but first asks the leaders which voters are responsive. The cached
     /// information can be a few seconds old.
     pub async fn fetch_status(&self) -> Vec<RealmStatus> {
-        join_all(self.inner.realms.values().map(|client| client.agent.refresh_info())).await;
+        join_all(self.inner.realms.values().map(|client| client.messenger.refresh_info())).await;
         self.status()
     }
 
@@ -345,7 +330,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
             FrameKind::GROUP_ASK => match RequestEnvelope::from_frame(&first) {
                 Ok(envelope) => match self.inner.realms.get(&envelope.realm) {
                     Some(client) => {
-                        return client.agent.serve_requests(from, envelope, &mut tx, &mut rx).await;
+                        return client.responder.serve_requests(from, envelope, &mut tx, &mut rx).await;
                     }
                     None => ResetCode::UNKNOWN,
                 },
@@ -353,17 +338,17 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
             },
             FrameKind::GROUP_WATCH => match Interest::from_frame(&first) {
                 Ok((realm, ..)) => match self.inner.realms.get(&realm) {
-                    Some(client) => return client.agent.serve_watch(from, first, tx, rx).await,
+                    Some(client) => return client.responder.serve_watch(from, first, tx, rx).await,
                     None => ResetCode::UNKNOWN,
                 },
                 Err(cause) => garbage(from, &cause),
             },
             _ => match Group::<S>::addressed_by(&first).and_then(|id| self.member(id)) {
-                Some((client, _)) if !client.agent.may_govern(from) => ResetCode::UNKNOWN,
+                Some((client, _)) if !client.agent.guard.may_govern(from) => ResetCode::UNKNOWN,
                 Some((client, group)) => {
-                    let may_answer = Box::pin(client.agent.may_answer(from, &first)).await;
+                    let may_answer = Box::pin(client.audit.may_answer(from, &first)).await;
                     if !matches!(may_answer, Ok(false)) {
-                        let rx = client.agent.frames_of_member(from, rx);
+                        let rx = client.agent.guard.frames_of_member(from, rx);
                         return group.serve(from, first, tx, rx).await;
                     }
                     tracing::debug!(peer = %from, "refused a Raft stream because one side has or had an outdated disk");
@@ -391,10 +376,10 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         }
     }
 
-    /// Returns the agent of the default realm.
+    /// Returns the client of the default realm.
     #[cfg(test)]
-    pub(super) fn agent(&self) -> &Arc<Agent<T, S>> {
-        &self.inner.realms[&Realm::default()].agent
+    pub(super) fn default_client(&self) -> &Arc<Client<T, S>> {
+        &self.inner.realms[&Realm::default()]
     }
 
     /// Returns the groups of which this node is a member.

@@ -6,10 +6,9 @@ use std::time::Duration;
 use macula_proto::Realm;
 use macula_transport::Transport;
 
+use super::member::lineage::RivalGroup;
 use crate::group::leader::silence;
 use crate::group::member::agent::Agent;
-use crate::group::member::recover::RivalGroup;
-use crate::group::wire::message::GroupInfo;
 use crate::objects::Objects;
 use crate::objects::limits::TTL_MAX;
 use crate::raft::GroupStatus;
@@ -57,14 +56,6 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(super) fn grants_in(&self) -> Option<Duration> {
         let since = self.state.lock().serving_since?;
         Some(TTL_MAX.saturating_sub(since.elapsed()))
-    }
-
-    /// Refreshes the group information from the leader, or from the voters if no leader is known.
-    pub(super) async fn refresh_info(&self) {
-        let Some(GroupInfo { leader, voters, .. }) = self.info() else { return };
-        let targets = leader.map_or(voters, |leader| vec![leader]).into_iter().map(|voter| voter.node);
-        let others = targets.filter(|node| *node != self.me()).collect();
-        self.discover(others).await;
     }
 
     /// Returns whether the group has been needed for [`DISCOVERY_PERIOD`] without being found.
@@ -123,9 +114,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 .filter(|_| recovering && leader.is_some_and(|leader| leader.node == self.me())),
             member: member.map(|member| member.group.status()).or_else(|| self.status_superseded()),
         };
-        let is_reached = |leader: &VoterId| {
-            !status.silent.contains(leader) || self.pipeline.reach.is_forwarded_to(&leader.node)
-        };
+        let is_reached =
+            |leader: &VoterId| !status.silent.contains(leader) || self.reach.is_forwarded_to(&leader.node);
         let can_lead = |leader: &VoterId| status.has_majority() && is_reached(leader);
         RealmStatus { leader: status.leader.filter(can_lead), ..status }
     }

@@ -4,7 +4,8 @@ use macula_testkit::scaled;
 
 use super::*;
 use crate::MemoryFaults;
-use crate::group::member::replica::NO_STORAGE;
+use crate::group::session::client::Client;
+use crate::group::wire::fields::NO_STORAGE;
 use crate::group::wire::message::RequestBody;
 use crate::objects::{Refusal, Retention};
 
@@ -389,9 +390,10 @@ async fn new_leader_answers_keep_alives_immediately() {
     mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     mesh.kill(leader).await;
-    let agent = mesh.node((leader + 1) % 3).agent().clone();
+    let requester = mesh.node((leader + 1) % 3).default_client().requester.clone();
     let keep_alive = crate::lease::KeepAlive { session: crate::objects::SessionId::default(), number: 1 };
-    let pending = tokio::spawn(async move { agent.call(RequestBody::KeepAlive(keep_alive), TIMEOUT).await });
+    let pending =
+        tokio::spawn(async move { requester.call(RequestBody::KeepAlive(keep_alive), TIMEOUT).await });
     mesh.until(|mesh| mesh.group_leader().is_some()).await;
     let led = Instant::now();
     pending.await.unwrap().unwrap();
@@ -405,8 +407,8 @@ async fn node_offers_no_empty_store_before_reading_its_disk() {
     let mut mesh = Mesh::founded(37, 0).await;
     mesh.kill(0).await;
     mesh.start_idle(0);
-    let agent = mesh.node(0).agent();
+    let Client { agent, responder, .. } = &**mesh.node(0).default_client();
     assert_eq!(agent.group_id(), None, "its task has not run yet");
-    let reply = agent.answer(agent.me(), agent.envelope(RequestBody::Discover)).await;
+    let reply = responder.answer(agent.me(), agent.envelope(RequestBody::Discover)).await;
     assert_eq!(reply.storage, NO_STORAGE);
 }

@@ -12,9 +12,9 @@
 
 use macula_proto::UnixMillis;
 
-use super::codec::millis;
+use super::group_version::GroupVersion;
+use super::limits::millis;
 use super::log::{Log, Logs};
-use super::version::GroupVersion;
 
 /// The time counted between two commands is capped at `1 / AGE_STEP_DIVISOR` of the shortest retention age.
 const AGE_STEP_DIVISOR: u64 = 16;

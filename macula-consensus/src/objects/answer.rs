@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::group_version::GroupVersion;
 use super::limits::{Bounded, TTL_MAX, TTL_MIN};
 use super::position::{
     Epoch, FencingToken, LogId, LogOffset, RequestId, SessionId, WriterId, WriterSequence,
 };
-use super::version::GroupVersion;
 
 /// The result of a [`Command`](super::Command).
 #[derive(Clone, PartialEq, Eq, Debug)]

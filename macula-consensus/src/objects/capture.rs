@@ -8,9 +8,9 @@ use macula_proto::NodeId;
 
 use super::answer::{Answer, Answered, Ended, Refusal};
 use super::log::Logs;
-use super::machine::{Objects, Step};
 use super::names::LogName;
 use super::position::Nonce;
+use super::step::Step;
 
 /// Information about a log's capture.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,13 +32,6 @@ pub(super) struct Capture {
     pub(super) nonce: Nonce,
     /// Highest sequence number that has been stored.
     pub(super) sequence: u64,
-}
-
-impl Objects {
-    /// Looks up a log's capture.
-    pub fn capture(&self, log: &LogName) -> Option<CaptureInfo> {
-        Some(self.logs.by_name.get(log)?.capture.as_ref()?.info.clone())
-    }
 }
 
 impl Logs {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{NodeId, UnixMillis};
 
-use super::command::LockMode;
 use super::names::{ElectionName, LockName, LogName};
 use super::position::{FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId};
 
@@ -138,4 +137,13 @@ pub enum LogWrite {
         /// The log.
         log: LogId,
     },
+}
+
+/// The mode in which a lock is held.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum LockMode {
+    /// Held together with other shared holders.
+    Shared,
+    /// Held by a single holder.
+    Exclusive,
 }

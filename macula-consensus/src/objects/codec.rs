@@ -9,8 +9,6 @@ mod command;
 pub(crate) mod queue;
 mod request;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use macula_proto::{IdError, MessageError, NameError, NodeId, decode};
 use prost::Message;
@@ -87,11 +85,6 @@ impl Answer {
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         Self::from_wire(decode(bytes)?)
     }
-}
-
-/// Converts to whole milliseconds, the unit of all encoded durations.
-pub(crate) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Encodes a node id.

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use macula_proto::{Name, NodeId, UnixMillis};
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -5,10 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{NodeId, UnixMillis};
 
-use super::names::{ElectionName, LockName, LogName};
-use super::position::{Epoch, FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
-use super::queue::QueueOperation;
-use super::version::GroupVersion;
+use super::change::LockMode;
+use super::consumer::Handout;
+use super::group_version::GroupVersion;
+use super::names::{ConsumerName, ElectionName, LockName, LogName};
+use super::position::{
+    ConsumerId, Epoch, FencingToken, LogOffset, Nonce, RequestId, SessionId, WriterId, WriterSequence,
+};
 
 /// A command in the replicated log. The proposing leader has already resolved everything that depends on time
 /// or randomness.
@@ -218,15 +221,6 @@ pub enum Request {
     },
 }
 
-/// The mode in which a lock is held.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum LockMode {
-    /// Held together with other shared holders.
-    Shared,
-    /// Held by a single holder.
-    Exclusive,
-}
-
 impl Request {
     /// Returns the first group version that supports this request.
     pub const fn version(&self) -> GroupVersion {
@@ -267,4 +261,100 @@ impl Default for Retention {
     fn default() -> Self {
         Self { entries: u64::MAX, bytes: u64::MAX, age: None }
     }
+}
+
+/// An operation on a log's capture or consumers. Each is safe to repeat, and is answered with
+/// [`Done`](super::Answer::Done) unless stated otherwise.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum QueueOperation {
+    /// Starts or resumes the requester's capture. Refused if another node has the capture.
+    OpenCapture {
+        /// A random value that changes with each start of the node, and with each new subscription.
+        nonce: Nonce,
+        /// Highest sequence number that the subscription had at the node's first start since it last opened the
+        /// capture. Higher numbers belong to new messages, even if the log has seen them before the node's disk
+        /// was restored.
+        floor: u64,
+        /// The pattern of a new or changed capture, which creates the log if necessary. `None` resumes an
+        /// existing capture.
+        pattern: Option<String>,
+    },
+    /// Appends the messages that the log does not have yet. Answered with
+    /// [`Appended`](super::Answer::Appended).
+    Capture {
+        /// The nonce with which the capture was opened.
+        nonce: Nonce,
+        /// Sequence number of the first entry. The others follow without gaps.
+        first: u64,
+        /// Number of messages that were lost just before the first entry.
+        missed: u64,
+        /// The entries, within the limits of [`Append`](super::Request::Append).
+        entries: Vec<Bytes>,
+    },
+    /// Ends the capture. Answered with [`Ended`](super::Answer::Ended).
+    CloseCapture {
+        /// Whether to leave another node's capture in place.
+        own_only: bool,
+    },
+    /// Creates a consumer, and its log if necessary, or changes its settings.
+    OpenConsumer {
+        /// The consumer's name.
+        name: ConsumerName,
+        /// The settings to change.
+        options: ConsumerOptions,
+    },
+    /// Deletes a consumer. Answered with [`Ended`](super::Answer::Ended).
+    DropConsumer {
+        /// The consumer's name.
+        name: ConsumerName,
+    },
+    /// Hands out entries to a worker, redeliveries first. Answered with [`Done`](super::Answer::Done),
+    /// after which the worker queries the entries that its request holds.
+    Pull {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The worker's session. The entries are redelivered if it ends.
+        session: SessionId,
+        /// The id of this request.
+        request: RequestId,
+        /// Maximum number of entries.
+        count: u32,
+    },
+    /// Records the outcome of attempts.
+    Settle {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// Whether the entries were processed. Otherwise they are redelivered after the retry delay.
+        is_done: bool,
+        /// At most [`OPEN_ENTRIES_MAX`](super::limits::OPEN_ENTRIES_MAX) attempts.
+        handouts: Vec<Handout>,
+    },
+    /// Finishes an entry that has no attempts left, and appends it to another log. Answered with
+    /// [`Appended`](super::Answer::Appended) if the entry was still open.
+    DeadLetter {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The entry's offset.
+        offset: LogOffset,
+        /// The dead-letter log, which is created if necessary.
+        target: LogName,
+        /// The entry's content. The worker supplies it, because the state machine cannot read entries.
+        entry: Bytes,
+    },
+}
+
+/// Settings of a consumer. `None` leaves an existing consumer's setting unchanged, and selects the default
+/// for a new one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct ConsumerOptions {
+    /// Time that a worker has to acknowledge an entry before it is redelivered. Defaults to 30 s.
+    pub timeout: Option<Duration>,
+    /// Delay before a failed entry is redelivered. Defaults to 1 s.
+    pub retry_delay: Option<Duration>,
+    /// Number of deliveries after which an entry moves to the dead-letter log. Defaults to 5.
+    pub attempts: Option<u32>,
+    /// First offset of a new consumer, limited to the end of the log. Defaults to the oldest entry.
+    pub from: Option<LogOffset>,
 }

@@ -18,34 +18,19 @@ use bytes::Bytes;
 use macula_proto::UnixMillis;
 
 use super::answer::{Answer, Answered, Ended, Refusal};
-use super::codec::millis;
-use super::limits::{Bounded, CONSUMERS_MAX, CONSUMERS_OF_LOG_MAX, OPEN_ENTRIES_MAX};
+use super::command::ConsumerOptions;
+use super::limits::{Bounded, CONSUMERS_MAX, CONSUMERS_OF_LOG_MAX, OPEN_ENTRIES_MAX, millis};
 use super::log::{Log, Logs};
-use super::machine::{Objects, Step};
 use super::names::{ConsumerName, LogName};
 use super::position::{ConsumerId, LogOffset, RequestId, SessionId};
 use super::session::Sessions;
+use super::step::Step;
 use super::usage::within;
 use super::window::Noted;
 
 const TIMEOUT_MIN_MS: u64 = 100;
 const DELAY_MAX_MS: u64 = 7 * 86_400_000;
 const ATTEMPTS_MAX: u32 = 1_000_000;
-
-/// Settings of a consumer. `None` leaves an existing consumer's setting unchanged, and selects the default
-/// for a new one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct ConsumerOptions {
-    /// Time that a worker has to acknowledge an entry before it is redelivered. Defaults to 30 s.
-    pub timeout: Option<Duration>,
-    /// Delay before a failed entry is redelivered. Defaults to 1 s.
-    pub retry_delay: Option<Duration>,
-    /// Number of deliveries after which an entry moves to the dead-letter log. Defaults to 5.
-    pub attempts: Option<u32>,
-    /// First offset of a new consumer, limited to the end of the log. Defaults to the oldest entry.
-    pub from: Option<LogOffset>,
-}
 
 /// Information about a consumer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -137,30 +122,6 @@ pub(super) struct OpenEntry {
 pub(super) struct Worker {
     pub(super) session: SessionId,
     pub(super) request: RequestId,
-}
-
-impl Objects {
-    /// Returns a log's consumers as of the leader's time `now`, sorted by name.
-    pub fn consumers(&self, log: &LogName, now: UnixMillis) -> Vec<ConsumerInfo> {
-        let Some(log) = self.logs.by_name.get(log) else { return Vec::new() };
-        log.consumers.iter().map(|(name, consumer)| consumer.info(name, log, &self.sessions, now)).collect()
-    }
-
-    /// Returns the outcome of a pull, which is empty if the consumer no longer exists.
-    pub(crate) fn pull_outcome(
-        &self,
-        log: &LogName,
-        id: ConsumerId,
-        session: SessionId,
-        request: RequestId,
-    ) -> PullOutcome {
-        let log = self.logs.by_name.get(log);
-        let consumer = log.and_then(|log| log.consumers.values().find(|consumer| consumer.id == id));
-        let Some(consumer) = consumer else { return PullOutcome::default() };
-        let worker = Worker { session, request };
-        let gap = consumer.last_gap.filter(|gap| gap.worker == worker);
-        PullOutcome { handouts: consumer.held_by(worker), missed: gap.map_or(0, |gap| gap.entries) }
-    }
 }
 
 impl Logs {
@@ -321,7 +282,7 @@ impl Consumer {
         }
     }
 
-    fn held_by(&self, worker: Worker) -> Vec<Handout> {
+    pub(super) fn held_by(&self, worker: Worker) -> Vec<Handout> {
         let held = self.open.iter().filter(|(_, entry)| entry.worker == Some(worker));
         held.map(|(offset, entry)| {
             let attempt = if entry.attempts > self.settings.attempts { 0 } else { entry.attempts };
@@ -330,7 +291,13 @@ impl Consumer {
         .collect()
     }
 
-    fn info(&self, name: &ConsumerName, log: &Log, sessions: &Sessions, now: UnixMillis) -> ConsumerInfo {
+    pub(super) fn info(
+        &self,
+        name: &ConsumerName,
+        log: &Log,
+        sessions: &Sessions,
+        now: UnixMillis,
+    ) -> ConsumerInfo {
         let next = self.next.max(log.first);
         let new = log.next.0 - next.0;
         let room = OPEN_ENTRIES_MAX.saturating_sub(self.open.len()) as u64;

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use super::answer::{Answer, Answered, Ended, GrantStatus, Refusal};
 use super::change::{Change, Leader};
 use super::limits::Bounded;
-use super::machine::Step;
 use super::names::ElectionName;
 use super::position::{FencingToken, RequestId, SessionId};
 use super::session::Sessions;
+use super::step::Step;
 use super::usage::{SPARE, within};
 use super::window::Noted;
 

@@ -161,3 +161,8 @@ impl Limits {
         retained_entries: 100_000_000,
     };
 }
+
+/// Converts to whole milliseconds, the unit of all encoded durations.
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

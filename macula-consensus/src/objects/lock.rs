@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::answer::{Answer, Answered, Ended, GrantStatus, Refusal};
-use super::change::{Change, LockChange};
-use super::command::LockMode;
+use super::change::{Change, LockChange, LockMode};
 use super::limits::Bounded;
-use super::machine::Step;
 use super::names::LockName;
 use super::position::{FencingToken, RequestId, SessionId};
+use super::step::Step;
 use super::usage::{SPARE, within};
 use super::window::Noted;
 

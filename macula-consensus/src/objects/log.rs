@@ -10,18 +10,20 @@ use super::age::AgeClock;
 use super::answer::{Answer, Answered, Ended, Refusal};
 use super::capture::Capture;
 use super::change::{Change, LogWrite};
-use super::codec::millis;
 use super::command::Retention;
 use super::consumer::Consumer;
 use super::duration_counts::DurationCounts;
-use super::limits::{Bounded, Limits};
-use super::machine::{Objects, Step};
+use super::group_version::GroupVersion;
+use super::limits::{Bounded, Limits, millis};
 use super::names::{ConsumerName, LogName};
 use super::position::{Epoch, FencingToken, LogId, LogOffset, Nonce, WriterId, WriterSequence};
 use super::recovery::{self, LogRecovery};
+use super::step::Step;
 use super::time_index::{SearchKey, TimeIndex};
 use super::usage::within;
-use super::version::{GroupVersion, UNLIMITED};
+
+/// Stand-in limits that represent "unlimited" in version 1, which has no unlimited logs.
+pub(super) const UNLIMITED: Retention = Retention { entries: 1_000_000, bytes: 64 << 20, age: None };
 
 /// A chunk is full when it reaches `1 / CHUNKS_PER_LIMIT` of a retention limit. An unlimited log uses the
 /// same fraction of its current size, so that it can still be trimmed if a limit is set later.
@@ -88,24 +90,6 @@ pub(super) struct Append {
     pub(super) writer: WriterId,
     pub(super) sequence: WriterSequence,
     pub(super) entries: Vec<Bytes>,
-}
-
-impl Objects {
-    pub(crate) fn time_index(&self, log: &LogName) -> Option<&TimeIndex> {
-        Some(&self.logs.by_name.get(log)?.time_index)
-    }
-
-    /// Returns the answer to the append with this `sequence`, if it is the writer's latest append.
-    pub(crate) fn appended(
-        &self,
-        by: NodeId,
-        log: &LogName,
-        writer: WriterId,
-        sequence: WriterSequence,
-    ) -> Option<Answer> {
-        let writer = self.logs.by_name.get(log)?.writers.get(&writer)?;
-        if writer.owner == by { writer.answered(sequence) } else { None }
-    }
 }
 
 impl Logs {
@@ -275,7 +259,7 @@ impl Writer {
     }
 
     /// Returns the answer to a duplicate of the latest append.
-    fn answered(&self, sequence: WriterSequence) -> Option<Answer> {
+    pub(super) fn answered(&self, sequence: WriterSequence) -> Option<Answer> {
         let is_last = sequence == self.sequence && sequence != WriterSequence(0);
         is_last.then_some(Answer::Appended { first: self.first, next: self.next, repeated: true })
     }

@@ -6,15 +6,15 @@ use macula_proto::{NodeId, UnixMillis};
 
 use super::answer::{Answer, Answered, Ended, Refusal};
 use super::change::{Change, Effects, SessionChange};
-use super::codec::millis;
 use super::command::{Command, Request};
 use super::election::{Candidate, Elections};
-use super::limits::{Bounded, DISMISSED_MAX, EXPIRE_MAX, Limits};
+use super::group_version::GroupVersion;
+use super::limits::{Bounded, DISMISSED_MAX, EXPIRE_MAX, Limits, millis};
 use super::lock::{Locks, Wait};
 use super::log::{Append, Logs};
-use super::position::{Epoch, FencingToken, LogIndex, Nonce, SessionId, WriterId};
+use super::position::{Epoch, FencingToken, LogIndex, Nonce, SessionId};
 use super::session::{Session, Sessions};
-use super::version::GroupVersion;
+use super::step::Step;
 use super::window::RequestWindow;
 
 /// The replicated state of one realm: its sessions, elections, locks and logs.
@@ -62,22 +62,6 @@ pub struct Objects {
     pub(super) elections: Elections,
     pub(super) locks: Locks,
     pub(super) logs: Logs,
-}
-
-/// The context of the command being applied.
-pub(super) struct Step<'a> {
-    pub(super) version: GroupVersion,
-    pub(super) token: FencingToken,
-    pub(super) by: NodeId,
-    pub(super) sessions: &'a mut Sessions,
-    pub(super) limits: &'a Limits,
-    pub(super) out: &'a mut Effects,
-}
-
-impl Step<'_> {
-    pub(super) const fn writer_id(&self) -> WriterId {
-        WriterId::new(self.token.epoch, self.token.index)
-    }
 }
 
 impl Default for Objects {

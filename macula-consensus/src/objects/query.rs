@@ -8,15 +8,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{NodeId, UnixMillis};
 
-use super::change::Leader;
-use super::command::{LockMode, Retention};
+use super::answer::Answer;
+use super::capture::CaptureInfo;
+use super::change::{Leader, LockMode};
+use super::command::Retention;
+use super::consumer::{ConsumerInfo, PullOutcome, Worker};
 use super::election::Candidate;
+use super::group_version::GroupVersion;
 use super::lock::Wait;
 use super::machine::Objects;
 use super::names::{ElectionName, LockName, LogName};
-use super::position::{Epoch, FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId};
+use super::position::{
+    ConsumerId, Epoch, FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId, WriterId,
+    WriterSequence,
+};
 use super::recovery::LogRecovery;
-use super::version::GroupVersion;
+use super::time_index::TimeIndex;
 
 /// Information about a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -282,4 +289,53 @@ fn page<'a, K: Ord, V>(
 ) -> impl Iterator<Item = &'a K> {
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     of.range((from, Bound::Unbounded)).take(count).map(|(name, _)| name)
+}
+
+impl Objects {
+    /// Looks up a log's capture.
+    pub fn capture(&self, log: &LogName) -> Option<CaptureInfo> {
+        Some(self.logs.by_name.get(log)?.capture.as_ref()?.info.clone())
+    }
+}
+
+impl Objects {
+    /// Returns a log's consumers as of the leader's time `now`, sorted by name.
+    pub fn consumers(&self, log: &LogName, now: UnixMillis) -> Vec<ConsumerInfo> {
+        let Some(log) = self.logs.by_name.get(log) else { return Vec::new() };
+        log.consumers.iter().map(|(name, consumer)| consumer.info(name, log, &self.sessions, now)).collect()
+    }
+
+    /// Returns the outcome of a pull, which is empty if the consumer no longer exists.
+    pub(crate) fn pull_outcome(
+        &self,
+        log: &LogName,
+        id: ConsumerId,
+        session: SessionId,
+        request: RequestId,
+    ) -> PullOutcome {
+        let log = self.logs.by_name.get(log);
+        let consumer = log.and_then(|log| log.consumers.values().find(|consumer| consumer.id == id));
+        let Some(consumer) = consumer else { return PullOutcome::default() };
+        let worker = Worker { session, request };
+        let gap = consumer.last_gap.filter(|gap| gap.worker == worker);
+        PullOutcome { handouts: consumer.held_by(worker), missed: gap.map_or(0, |gap| gap.entries) }
+    }
+}
+
+impl Objects {
+    pub(crate) fn time_index(&self, log: &LogName) -> Option<&TimeIndex> {
+        Some(&self.logs.by_name.get(log)?.time_index)
+    }
+
+    /// Returns the answer to the append with this `sequence`, if it is the writer's latest append.
+    pub(crate) fn appended(
+        &self,
+        by: NodeId,
+        log: &LogName,
+        writer: WriterId,
+        sequence: WriterSequence,
+    ) -> Option<Answer> {
+        let writer = self.logs.by_name.get(log)?.writers.get(&writer)?;
+        if writer.owner == by { writer.answered(sequence) } else { None }
+    }
 }

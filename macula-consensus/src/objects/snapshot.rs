@@ -10,9 +10,9 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::codec::{CodecError, split_one};
+use super::group_version::GroupVersion;
 use super::limits::Limits;
 use super::machine::Objects;
-use super::version::GroupVersion;
 
 /// An error from decoding a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

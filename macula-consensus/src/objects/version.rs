@@ -8,47 +8,12 @@
 //! change at a specific command in the log. After that command, nodes that do not support the new rules are
 //! no longer admitted.
 
-use std::fmt;
-
 use super::answer::Refusal;
 use super::command::{Request, Retention};
-use super::log::Log;
+use super::group_version::GroupVersion;
+use super::log::{Log, UNLIMITED};
 use super::machine::Objects;
 use super::names::LogName;
-
-/// The version of the rules by which a group applies commands.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct GroupVersion(pub u32);
-
-impl GroupVersion {
-    /// The version of a new group.
-    pub const FIRST: Self = Self(1);
-
-    /// The version that adds unlimited logs, exact entry limits, ages that ignore clock jumps, and fenced
-    /// appends.
-    pub const SECOND: Self = Self(2);
-
-    /// The version that adds captures and consumers.
-    pub const THIRD: Self = Self(3);
-
-    /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::THIRD;
-}
-
-impl Default for GroupVersion {
-    fn default() -> Self {
-        Self::FIRST
-    }
-}
-
-impl fmt::Display for GroupVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
-/// Stand-in limits that represent "unlimited" in version 1, which has no unlimited logs.
-pub(super) const UNLIMITED: Retention = Retention { entries: 1_000_000, bytes: 64 << 20, age: None };
 
 /// Larger stand-in limits, for a long log in a group that cannot be upgraded. These are the largest values at
 /// which several logs still fit within version 1's limits.

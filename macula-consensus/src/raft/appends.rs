@@ -16,20 +16,20 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::network::{Link, Rpc, broken, over};
+use super::link::{Link, Rpc, broken, over};
 use super::pace::DEFER_DELAY;
 use super::types::Types;
 use crate::LogStore;
 
 /// Maximum number of unanswered appends. The follower syncs one while the next is in flight, and later
 /// proposals are batched.
-const UNANSWERED_MAX: usize = 2;
+pub(crate) const UNANSWERED_MAX: usize = 2;
 
 /// Time that a commit notification waits for entries once the pipeline is empty.
 const COMMIT_LINGER: Duration = Duration::from_millis(1);
 
-type Request = AppendEntriesRequest<Types>;
-type Answer = Rpc<StreamAppendResult<Types>>;
+pub(crate) type Request = AppendEntriesRequest<Types>;
+pub(crate) type Answer = Rpc<StreamAppendResult<Types>>;
 
 /// Sends openraft's append requests to one follower.
 pub(super) struct Appends<'l, T: Transport, S, I> {

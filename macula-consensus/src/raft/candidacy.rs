@@ -27,10 +27,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::codec::NO_NODE;
-use super::group::Timing;
+use super::error::ServeError;
 use super::quiet::Quiet;
-use super::server::ServeError;
-use super::ticker::Raft;
+use super::state::Raft;
+use super::timing::Timing;
 use super::types::{Ballot, Position, Types, VoterId};
 use crate::LogStore;
 

@@ -8,8 +8,8 @@ use macula_testkit::wait_until_within;
 
 use super::*;
 use crate::objects::Refusal;
-use crate::store::Batch;
 use crate::{LogStore as _, Write};
+use macula_consensus_store::Batch;
 
 impl Mesh {
     fn slow(&self, sync_time: Duration) {

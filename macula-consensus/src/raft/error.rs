@@ -1,9 +1,15 @@
 //! Errors of a Raft group.
 
+use macula_proto::{FrameKind, NodeId, ProtoError};
+use macula_transport::{ResetCode, StreamError};
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError};
 
+use super::codec::CodecError;
 use super::types::{Types, VoterId};
 use crate::StoreError;
+
+/// Maximum size of a snapshot of the objects, in bytes. Application log entries are not included.
+pub(super) const IMAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// An error from a [`Group`](super::Group) operation.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -79,5 +85,57 @@ impl From<InitializeError<Types>> for GroupError {
             InitializeError::NotAllowed(_) => Self::Founded,
             InitializeError::NotInMembers(cause) => Self::Members(cause.to_string()),
         }
+    }
+}
+
+/// The reason why serving a stream ended early.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ServeError {
+    #[error(transparent)]
+    Proto(#[from] ProtoError),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("this member has stopped: {0}")]
+    Stopped(String),
+    #[error("{peer} sent a ballot that belongs to {claimed}")]
+    Impostor { peer: NodeId, claimed: NodeId },
+    #[error("addressed to a previous store of this node, {0:x}")]
+    OtherStore(u64),
+    #[error("the leader's log conflicts with a locally committed entry")]
+    Contradicted,
+    #[error("the snapshot exceeds {IMAGE_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("unexpected frame: {0}")]
+    Misplaced(FrameKind),
+}
+
+impl ServeError {
+    /// Returns the reset code to send to the peer.
+    pub(crate) const fn code(&self) -> ResetCode {
+        match self {
+            Self::Proto(_) | Self::Codec(_) | Self::Impostor { .. } | Self::TooLarge | Self::Misplaced(_) => {
+                ResetCode::PROTOCOL
+            }
+            Self::Stream(_) => ResetCode::CANCELLED,
+            Self::Store(_) | Self::Stopped(_) | Self::OtherStore(_) | Self::Contradicted => {
+                ResetCode::UNKNOWN
+            }
+        }
+    }
+}
+
+impl From<Fatal<Types>> for ServeError {
+    fn from(cause: Fatal<Types>) -> Self {
+        Self::Stopped(cause.to_string())
+    }
+}
+
+impl From<RaftError<Types>> for ServeError {
+    fn from(cause: RaftError<Types>) -> Self {
+        Self::Stopped(cause.to_string())
     }
 }

@@ -19,7 +19,7 @@ use macula_proto::{Frame, FrameKind, wire};
 use macula_transport::{StreamRx, StreamTx, Transport};
 
 use super::codec::group_parts;
-use super::server::ServeError;
+use super::error::ServeError;
 use super::state::{LogEntries, View};
 use super::types::VoterId;
 use crate::objects::{LogId, LogInfo};

@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use super::candidacy::ElectionState;
 use super::codec::{ballot_in, ballot_out, entry_in, entry_out, position_in, position_out, stored};
 use super::types::{Ballot, Entry, Position, Types};
-use crate::store::{Batch, read_for_engine, write_durably};
 use crate::{GroupId, LogStore, Slot, StoreError, Write};
+use macula_consensus_store::{Batch, read_for_engine, write_durably};
 
 /// Maximum size of the entries in one message, in bytes. A single entry may be larger.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;

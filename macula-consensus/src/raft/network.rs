@@ -1,7 +1,7 @@
 //! The client side of Raft's RPCs, over mesh streams.
 
 use std::future::Future;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,30 +11,28 @@ use futures_util::{Stream, StreamExt as _};
 use macula_proto::{Frame, FrameKind, wire};
 use macula_transport::{StreamRx, StreamTx, Transport};
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::type_config::alias::{SnapshotOf, WatchReceiverOf};
-use openraft::{OptionalSend, RaftMetrics, RaftNetworkFactory, RaftNetworkV2};
+use openraft::type_config::alias::SnapshotOf;
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::sync::watch;
 
 use super::appends::Appends;
-use super::candidacy::ElectionState;
 use super::codec::{
     CodecError, ballot_in, ballot_out, entries_out, group_parts, image_out, position_in, position_out,
     voter_out,
 };
-use super::follower_offset;
-use super::pace;
-use super::state::{Image, LogEntries};
+use super::link::{Link, LocalMember, Rpc, broken, over};
+use super::state::Image;
 use super::types::{Ballot, Types, VoterId};
+use super::{follower_offset, pace};
+use crate::LogStore;
 use crate::objects::LogId;
-use crate::{GroupId, LogStore};
 
 /// Timeout for a follower's response to an append.
 pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,34 +50,8 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Size of a snapshot chunk, in bytes.
 const PART_BYTES: usize = 256 * 1024;
 
-pub(super) type Rpc<T> = Result<T, RPCError<Types>>;
-
-/// The local member's state, shared by all of its links.
-pub(crate) struct LocalMember<T, S> {
-    pub(crate) group: GroupId,
-    pub(crate) me: VoterId,
-    pub(crate) transport: T,
-    pub(crate) log_entries: LogEntries<S>,
-    /// End index of the local log.
-    pub(crate) log_end: watch::Receiver<u64>,
-    /// The engine's metrics, set once it has started.
-    pub(crate) metrics: OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>,
-    pub(crate) election_state: ElectionState,
-}
-
 /// Creates a [`Link`] for each other member.
 pub(crate) struct Links<T, S>(pub(crate) Arc<LocalMember<T, S>>);
-
-/// The RPC client for one other member.
-pub(crate) struct Link<T: Transport, S> {
-    pub(super) local: Arc<LocalMember<T, S>>,
-    pub(super) to: VoterId,
-    /// Whether the link carries only heartbeats.
-    is_heartbeat: bool,
-    /// The append stream, kept for reuse. The mutex is never locked and only makes the link `Sync` for
-    /// openraft.
-    pub(super) appends: Mutex<Option<(T::Tx, T::Rx)>>,
-}
 
 impl<T: Transport, S: LogStore> RaftNetworkFactory<Types> for Links<T, S> {
     type Network = Link<T, S>;
@@ -97,24 +69,12 @@ fn unreachable(cause: impl std::error::Error + 'static) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(&cause))
 }
 
-pub(super) fn broken(cause: impl std::error::Error + 'static) -> RPCError<Types> {
-    RPCError::Network(NetworkError::new(&cause))
-}
-
-pub(super) fn over() -> RPCError<Types> {
-    RPCError::Network(NetworkError::from_string("the stream ended before the answer"))
-}
-
 /// Builds a frame without a payload.
 fn frame(kind: FrameKind, header: &impl prost::Message) -> Rpc<Frame> {
     Frame::new(kind, header, Bytes::new()).map_err(broken)
 }
 
 impl<T: Transport, S: LogStore> Link<T, S> {
-    pub(super) fn timed_out(&self, action: RPCTypes, timeout: Duration) -> RPCError<Types> {
-        Timeout { action, id: self.local.me, target: self.to, timeout }.into()
-    }
-
     /// Returns the timeout for an append. A heartbeat gives up early, because the next one waits for it and
     /// must arrive before the follower campaigns.
     pub(super) fn append_timeout(&self) -> Duration {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use openraft::errors::Fatal;
 use tokio::time::Instant;
 
-use super::ticker::Raft;
+use super::state::Raft;
 use crate::{GroupId, LogStore};
 
 /// A panic of the engine, with the time at which it was noticed.

@@ -23,8 +23,8 @@ use super::log::{DurableState, RaftLog};
 use super::state::{State, image, leftovers};
 use super::types::{Ballot, Membership, Position, SnapshotMeta, StoredMembership, VoterId};
 use crate::objects::{Command, Effects, Epoch, LogIndex, Objects};
-use crate::store::write_durably;
 use crate::{GroupId, LogStore, Slot, StoreError, Write};
+use macula_consensus_store::write_durably;
 
 /// Number of bytes of entries per read.
 const PAGE_BYTES: usize = 1024 * 1024;

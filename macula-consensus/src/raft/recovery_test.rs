@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::super::recovery::rebuild;
 use super::*;
 use crate::objects::Epoch;
-use crate::store::Batch;
 use crate::{LogStore, Slot, StoreError, Write};
+use macula_consensus_store::Batch;
 
 /// A store that fails after `writes_max` writes.
 struct Filling {

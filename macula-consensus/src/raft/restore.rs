@@ -20,12 +20,11 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::log::RaftLog;
-use super::state::{LogEntries, State, Turnover, image, leftovers};
-use super::ticker::Raft;
+use super::state::{LogEntries, Raft, State, Turnover, image, leftovers};
 use super::types::{Position, Types};
 use crate::objects::Effects;
-use crate::store::Batch;
 use crate::{GroupId, LogStore, StoreError, Write};
+use macula_consensus_store::Batch;
 
 /// Maximum total size of the entries applied at a time, in bytes. A single entry may be larger.
 const PAGE_BYTES: usize = 256 * 1024;

@@ -1,79 +1,24 @@
 //! The server side of Raft's RPCs.
 
 use bytes::{Bytes, BytesMut};
-use macula_proto::{Frame, FrameKind, NodeId, ProtoError, decode, wire};
-use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx};
-use openraft::errors::{Fatal, RaftError};
+use macula_proto::{Frame, FrameKind, NodeId, decode, wire};
+use macula_transport::{StreamRx, StreamTx};
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
 };
 use openraft::type_config::alias::SnapshotOf;
 
-use super::candidacy::Contact;
+use super::candidacy::{self, Contact};
 use super::codec::{
     CodecError, ballot_in, ballot_out, entries_in, group_of, image_in, position_in, position_out, voter_in,
 };
+use super::error::{IMAGE_BYTES_MAX, ServeError};
+use super::follower_offset;
 use super::group::Group;
 use super::state::Image;
 use super::types::{Ballot, Position, Types};
-use super::{candidacy, follower_offset};
 use crate::objects::LogId;
-use crate::{GroupId, LogStore, StoreError};
-
-/// Maximum size of a snapshot of the objects, in bytes. Application log entries are not included.
-const IMAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
-
-/// The reason why serving a stream ended early.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ServeError {
-    #[error(transparent)]
-    Proto(#[from] ProtoError),
-    #[error(transparent)]
-    Codec(#[from] CodecError),
-    #[error(transparent)]
-    Stream(#[from] StreamError),
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error("this member has stopped: {0}")]
-    Stopped(String),
-    #[error("{peer} sent a ballot that belongs to {claimed}")]
-    Impostor { peer: NodeId, claimed: NodeId },
-    #[error("addressed to a previous store of this node, {0:x}")]
-    OtherStore(u64),
-    #[error("the leader's log conflicts with a locally committed entry")]
-    Contradicted,
-    #[error("the snapshot exceeds {IMAGE_BYTES_MAX} bytes")]
-    TooLarge,
-    #[error("unexpected frame: {0}")]
-    Misplaced(FrameKind),
-}
-
-impl ServeError {
-    /// Returns the reset code to send to the peer.
-    pub(crate) const fn code(&self) -> ResetCode {
-        match self {
-            Self::Proto(_) | Self::Codec(_) | Self::Impostor { .. } | Self::TooLarge | Self::Misplaced(_) => {
-                ResetCode::PROTOCOL
-            }
-            Self::Stream(_) => ResetCode::CANCELLED,
-            Self::Store(_) | Self::Stopped(_) | Self::OtherStore(_) | Self::Contradicted => {
-                ResetCode::UNKNOWN
-            }
-        }
-    }
-}
-
-impl From<Fatal<Types>> for ServeError {
-    fn from(cause: Fatal<Types>) -> Self {
-        Self::Stopped(cause.to_string())
-    }
-}
-
-impl From<RaftError<Types>> for ServeError {
-    fn from(cause: RaftError<Types>) -> Self {
-        Self::Stopped(cause.to_string())
-    }
-}
+use crate::{GroupId, LogStore};
 
 /// The header prefix shared by the first frames of all Raft streams.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -23,8 +23,8 @@ use tokio::sync::{Notify, broadcast, watch};
 use super::codec::{image_in, image_out, stored};
 use super::types::{Entry, Position, Proposal, SnapshotMeta, StoredMembership, Types};
 use crate::objects::{Answer, Change, Command, Effects, LogId, LogIndex, LogOffset, LogWrite, Objects};
-use crate::store::{Batch, Entries, read_for_engine, write_durably};
 use crate::{GroupId, LogStore, Slot, StoreError, Write};
+use macula_consensus_store::{Batch, Entries, read_for_engine, write_durably};
 
 /// Number of changes that a watcher may lag behind before it must re-read the objects.
 const CHANGES_MAX: usize = 4_096;
@@ -89,13 +89,13 @@ impl<S: LogStore> LogEntries<S> {
         };
         let in_store = pending.first().map_or(end, |(first, _)| *first);
         if from >= in_store {
-            return crate::store::fitting(pending.into_iter().map(Ok), bytes_max);
+            return macula_consensus_store::fitting(pending.into_iter().map(Ok), bytes_max);
         }
         let stored = self.store.log_entries(self.group, number(log), from, in_store, bytes_max)?;
         let next = stored.last().map_or(from, |(last, _)| last + 1);
         // If the page reaches the end of the stored entries, continue with the pending ones.
         let rest = pending.into_iter().filter(|_| next == in_store);
-        crate::store::fitting(stored.into_iter().chain(rest).map(Ok), bytes_max)
+        macula_consensus_store::fitting(stored.into_iter().chain(rest).map(Ok), bytes_max)
     }
 
     /// Queues the writes of applied commands. They are readable immediately and synced with the next durable
@@ -468,3 +468,5 @@ impl<S: LogStore> RaftSnapshotBuilder<Types> for Builder<S> {
         Ok(SnapshotOf::<Types, Image> { meta: self.meta.clone(), snapshot: self.image.clone() })
     }
 }
+
+pub(super) type Raft<S> = openraft::Raft<Types, State<S>>;

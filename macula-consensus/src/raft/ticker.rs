@@ -12,14 +12,12 @@ use openraft::metrics::RaftServerMetrics;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::candidacy::{self, ElectionState};
-use super::state::{LogEntries, State};
+use super::state::{LogEntries, Raft};
 use super::types::Types;
 use crate::LogStore;
 
 /// Time for which a leader keeps sending heartbeats while its stalled disk accepts no writes.
 const DISK_STALL_MAX: Duration = Duration::from_secs(2);
-
-pub(super) type Raft<S> = openraft::Raft<Types, State<S>>;
 
 /// The timer task of one member.
 pub(super) struct Ticker<S: LogStore> {

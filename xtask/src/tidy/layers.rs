@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 34] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 35] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -23,35 +23,36 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 34] = [
     ("macula-discovery", 2, Some(&["macula-proto", "macula-transport"])),
     ("macula-trust", 2, Some(&["macula-proto", "macula-transport"])),
     ("macula-storage", 2, Some(&["macula-transport"])),
-    ("macula-pubsub", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
-    ("macula-rpc", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
-    ("macula-consensus", 3, Some(&["macula-proto", "macula-transport", "macula-storage"])),
-    ("macula-state", 3, Some(&["macula-proto", "macula-transport", "macula-storage"])),
+    ("macula-pubsub", 4, Some(&["macula-proto", "macula-transport", "macula-dht"])),
+    ("macula-rpc", 4, Some(&["macula-proto", "macula-transport", "macula-dht"])),
+    ("macula-consensus-store", 3, Some(&["macula-proto", "macula-transport", "macula-storage"])),
+    ("macula-consensus", 4, Some(&["macula-proto", "macula-transport", "macula-consensus-store"])),
+    ("macula-state", 4, Some(&["macula-proto", "macula-transport", "macula-storage"])),
     (
         "macula-platform",
-        4,
+        5,
         Some(&["macula-proto", "macula-transport", "macula-storage", "macula-consensus", "macula-state"]),
     ),
-    ("macula-stream", 5, Some(&["macula-proto", "macula-transport", "macula-pubsub"])),
-    ("macula-mqtt", 5, Some(&["macula-proto", "macula-pubsub"])),
-    ("macula-diagnostics", 5, None),
-    ("macula-config", 6, None),
-    ("macula", 7, None),
-    ("macula-http", 8, Some(&["macula-proto", "macula"])),
-    ("macula-console", 9, Some(&["macula-proto", "macula", "macula-http"])),
+    ("macula-stream", 6, Some(&["macula-proto", "macula-transport", "macula-pubsub"])),
+    ("macula-mqtt", 6, Some(&["macula-proto", "macula-pubsub"])),
+    ("macula-diagnostics", 6, None),
+    ("macula-config", 7, None),
+    ("macula", 8, None),
+    ("macula-http", 9, Some(&["macula-proto", "macula"])),
+    ("macula-console", 10, Some(&["macula-proto", "macula", "macula-http"])),
     (
         "macula-gateway-core",
-        9,
+        10,
         Some(&["macula-proto", "macula-storage", "macula-mqtt", "macula", "macula-http"]),
     ),
     (
         "macula-links",
-        10,
+        11,
         Some(&["macula-proto", "macula-mqtt", "macula", "macula-http", "macula-gateway-core"]),
     ),
     (
         "macula-gateway",
-        11,
+        12,
         Some(&[
             "macula-proto",
             "macula-mqtt",
@@ -61,19 +62,19 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 34] = [
             "macula-links",
         ]),
     ),
-    ("macula-plugin", 9, Some(&["macula-proto", "macula"])),
+    ("macula-plugin", 10, Some(&["macula-proto", "macula"])),
     (
         "macula-ctl",
-        12,
+        13,
         Some(&["macula-proto", "macula", "macula-console", "macula-gateway", "macula-plugin"]),
     ),
-    ("macula-simulated-os", 11, Some(&[])),
-    ("macula-sim", 12, None),
-    ("macula-bench", 12, None),
-    ("macula-torture", 12, None),
-    ("macula-fuzz", 12, None),
-    ("macula-features-all", 13, None),
-    ("xtask", 13, Some(&["macula-testkit"])),
+    ("macula-simulated-os", 12, Some(&[])),
+    ("macula-sim", 13, None),
+    ("macula-bench", 13, None),
+    ("macula-torture", 13, None),
+    ("macula-fuzz", 13, None),
+    ("macula-features-all", 14, None),
+    ("xtask", 14, Some(&["macula-testkit"])),
 ];
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports

@@ -76,7 +76,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// the dead-letter log. Another [`CoordinationError`] if the group does not respond.
     pub async fn open_consumer(&self, name: &ConsumerName, options: ConsumerOptions) -> Result<()> {
         let dead_letters = self.dead_letter_log(name)?;
-        self.client.agent.may_use(Some(Object::Log(dead_letters.as_str())))?;
+        self.client.agent.guard.may_use(Some(Object::Log(dead_letters.as_str())))?;
         self.operate(QueueOperation::OpenConsumer { name: name.clone(), options }).await.map(drop)
     }
 
@@ -179,7 +179,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
             Err(error) => return Err(error),
         }
         let query = Query::Pull { log: self.name.clone(), consumer: consumer.id, session, request };
-        let PullOutcome { handouts, missed } = client.agent.query(query, REQUEST_TIMEOUT).await?.pull;
+        let PullOutcome { handouts, missed } = client.requester.query(query, REQUEST_TIMEOUT).await?.pull;
         if missed > 0 {
             client.agent.metrics.count_entries("missed", missed);
             tracing::warn!(log = %self.name, consumer = %consumer.name, missed, "retention removed unprocessed entries");
@@ -196,7 +196,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
             if page.front().is_none_or(|entry| entry.offset != offset) {
                 let count = consecutive(&handouts[index..]);
                 let query = Query::LogRange { log: self.name.clone(), from: offset, count };
-                let seen = self.client.agent.query(query, REQUEST_TIMEOUT).await?;
+                let seen = self.client.requester.query(query, REQUEST_TIMEOUT).await?;
                 if seen.logs.first().is_none_or(|read| read.id != log.id) {
                     return Err(Refusal::ConsumerUnknown.into());
                 }

@@ -63,7 +63,7 @@ impl<T: Transport, S: LogStore> DelegatedLease<T, S> {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Self> {
-        client.agent.may_use(Some(match &target {
+        client.agent.guard.may_use(Some(match &target {
             LeaseTarget::Lock(name, _) => Object::Lock(name.as_str()),
             LeaseTarget::Election(name, _) => Object::Election(name.as_str()),
         }))?;
@@ -79,7 +79,7 @@ impl<T: Transport, S: LogStore> DelegatedLease<T, S> {
         let full = |_| Refusal::Full { of: Bounded::SessionsOfNode, bound: DELEGATED_MAX as u64 };
         let permit = client.delegated.clone().try_acquire_owned().map_err(full)?;
         let open = Request::OpenSession { nonce: Nonce(client.agent.draw()), ttl };
-        match client.agent.request(open, REQUEST_TIMEOUT).await? {
+        match client.requester.request(open, REQUEST_TIMEOUT).await? {
             Answer::SessionOpened { session, ttl } => Ok(Self {
                 group: client.agent.group_id(),
                 client,
@@ -130,7 +130,7 @@ impl<T: Transport, S: LogStore> DelegatedLease<T, S> {
             }
             LeaseTarget::Election(election, value) => Request::Campaign { session, election, request, value },
         };
-        match self.client.agent.request(request, REQUEST_TIMEOUT).await {
+        match self.client.requester.request(request, REQUEST_TIMEOUT).await {
             Ok(Answer::Standing(GrantStatus::Granted(token))) => return Ok(token),
             Ok(_) if wait.is_zero() => return Err(CoordinationError::Busy),
             Ok(_) => {}
@@ -151,8 +151,12 @@ impl<T: Transport, S: LogStore> DelegatedLease<T, S> {
         loop {
             sleep(interval).await;
             interval = POLL_INTERVAL_MAX.min(interval + interval / 4);
-            let requests =
-                self.client.agent.query(Query::LockRequests(name.clone()), REQUEST_TIMEOUT).await?.requests;
+            let requests = self
+                .client
+                .requester
+                .query(Query::LockRequests(name.clone()), REQUEST_TIMEOUT)
+                .await?
+                .requests;
             if let Some(token) = requests.iter().find(|it| it.session == self.session).and_then(|it| it.token)
             {
                 return Ok(token);
@@ -182,7 +186,7 @@ impl<T: Transport, S: LogStore> DelegatedLease<T, S> {
         let agent = &self.client.agent;
         let keep_alive =
             KeepAlive { session: self.session, number: self.keep_alives.fetch_add(1, Relaxed) + 1 };
-        let reply = agent.call(RequestBody::KeepAlive(keep_alive), self.ttl).await?;
+        let reply = self.client.requester.call(RequestBody::KeepAlive(keep_alive), self.ttl).await?;
         match KeptAlive::decode(reply.answer).map(|answer| answer.outcome) {
             // Session ids are log positions, so in another group the same id may belong to any holder.
             _ if agent.group_id() != self.group => Err(CoordinationError::SessionLost),
@@ -194,12 +198,12 @@ impl<T: Transport, S: LogStore> DelegatedLease<T, S> {
 
     fn close(&self) -> impl Future<Output = Result<()>> + use<T, S> {
         let Self { group, session, .. } = *self;
-        let agent = self.client.agent.clone();
+        let client = self.client.clone();
         async move {
-            if agent.group_id() != group {
+            if client.agent.group_id() != group {
                 return Ok(());
             }
-            match agent.request(Request::CloseSession { session }, REQUEST_TIMEOUT).await {
+            match client.requester.request(Request::CloseSession { session }, REQUEST_TIMEOUT).await {
                 Ok(_) | Err(CoordinationError::Refused(_)) => Ok(()),
                 Err(other) => Err(other),
             }

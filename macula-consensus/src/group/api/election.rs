@@ -115,7 +115,7 @@ impl<T: Transport, S: LogStore> Election<T, S> {
         let election = self.name.clone();
         let campaign = *self.observed.request.lock();
         let resign = Request::Resign { session, election, campaign };
-        let reply = self.client.agent.call(RequestBody::Request(resign), REQUEST_TIMEOUT).await?;
+        let reply = self.client.requester.call(RequestBody::Request(resign), REQUEST_TIMEOUT).await?;
         let mut resigned = self.observed.resigned.lock();
         *resigned = reply.applied.max(*resigned);
         Ok(())
@@ -160,7 +160,7 @@ impl<T: Transport, S: LogStore> Election<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn get_leader(&self) -> Result<Option<Leader>> {
-        let seen = self.client.agent.query(Query::Election(self.name.clone()), REQUEST_TIMEOUT).await?;
+        let seen = self.client.requester.query(Query::Election(self.name.clone()), REQUEST_TIMEOUT).await?;
         Ok(seen.elections.into_iter().next().map(|election| election.leader))
     }
 
@@ -169,7 +169,12 @@ impl<T: Transport, S: LogStore> Election<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn get_members(&self) -> Result<Vec<CandidateInfo>> {
-        Ok(self.client.agent.query(Query::Candidates(self.name.clone()), REQUEST_TIMEOUT).await?.candidates)
+        Ok(self
+            .client
+            .requester
+            .query(Query::Candidates(self.name.clone()), REQUEST_TIMEOUT)
+            .await?
+            .candidates)
     }
 
     /// Returns this node's current view.

@@ -90,7 +90,12 @@ impl<T: Transport, S: LogStore> Lock<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn requests(&self) -> Result<Vec<RequestInfo>> {
-        Ok(self.client.agent.query(Query::LockRequests(self.name.clone()), REQUEST_TIMEOUT).await?.requests)
+        Ok(self
+            .client
+            .requester
+            .query(Query::LockRequests(self.name.clone()), REQUEST_TIMEOUT)
+            .await?
+            .requests)
     }
 
     async fn wait_for(&self, mode: LockMode, timeout: Duration) -> Result<LockGuard<T, S>> {
@@ -117,7 +122,7 @@ impl<T: Transport, S: LogStore> Lock<T, S> {
     }
 
     async fn pending(&self, mode: LockMode) -> Result<LockRequest<T, S>> {
-        self.client.agent.may_use(Some(Object::Lock(self.name.as_str())))?;
+        self.client.agent.guard.may_use(Some(Object::Lock(self.name.as_str())))?;
         let session = self.client.open_session().await?;
         let request = self.client.next_request();
         let hold = self.client.watched.hold(session, request);
@@ -141,7 +146,7 @@ impl<T: Transport, S: LogStore> LockRequest<T, S> {
         let request = self.request;
         let mode = self.mode;
         let acquire = Request::Acquire { session, lock: self.lock.name.clone(), request, mode, wait };
-        match self.lock.client.agent.request(acquire, timeout).await {
+        match self.lock.client.requester.request(acquire, timeout).await {
             Ok(Answer::Standing(grant_status)) => Ok(grant_status),
             Ok(other) => Err(CoordinationError::Protocol(format!("{other:?}"))),
             Err(CoordinationError::Refused(
@@ -181,7 +186,7 @@ impl<T: Transport, S: LogStore> LockRequest<T, S> {
         let session = self.session;
         let acquired = self.request;
         let withdraw = Request::Withdraw { session, lock: self.lock.name.clone(), acquired };
-        match self.lock.client.agent.request(withdraw, REQUEST_TIMEOUT).await {
+        match self.lock.client.requester.request(withdraw, REQUEST_TIMEOUT).await {
             Ok(Answer::Standing(GrantStatus::Granted(token))) => return Ok(self.granted(token)),
             Ok(_) | Err(CoordinationError::Refused(_)) => {
                 self.is_over = true;
@@ -292,7 +297,7 @@ impl<T: Transport, S: LogStore> LockGuard<T, S> {
         let session = *session;
         let acquired = *request;
         let release = Request::Release { session, lock: lock.name.clone(), acquired };
-        let released = lock.client.agent.request(release, REQUEST_TIMEOUT).await;
+        let released = lock.client.requester.request(release, REQUEST_TIMEOUT).await;
         lock.client.watched.release_hold(session, acquired);
         match released {
             Ok(_) | Err(CoordinationError::Refused(_)) => Ok(()),

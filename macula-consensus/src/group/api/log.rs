@@ -159,7 +159,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         };
         writer.sequence.0 += 1;
         let append = self.append_by(writer, token, entries);
-        match self.client.agent.request(append, REQUEST_TIMEOUT).await {
+        match self.client.requester.request(append, REQUEST_TIMEOUT).await {
             Ok(Answer::Appended { first, .. }) => {
                 *slot = Some(writer);
                 Ok(first)
@@ -200,7 +200,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
 
     async fn open_writer(&self) -> Result<Writer> {
         let open = Request::OpenWriter { log: self.name.clone(), nonce: Nonce(self.client.agent.draw()) };
-        match self.client.agent.request(open, REQUEST_TIMEOUT).await? {
+        match self.client.requester.request(open, REQUEST_TIMEOUT).await? {
             Answer::WriterOpened { writer, .. } => Ok(Writer { id: writer, sequence: WriterSequence(0) }),
             other => Err(CoordinationError::Protocol(format!("{other:?}"))),
         }
@@ -213,7 +213,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// [`CoordinationError`] if the group does not respond.
     pub async fn read(&self, from: LogOffset) -> Result<LogPage> {
         let query = Query::LogEntries { log: self.name.clone(), from };
-        let QueryResult { logs, entries, .. } = self.client.agent.query(query, REQUEST_TIMEOUT).await?;
+        let QueryResult { logs, entries, .. } = self.client.requester.query(query, REQUEST_TIMEOUT).await?;
         Ok(LogPage { log: logs.into_iter().next(), entries })
     }
 
@@ -231,7 +231,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         let selection = Selection { pattern: pattern.to_owned(), times };
         let query = Query::History { log: self.name.clone(), from, selection: selection.clone() };
         let QueryResult { logs, mut entries, searched, .. } =
-            self.client.agent.query(query, REQUEST_TIMEOUT).await?;
+            self.client.requester.query(query, REQUEST_TIMEOUT).await?;
         let end = logs.first().ok_or(Refusal::LogUnknown)?.next;
         // An older release returns an ordinary page.
         let next = searched.or(entries.last().map(|last| LogOffset(last.offset.0 + 1))).unwrap_or(end);
@@ -268,7 +268,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     pub async fn retain(&self, retention: Retention) -> Result<()> {
         let retain = |retention| {
             let retain = Request::Retain { log: self.name.clone(), retention };
-            self.client.agent.request(retain, REQUEST_TIMEOUT)
+            self.client.requester.request(retain, REQUEST_TIMEOUT)
         };
         let for_first = retention.for_first();
         match retain(retention).await {
@@ -286,7 +286,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn delete(&self) -> Result<()> {
-        self.client.agent.request(Request::DropLog { log: self.name.clone() }, REQUEST_TIMEOUT).await?;
+        self.client.requester.request(Request::DropLog { log: self.name.clone() }, REQUEST_TIMEOUT).await?;
         self.discard_snapshot();
         Ok(())
     }
@@ -296,7 +296,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         let request = Request::Queue { log: self.name.clone(), operation };
         let mut retries = 0;
         loop {
-            match self.client.agent.request(request.clone(), REQUEST_TIMEOUT).await {
+            match self.client.requester.request(request.clone(), REQUEST_TIMEOUT).await {
                 Err(CoordinationError::Refused(Refusal::Version { .. })) if retries < UPGRADE_RETRIES => {}
                 answered => return answered,
             }
@@ -307,7 +307,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
 
     /// Fetches the log's bounds together with its capture and consumers.
     pub(super) async fn describe(&self) -> Result<QueryResult> {
-        self.client.agent.query(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await
+        self.client.requester.query(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await
     }
 
     /// Lets waiters rely on `snapshot` instead of polling, in a mesh with private or metered nodes. On a LAN, polling
@@ -324,7 +324,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
 
     /// Runs the local checks of a query, for a waiter that sends none.
     pub(super) fn check_can_wait(&self) -> Result<()> {
-        self.client.agent.may_use(Some(Object::Log(self.name.as_str())))?;
+        self.client.agent.guard.may_use(Some(Object::Log(self.name.as_str())))?;
         self.client.agent.check_can_call()
     }
 }

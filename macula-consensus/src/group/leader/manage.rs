@@ -6,18 +6,17 @@ use std::time::Duration;
 use macula_proto::NodeId;
 use macula_proto::erase::boxed;
 use macula_transport::Transport;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::group::leader::planner::{Step, Unwilling};
-use crate::group::leader::task::{Done, LeaderTask, apply_step, call};
+use super::placement::Step;
+use super::request::{ManageError, ReplySender};
+use super::task::TRANSFER_TIMEOUT;
+use crate::group::leader::planner::Unwilling;
+use crate::group::leader::task::{Done, LeaderTask, apply_step};
 use crate::group::wire::message::{Manage, RequestBody};
 use crate::objects::Command;
 use crate::raft::{Group, GroupError, GroupStatus};
 use crate::{LogStore, VoterId};
-
-/// Timeout for a leadership transfer.
-pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of nodes prompted at once to replace a departing voter.
 const PROMPTED_MAX: usize = 3;
@@ -31,33 +30,6 @@ enum Removal {
     Leaves(NodeId),
 }
 
-/// Reply channel of a membership change.
-pub(crate) type ReplySender = oneshot::Sender<Result<(), ManageError>>;
-
-/// An error from a membership change.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ManageError {
-    #[error("this member is not the leader")]
-    NotLeader,
-    #[error(transparent)]
-    Unwilling(#[from] Unwilling),
-    #[error(transparent)]
-    Group(GroupError),
-    #[error("another membership change is in progress")]
-    Busy,
-    #[error("no other live voter has an up-to-date log")]
-    NoSuccessor,
-}
-
-impl From<GroupError> for ManageError {
-    fn from(error: GroupError) -> Self {
-        match error {
-            GroupError::NotLeader { .. } => Self::NotLeader,
-            other => Self::Group(other),
-        }
-    }
-}
-
 impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     /// Carries out an operator's membership change.
     pub(super) fn manage(&mut self, manage: Manage, answer: ReplySender) {
@@ -67,7 +39,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             match manage {
                 Manage::Add(node) => {
                     let is_there = peers.others(&self.agent.realm).contains(&node);
-                    call(self.agent.clone(), node, RequestBody::Discover);
+                    self.messenger.prompt(node, RequestBody::Discover);
                     self.update_dismissed();
                     if self
                         .group
@@ -78,7 +50,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                     let invited = self.planner.invite(node, &status, is_there);
                     if invited.is_ok() && node != status.me.node {
                         // Tell the node, so that it can renew the invitation if the leader changes first.
-                        call(self.agent.clone(), node, RequestBody::Manage(Manage::Add(node)));
+                        self.messenger.prompt(node, RequestBody::Manage(Manage::Add(node)));
                     }
                     invited.map(|()| None).map_err(ManageError::from)
                 }
@@ -140,7 +112,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     fn remove(&mut self, step: Step, removal: Removal, answer: ReplySender) {
         self.stepping = true;
         let group = self.group.clone();
-        let agent = self.agent.clone();
+        let messenger = self.messenger.clone();
         let timeout = self.group.timing().silence_max();
         self.work.spawn(boxed(async move {
             if let Step::SetVoters(rest) = &step
@@ -159,7 +131,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             };
             let removed = removing.await;
             if let (Removal::Ordered(node), true) = (removal, removed.is_ok()) {
-                call(agent, node, RequestBody::Discover);
+                messenger.prompt(node, RequestBody::Discover);
             }
             Done::Step(Some(answer), removed)
         }));
@@ -178,7 +150,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let mut others = self.agent.env.peers.others(&self.agent.realm);
         others.retain(|node| !is_member(node));
         for other in self.agent.sample(&others, PROMPTED_MAX) {
-            call(self.agent.clone(), other, RequestBody::Discover);
+            self.messenger.prompt(other, RequestBody::Discover);
         }
         let _ = answer.send(Err(ManageError::Busy));
     }
@@ -197,12 +169,12 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             return;
         };
         let group = self.group.clone();
-        let agent = self.agent.clone();
+        let messenger = self.messenger.clone();
         self.work.spawn(boxed(async move {
             let transferred = group.transfer(successor, TRANSFER_TIMEOUT).await;
             if let Some(to) = to.filter(|_| transferred.is_ok()) {
                 // Repeat the request to the new leader, to mark it as chosen by an operator.
-                call(agent, to, RequestBody::Manage(Manage::Transfer(Some(to))));
+                messenger.prompt(to, RequestBody::Manage(Manage::Transfer(Some(to))));
             }
             Done::Step(Some(answer), transferred.and(then))
         }));

@@ -20,7 +20,6 @@ use std::collections::BTreeSet;
 
 use crate::VoterId;
 use crate::group::leader::location::Location;
-use crate::group::leader::planner::Step;
 
 /// A candidate's relation to the group. Among equals, the earliest variant is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -246,4 +245,19 @@ fn choose(mut available: Vec<Candidate>, size: usize, stays: fn(&Candidate) -> b
 
 fn ids(candidates: &[Candidate]) -> BTreeSet<VoterId> {
     candidates.iter().map(|candidate| candidate.id).collect()
+}
+
+/// A single membership change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Adds a learner.
+    AddLearner(VoterId),
+    /// Sets the voters and removes former voters from the group.
+    SetVoters(BTreeSet<VoterId>),
+    /// Sets the voters and demotes former voters to learners.
+    ReplaceVoters(BTreeSet<VoterId>),
+    /// Removes learners.
+    RemoveLearners(BTreeSet<VoterId>),
+    /// Transfers leadership.
+    Transfer(VoterId),
 }

@@ -26,6 +26,7 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 
 use self::sites::Sites;
+use super::placement::Step;
 use crate::group::peers::Peers;
 use crate::raft::{GroupStatus, VoterId};
 
@@ -99,21 +100,6 @@ impl Presence {
 struct Gone {
     since: Timestamp,
     presence: Presence,
-}
-
-/// A single membership change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// Adds a learner.
-    AddLearner(VoterId),
-    /// Sets the voters and removes former voters from the group.
-    SetVoters(BTreeSet<VoterId>),
-    /// Sets the voters and demotes former voters to learners.
-    ReplaceVoters(BTreeSet<VoterId>),
-    /// Removes learners.
-    RemoveLearners(BTreeSet<VoterId>),
-    /// Transfers leadership.
-    Transfer(VoterId),
 }
 
 /// The reason for declining an operator's change.

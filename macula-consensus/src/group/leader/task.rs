@@ -16,18 +16,24 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::placement::Step;
+use super::request::{LeaderRequest, ManageError, ReplySender};
 use crate::group::config::Founding;
 use crate::group::injected_bug::CoordinationBug;
 use crate::group::leader::idle::Idleness;
-use crate::group::leader::manage::{ManageError, ReplySender, TRANSFER_TIMEOUT};
-use crate::group::leader::planner::{Planner, Presence, Step};
+use crate::group::leader::planner::{Planner, Presence};
 use crate::group::leader::silence::{ANSWER_AGE_MAX, ReachabilityChange, Silence};
-use crate::group::member::agent::{Agent, Member};
-use crate::group::wire::message::{Manage, RequestBody};
-use crate::lease::{KeepAlive, KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket};
+use crate::group::member::agent::Agent;
+use crate::group::member::rollback::DiskAudit;
+use crate::group::wire::message::RequestBody;
+use crate::group::wire::messenger::Messenger;
+use crate::lease::{KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket};
 use crate::objects::{Change, Command, GroupVersion, Objects, SessionChange, SessionId};
 use crate::raft::{Group, GroupError};
 use crate::{LogStore, VoterId};
+
+/// Timeout for a leadership transfer.
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between membership planning passes.
 const PLAN_PERIOD: Duration = Duration::from_millis(250);
@@ -56,18 +62,6 @@ const FAILOVER_HEARTBEATS: u32 = 2;
 /// causes latency spikes.
 const UPLINK_ROUND_TRIP_MIN: Duration = Duration::from_millis(80);
 
-/// A request to the [`LeaderTask`].
-pub(crate) enum LeaderRequest {
-    KeepAlive(KeepAlive, oneshot::Sender<KeptAlive>),
-    /// A node offers to join. The reply is whether it is needed, or `None` if this member is not the leader.
-    Offer(VoterId, oneshot::Sender<Option<bool>>),
-    Manage(Manage, ReplySender),
-    /// Removes a node that is leaving the mesh.
-    LetGo(NodeId, ReplySender),
-    /// Upgrades the group to a version. The reply is whether that succeeded.
-    Upgrade(GroupVersion, oneshot::Sender<bool>),
-}
-
 /// The result of a background job.
 pub(super) enum Done {
     /// A quorum round finished, confirming leadership or not.
@@ -87,6 +81,8 @@ pub(super) enum Done {
 /// State of a member's background task.
 pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     pub(super) agent: Arc<Agent<T, S>>,
+    pub(super) messenger: Arc<Messenger<T, S>>,
+    audit: Arc<DiskAudit<T, S>>,
     pub(super) group: Group<S>,
     lease_table: LeaseTable,
     /// Time source of the lease table.
@@ -118,7 +114,12 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
 }
 
 impl<T: Transport, S: LogStore> LeaderTask<T, S> {
-    pub(crate) fn new(agent: Arc<Agent<T, S>>, group: Group<S>) -> Self {
+    pub(crate) fn new(
+        agent: Arc<Agent<T, S>>,
+        messenger: Arc<Messenger<T, S>>,
+        audit: Arc<DiskAudit<T, S>>,
+        group: Group<S>,
+    ) -> Self {
         let config = &agent.config;
         let mut planner = Planner::new(config.voters, config.replace_after);
         if let Founding::With(founders) = &config.founding {
@@ -126,6 +127,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
         Self {
             agent,
+            messenger,
+            audit,
             group,
             lease_table: LeaseTable::default(),
             steady: SteadyClock::default(),
@@ -256,11 +259,11 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 
     fn barrier(&mut self, term: u64, pause: Duration) {
         let group = self.group.clone();
-        let agent = self.agent.clone();
+        let audit = self.audit.clone();
         self.work.spawn(boxed(async move {
             tokio::time::sleep(pause).await;
             let is_ready =
-                agent.raise_epoch_after_copies(&group).await.is_ok() && group.read_barrier().await.is_ok();
+                audit.raise_epoch_after_copies(&group).await.is_ok() && group.read_barrier().await.is_ok();
             Done::Ready(term, is_ready)
         }));
     }
@@ -419,8 +422,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         for (member, _) in self.group.heard().into_iter().filter(|(_, age)| is_lost(*age)) {
             if !peers.is_gone(&member.node) {
                 peers.insist(&member.node);
-                let agent = self.agent.clone();
-                tokio::spawn(boxed(async move { agent.probe(member.node).await }));
+                let messenger = self.messenger.clone();
+                tokio::spawn(boxed(async move { messenger.probe(member.node).await }));
             }
         }
     }
@@ -444,7 +447,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let env = &self.agent.env;
         let others = || env.peers.others(&self.agent.realm);
         for node in self.planner.nodes_to_prompt(env.clock.now(), others) {
-            call(self.agent.clone(), node, RequestBody::Discover);
+            self.messenger.prompt(node, RequestBody::Discover);
         }
     }
 
@@ -466,7 +469,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             let peers = env.peers.clone();
             let heard = self.group.heard();
             let answered = |member: &VoterId| heard.get(member).copied().flatten();
-            let presence = |member: &VoterId| match self.agent.may_be_member(member.node) {
+            let presence = |member: &VoterId| match self.agent.guard.may_be_member(member.node) {
                 true => Presence::of(member, answered(member), &*peers),
                 // The other members also reject a node that the access policy excludes, so treat it as dead.
                 false => Presence::Dead,
@@ -503,10 +506,10 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         {
             self.stepping = true;
             let group = self.group.clone();
-            let agent = self.agent.clone();
+            let messenger = self.messenger.clone();
             let before = group.with_objects(Objects::version);
             self.work.spawn(boxed(async move {
-                agent.upgrade(&group, wanted).await;
+                messenger.upgrade(&group, wanted).await;
                 Done::Upgraded { before, wanted }
             }));
         }
@@ -576,7 +579,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         self.stepping = true;
         if let Step::AddLearner(learner) = &step {
             // Wake the node, which otherwise checks its membership only occasionally.
-            call(self.agent.clone(), learner.node, RequestBody::Discover);
+            self.messenger.prompt(learner.node, RequestBody::Discover);
         }
         let group = self.group.clone();
         self.work.spawn(boxed(async move { Done::Step(None, apply_step(&group, step).await) }));
@@ -592,20 +595,4 @@ pub(super) async fn apply_step<S: LogStore>(group: &Group<S>, step: Step) -> Res
         Step::RemoveLearners(learners) => group.remove_learners(learners).await,
         Step::Transfer(to) => group.transfer(to, TRANSFER_TIMEOUT).await,
     }
-}
-
-/// Sends `body` to a node and ignores the reply. This prompts the node to check its membership: an idle
-/// node offers itself, and a removed one leaves.
-pub(super) fn call<T: Transport, S: LogStore>(agent: Arc<Agent<T, S>>, node: NodeId, body: RequestBody) {
-    tokio::spawn(boxed(async move { agent.call_node(node, &agent.envelope(body)).await }));
-}
-
-/// Sends a request to the member's task. Returns `None` if the task is not running.
-pub(crate) async fn send_to_leader_task<S: LogStore, A>(
-    member: &Member<S>,
-    request: impl FnOnce(oneshot::Sender<A>) -> LeaderRequest,
-) -> Option<A> {
-    let (answer, answered) = oneshot::channel();
-    member.duties.send(request(answer)).await.ok()?;
-    answered.await.ok()
 }

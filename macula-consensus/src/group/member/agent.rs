@@ -10,29 +10,28 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::group::access::CheckedGenerations;
+use super::faults::Faults;
+use super::lineage::RivalGroup;
+use super::presence::MeshPresence;
+use crate::group::access::Guard;
 use crate::group::config::CoordinationConfig;
+use crate::group::environment::CoordinationEnvironment;
 use crate::group::error::{CoordinationError, Result};
-use crate::group::leader::task::LeaderRequest;
-use crate::group::leader::version::KnownVersions;
-use crate::group::member::compare::Disks;
-use crate::group::member::damage::Faults;
+use crate::group::injected_bug::CoordinationBug;
+use crate::group::leader::request::LeaderRequest;
 use crate::group::member::participation::{Effect, Participation, Role};
-use crate::group::member::recover::RivalGroup;
-use crate::group::member::replica::{NO_STORAGE, Replica};
+use crate::group::member::replica::Replica;
 use crate::group::metrics::GroupMetrics;
-use crate::group::service::CoordinationEnvironment;
-use crate::group::session::leave::MeshPresence;
-use crate::group::session::watching::Watchers;
+use crate::group::wire::fields::NO_STORAGE;
 use crate::group::wire::message::{GroupInfo, Outcome, Reply, RequestBody, RequestEnvelope};
-use crate::group::wire::pipeline::RequestPipeline;
-use crate::objects::FencingToken;
-use crate::raft::{Group, Lead, recovery};
-use crate::store::write_durably;
+use crate::group::wire::reach::Reach;
+use crate::objects::{FencingToken, GroupVersion};
+use crate::raft::{Group, GroupStatus, Lead, recovery};
 use crate::{GroupId, LogStore, Slot, StoreError, VoterId, Write};
+use macula_consensus_store::write_durably;
 
 /// This node's state for one realm's group.
 pub(crate) struct Agent<T: Transport, S: LogStore> {
@@ -49,18 +48,11 @@ pub(crate) struct Agent<T: Transport, S: LogStore> {
     pub(crate) needed: watch::Sender<Option<Instant>>,
     /// Wakes the task that maintains this node's membership.
     pub(crate) called: Notify,
-    /// Held while opening, stopping or replacing the local replica.
-    pub(crate) moving: tokio::sync::Mutex<()>,
     /// Held while writing the replica's metadata.
     pub(crate) writing: tokio::sync::Mutex<()>,
-    /// Held while raising the epoch after a voter has resumed from an old copy.
-    pub(crate) raising: tokio::sync::Mutex<()>,
-    /// Open watch streams, by peer.
-    pub(crate) watchers: Watchers,
-    pub(crate) versions: KnownVersions,
-    pub(crate) pipeline: RequestPipeline,
+    pub(crate) guard: Guard,
+    pub(crate) reach: Reach,
     pub(crate) presence: MeshPresence,
-    pub(crate) checked_generations: CheckedGenerations,
     pub(crate) metrics: GroupMetrics,
     pub(crate) events: Events,
 }
@@ -76,8 +68,6 @@ pub(crate) struct State<S: LogStore> {
     pub(crate) rival_hint: Option<NodeId>,
     /// A peer to query because it may be a new leader that wants this node to join.
     pub(crate) prompted_by: Option<NodeId>,
-    /// Nodes that identified themselves as potential founders in the last discovery round.
-    pub(crate) founders: Vec<NodeId>,
     /// The store error that currently prevents this node from being a member.
     pub(crate) store_error: Option<StoreError>,
     /// The leader that received an operator's request to add this node. Cleared once this node is a voter.
@@ -86,7 +76,6 @@ pub(crate) struct State<S: LogStore> {
     pub(crate) silent: Vec<VoterId>,
     /// Monotonic time at which this node, as leader, finished applying all earlier commits.
     pub(crate) serving_since: Option<Instant>,
-    pub(crate) disks: Disks,
     pub(crate) faults: Faults,
     /// Time at which this node stopped trusting its replica.
     pub(crate) aside_since: Option<Timestamp>,
@@ -121,16 +110,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             storage: new_storage(&mut rng),
             rival_hint: None,
             prompted_by: None,
-            founders: Vec::new(),
             store_error: None,
             invited_by: None,
             silent: Vec::new(),
             serving_since: None,
-            disks: Disks::default(),
             faults: Faults::default(),
             aside_since: None,
         };
         Arc::new(Self {
+            guard: Guard::new(env.transport.local().id, realm.clone(), env.gate.clone()),
             realm,
             env,
             config,
@@ -140,14 +128,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             changed: watch::Sender::new(0),
             needed: watch::Sender::new(None),
             called: Notify::new(),
-            moving: Default::default(),
             writing: Default::default(),
-            raising: Default::default(),
-            watchers: Watchers::default(),
-            versions: KnownVersions::default(),
-            pipeline: RequestPipeline::default(),
+            reach: Reach::default(),
             presence: MeshPresence::default(),
-            checked_generations: CheckedGenerations::default(),
             metrics,
             events,
         })
@@ -265,6 +248,68 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     pub(crate) fn refuse(&self, outcome: Outcome, why: impl ToString) -> Reply {
         Reply { text: why.to_string(), ..self.reply(outcome) }
+    }
+
+    /// Returns whether the mesh has private or metered nodes, so that periodic traffic must be avoided.
+    pub(crate) fn saves_traffic(&self) -> bool {
+        self.env.peers.networks().values().any(crate::group::peers::is_costly)
+    }
+
+    /// Returns the newest version that this node supports.
+    pub(crate) fn newest_version(&self) -> GroupVersion {
+        match self.config.has(CoordinationBug::FirstVersion) {
+            true => GroupVersion::FIRST,
+            false => GroupVersion::NEWEST,
+        }
+    }
+
+    /// Returns whether `node` is this member's leader and its heartbeats have stopped.
+    pub(crate) fn has_lost_leader(&self, node: &NodeId) -> bool {
+        self.member().is_some_and(|member| {
+            member.group.leader().is_some_and(|leader| leader.node == *node)
+                && member.group.time_since_contact() >= member.group.timing().silence_max()
+        })
+    }
+
+    /// Returns whether `node` is known to be unreachable from here.
+    pub(crate) fn is_unreachable(&self, node: &NodeId) -> bool {
+        self.reach.has_failed(node) || self.has_lost_leader(node)
+    }
+
+    /// Returns the engine's leader, or the one reported by peers if the engine has lost contact.
+    pub(crate) fn best_known_leader(&self, member: &Member<S>) -> Option<VoterId> {
+        let leader = member.group.leader();
+        if leader.is_some_and(|leader| !self.has_lost_leader(&leader.node)) {
+            return leader;
+        }
+        let term = member.group.lead().term;
+        let reported = self.known().filter(|known| known.term >= term).and_then(|known| known.leader);
+        reported
+            .filter(|reported| reported.node != self.me() && !self.env.peers.is_gone(&reported.node))
+            .or(leader)
+    }
+
+    /// Reads the stored replica and its status while no engine is running.
+    pub(crate) fn stored_replica_status(&self) -> Result<(Replica, GroupStatus)> {
+        let replica =
+            self.stored_replica()?.ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
+        let me = VoterId { node: self.me(), storage: replica.storage };
+        let status = recovery::status(&self.env.store, replica.key, replica.group, me)?;
+        Ok((replica, status))
+    }
+
+    /// Fails if this node has left the mesh or its group was superseded.
+    pub(crate) fn check_can_call(&self) -> Result<()> {
+        if self.presence.is_out() {
+            return Err(CoordinationError::Left(self.realm.clone()));
+        }
+        match self.superseded() {
+            Some(group) => Err(CoordinationError::Unwilling(format!(
+                "the group was recovered from a lost quorum without this node, as {group}: run `macula_ctl \
+                 raft abandon` to join the recovered group"
+            ))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -508,4 +553,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 /// Returns a random storage id. See [`VoterId`].
 fn new_storage(rng: &mut StdRng) -> u64 {
     rng.random::<u64>().max(NO_STORAGE + 1)
+}
+
+/// Sends a request to the member's task. Returns `None` if the task is not running.
+pub(crate) async fn send_to_leader_task<S: LogStore, A>(
+    member: &Member<S>,
+    request: impl FnOnce(oneshot::Sender<A>) -> LeaderRequest,
+) -> Option<A> {
+    let (answer, answered) = oneshot::channel();
+    member.duties.send(request(answer)).await.ok()?;
+    answered.await.ok()
 }

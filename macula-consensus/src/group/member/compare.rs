@@ -8,7 +8,7 @@ use macula_proto::{NodeId, Timestamp, decode, wire};
 use prost::Message as _;
 
 use crate::group::member::start_markers::{StartMarkers, misses};
-use crate::group::wire::message::MessageError;
+use crate::group::wire::fields::MessageError;
 use crate::raft::codec::{position_in, position_out, voter_in, voter_out};
 use crate::raft::{Claim, DurableState, Position};
 use crate::{GroupId, VoterId};

@@ -20,45 +20,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_transport::Transport;
 
+use super::run::Participant;
 use crate::group::error::{CoordinationError, Result};
 use crate::group::member::agent::Agent;
 use crate::group::member::replica::Replica;
-use crate::group::member::run::DISCOVERY_FANOUT;
-use crate::raft::{Group, Panicked};
+use crate::group::wire::messenger::DISCOVERY_FANOUT;
 use crate::{GroupId, LogStore, StoreError, VoterId};
 
 /// Grace period after the store becomes unusable. During this time, the node may not have found its group
 /// yet, and the group may not have noticed the loss.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
-
-/// An engine that panics twice within this period is not restarted until the period has passed again.
-const PROBATION: Duration = Duration::from_secs(60);
-
-/// Failure history of the local replica.
-#[derive(Debug, Default)]
-pub(crate) struct Faults {
-    /// The engine's last panic, and whether it followed another within [`PROBATION`].
-    panicked: Option<(Panicked, bool)>,
-    /// Whether this node has already tried to replace a partly damaged replica.
-    has_abandoned: bool,
-}
-
-impl Faults {
-    /// Records the panic of a stopped engine, if there was one.
-    pub(crate) fn note<S: LogStore>(&mut self, group: &Group<S>) {
-        let before = self.panicked.map(|(panicked, _)| panicked);
-        if let Some(panicked) = group.panicked().filter(|panicked| Some(*panicked) != before) {
-            let is_repeated = before.is_some_and(|before| panicked.at - before.at < PROBATION);
-            self.panicked = Some((panicked, is_repeated));
-        }
-    }
-
-    /// Returns the repeated panic that currently prevents the engine from restarting, if any.
-    fn blocking_panic(&self) -> Option<Panicked> {
-        let (panicked, is_repeated) = self.panicked?;
-        (is_repeated && panicked.at.elapsed() < PROBATION).then_some(panicked)
-    }
-}
 
 /// The reason why an unusable store is not replaced.
 #[derive(Debug)]
@@ -77,7 +48,7 @@ enum Obstacle {
     Store(StoreError),
 }
 
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> Participant<T, S> {
     /// Returns the store error behind `error`, if the store is the cause.
     pub(crate) fn store_cause(&self, error: &CoordinationError) -> Option<StoreError> {
         match error {
@@ -85,11 +56,128 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             CoordinationError::Store(StoreError::Doubted(_)) => None,
             CoordinationError::Store(cause) => Some(cause.clone()),
             // The engine wraps store errors in its own, so ask the store directly.
-            CoordinationError::Stopped(_) => self.env.store.damage(self.replica()?.key),
+            CoordinationError::Stopped(_) => self.agent.env.store.damage(self.agent.replica()?.key),
             _ => None,
         }
     }
 
+    /// Falls back to using the group as a client. Returns `Ok` if this node may now rejoin as a new voter.
+    ///
+    /// # Errors
+    /// [`CoordinationError::Store`] with the reason why the node cannot rejoin, and advice for the operator.
+    pub(crate) async fn fall_back_to_client(&self, cause: StoreError) -> Result<()> {
+        if cause.is_damage() {
+            return Ok(self.reset_store(&cause).await?);
+        }
+        // The failure may be temporary. A member already knows the other voters, so only non-members need
+        // discovery.
+        if self.agent.member().is_none() {
+            self.messenger.discover(self.messenger.discovery_targets(DISCOVERY_FANOUT)).await;
+        }
+        Err(cause.into())
+    }
+
+    /// Tries once to replace a damaged replica, and returns whether that succeeded. If it did not, the member
+    /// continues with the data that is still readable.
+    pub(crate) async fn try_replace_replica(&self, damage: StoreError) -> bool {
+        if std::mem::replace(&mut self.agent.state.lock().faults.has_abandoned, true) {
+            return false;
+        }
+        let begun = self.reset_store(&damage).await;
+        if let Err(cause) = &begun {
+            tracing::error!(
+                realm = %self.agent.realm, %cause,
+                "local replica is damaged; continuing with the readable data"
+            );
+        }
+        begun.is_ok()
+    }
+
+    /// Abandons the replica if its engine has panicked repeatedly and the group continues without this node.
+    /// Returns whether the replica was abandoned.
+    ///
+    /// # Errors
+    /// [`CoordinationError::Store`] if the engine may not restart yet and the replica cannot be abandoned.
+    pub(crate) async fn abandon_after_panics(&self) -> Result<bool> {
+        let blocking_panic = self.agent.state.lock().faults.blocking_panic();
+        let Some(panicked) = blocking_panic else { return Ok(false) };
+        if self.reset_store(&StoreError::Lost(panicked.to_string().into())).await.is_ok() {
+            return Ok(true);
+        }
+        let text = format!(
+            "{panicked}. The engine restarts after a minute. This node will rejoin sooner, as a new voter, \
+             if a majority of the other voters has a leader"
+        );
+        Err(StoreError::Lost(text.into()).into())
+    }
+
+    /// Replaces the store with an empty one, provided that the group continues without this node.
+    ///
+    /// # Errors
+    /// An error that explains why the files were kept, with advice for the operator.
+    async fn reset_store(&self, cause: &StoreError) -> Result<(), StoreError> {
+        self.agent.stop_membership();
+        let realm = &self.agent.realm;
+        let cause = self.agent.with_path(cause);
+        let obstacle = match self.replace_store().await {
+            Ok(aside) => {
+                tracing::warn!(
+                    %realm, %cause,
+                    "local replica is unusable; rejoining the group as a new voter (old files moved to \
+                     {aside})"
+                );
+                return Ok(());
+            }
+            Err(Obstacle::Alone | Obstacle::NotMember) if self.is_starting_up() => Obstacle::Searching,
+            Err(obstacle) => obstacle,
+        };
+        Err(StoreError::Lost(format!("{cause}. {}", obstacle.remedy(&self.agent.files())).into()))
+    }
+
+    fn is_starting_up(&self) -> bool {
+        let since = self.agent.state.lock().aside_since;
+        since.is_some_and(|since| self.agent.env.clock.now().since(since) < SEARCH_MAX)
+    }
+
+    /// Replaces the store and returns the location of the old files.
+    async fn replace_store(&self) -> Result<String, Obstacle> {
+        let Some(info) = self.leader_without_self().await else {
+            let has_others = self.agent.voters().iter().any(|voter| voter.node != self.agent.me());
+            return Err(if has_others { Obstacle::NoMajority } else { Obstacle::Alone });
+        };
+        let is_ours = match self.agent.stored_replica() {
+            Ok(Some(replica)) => replica.is_in(&info),
+            // This node had no replica.
+            Ok(None) => true,
+            Err(_) => info.voters.iter().chain(&info.silent).any(|member| member.node == self.agent.me()),
+        };
+        if !is_ours {
+            return Err(Obstacle::NotMember);
+        }
+        let mut marks = self.other_realms_tombstones()?;
+        marks.push((info.group, Replica::tombstone(&self.agent.realm)));
+        let _writing = self.agent.writing.lock().await;
+        let aside = self.agent.env.store.replace(marks).map_err(Obstacle::Store)?;
+        self.agent.forget(Some(info));
+        Ok(aside)
+    }
+
+    /// Returns the tombstones of other realms, which must be carried over to a new store.
+    fn other_realms_tombstones(&self) -> Result<Vec<(GroupId, Bytes)>, Obstacle> {
+        let Ok(replicas) = self.agent.env.store.groups() else {
+            return if self.agent.is_only_realm { Ok(Vec::new()) } else { Err(Obstacle::OtherRealms) };
+        };
+        let others =
+            replicas.into_iter().filter(|(_, bytes)| !Replica::is_of(bytes.clone(), &self.agent.realm));
+        let others: Vec<_> = others.collect();
+        match others.iter().all(|(_, bytes)| Replica::is_tombstone(bytes.clone())) {
+            true => Ok(others),
+            false => Err(Obstacle::OtherRealms),
+        }
+    }
+}
+
+impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the current store problem, with advice for the operator.
     pub(crate) fn store_error(&self) -> Option<StoreError> {
         let (store_error, has_abandoned) = {
@@ -126,120 +214,6 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let status = self.status();
         let is_there = |voter: &&VoterId| voter.node != self.me() && !status.silent.contains(voter);
         status.voters.iter().filter(is_there).count() * 2 > status.voters.len()
-    }
-
-    /// Falls back to using the group as a client. Returns `Ok` if this node may now rejoin as a new voter.
-    ///
-    /// # Errors
-    /// [`CoordinationError::Store`] with the reason why the node cannot rejoin, and advice for the operator.
-    pub(crate) async fn fall_back_to_client(&self, cause: StoreError) -> Result<()> {
-        if cause.is_damage() {
-            return Ok(self.reset_store(&cause).await?);
-        }
-        // The failure may be temporary. A member already knows the other voters, so only non-members need
-        // discovery.
-        if self.member().is_none() {
-            self.discover(self.discovery_targets(DISCOVERY_FANOUT)).await;
-        }
-        Err(cause.into())
-    }
-
-    /// Tries once to replace a damaged replica, and returns whether that succeeded. If it did not, the member
-    /// continues with the data that is still readable.
-    pub(crate) async fn try_replace_replica(&self, damage: StoreError) -> bool {
-        if std::mem::replace(&mut self.state.lock().faults.has_abandoned, true) {
-            return false;
-        }
-        let begun = self.reset_store(&damage).await;
-        if let Err(cause) = &begun {
-            tracing::error!(
-                realm = %self.realm, %cause,
-                "local replica is damaged; continuing with the readable data"
-            );
-        }
-        begun.is_ok()
-    }
-
-    /// Abandons the replica if its engine has panicked repeatedly and the group continues without this node.
-    /// Returns whether the replica was abandoned.
-    ///
-    /// # Errors
-    /// [`CoordinationError::Store`] if the engine may not restart yet and the replica cannot be abandoned.
-    pub(crate) async fn abandon_after_panics(&self) -> Result<bool> {
-        let blocking_panic = self.state.lock().faults.blocking_panic();
-        let Some(panicked) = blocking_panic else { return Ok(false) };
-        if self.reset_store(&StoreError::Lost(panicked.to_string().into())).await.is_ok() {
-            return Ok(true);
-        }
-        let text = format!(
-            "{panicked}. The engine restarts after a minute. This node will rejoin sooner, as a new voter, \
-             if a majority of the other voters has a leader"
-        );
-        Err(StoreError::Lost(text.into()).into())
-    }
-
-    /// Replaces the store with an empty one, provided that the group continues without this node.
-    ///
-    /// # Errors
-    /// An error that explains why the files were kept, with advice for the operator.
-    async fn reset_store(&self, cause: &StoreError) -> Result<(), StoreError> {
-        self.stop_membership();
-        let realm = &self.realm;
-        let cause = self.with_path(cause);
-        let obstacle = match self.replace_store().await {
-            Ok(aside) => {
-                tracing::warn!(
-                    %realm, %cause,
-                    "local replica is unusable; rejoining the group as a new voter (old files moved to \
-                     {aside})"
-                );
-                return Ok(());
-            }
-            Err(Obstacle::Alone | Obstacle::NotMember) if self.is_starting_up() => Obstacle::Searching,
-            Err(obstacle) => obstacle,
-        };
-        Err(StoreError::Lost(format!("{cause}. {}", obstacle.remedy(&self.files())).into()))
-    }
-
-    fn is_starting_up(&self) -> bool {
-        let since = self.state.lock().aside_since;
-        since.is_some_and(|since| self.env.clock.now().since(since) < SEARCH_MAX)
-    }
-
-    /// Replaces the store and returns the location of the old files.
-    async fn replace_store(&self) -> Result<String, Obstacle> {
-        let Some(info) = self.leader_without_self().await else {
-            let has_others = self.voters().iter().any(|voter| voter.node != self.me());
-            return Err(if has_others { Obstacle::NoMajority } else { Obstacle::Alone });
-        };
-        let is_ours = match self.stored_replica() {
-            Ok(Some(replica)) => replica.is_in(&info),
-            // This node had no replica.
-            Ok(None) => true,
-            Err(_) => info.voters.iter().chain(&info.silent).any(|member| member.node == self.me()),
-        };
-        if !is_ours {
-            return Err(Obstacle::NotMember);
-        }
-        let mut marks = self.other_realms_tombstones()?;
-        marks.push((info.group, Replica::tombstone(&self.realm)));
-        let _writing = self.writing.lock().await;
-        let aside = self.env.store.replace(marks).map_err(Obstacle::Store)?;
-        self.forget(Some(info));
-        Ok(aside)
-    }
-
-    /// Returns the tombstones of other realms, which must be carried over to a new store.
-    fn other_realms_tombstones(&self) -> Result<Vec<(GroupId, Bytes)>, Obstacle> {
-        let Ok(replicas) = self.env.store.groups() else {
-            return if self.is_only_realm { Ok(Vec::new()) } else { Err(Obstacle::OtherRealms) };
-        };
-        let others = replicas.into_iter().filter(|(_, bytes)| !Replica::is_of(bytes.clone(), &self.realm));
-        let others: Vec<_> = others.collect();
-        match others.iter().all(|(_, bytes)| Replica::is_tombstone(bytes.clone())) {
-            true => Ok(others),
-            false => Err(Obstacle::OtherRealms),
-        }
     }
 
     /// Formats `cause`, prefixed with the store's path.

@@ -22,7 +22,7 @@ impl Mesh {
 
     /// Makes a member's engine panic and waits until the panic is recorded.
     async fn panic(&self, at: usize) {
-        let member = self.node(at).agent().member().unwrap();
+        let member = self.node(at).default_client().agent.member().unwrap();
         member.group.panic().await;
         self.until(|_| member.group.panicked().is_some()).await;
         assert!(member.group.status().stopped.unwrap().contains("panicked"));

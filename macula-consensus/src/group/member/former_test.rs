@@ -1,6 +1,7 @@
 //! Voters that return after they and the other voters they know have been replaced.
 
 use super::*;
+use crate::group::session::client::Client;
 use crate::group::wire::message::{Outcome, RequestBody};
 
 /// The roles in a group of three voters among six nodes.
@@ -88,9 +89,9 @@ async fn former_voter_sends_non_idempotent_requests_directly() {
     for at in [cast.followers[1], cast.clients[0], cast.clients[1]] {
         mesh.network.partition(me, mesh.node(at).me());
     }
-    let agent = mesh.node(former).agent();
+    let Client { agent, messenger, .. } = &**mesh.node(former).default_client();
     assert!(agent.has_lost_leader(&leader));
-    let asking = agent.call_leader(leader, RequestBody::Manage(Manage::Transfer(Some(leader))));
+    let asking = messenger.call_leader(leader, RequestBody::Manage(Manage::Transfer(Some(leader))));
     let reply = tokio::time::timeout(Duration::from_secs(1), asking).await.unwrap().unwrap();
     assert_eq!(reply.outcome, Outcome::Done);
 }
@@ -126,7 +127,7 @@ async fn former_voter_finds_a_leader_that_was_a_client() {
 async fn a_leader_that_removed_itself_does_not_lead_after_a_restart() {
     let (mut mesh, Roles { leader, clients, .. }) = Mesh::with_spares(95).await;
     // Make the leader remove itself, as happens if leadership is transferred to a node that is leaving.
-    mesh.node(leader).agent().withdraw().await;
+    mesh.node(leader).default_client().participant.withdraw().await;
     // Keep the old leader from learning of the next one.
     mesh.isolate(leader);
     mesh.stop(leader).await;

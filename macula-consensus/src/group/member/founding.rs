@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use macula_proto::NodeId;
 use macula_transport::Transport;
 
+use super::run::Participant;
 use crate::group::config::Founding;
-use crate::group::member::agent::Agent;
-use crate::group::member::replica::NO_STORAGE;
-use crate::group::member::run::DISCOVERY_FANOUT;
+use crate::group::wire::fields::NO_STORAGE;
 use crate::group::wire::message::Reply;
+use crate::group::wire::messenger::DISCOVERY_FANOUT;
 use crate::{LogStore, VoterId};
 
 /// Number of nodes queried per round when searching for the expected founders.
@@ -38,34 +38,35 @@ pub(crate) enum Waiting {
     Count { expected: usize, found: usize },
 }
 
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> Participant<T, S> {
     /// Returns the nodes to query while this node may still found the group.
     ///
     /// The expected founders must all reply in the same round, and a random sample could miss some of them.
     /// Founders that have replied before are therefore always included.
     pub(crate) fn founder_candidates(&self) -> BTreeSet<NodeId> {
-        let expects_others = self.config.founding == Founding::Others && self.config.founders_expected > 0;
-        if !expects_others || self.group_id().is_some() {
-            return self.discovery_targets(DISCOVERY_FANOUT);
+        let expects_others =
+            self.agent.config.founding == Founding::Others && self.agent.config.founders_expected > 0;
+        if !expects_others || self.agent.group_id().is_some() {
+            return self.messenger.discovery_targets(DISCOVERY_FANOUT);
         }
-        let mut targets = self.discovery_targets(SEARCH_FANOUT);
-        targets.extend(&self.state.lock().founders);
+        let mut targets = self.messenger.discovery_targets(SEARCH_FANOUT);
+        targets.extend(&*self.founders.lock());
         targets
     }
 
     /// Returns the initial voters if this node should found the group now, or `None` if it is not a founder.
     pub(crate) fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<Result<BTreeSet<VoterId>, Waiting>> {
-        let me = self.my_voter();
+        let me = self.agent.my_voter();
         // The discovery request has also told the responding nodes that the group is needed.
         let others = replies.iter().filter(|(_, reply)| reply.storage != NO_STORAGE);
         let others = others.map(|(node, reply)| VoterId { node: *node, storage: reply.storage });
         let voters: BTreeSet<VoterId> = others.chain([me]).collect();
         let nodes: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect();
-        self.state.lock().founders = nodes.iter().filter(|node| **node != me.node).copied().collect();
+        *self.founders.lock() = nodes.iter().filter(|node| **node != me.node).copied().collect();
         let lower = |nodes: &BTreeSet<NodeId>| nodes.first().copied().filter(|node| *node != me.node);
         let alone = || lower(&nodes).map_or_else(|| Ok([me].into()), |node| Err(Waiting::Lowest(node)));
-        let expected = self.config.founders_expected;
-        Some(match &self.config.founding {
+        let expected = self.agent.config.founders_expected;
+        Some(match &self.agent.config.founding {
             // If several nodes may found a group alone, the lowest id wins.
             Founding::Alone => alone(),
             // Among listed founders, the lowest id wins once all of them have reported an empty store.

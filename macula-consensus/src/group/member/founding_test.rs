@@ -83,7 +83,7 @@ async fn known_founder_is_queried_again_among_thousands_of_nodes() {
         .lock()
         .known
         .extend(ids.map(|id| NodeId::from_bytes(id.as_flattened().try_into().unwrap())));
-    let candidates = mesh.node(0).agent().founder_candidates();
+    let candidates = mesh.node(0).default_client().participant.founder_candidates();
     assert!(candidates.contains(&mesh.node(1).me()) && candidates.len() <= 65, "{}", candidates.len());
 }
 

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use macula_proto::NodeId;
 
+use super::lineage::{GroupLineage, RivalGroup};
 use crate::GroupId;
-use crate::group::member::recover::{GroupLineage, RivalGroup};
 use crate::group::member::replica::Replica;
 use crate::group::wire::message::GroupInfo;
 

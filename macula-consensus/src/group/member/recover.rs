@@ -11,19 +11,21 @@
 //! Until then, the tokens that it grants are lower than those of the new group, so fenced resources reject
 //! them.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::NodeId;
 use macula_transport::Transport;
 
+use super::lineage::{GroupLineage, RivalGroup};
+use super::run::Participant;
 use crate::group::error::{CoordinationError, Result};
-use crate::group::member::agent::{Agent, Member};
+use crate::group::member::agent::Member;
 use crate::group::member::replica::Replica;
-use crate::group::member::run::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT};
 use crate::group::session::query::Query;
 use crate::group::wire::message::{Outcome, Reply, RequestBody, RequestEnvelope};
+use crate::group::wire::messenger::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT};
+use crate::group::wire::server::Responder;
 use crate::objects::{Command, Epoch, Objects};
 use crate::raft::{GroupStatus, recovery};
 use crate::{GroupId, LogStore, VoterId};
@@ -44,59 +46,6 @@ const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to raise a rival group's epoch.
 const RAISE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How another group of the same realm is related to this node's group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupLineage {
-    /// Neither group was recovered from the other.
-    Stranger,
-    /// This node's group was recovered from the other group, which still has members.
-    Older,
-    /// The other group was recovered from this node's group, without this node.
-    Newer,
-}
-
-impl GroupLineage {
-    /// Classifies `theirs` relative to `ours`. Each lists a group and its predecessors.
-    pub(crate) fn of(ours: (GroupId, &[GroupId]), theirs: (GroupId, &[GroupId])) -> Self {
-        match (theirs.1.contains(&ours.0), ours.1.contains(&theirs.0)) {
-            (true, _) => Self::Newer,
-            (false, true) => Self::Older,
-            (false, false) => Self::Stranger,
-        }
-    }
-}
-
-/// Describes the situation and the remedy.
-impl fmt::Display for GroupLineage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Stranger => {
-                "two groups were founded in this realm, and groups are never merged. To discard one group \
-                 and all its data, run `macula_ctl raft abandon` on each of its members"
-            }
-            Self::Older => {
-                "the group was recovered from a lost quorum, and that node still belongs to the old one. \
-                 Run `macula_ctl raft abandon` there to delete its replica and make it join this group"
-            }
-            Self::Newer => {
-                "the group was recovered from a lost quorum without this node. Run `macula_ctl raft \
-                 abandon` here to delete the local replica and join the recovered group"
-            }
-        })
-    }
-}
-
-/// A second group in the same realm.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RivalGroup {
-    /// The other group's id.
-    pub group: GroupId,
-    /// A node of the other group.
-    pub node: NodeId,
-    /// The other group's relation to this node's group.
-    pub kinship: GroupLineage,
-}
-
 /// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
@@ -115,12 +64,12 @@ pub struct Recovered {
     pub lost: Vec<VoterId>,
 }
 
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> Participant<T, S> {
     /// See [`Coordination::recover`](crate::group::Coordination::recover).
     pub(crate) async fn recover(self: &Arc<Self>, force: bool) -> Result<Recovered> {
-        let status = match self.member() {
+        let status = match self.agent.member() {
             Some(member) => member.group.status(),
-            None => self.stored_replica_status()?.1,
+            None => self.agent.stored_replica_status()?.1,
         };
         if status.voters.is_empty() {
             return Err(CoordinationError::Unwilling("the group has not admitted this node yet".into()));
@@ -130,20 +79,21 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let recovered = {
             let _moving = self.moving.lock().await;
-            if let Some(member) = self.member() {
+            if let Some(member) = self.agent.member() {
                 member.group.stop().await;
             }
-            let _writing = self.writing.lock().await;
-            let (before, _) = self.stored_replica_status()?;
-            let replica = Replica { owner: Some(self.me()), ..before.recovered_as(self.random_group_id()) };
+            let _writing = self.agent.writing.lock().await;
+            let (before, _) = self.agent.stored_replica_status()?;
+            let replica =
+                Replica { owner: Some(self.agent.me()), ..before.recovered_as(self.agent.random_group_id()) };
             // Derive the epoch from the wall clock, so that recoveries on different members get distinct
             // epochs.
-            let epoch = Epoch(self.env.clock.unix().0 / 1_000);
-            let store = &self.env.store;
-            let written = replica.write(&self.realm);
+            let epoch = Epoch(self.agent.env.clock.unix().0 / 1_000);
+            let store = &self.agent.env.store;
+            let written = replica.write(&self.agent.realm);
             let rebuilt = recovery::rebuild(store, replica.key, status.me, epoch, written).await?;
             store.trust(replica.key)?;
-            self.forget(None);
+            self.agent.forget(None);
             Recovered {
                 replaced: before.group,
                 group: replica.group,
@@ -154,21 +104,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
         };
         tracing::warn!(
-            realm = %self.realm, ?recovered,
+            realm = %self.agent.realm, ?recovered,
             "recovered the group from a lost quorum, at an operator's request"
         );
         // The recovery is already durable, even if this times out.
         let _ = tokio::time::timeout(LEADERSHIP_TIMEOUT, self.until_leading(recovered.group)).await;
         Ok(recovered)
-    }
-
-    /// Raises this group's epoch above `epoch`, which belongs to a rival group that is being abandoned.
-    pub(crate) async fn raise_epoch(&self, member: &Member<S>, epoch: Epoch) -> Reply {
-        if epoch.0 > self.env.clock.unix().0 / 1_000 + EPOCH_AHEAD_MAX {
-            return self.refuse(Outcome::BadQuestion, "the epoch is too far in the future");
-        }
-        let raised = member.group.propose(&Command::Outgrow { epoch }).await;
-        self.outcome(raised.map(|_| Vec::new()))
     }
 
     /// Asks the rival group to raise its epoch above that of this node's group, which is about to be
@@ -178,14 +119,16 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if rival.kinship == GroupLineage::Newer {
             return Ok(());
         }
-        let member = self.member().ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
+        let member =
+            self.agent.member().ok_or_else(|| CoordinationError::NoMember(self.agent.realm.clone()))?;
         let body = RequestBody::RaiseEpoch(member.group.with_objects(Objects::epoch));
-        let envelope = RequestEnvelope { group: Some(rival.group), ..self.envelope(body) };
+        let envelope = RequestEnvelope { group: Some(rival.group), ..self.agent.envelope(body) };
         let mut node = rival.node;
         let mut why = String::new();
         let asking = async {
             loop {
-                let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.call_node(node, &envelope)).await;
+                let reply =
+                    tokio::time::timeout(DISCOVERY_TIMEOUT, self.messenger.call_node(node, &envelope)).await;
                 let reply = reply.ok().and_then(Result::ok);
                 if reply.as_ref().is_some_and(|reply| reply.outcome == Outcome::Done) {
                     return;
@@ -214,7 +157,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Finds a likely leader of the rival group other than `queried`.
     async fn other_leader_of(&self, rival: RivalGroup, queried: NodeId) -> NodeId {
-        let replies = self.discover(self.discovery_targets(DISCOVERY_FANOUT)).await;
+        let replies = self.messenger.discover(self.messenger.discovery_targets(DISCOVERY_FANOUT)).await;
         let is_theirs = |reply: &Reply| reply.info.as_ref().is_some_and(|info| info.group == rival.group);
         let theirs = replies.iter().filter(|(_, reply)| is_theirs(reply));
         let mut leaders = theirs.map(|(node, reply)| reply.leader().unwrap_or(*node));
@@ -223,11 +166,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     async fn check_quorum_lost(&self, status: &GroupStatus) -> Result<()> {
         let unwilling = |why: String| Err(CoordinationError::Unwilling(why));
-        if let Some(group) = self.superseded() {
+        if let Some(group) = self.agent.superseded() {
             return unwilling(format!("the group has already been recovered as {group}"));
         }
-        let timeout = self.config.timing.election_timeout * ELECTIONS;
-        match self.call(RequestBody::Query(Query::Sessions(None)), timeout).await {
+        let timeout = self.agent.config.timing.election_timeout * ELECTIONS;
+        match self.requester.call(RequestBody::Query(Query::Sessions(None)), timeout).await {
             Ok(_) => return unwilling("the group has a leader with a quorum".into()),
             Err(CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. }) => {}
             // A suspect local store must not block the recovery.
@@ -236,8 +179,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         // Probe the voters directly, since the failure detector lags.
         let votes = usize::from(status.voters.contains(&status.me));
-        let others = status.voters.iter().map(|voter| voter.node).filter(|node| *node != self.me());
-        let alive = self.discover(others.collect()).await.len() + votes;
+        let others = status.voters.iter().map(|voter| voter.node).filter(|node| *node != self.agent.me());
+        let alive = self.messenger.discover(others.collect()).await.len() + votes;
         let voters = status.voters.len();
         if alive * 2 > voters {
             return unwilling(format!(
@@ -250,9 +193,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     async fn until_leading(&self, group: GroupId) {
-        let mut changed = self.changes();
+        let mut changed = self.agent.changes();
         let member = loop {
-            if let Some(member) = self.member().filter(|member| member.group.id() == group) {
+            if let Some(member) = self.agent.member().filter(|member| member.group.id() == group) {
                 break member;
             }
             if changed.changed().await.is_err() {
@@ -260,6 +203,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
         };
         member.group.wait_until(LEADERSHIP_TIMEOUT, GroupStatus::is_leader).await;
+    }
+}
+
+impl<T: Transport, S: LogStore> Responder<T, S> {
+    /// Raises this group's epoch above `epoch`, which belongs to a rival group that is being abandoned.
+    pub(crate) async fn raise_epoch(&self, member: &Member<S>, epoch: Epoch) -> Reply {
+        if epoch.0 > self.agent.env.clock.unix().0 / 1_000 + EPOCH_AHEAD_MAX {
+            return self.agent.refuse(Outcome::BadQuestion, "the epoch is too far in the future");
+        }
+        let raised = member.group.propose(&Command::Outgrow { epoch }).await;
+        self.outcome(raised.map(|_| Vec::new()))
     }
 }
 

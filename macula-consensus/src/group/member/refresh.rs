@@ -6,11 +6,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use macula_proto::NodeId;
+use macula_proto::{NodeId, Timestamp};
 use macula_transport::Transport;
 
 use crate::LogStore;
 use crate::group::member::agent::Agent;
+
+/// Interval between scans while nothing suggests a rival group.
+pub(crate) const RIVAL_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval between local checks of the voters' liveness.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -49,29 +52,17 @@ impl Refresh {
     }
 }
 
-impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Returns whether the mesh has private or metered nodes, so that periodic traffic must be avoided.
-    pub(crate) fn saves_traffic(&self) -> bool {
-        self.env.peers.networks().values().any(crate::group::peers::is_costly)
-    }
+/// State of the last scan.
+pub(crate) struct RivalScan {
+    pub(super) at: Timestamp,
+    /// Present nodes that have already been queried.
+    pub(super) queried: BTreeSet<NodeId>,
+    /// Whether the group was quiet at the last check.
+    pub(super) was_quiet: bool,
+}
 
-    /// Returns the nodes to query instead of a random sample: those that asked for attention, and the leader or
-    /// else the live voters. Returns `None` if the random sample is affordable or necessary.
-    pub(crate) fn refresh_targets(&self) -> Option<BTreeSet<NodeId>> {
-        let known = self.known().filter(|_| self.saves_traffic())?;
-        let peers = &self.env.peers;
-        let is_live = |node: &NodeId| *node != self.me() && peers.is_present(node) && !peers.is_gone(node);
-        let mut targets: BTreeSet<_> =
-            known.leader.map(|leader| leader.node).into_iter().filter(is_live).collect();
-        if targets.is_empty() {
-            targets.extend(known.voters.iter().map(|voter| voter.node).filter(is_live));
-        }
-        if targets.is_empty() {
-            return None;
-        }
-        let mut state = self.state.lock();
-        targets.extend(state.prompted_by.take());
-        targets.extend(state.rival_hint.take());
-        Some(targets)
+impl RivalScan {
+    pub(crate) const fn at(at: Timestamp) -> Self {
+        Self { at, queried: BTreeSet::new(), was_quiet: false }
     }
 }

@@ -7,16 +7,11 @@ use macula_proto::{MessageError, NodeId, Realm, decode, wire};
 use prost::Message as _;
 
 use crate::group::member::start_markers::StartMarkers;
+use crate::group::wire::fields::{NO_STORAGE, REPLACED_MAX, name_in, name_out, names_in, names_out};
 use crate::group::wire::message::GroupInfo;
 use crate::objects::codec::id_out;
-use crate::raft::codec::{group_of, group_parts, position_in, position_out, voter_in, voter_out};
+use crate::raft::codec::{position_in, position_out, voter_in, voter_out};
 use crate::{GroupId, Slot, VoterId, Write};
-
-/// Storage id that marks an abandoned replica.
-pub(crate) const NO_STORAGE: u64 = 0;
-
-/// Maximum number of predecessor groups that are remembered.
-const REPLACED_MAX: usize = 8;
 
 /// Metadata of the local replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,23 +129,6 @@ impl Replica {
         let owner = NodeId::try_from(owner.as_ref()).ok();
         Ok((of == realm.to_wire()).then_some(Self { key, group, storage, replaces, owner, starts }))
     }
-}
-
-const fn name_out(group: GroupId) -> wire::GroupName {
-    let (high, low) = group_parts(group);
-    wire::GroupName { high, low }
-}
-
-const fn name_in(name: wire::GroupName) -> GroupId {
-    group_of(name.high, name.low)
-}
-
-pub(crate) fn names_out(groups: &[GroupId]) -> Vec<wire::GroupName> {
-    groups.iter().take(REPLACED_MAX).map(|group| name_out(*group)).collect()
-}
-
-pub(crate) fn names_in(names: Vec<wire::GroupName>) -> Vec<GroupId> {
-    names.into_iter().take(REPLACED_MAX).map(name_in).collect()
 }
 
 #[cfg(test)]

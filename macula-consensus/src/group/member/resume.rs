@@ -23,17 +23,18 @@ use std::time::Duration;
 use macula_proto::NodeId;
 use macula_transport::Transport;
 
-use crate::group::error::{CoordinationError, Result};
-use crate::group::member::agent::Agent;
+use super::run::Participant;
+use crate::group::error::Result;
 use crate::group::member::compare::{Gap, find_gap, lacks_acknowledged};
 use crate::group::member::recover::ELECTIONS;
 use crate::group::member::replica::Replica;
 use crate::group::member::rollback::COMPARE_TIMEOUT;
-use crate::group::member::run::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT, Running};
+use crate::group::member::run::Running;
 use crate::group::wire::message::GroupInfo;
-use crate::raft::{GroupStatus, Position, recovery};
-use crate::store::write_durably;
+use crate::group::wire::messenger::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT};
+use crate::raft::{Position, recovery};
 use crate::{LogStore, StoreError, VoterId};
+use macula_consensus_store::write_durably;
 
 /// Time that a sole voter spends searching for other voters, which may have joined after its data was copied.
 const SOLE_VOTER_SEARCH: Duration = Duration::from_secs(3);
@@ -48,17 +49,17 @@ struct Agreed {
     newest: Option<Position>,
 }
 
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> Participant<T, S> {
     /// Starts the engine on the stored replica. Returns `None` if there is no replica, or if it was abandoned
     /// or superseded.
     pub(crate) async fn resume(self: &Arc<Self>) -> Result<Option<Running<S>>> {
-        let Some(replica) = self.replica() else { return Ok(None) };
-        let store = &self.env.store;
+        let Some(replica) = self.agent.replica() else { return Ok(None) };
+        let store = &self.agent.env.store;
         let key = replica.key;
-        if let Some(before) = self.member() {
+        if let Some(before) = self.agent.member() {
             if before.group.is_contradicted() {
                 store.begin(key)?;
-                self.change_replica(|replica| replica.starts.is_outdated = true).await?;
+                self.agent.change_replica(|replica| replica.starts.is_outdated = true).await?;
             }
             // Boxed because the future is large and rarely needed.
             if let Some(damage) = store.damage(key)
@@ -66,20 +67,20 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             {
                 return Ok(None);
             }
-            self.state.lock().faults.note(&before.group);
+            self.agent.state.lock().faults.note(&before.group);
         }
         store.begin(key)?;
         if Box::pin(self.abandon_after_panics()).await? {
             return Ok(None);
         }
-        if replica.owner.is_none_or(|owner| owner == self.me()) {
-            self.note_start().await?;
+        if replica.owner.is_none_or(|owner| owner == self.agent.me()) {
+            self.audit.note_start().await?;
         }
         let sets = recovery::voters(&**store, key)?;
         let voters: BTreeSet<VoterId> = sets.iter().flatten().copied().collect();
         // Publish the stored group, so that peers do not found another and this node can query its voters.
-        if self.known().is_none() && !voters.is_empty() {
-            self.learn(self.me(), &replica.info(voters.iter().copied().collect()));
+        if self.agent.known().is_none() && !voters.is_empty() {
+            self.agent.learn(self.agent.me(), &replica.info(voters.iter().copied().collect()));
         }
         if let Some(doubt) = self.doubt(&voters).await?
             && !Box::pin(self.is_resolved(doubt, &sets, voters)).await?
@@ -88,7 +89,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         // Check that the store is writable, or the engine would stop immediately.
         write_durably(&**store, key, Vec::new()).await?;
-        let trusted = self.state.lock().participation.trust();
+        let trusted = self.agent.state.lock().participation.trust();
         match trusted {
             Some(replica) => self.open(replica).await,
             None => Ok(None),
@@ -97,7 +98,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns the reason to suspect that the replica is an old copy, if any.
     async fn doubt(&self, voters: &BTreeSet<VoterId>) -> Result<Option<Arc<str>>> {
-        let (Some(replica), me) = (self.replica(), self.me()) else { return Ok(None) };
+        let (Some(replica), me) = (self.agent.replica(), self.agent.me()) else { return Ok(None) };
         if let Some(owner) = replica.owner.filter(|owner| *owner != me) {
             let text = format!(
                 "the local replica was written by node {owner}, but this is node {me}: it may be a copy of \
@@ -105,13 +106,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             );
             return Ok(Some(text.into()));
         }
-        if let Some(doubt) = self.env.store.doubt(replica.key) {
+        if let Some(doubt) = self.agent.env.store.doubt(replica.key) {
             return Ok(Some(doubt));
         }
         let mut is_old = replica.starts.is_outdated;
-        if !is_old && self.env.store.is_questioned() {
-            let states = self.fetch_states(&replica, voters, COMPARE_TIMEOUT).await?;
-            is_old = !self.check_own_state(states.values()).await?;
+        if !is_old && self.agent.env.store.is_questioned() {
+            let states = self.audit.fetch_states(&replica, voters, COMPARE_TIMEOUT).await?;
+            is_old = !self.audit.check_own_state(states.values()).await?;
         }
         let text = "the local replica is outdated: other voters have newer entries";
         Ok(is_old.then(|| text.into()))
@@ -127,23 +128,23 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         sets: &[BTreeSet<VoterId>],
         voters: BTreeSet<VoterId>,
     ) -> Result<bool> {
-        let Some(replica) = self.replica() else { return Ok(false) };
-        self.stop_membership();
+        let Some(replica) = self.agent.replica() else { return Ok(false) };
+        self.agent.stop_membership();
         let leads = self.leader_without_self().await;
-        if self.superseded().is_some() {
+        if self.agent.superseded().is_some() {
             return Ok(false);
         }
         if let Some(info) = leads.filter(|info| info.group == replica.group) {
-            let realm = &self.realm;
+            let realm = &self.agent.realm;
             let group = replica.group;
             tracing::warn!(
                 %realm, %group, %doubt,
                 "the group continued without this node; rejoining as a new voter"
             );
-            self.give_up(&replica, Some(info)).await?;
+            self.agent.give_up(&replica, Some(info)).await?;
             return Ok(false);
         }
-        if voters.iter().all(|voter| voter.node == self.me()) && !self.may_start_alone().await? {
+        if voters.iter().all(|voter| voter.node == self.agent.me()) && !self.may_start_alone().await? {
             let text = "this node was restored as the only voter, but the group has gained others since. If they will not \
                         return, run `macula_ctl raft recover`";
             return Err(StoreError::Doubted(text.into()).into());
@@ -154,7 +155,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         };
         let Some(gap) = gap else {
             tracing::info!(
-                realm = %self.realm, %doubt,
+                realm = %self.agent.realm, %doubt,
                 "no voter has newer entries: resuming from the local replica"
             );
             return Ok(true);
@@ -173,16 +174,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// # Errors
     /// [`StoreError::Doubted`] while such a peer may be absent.
     pub(crate) async fn may_start_alone(&self) -> Result<bool> {
-        if !self.env.peers.is_restored() {
+        if !self.agent.env.peers.is_restored() {
             return Ok(true);
         }
-        if let Some(wait) = self.env.peers.restore_wait() {
+        if let Some(wait) = self.agent.env.peers.restore_wait() {
             return Err(StoreError::Doubted(wait.into()).into());
         }
         let has_others =
-            || self.known().is_some_and(|info| info.voters.iter().any(|it| it.node != self.me()));
+            || self.agent.known().is_some_and(|info| info.voters.iter().any(|it| it.node != self.agent.me()));
         if !has_others() {
-            self.discover(self.env.peers.others(&self.realm).into_iter().collect()).await;
+            self.messenger
+                .discover(self.agent.env.peers.others(&self.agent.realm).into_iter().collect())
+                .await;
         }
         Ok(!has_others())
     }
@@ -190,12 +193,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the group information of a leader that has a quorum without this node.
     pub(crate) async fn leader_without_self(&self) -> Option<GroupInfo> {
         // Peers may know of new voters or of a recovery.
-        self.discover(self.discovery_targets(DISCOVERY_FANOUT)).await;
-        if self.known()?.voters.iter().all(|voter| voter.node == self.me()) {
+        self.messenger.discover(self.messenger.discovery_targets(DISCOVERY_FANOUT)).await;
+        if self.agent.known()?.voters.iter().all(|voter| voter.node == self.agent.me()) {
             return None;
         }
         // Allow time for an election, since this node may have been the leader.
-        self.fetch_info_from_leader(DISCOVERY_TIMEOUT.max(self.config.timing.election_timeout * ELECTIONS))
+        self.requester
+            .fetch_info_from_leader(
+                DISCOVERY_TIMEOUT.max(self.agent.config.timing.election_timeout * ELECTIONS),
+            )
             .await
     }
 
@@ -206,10 +212,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         sets: &[BTreeSet<VoterId>],
         voters: &BTreeSet<VoterId>,
     ) -> Result<Agreed, Gap> {
-        let mut states = self.fetch_states(replica, voters, DISCOVERY_TIMEOUT).await.unwrap_or_default();
+        let mut states =
+            self.audit.fetch_states(replica, voters, DISCOVERY_TIMEOUT).await.unwrap_or_default();
         let starts =
             states.values().map(|state| state.of_requester.start).filter(|start| *start > 0).collect();
-        if let Ok(mine) = self.state_on_disk(replica) {
+        if let Ok(mine) = self.audit.state_on_disk(replica) {
             // A live leader still relies on the entries that were acknowledged to it.
             if states.values().any(|state| lacks_acknowledged(&mine.durable, state)) {
                 return Err(Gap::Committed);
@@ -219,9 +226,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let newest = states.values().map(|state| state.durable.last).max().flatten();
         let term =
             find_gap(sets, &states.into_iter().map(|(voter, state)| (voter, state.durable)).collect())?;
-        let since = self.state.lock().aside_since.unwrap_or_default();
-        let is_alone = voters.iter().all(|voter| voter.node == self.me());
-        if is_alone && self.env.clock.now().since(since) < SOLE_VOTER_SEARCH {
+        let since = self.agent.state.lock().aside_since.unwrap_or_default();
+        let is_alone = voters.iter().all(|voter| voter.node == self.agent.me());
+        if is_alone && self.agent.env.clock.now().since(since) < SOLE_VOTER_SEARCH {
             return Err(Gap::Others);
         }
         Ok(Agreed { term, starts, newest })
@@ -232,32 +239,23 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ///
     /// The member also abstains in every term up to the highest term in which any voter has voted.
     async fn rely_on(&self, agreed: Agreed, voters: &BTreeSet<VoterId>) -> Result<Option<Gap>> {
-        let me = self.my_voter();
-        let store = &self.env.store;
-        let replica = self.change_replica(|replica| {
+        let me = self.agent.my_voter();
+        let store = &self.agent.env.store;
+        let replica = self.agent.change_replica(|replica| {
             replica.starts.adopt(agreed.starts);
             replica.starts.floor = replica.starts.floor.max(agreed.newest);
             replica.starts.had_copies = true;
         });
         let replica = replica.await?;
         recovery::block_votes_through(store, replica.key, me, agreed.term).await?;
-        let reported = self.fetch_states(&replica, voters, DISCOVERY_TIMEOUT).await?;
+        let reported = self.audit.fetch_states(&replica, voters, DISCOVERY_TIMEOUT).await?;
         let silent = voters.iter().filter(|voter| **voter != me && !reported.contains_key(voter));
         let silent: Vec<NodeId> = silent.map(|voter| voter.node).collect();
         if !silent.is_empty() {
             return Ok(Some(Gap::Silent(silent)));
         }
-        self.change_replica(|replica| replica.starts.is_outdated = false).await?;
+        self.agent.change_replica(|replica| replica.starts.is_outdated = false).await?;
         store.trust(replica.key)?;
         Ok(None)
-    }
-
-    /// Reads the stored replica and its status while no engine is running.
-    pub(crate) fn stored_replica_status(&self) -> Result<(Replica, GroupStatus)> {
-        let replica =
-            self.stored_replica()?.ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
-        let me = VoterId { node: self.me(), storage: replica.storage };
-        let status = recovery::status(&self.env.store, replica.key, replica.group, me)?;
-        Ok((replica, status))
     }
 }

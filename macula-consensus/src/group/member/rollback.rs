@@ -11,13 +11,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use macula_proto::{Frame, FrameKind, NodeId, wire};
 use macula_transport::Transport;
+use parking_lot::Mutex;
 
+use super::compare::Disks;
 use crate::group::error::Result;
 use crate::group::member::agent::{Agent, Member};
 use crate::group::member::compare::{DiskRecord, VoterState, is_outdated};
 use crate::group::member::replica::Replica;
 use crate::group::member::start_markers::{START_MARKER_INTERVAL, misses};
 use crate::group::wire::message::{Outcome, Reply, RequestBody, RequestEnvelope};
+use crate::group::wire::messenger::Messenger;
 use crate::objects::{Answer, Command, Epoch, Objects};
 use crate::raft::codec::position_in;
 use crate::raft::{Group, GroupError, GroupStatus, recovery};
@@ -29,8 +32,21 @@ pub(crate) const COMPARE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time for which the result of a comparison is trusted. After that, the peer could have been rolled back.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// This member's knowledge of the other voters' disks.
+pub(crate) struct DiskAudit<T: Transport, S: LogStore> {
+    agent: Arc<Agent<T, S>>,
+    messenger: Arc<Messenger<T, S>>,
+    disks: Mutex<Disks>,
+    /// Held while raising the epoch after a voter has resumed from an old copy.
+    raising: tokio::sync::Mutex<()>,
+}
+
 /// Exchange of durable state between voters.
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> DiskAudit<T, S> {
+    pub(crate) fn new(agent: Arc<Agent<T, S>>, messenger: Arc<Messenger<T, S>>) -> Arc<Self> {
+        Arc::new(Self { agent, messenger, disks: Mutex::default(), raising: tokio::sync::Mutex::default() })
+    }
+
     /// Exchanges durable state with the other voters.
     pub(crate) async fn fetch_states(
         &self,
@@ -55,24 +71,27 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let start = replica.starts.seen.get(&other).copied().unwrap_or(0);
         let mine = VoterState { of_requester: DiskRecord { start, acknowledged: 0 }, ..mine.clone() };
         let envelope =
-            RequestEnvelope { group: Some(replica.group), ..self.envelope(RequestBody::Compare(mine)) };
-        let reply = tokio::time::timeout(timeout, self.call_node(other.node, &envelope)).await.ok()?.ok()?;
+            RequestEnvelope { group: Some(replica.group), ..self.agent.envelope(RequestBody::Compare(mine)) };
+        let reply = tokio::time::timeout(timeout, self.messenger.call_node(other.node, &envelope))
+            .await
+            .ok()?
+            .ok()?;
         let state = VoterState::decode(reply.answer).ok()?;
-        let now = self.env.clock.now();
-        self.state.lock().disks.meet(other.node, Some(now));
+        let now = self.agent.env.clock.now();
+        self.disks.lock().meet(other.node, Some(now));
         self.note_disk(replica.group, &state);
         (reply.outcome == Outcome::Done && state.voter.node == other.node).then_some(state)
     }
 
     pub(crate) fn state_on_disk(&self, replica: &Replica) -> Result<VoterState> {
-        let durable = recovery::durable(&self.env.store, replica.key)?;
+        let durable = recovery::durable(&self.agent.env.store, replica.key)?;
         Ok(VoterState {
-            voter: VoterId { node: self.me(), storage: replica.storage },
+            voter: VoterId { node: self.agent.me(), storage: replica.storage },
             durable,
             starts: replica.starts.own.clone(),
             of_requester: DiskRecord::default(),
             floor: replica.starts.floor.filter(|floor| durable.last < Some(*floor)),
-            is_unconfirmed: self.state.lock().aside_since.is_some(),
+            is_unconfirmed: self.agent.state.lock().aside_since.is_some(),
         })
     }
 
@@ -84,9 +103,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         requester: &VoterState,
     ) -> Reply {
         match self.state_for(from, group, requester).await {
-            Ok(Some(state)) => self.reply_with(state.encode()),
-            Ok(None) => self.reply(Outcome::NoGroup),
-            Err(cause) => self.refuse(Outcome::Failed, cause),
+            Ok(Some(state)) => self.agent.reply_with(state.encode()),
+            Ok(None) => self.agent.reply(Outcome::NoGroup),
+            Err(cause) => self.agent.refuse(Outcome::Failed, cause),
         }
     }
 
@@ -96,18 +115,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         group: Option<GroupId>,
         requester: &VoterState,
     ) -> Result<Option<VoterState>> {
-        let Some(mut replica) = self.replica().filter(|replica| Some(replica.group) == group) else {
+        let Some(mut replica) = self.agent.replica().filter(|replica| Some(replica.group) == group) else {
             return Ok(None);
         };
         let mut of_requester = DiskRecord::default();
         // Record only voters, so that other nodes cannot push the voters' start markers out of the bounded
         // list.
         if requester.voter.node == from && self.is_voter(&replica, &requester.voter)? {
-            if self.member().is_some() {
+            if self.agent.member().is_some() {
                 self.check_own_state(std::iter::once(requester)).await?;
             }
             self.note_disk(replica.group, requester);
-            let seeing = self.change_replica(|replica| {
+            let seeing = self.agent.change_replica(|replica| {
                 of_requester.start = replica.starts.see(requester.voter, &requester.starts);
                 replica.starts.had_copies |= requester.is_unconfirmed;
             });
@@ -119,23 +138,23 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns whether `voter` is in this node's group. Works before the engine has started.
     fn is_voter(&self, replica: &Replica, voter: &VoterId) -> Result<bool> {
-        let is_known = self.voters().contains(voter);
-        let sets = || recovery::voters(&*self.env.store, replica.key);
+        let is_known = self.agent.voters().contains(voter);
+        let sets = || recovery::voters(&*self.agent.env.store, replica.key);
         Ok(is_known || sets()?.iter().any(|set| set.contains(voter)))
     }
 
     /// Returns the last index that `voter` acknowledged to this leader, or 0 if a later leader may have
     /// truncated its log.
     fn acknowledged_by(&self, voter: &VoterState) -> u64 {
-        let status = self.member().map(|member| member.group.status());
+        let status = self.agent.member().map(|member| member.group.status());
         let leads = status.filter(|status| status.is_leader() && voter.durable.term <= status.term);
         leads.and_then(|status| status.matched.get(&voter.voter).copied().flatten()).unwrap_or(0)
     }
 
     /// Records another voter's report.
     fn note_disk(&self, group: GroupId, state: &VoterState) {
-        self.state.lock().disks.note(group, state);
-        if let Some(member) = self.member() {
+        self.disks.lock().note(group, state);
+        if let Some(member) = self.agent.member() {
             self.apply_commit_claims(&member.group);
         }
     }
@@ -143,19 +162,19 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Passes the commit positions that voters have reported to the engine, so that a candidate without those
     /// entries cannot be elected.
     pub(crate) fn apply_commit_claims(&self, group: &Group<S>) {
-        let claims = self.state.lock().disks.claims(group.id());
+        let claims = self.disks.lock().claims(group.id());
         group.note_claims(claims);
     }
 }
 
 /// Rollback checks that use the exchanged state.
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> DiskAudit<T, S> {
     /// Returns whether to serve a Raft stream that `node` opened with `first`.
     pub(crate) async fn may_answer(&self, node: NodeId, first: &Frame) -> Result<bool> {
         // Count the heartbeat of a previously verified leader right away, since the comparison can take a
         // second on a slow disk.
-        let is_known = self.state.lock().disks.met(&node).is_some();
-        if let Some(member) = self.member().filter(|_| is_known) {
+        let is_known = self.disks.lock().met(&node).is_some();
+        if let Some(member) = self.agent.member().filter(|_| is_known) {
             member.group.hear(node, first);
         }
         Ok(self.is_sound(node).await? && !self.lacks(node, first)?)
@@ -164,25 +183,27 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Compares state with `node` unless that was done recently. Returns `false` if either disk is an old
     /// copy.
     async fn is_sound(&self, node: NodeId) -> Result<bool> {
-        let now = self.env.clock.now();
-        let met = self.state.lock().disks.met(&node);
-        if met.is_some_and(|met| now.since(met) < COMPARE_INTERVAL) || !self.env.store.is_questioned() {
+        let now = self.agent.env.clock.now();
+        let met = self.disks.lock().met(&node);
+        if met.is_some_and(|met| now.since(met) < COMPARE_INTERVAL) || !self.agent.env.store.is_questioned() {
             return Ok(true);
         }
-        let (Some(member), Some(replica)) = (self.member(), self.replica()) else { return Ok(true) };
+        let (Some(member), Some(replica)) = (self.agent.member(), self.agent.replica()) else {
+            return Ok(true);
+        };
         let Some(other) = member.group.lead().voters.into_iter().find(|voter| voter.node == node) else {
             return Ok(true);
         };
         let states = self.fetch_states(&replica, &[other].into(), COMPARE_TIMEOUT).await?;
         let Some(state) = states.into_values().next() else {
             // The peer did not answer. It may run the first release, which does not support the comparison.
-            self.state.lock().disks.meet(node, Some(now));
+            self.disks.lock().meet(node, Some(now));
             return Ok(true);
         };
         let seen = replica.starts.seen.get(&state.voter).copied().unwrap_or(0);
         let is_copy = misses(&state.starts, seen);
         if is_copy {
-            self.state.lock().disks.meet(node, None);
+            self.disks.lock().meet(node, None);
         }
         Ok(self.check_own_state(std::iter::once(&state)).await? && !is_copy)
     }
@@ -195,12 +216,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let Ok(wire::RaftVoteRequest { last, .. }) = first.header() else { return Ok(false) };
         let last = last.map(position_in);
-        if self.state.lock().disks.floor(&node).is_some_and(|floor| last < Some(floor)) {
+        if self.disks.lock().floor(&node).is_some_and(|floor| last < Some(floor)) {
             return Ok(true);
         }
-        let Some(replica) = self.replica() else { return Ok(false) };
+        let Some(replica) = self.agent.replica() else { return Ok(false) };
         let Some(floor) = replica.starts.floor.filter(|floor| last < Some(*floor)) else { return Ok(false) };
-        Ok(recovery::durable(&self.env.store, replica.key)?.last < Some(floor))
+        Ok(recovery::durable(&self.agent.env.store, replica.key)?.last < Some(floor))
     }
 
     /// Stops this member if other voters remember activity that is missing from its disk. Returns whether it
@@ -209,12 +230,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         &self,
         states: impl Iterator<Item = &'a VoterState>,
     ) -> Result<bool> {
-        let Some(replica) = self.replica() else { return Ok(true) };
+        let Some(replica) = self.agent.replica() else { return Ok(true) };
         // Read the store, because the engine's metrics lag. Peers may learn of a write before the metrics do.
-        let is_old = is_outdated(&replica.starts, &recovery::durable(&self.env.store, replica.key)?, states);
-        if is_old && self.env.store.is_questioned() {
-            self.change_replica(|replica| replica.starts.is_outdated = true).await?;
-            if let Some(member) = self.member() {
+        let is_old =
+            is_outdated(&replica.starts, &recovery::durable(&self.agent.env.store, replica.key)?, states);
+        if is_old && self.agent.env.store.is_questioned() {
+            self.agent.change_replica(|replica| replica.starts.is_outdated = true).await?;
+            if let Some(member) = self.agent.member() {
                 member.group.stop().await;
             }
         }
@@ -224,11 +246,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Persists a new start marker if one is due. A marker must be durable before peers see it. Returns the
     /// replica and whether a marker was due.
     pub(crate) async fn note_start(&self) -> Result<(Arc<Replica>, bool)> {
-        let now = self.env.clock.now();
-        let start = self.env.clock.unix();
-        let me = self.me();
-        let is_due = now >= self.state.lock().disks.next_start;
-        let noting = self.change_replica(|replica| {
+        let now = self.agent.env.clock.now();
+        let start = self.agent.env.clock.unix();
+        let me = self.agent.me();
+        let is_due = now >= self.disks.lock().next_start;
+        let noting = self.agent.change_replica(|replica| {
             replica.owner.get_or_insert(me);
             if is_due || replica.starts.own.is_empty() {
                 replica.starts.begin(start);
@@ -236,20 +258,20 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         });
         let replica = noting.await?;
         if is_due {
-            self.state.lock().disks.next_start = now + START_MARKER_INTERVAL;
+            self.disks.lock().next_start = now + START_MARKER_INTERVAL;
         }
         Ok((replica, is_due))
     }
 
     /// Compares durable state with each voter once after startup, and then periodically with all voters.
     pub(crate) async fn compare_with_voters(&self, status: &GroupStatus) -> Result<()> {
-        if self.member().is_none() {
+        if self.agent.member().is_none() {
             return Ok(());
         }
         let (replica, is_due) = self.note_start().await?;
         let is_target = |voter: &&VoterId| {
-            let is_met = || self.state.lock().disks.met(&voter.node).is_some();
-            **voter != status.me && !self.env.peers.is_gone(&voter.node) && (is_due || !is_met())
+            let is_met = || self.disks.lock().met(&voter.node).is_some();
+            **voter != status.me && !self.agent.env.peers.is_gone(&voter.node) && (is_due || !is_met())
         };
         let targets: BTreeSet<VoterId> = status.voters.iter().filter(is_target).copied().collect();
         if targets.is_empty() {
@@ -261,7 +283,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 }
 
 /// Fencing token monotonicity after a disk rollback.
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> DiskAudit<T, S> {
     /// Proposes a command, raising the epoch first if a voter resumed from an old copy.
     pub(crate) async fn propose(&self, member: &Member<S>, command: &Command) -> Result<Answer, GroupError> {
         if self.had_copies() {
@@ -271,7 +293,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     fn had_copies(&self) -> bool {
-        self.state.lock().participation.replica().is_some_and(|replica| replica.starts.had_copies)
+        self.agent.state.lock().participation.replica().is_some_and(|replica| replica.starts.had_copies)
     }
 
     /// If a voter resumed from an old copy, raises the epoch above that of any token granted since the copy
@@ -281,7 +303,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if !self.had_copies() {
             return Ok(());
         }
-        let seconds = Epoch(self.env.clock.unix().0 / 1_000);
+        let seconds = Epoch(self.agent.env.clock.unix().0 / 1_000);
         let epoch = group.with_objects(Objects::epoch).max(seconds);
         group.propose(&Command::Outgrow { epoch }).await?;
         // That has applied all earlier commands.
@@ -297,7 +319,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
         }
         // If this write fails, the epoch is simply raised again.
-        let _ = self.change_replica(|replica| replica.starts.had_copies = false).await;
+        let _ = self.agent.change_replica(|replica| replica.starts.had_copies = false).await;
         Ok(())
     }
 }

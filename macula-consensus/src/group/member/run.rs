@@ -4,33 +4,30 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use macula_proto::erase::boxed;
 use macula_proto::{NodeId, Timestamp, report};
 use macula_transport::Transport;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::group::config::Founding;
+use super::lineage::GroupLineage;
+use super::refresh::{RIVAL_SCAN_INTERVAL, RivalScan};
+use super::rollback::DiskAudit;
 use crate::group::error::{CoordinationError, Result};
 use crate::group::leader::task::LeaderTask;
 use crate::group::member::agent::{Agent, Member};
-use crate::group::member::recover::GroupLineage;
 use crate::group::member::refresh::Refresh;
 use crate::group::member::replica::Replica;
-use crate::group::member::rival_groups::{RIVAL_SCAN_INTERVAL, RivalScan};
 use crate::group::session::query::Query;
-use crate::group::wire::message::{GroupInfo, Manage, Reply, RequestBody, RequestEnvelope};
+use crate::group::wire::client::Requester;
+use crate::group::wire::message::{GroupInfo, Manage, RequestBody};
+use crate::group::wire::messenger::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT, Messenger};
+use crate::group::wire::server::Responder;
 use crate::raft::{Group, GroupStatus};
 use crate::{GroupId, LogStore, VoterId};
-
-/// Number of nodes queried per discovery round.
-pub(crate) const DISCOVERY_FANOUT: usize = 4;
-
-/// Timeout for one discovery query.
-pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Initial delay between discovery rounds.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
@@ -83,7 +80,38 @@ impl<S: LogStore> Drop for Running<S> {
     }
 }
 
-impl<T: Transport, S: LogStore> Agent<T, S> {
+/// Decides whether this node is a member, and starts and stops its replica.
+pub(crate) struct Participant<T: Transport, S: LogStore> {
+    pub(crate) agent: Arc<Agent<T, S>>,
+    pub(super) messenger: Arc<Messenger<T, S>>,
+    pub(super) audit: Arc<DiskAudit<T, S>>,
+    responder: Arc<Responder<T, S>>,
+    pub(crate) requester: Arc<Requester<T, S>>,
+    /// Held while opening, stopping or replacing the local replica.
+    pub(super) moving: tokio::sync::Mutex<()>,
+    /// Nodes that identified themselves as potential founders in the last discovery round.
+    pub(super) founders: Mutex<Vec<NodeId>>,
+}
+
+impl<T: Transport, S: LogStore> Participant<T, S> {
+    pub(crate) fn new(
+        agent: Arc<Agent<T, S>>,
+        messenger: Arc<Messenger<T, S>>,
+        audit: Arc<DiskAudit<T, S>>,
+        responder: Arc<Responder<T, S>>,
+        requester: Arc<Requester<T, S>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            agent,
+            messenger,
+            audit,
+            responder,
+            requester,
+            moving: tokio::sync::Mutex::default(),
+            founders: Mutex::default(),
+        })
+    }
+
     /// Maintains this node's membership until `stop` is cancelled.
     ///
     /// A node without a replica stays idle until the group is needed. On shutdown, a leader transfers
@@ -91,15 +119,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut running: Option<Running<S>> = None;
         let mut pause = SEARCH_PAUSE;
-        let mut rival_groups = RivalScan::at(self.env.clock.now());
+        let mut rival_groups = RivalScan::at(self.agent.env.clock.now());
         let mut refresh = Refresh::default();
         let mut warned = None;
         let mut was_called = false;
-        if matches!(self.stored_replica(), Ok(None)) {
+        if matches!(self.agent.stored_replica(), Ok(None)) {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = self.until_needed() => {}
+                () = self.agent.until_needed() => {}
             }
         }
         while !stop.is_cancelled() {
@@ -119,17 +147,19 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 None if self.is_served() => RIVAL_SCAN_INTERVAL,
                 None => (pause * 2).min(SEARCH_PAUSE_MAX),
             };
-            let is_spare =
-                running.is_none() && self.is_served() && self.replica().is_none() && self.saves_traffic();
-            let mut changed = self.changes();
+            let is_spare = running.is_none()
+                && self.is_served()
+                && self.agent.replica().is_none()
+                && self.agent.saves_traffic();
+            let mut changed = self.agent.changes();
             changed.mark_unchanged();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
                 _ = changed.changed(), if running.is_none() => {}
-                () = self.called.notified() => was_called = running.is_some(),
+                () = self.agent.called.notified() => was_called = running.is_some(),
                 () = tokio::time::sleep(pause), if !is_spare => {}
-                () = refresh.until_due(&self), if is_spare => {}
+                () = refresh.until_due(&self.agent), if is_spare => {}
             }
         }
         if let Some(running) = running {
@@ -142,25 +172,25 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let text = store_error.as_ref().map(ToString::to_string);
         if text.is_some() && text != *warned {
             report!(
-                self.events,
+                self.agent.events,
                 Warn,
                 "group_unavailable",
                 "cannot participate in the realm's group yet; retrying",
-                realm = self.realm,
+                realm = self.agent.realm,
                 cause = text.as_deref().unwrap_or_default()
             );
             *warned = text;
         } else if text.is_none() && is_member && warned.take().is_some() {
-            let events = &self.events;
+            let events = &self.agent.events;
             report!(
                 events,
                 Info,
                 "group_available",
                 "now participating in the realm's group",
-                realm = self.realm
+                realm = self.agent.realm
             );
         }
-        self.state.lock().store_error = match store_error {
+        self.agent.state.lock().store_error = match store_error {
             Some(CoordinationError::Store(cause)) => Some(cause),
             _ => None,
         };
@@ -168,40 +198,62 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns whether the group is known and does not need this node as a member.
     fn is_served(&self) -> bool {
-        let state = self.state.lock();
-        let is_wanted = state.participation.info().map(|info| info.is_wanted && self.config.eligible);
+        let state = self.agent.state.lock();
+        let is_wanted = state.participation.info().map(|info| info.is_wanted && self.agent.config.eligible);
         is_wanted == Some(false) && state.store_error.is_none()
     }
 
     /// Returns whether the engine has stopped, must stop because of a store failure, or has lost its replica.
     fn has_ended(&self, running: &Running<S>) -> bool {
-        if self.env.store.failure().is_some() || self.should_give_up_replica() {
+        if self.agent.env.store.failure().is_some() || self.agent.should_give_up_replica() {
             return true;
         }
-        let gone = self.member().is_none_or(|member| member.group.id() != running.group.id());
+        let gone = self.agent.member().is_none_or(|member| member.group.id() != running.group.id());
         gone || running.duties.is_finished()
     }
 
     pub(crate) fn is_new(&self, running: &Running<S>) -> bool {
-        self.env.clock.now().since(running.since) < STARTUP_PERIOD
+        self.agent.env.clock.now().since(running.since) < STARTUP_PERIOD
     }
 
     async fn hand_over(&self, running: &Running<S>) {
         let status = running.group.status();
         if status.is_leader() && status.voters.len() > 1 {
-            let forwarded =
-                self.answer(self.me(), self.envelope(RequestBody::Manage(Manage::Transfer(None))));
+            let forwarded = self
+                .responder
+                .answer(self.agent.me(), self.agent.envelope(RequestBody::Manage(Manage::Transfer(None))));
             let _ = tokio::time::timeout(DISCOVERY_TIMEOUT, forwarded).await;
         }
-        if self.presence.is_leaving() {
+        if self.agent.presence.is_leaving() {
             self.withdraw().await;
         }
         running.group.stop().await;
     }
+
+    /// Returns the nodes to query instead of a random sample: those that asked for attention, and the leader or
+    /// else the live voters. Returns `None` if the random sample is affordable or necessary.
+    fn refresh_targets(&self) -> Option<BTreeSet<NodeId>> {
+        let known = self.agent.known().filter(|_| self.agent.saves_traffic())?;
+        let peers = &self.agent.env.peers;
+        let is_live =
+            |node: &NodeId| *node != self.agent.me() && peers.is_present(node) && !peers.is_gone(node);
+        let mut targets: BTreeSet<_> =
+            known.leader.map(|leader| leader.node).into_iter().filter(is_live).collect();
+        if targets.is_empty() {
+            targets.extend(known.voters.iter().map(|voter| voter.node).filter(is_live));
+        }
+        if targets.is_empty() {
+            return None;
+        }
+        let mut state = self.agent.state.lock();
+        targets.extend(state.prompted_by.take());
+        targets.extend(state.rival_hint.take());
+        Some(targets)
+    }
 }
 
 /// Behavior as a member.
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> Participant<T, S> {
     /// Runs one maintenance pass: leaves the group if this node was removed, repeats the offer to become a
     /// voter if it is not one yet, and scans for rival groups.
     async fn maintain_membership(
@@ -213,7 +265,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let status = running.group.status();
         let has_vote = status.voters.contains(&status.me);
         if has_vote {
-            self.state.lock().invited_by = None;
+            self.agent.state.lock().invited_by = None;
         }
         // The leader has confirmed this member's place, and the disks do not change until the group wakes.
         if running.group.is_quiet() {
@@ -222,27 +274,27 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         if let Some(info) = self.removed(running, was_called, &status).await {
             report!(
-                self.events,
+                self.agent.events,
                 Info,
                 "group_left",
                 "this node was removed from the group",
-                realm = self.realm,
+                realm = self.agent.realm,
                 group = status.group
             );
             return self.abandon(Some(info)).await.map(drop);
         }
-        if !has_vote && self.config.eligible {
+        if !has_vote && self.agent.config.eligible {
             let offered = self.offer().await.ok();
             // If the group was recovered or reached its target voter count before admitting this node,
             // discard the replica, which is still empty.
-            let is_over = self.rival().is_some_and(|rival| rival.kinship == GroupLineage::Newer);
+            let is_over = self.agent.rival().is_some_and(|rival| rival.kinship == GroupLineage::Newer);
             let is_late = offered.as_ref().is_some_and(|info| !info.is_wanted);
             if status.voters.is_empty() && (is_over || is_late) {
                 return self.abandon(offered.filter(|_| !is_over)).await.map(drop);
             }
         }
         self.scan_for_rivals(running, &status, rival_groups).await;
-        self.compare_with_voters(&status).await
+        self.audit.compare_with_voters(&status).await
     }
 
     /// Returns the leader's group information if this member has been removed. Checks only after a prompt
@@ -263,14 +315,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if comes_in || is_heard {
             return None;
         }
-        let info = self.fetch_info_from_leader(DISCOVERY_TIMEOUT).await?;
+        let info = self.requester.fetch_info_from_leader(DISCOVERY_TIMEOUT).await?;
         // If this member is still a voter locally, the leader's configuration must be strictly newer.
         let is_newer = info.voters_since >= lead.since + u64::from(votes);
         if info.group != status.group || !is_newer || info.voters.contains(&status.me) {
             return None;
         }
         // The leader may still want this replica as a learner.
-        let is_wanted = self.config.eligible && self.offer().await.is_ok_and(|info| info.is_wanted);
+        let is_wanted = self.agent.config.eligible && self.offer().await.is_ok_and(|info| info.is_wanted);
         (!is_wanted).then_some(info)
     }
 
@@ -278,28 +330,28 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// that group, if known. Other members are unaffected.
     pub(crate) async fn abandon(&self, info: Option<GroupInfo>) -> Result<GroupId> {
         let _moving = self.moving.lock().await;
-        let member = self.member();
-        let is_superseded = self.superseded().is_some();
-        let replica = self.replica().filter(|_| member.is_some() || is_superseded);
-        let replica = replica.ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
+        let member = self.agent.member();
+        let is_superseded = self.agent.superseded().is_some();
+        let replica = self.agent.replica().filter(|_| member.is_some() || is_superseded);
+        let replica = replica.ok_or_else(|| CoordinationError::NoMember(self.agent.realm.clone()))?;
         if let Some(member) = member {
             member.group.stop().await;
         }
-        self.give_up(&replica, info).await?;
+        self.agent.give_up(&replica, info).await?;
         Ok(replica.group)
     }
 }
 
 /// Behavior as a non-member.
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> Participant<T, S> {
     async fn start_participating(self: &Arc<Self>) -> Result<Option<Running<S>>> {
         let _moving = self.moving.lock().await;
-        if self.superseded().is_some() {
+        if self.agent.superseded().is_some() {
             return Ok(None);
         }
         // An engine may be left over from a restart of this task. Two engines on one store could lose
         // acknowledged writes.
-        if let Some(before) = self.member() {
+        if let Some(before) = self.agent.member() {
             before.group.stop().await;
         }
         let found = self.resume_or_join().await;
@@ -314,38 +366,38 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     async fn resume_or_join(self: &Arc<Self>) -> Result<Option<Running<S>>> {
         {
             // Hold the lock so that a concurrent metadata update is not overwritten.
-            let _writing = self.writing.lock().await;
-            let stored = self.stored_replica()?;
-            self.state.lock().participation.on_stored(stored);
+            let _writing = self.agent.writing.lock().await;
+            let stored = self.agent.stored_replica()?;
+            self.agent.state.lock().participation.on_stored(stored);
         }
         if let Some(running) = self.resume().await? {
             return Ok(Some(running));
         }
-        if self.superseded().is_some() {
+        if self.agent.superseded().is_some() {
             return Ok(None);
         }
-        let may_found = !self.had_replica()?;
+        let may_found = !self.agent.had_replica()?;
         let targets = match self.refresh_targets() {
             Some(targets) => targets,
             None if may_found => self.founder_candidates(),
-            None => self.discovery_targets(DISCOVERY_FANOUT),
+            None => self.messenger.discovery_targets(DISCOVERY_FANOUT),
         };
-        let replies = self.discover(targets).await;
-        let Some(known) = self.known() else {
+        let replies = self.messenger.discover(targets).await;
+        let Some(known) = self.agent.known() else {
             return match may_found.then(|| self.founders(&replies)).flatten() {
                 Some(Ok(voters)) => self.found(voters).await,
                 // Founders that start together wait briefly, so warn only after a while.
-                Some(Err(waiting)) if self.misses_group() => {
+                Some(Err(waiting)) if self.agent.misses_group() => {
                     Err(CoordinationError::Unwilling(waiting.to_string()))
                 }
                 Some(Err(_)) | None => Ok(None),
             };
         };
         // A listed co-founder detects the new group when it appears in the voter set.
-        if known.voters.contains(&self.my_voter()) {
+        if known.voters.contains(&self.agent.my_voter()) {
             return self.join(known).await;
         }
-        if !self.config.eligible {
+        if !self.agent.config.eligible {
             return Ok(None);
         }
         match self.offer().await {
@@ -357,25 +409,28 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     async fn found(self: &Arc<Self>, voters: BTreeSet<VoterId>) -> Result<Option<Running<S>>> {
-        if !Box::pin(self.may_start_alone()).await? || self.env.peers.is_restored() && self.known().is_some()
+        if !Box::pin(self.may_start_alone()).await?
+            || self.agent.env.peers.is_restored() && self.agent.known().is_some()
         {
             return Ok(None);
         }
-        let mut replica = Replica::new(self.random_group_id(), self.my_voter().storage, Vec::new());
+        let mut replica =
+            Replica::new(self.agent.random_group_id(), self.agent.my_voter().storage, Vec::new());
         // The node may have granted tokens in a group that it founded after the backup.
-        replica.starts.had_copies = self.env.peers.is_restored();
+        replica.starts.had_copies = self.agent.env.peers.is_restored();
         // Write the metadata and the first log entry atomically. A replica without voters would wait forever
         // to be admitted.
-        let running = self.open(self.create(replica, Some(Replica::founded_by(&voters))).await?).await?;
+        let running =
+            self.open(self.agent.create(replica, Some(Replica::founded_by(&voters))).await?).await?;
         if let Some(running) = &running {
-            let events = &self.events;
+            let events = &self.agent.events;
             let group = running.group.id();
             report!(
                 events,
                 Info,
                 "group_founded",
                 "founded the realm's group",
-                realm = self.realm,
+                realm = self.agent.realm,
                 group = group
             );
         }
@@ -383,103 +438,79 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     async fn join(self: &Arc<Self>, info: GroupInfo) -> Result<Option<Running<S>>> {
-        let replica = Replica::new(info.group, self.my_voter().storage, info.replaces);
-        self.open(self.create(replica, None).await?).await
+        let replica = Replica::new(info.group, self.agent.my_voter().storage, info.replaces);
+        self.open(self.agent.create(replica, None).await?).await
     }
 
     /// Starts an engine on a stored replica. Returns `None` if the replica may not be used after all.
     pub(crate) async fn open(self: &Arc<Self>, replica: Arc<Replica>) -> Result<Option<Running<S>>> {
         let key = replica.key;
-        let me = VoterId { node: self.me(), storage: replica.storage };
-        let transport = self.env.transport.clone();
-        let store = self.env.store.clone();
-        let group = Group::open_under(key, replica.group, me, transport, store, self.config.timing).await?;
+        let me = VoterId { node: self.agent.me(), storage: replica.storage };
+        let transport = self.agent.env.transport.clone();
+        let store = self.agent.env.store.clone();
+        let group =
+            Group::open_under(key, replica.group, me, transport, store, self.agent.config.timing).await?;
         let (duties, inbox) = mpsc::channel(LEADER_REQUESTS_MAX);
         let may_run = {
-            let mut state = self.state.lock();
+            let mut state = self.agent.state.lock();
             let may_run = state.participation.run(replica);
             state.member = may_run.then(|| Member { group: group.clone(), duties });
             state.aside_since = None;
             may_run
         };
-        self.notify_changed();
+        self.agent.notify_changed();
         if !may_run {
             group.stop().await;
             return Ok(None);
         }
-        self.apply_commit_claims(&group);
+        self.audit.apply_commit_claims(&group);
         let stop = CancellationToken::new();
-        let duties = LeaderTask::new(self.clone(), group.clone()).run(inbox, stop.clone());
-        let since = self.env.clock.now();
+        let duties =
+            LeaderTask::new(self.agent.clone(), self.messenger.clone(), self.audit.clone(), group.clone())
+                .run(inbox, stop.clone());
+        let since = self.agent.env.clock.now();
         Ok(Some(Running { group, since, duties: tokio::spawn(boxed(duties)), _stop: stop.drop_guard() }))
     }
 }
 
 /// Group discovery.
-impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Returns the listed co-founders while there is no group, and otherwise a random sample of peers.
-    pub(crate) fn discovery_targets(&self, count: usize) -> BTreeSet<NodeId> {
-        let me = self.me();
-        match &self.config.founding {
-            Founding::With(nodes) if self.group_id().is_none() => {
-                nodes.iter().filter(|node| **node != me).copied().collect()
-            }
-            _ => {
-                let others = self.env.peers.others(&self.realm);
-                // All expected founders must reply before the group can be founded.
-                let expected = if self.group_id().is_none() { self.config.founders_expected } else { 0 };
-                self.sample(&others, count.max(expected)).into_iter().collect()
-            }
-        }
-    }
-
-    /// Asks the given nodes which group they know.
-    pub(crate) async fn discover(&self, targets: BTreeSet<NodeId>) -> Vec<(NodeId, Reply)> {
-        // Include this node's group id, so that a peer in a different group queries this node in return.
-        let envelope = RequestEnvelope { group: self.group_id(), ..self.envelope(RequestBody::Discover) };
-        let asking = targets.into_iter().map(|node| {
-            let envelope = &envelope;
-            async move {
-                let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.call_node(node, envelope)).await;
-                Some((node, reply.ok()?.ok()?))
-            }
-        });
-        join_all(asking).await.into_iter().flatten().collect()
-    }
-
+impl<T: Transport, S: LogStore> Requester<T, S> {
     /// Fetches the group information from a leader that has a quorum.
     pub(crate) async fn fetch_info_from_leader(&self, timeout: Duration) -> Option<GroupInfo> {
         // A query needs a quorum round, which proves leadership.
         self.call(RequestBody::Query(Query::Logs(None)), timeout).await.ok()?.info
     }
+}
 
+impl<T: Transport, S: LogStore> Participant<T, S> {
     /// Offers this node as a voter. The reply indicates whether the leader accepts the offer.
     async fn offer(&self) -> Result<GroupInfo> {
-        self.may_offer()?;
+        self.agent.guard.may_offer()?;
         self.renew_invitation().await;
-        let offer = RequestBody::Offer(self.my_voter(), self.newest_version());
-        let info = self.call(offer, DISCOVERY_TIMEOUT).await?.info;
+        let offer = RequestBody::Offer(self.agent.my_voter(), self.agent.newest_version());
+        let info = self.requester.call(offer, DISCOVERY_TIMEOUT).await?.info;
         let info =
             info.ok_or_else(|| CoordinationError::Protocol("join offer reply names no group".into()))?;
         if !info.is_wanted {
             // If the leader that invited this node declines the offer, an operator has removed the node in
             // the meantime.
             let leader = info.leader.map(|leader| leader.node);
-            self.state.lock().invited_by.take_if(|inviter| Some(*inviter) == leader);
+            self.agent.state.lock().invited_by.take_if(|inviter| Some(*inviter) == leader);
         }
         Ok(info)
     }
 
     /// Repeats an operator's invitation to a new leader, which may not know about it.
     async fn renew_invitation(&self) {
-        let leader = self.info().and_then(|info| info.leader).map(|leader| leader.node);
-        let inviter = self.state.lock().invited_by;
+        let leader = self.agent.info().and_then(|info| info.leader).map(|leader| leader.node);
+        let inviter = self.agent.state.lock().invited_by;
         let (Some(leader), Some(inviter)) = (leader, inviter) else { return };
         if leader == inviter {
             return;
         }
-        let renewed = self.call(RequestBody::Manage(Manage::Add(self.me())), DISCOVERY_TIMEOUT).await;
-        self.state.lock().invited_by = match renewed {
+        let renewed =
+            self.requester.call(RequestBody::Manage(Manage::Add(self.agent.me())), DISCOVERY_TIMEOUT).await;
+        self.agent.state.lock().invited_by = match renewed {
             Ok(_) => Some(leader),
             Err(CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. }) => return,
             Err(_) => None,

@@ -19,8 +19,13 @@ use crate::LogStore;
 use crate::group::error::{CoordinationError, Result};
 use crate::group::injected_bug::CoordinationBug;
 use crate::group::member::agent::Agent;
+use crate::group::member::rollback::DiskAudit;
+use crate::group::member::run::Participant;
 use crate::group::session::watched::{Campaign, Watched};
+use crate::group::wire::client::Requester;
 use crate::group::wire::message::RequestBody;
+use crate::group::wire::messenger::Messenger;
+use crate::group::wire::server::Responder;
 use crate::lease::{Holder, HolderEffect, KeptAlive, Lease};
 use crate::objects::{Answer, ElectionName, LockName, Nonce, Request, RequestId, SessionId};
 
@@ -56,6 +61,11 @@ pub(crate) struct SessionView {
 /// This node's client for the group of one realm.
 pub(crate) struct Client<T: Transport, S: LogStore> {
     pub(crate) agent: Arc<Agent<T, S>>,
+    pub(crate) messenger: Arc<Messenger<T, S>>,
+    pub(crate) audit: Arc<DiskAudit<T, S>>,
+    pub(crate) responder: Arc<Responder<T, S>>,
+    pub(crate) requester: Arc<Requester<T, S>>,
+    pub(crate) participant: Arc<Participant<T, S>>,
     session: watch::Sender<SessionView>,
     /// The last request id used in the session.
     requests: AtomicU64,
@@ -70,8 +80,24 @@ pub(crate) struct Client<T: Transport, S: LogStore> {
 
 impl<T: Transport, S: LogStore> Client<T, S> {
     pub(crate) fn new(agent: Arc<Agent<T, S>>) -> Arc<Self> {
+        let messenger = Messenger::new(agent.clone());
+        let audit = DiskAudit::new(agent.clone(), messenger.clone());
+        let responder = Responder::new(agent.clone(), messenger.clone(), audit.clone());
+        let requester = Requester::new(agent.clone(), messenger.clone(), responder.clone());
+        let participant = Participant::new(
+            agent.clone(),
+            messenger.clone(),
+            audit.clone(),
+            responder.clone(),
+            requester.clone(),
+        );
         Arc::new(Self {
             agent,
+            messenger,
+            audit,
+            responder,
+            requester,
+            participant,
             session: watch::Sender::new(SessionView::default()),
             requests: AtomicU64::new(0),
             is_session_wanted: watch::Sender::new(false),
@@ -200,14 +226,14 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                     self.publish_view(SessionView::default());
                     self.watched.lose_holds(session);
                     let close = Request::CloseSession { session };
-                    let _ = self.agent.request(close, CLOSE_TIMEOUT).await;
+                    let _ = self.requester.request(close, CLOSE_TIMEOUT).await;
                     return;
                 }
                 () = self.hold(holder) => {}
                 () = self.give_up_unused_session() => {
                     self.watched.lose_holds(session);
                     // If this fails, the session expires.
-                    let _ = self.agent.request(Request::CloseSession { session }, CLOSE_TIMEOUT).await;
+                    let _ = self.requester.request(Request::CloseSession { session }, CLOSE_TIMEOUT).await;
                     continue;
                 }
                 // Session ids are log positions, so in another group the same id may belong to any node.
@@ -243,7 +269,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             let nonce = Nonce(self.agent.draw());
             let sent = self.now();
             let request = Request::OpenSession { nonce, ttl: config.session_ttl };
-            match self.agent.request(request, ATTEMPT_TIMEOUT).await {
+            match self.requester.request(request, ATTEMPT_TIMEOUT).await {
                 Ok(Answer::SessionOpened { session, ttl }) => {
                     self.unopened.send_replace(None);
                     let events = &self.agent.events;
@@ -280,10 +306,10 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             for effect in out.drain(..) {
                 match effect {
                     HolderEffect::Send(keep_alive) => {
-                        let agent = self.agent.clone();
+                        let requester = self.requester.clone();
                         let ttl = holder.ttl();
                         answers.spawn(boxed(async move {
-                            let reply = agent.call(RequestBody::KeepAlive(keep_alive), ttl).await.ok()?;
+                            let reply = requester.call(RequestBody::KeepAlive(keep_alive), ttl).await.ok()?;
                             KeptAlive::decode(reply.answer).ok()
                         }));
                     }
@@ -315,11 +341,11 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         session: SessionId,
         request: Request,
     ) -> impl Future<Output = Result<()>> + Send + use<T, S> {
-        let agent = self.agent.clone();
+        let requester = self.requester.clone();
         let session_now = self.session();
         async move {
             while session_now.borrow().session == Some(session) {
-                match agent.request(request.clone(), ATTEMPT_TIMEOUT).await {
+                match requester.request(request.clone(), ATTEMPT_TIMEOUT).await {
                     Ok(_) => return Ok(()),
                     Err(refusal @ (CoordinationError::Refused(_) | CoordinationError::Forbidden(_))) => {
                         return Err(refusal);
@@ -371,14 +397,14 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         value: Bytes,
         timeout: Duration,
     ) -> Result<Answer> {
-        self.agent.may_use(Some(Object::Election(election.as_str())))?;
+        self.agent.guard.may_use(Some(Object::Election(election.as_str())))?;
         let observed = self.watched.election(election);
         observed.start_candidacy(value.clone());
         let campaigning = async {
             let session = self.open_session().await?;
             let request = self.next_request();
             *observed.request.lock() = request;
-            self.agent
+            self.requester
                 .request(Request::Campaign { session, election: election.clone(), request, value }, timeout)
                 .await
         };

@@ -8,8 +8,9 @@ use macula_proto::{Frame, FrameKind, ProtoError, Realm, wire};
 
 use crate::GroupId;
 use crate::group::session::query::{leader_in, leader_out, parsed};
-use crate::group::wire::message::{MessageError, node_in};
-use crate::objects::codec::{id_out, millis};
+use crate::group::wire::fields::{MessageError, node_in};
+use crate::objects::codec::id_out;
+use crate::objects::limits::millis;
 use crate::objects::{
     Change, ElectionName, FencingToken, LockChange, LockMode, LogId, LogIndex, LogName, LogOffset, Objects,
     RequestId, SessionChange, SessionId,

@@ -7,14 +7,14 @@ use macula_proto::{UnixMillis, wire};
 
 use crate::LogStore;
 use crate::group::session::search::Selection;
-use crate::group::wire::message::{MessageError, node_in};
+use crate::group::wire::fields::{MessageError, node_in};
+use crate::objects::codec::id_out;
 use crate::objects::codec::queue::{pack_handouts, unpack_handouts};
-use crate::objects::codec::{id_out, millis};
-use crate::objects::recovery;
+use crate::objects::limits::millis;
 use crate::objects::{
     CandidateInfo, CaptureInfo, ConsumerId, ConsumerInfo, ElectionInfo, ElectionName, FencingToken, Leader,
     LockInfo, LockMode, LockName, LogId, LogInfo, LogName, LogOffset, Objects, PullOutcome, RequestId,
-    RequestInfo, Retention, SessionId, SessionInfo,
+    RequestInfo, Retention, SessionId, SessionInfo, recovery,
 };
 use crate::raft::{Group, GroupError, LogEntry};
 

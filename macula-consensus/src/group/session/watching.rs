@@ -1,6 +1,5 @@
 //! The server and client sides of watch streams.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +10,10 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::group::member::agent::Agent;
 use crate::group::session::client::Client;
 use crate::group::session::feed::{Interest, change_in, change_out, covers_log};
 use crate::group::wire::message::GroupInfo;
+use crate::group::wire::server::Responder;
 use crate::objects::Change;
 use crate::raft::Group;
 use crate::{GroupId, LogStore};
@@ -34,38 +33,20 @@ const OVERLAP: Duration = Duration::from_secs(1);
 /// Interval at which a node checks whether it still needs its watch.
 const USE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Maximum number of watch streams per node. A node needs one, or briefly two while it reconnects.
-const STREAMS_OF_NODE_MAX: usize = 4;
-
-/// Open watch streams per node. Each stream holds a clone of its node's `Arc`, so the reference count tracks
-/// them.
-pub(crate) type Watchers = Mutex<BTreeMap<NodeId, Arc<()>>>;
-
-impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Serves a watch stream until it ends.
-    pub(crate) async fn serve_watch(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
-        let code = match self.admit_watcher(from) {
-            Some(_stream) => self.stream_changes(from, first, &mut tx, &mut rx).await,
-            None => ResetCode::OVERLOADED,
-        };
-        tx.reset(code);
-        rx.stop(code);
-    }
-
-    /// Reserves a stream for `node`. Returns `None` if it has reached its limit.
-    fn admit_watcher(&self, node: NodeId) -> Option<Arc<()>> {
-        let mut watchers = self.watchers.lock();
-        watchers.retain(|_, streams| Arc::strong_count(streams) > 1);
-        let streams = watchers.entry(node).or_default();
-        (Arc::strong_count(streams) <= STREAMS_OF_NODE_MAX).then(|| streams.clone())
-    }
-
+impl<T: Transport, S: LogStore> Responder<T, S> {
     /// Streams changes and returns the reset code: [`ResetCode::UNKNOWN`] if this node is not a member or may
     /// have missed changes, and [`ResetCode::OVERLOADED`] if the watcher must resubscribe after
     /// lagging or a policy change.
-    async fn stream_changes(&self, from: NodeId, first: Frame, tx: &mut T::Tx, rx: &mut T::Rx) -> ResetCode {
+    pub(crate) async fn stream_changes(
+        &self,
+        from: NodeId,
+        first: Frame,
+        tx: &mut T::Tx,
+        rx: &mut T::Rx,
+    ) -> ResetCode {
         let Ok((_, group_id, more)) = Interest::from_frame(&first) else { return ResetCode::PROTOCOL };
-        let Some(group) = self.member().map(|member| member.group).filter(|group| group.id() == group_id)
+        let Some(group) =
+            self.agent.member().map(|member| member.group).filter(|group| group.id() == group_id)
         else {
             return ResetCode::UNKNOWN;
         };
@@ -73,9 +54,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let gap = wait_for_gap(&group);
         tokio::pin!(gap);
         let mut interest = Interest::default();
-        let gate = &self.env.gate;
+        let gate = &self.agent.env.gate;
         let generation = gate.generation();
-        if let Err(code) = add(&mut interest, self.allowed(from, more), &group, tx).await {
+        if let Err(code) = add(&mut interest, self.agent.guard.allowed(from, more), &group, tx).await {
             return code;
         }
         loop {
@@ -83,7 +64,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 frame = rx.recv() => {
                     let Ok(Some(frame)) = frame else { return ResetCode::CANCELLED };
                     let Ok((_, _, more)) = Interest::from_frame(&frame) else { return ResetCode::PROTOCOL };
-                    if let Err(code) = add(&mut interest, self.allowed(from, more), &group, tx).await {
+                    if let Err(code) = add(&mut interest, self.agent.guard.allowed(from, more), &group, tx).await {
                         return code;
                     }
                 }
@@ -358,7 +339,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         tokio::select! {
             () = sending_changes => return None,
             () = listening => return None,
-            () = self.agent.until_lost(node, || *heard.lock()) => return None,
+            () = self.messenger.until_lost(node, || *heard.lock()) => return None,
             () = draining.cancelled() => {}
         }
         Some((tx, rx))

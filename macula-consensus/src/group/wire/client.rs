@@ -1,25 +1,21 @@
 //! The client side of the group protocol: finds the leader and retries requests.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::NodeId;
 use macula_transport::Transport;
 use tokio::time::Instant;
 
+use super::messenger::{CHANGE_TIMEOUT, Messenger, REPLY_TIMEOUT};
+use super::server::Responder;
 use crate::group::error::{CoordinationError, Result};
 use crate::group::member::agent::{Agent, Member};
 use crate::group::metrics;
 use crate::group::session::query::{Query, QueryResult};
 use crate::group::wire::message::{Outcome, Reply, RequestBody};
 use crate::objects::{Answer, Request};
-use crate::{LogStore, StoreError, VoterId};
-
-/// Timeout for one attempt. It allows for a commit on disks with one-second syncs, which takes up to three
-/// seconds. Unreachable nodes and leader changes are detected much sooner.
-pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Timeout for one attempt at a membership change or leadership transfer.
-pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::{LogStore, StoreError};
 
 /// Time that a non-member waits for a reply before asking other voters who the leader is.
 const PROBE_DELAY: Duration = Duration::from_millis(200);
@@ -36,10 +32,25 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Maximum retry delay.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-impl<T: Transport, S: LogStore> Agent<T, S> {
+/// Gets this node's requests to the leader, wherever that is.
+pub(crate) struct Requester<T: Transport, S: LogStore> {
+    agent: Arc<Agent<T, S>>,
+    messenger: Arc<Messenger<T, S>>,
+    responder: Arc<Responder<T, S>>,
+}
+
+impl<T: Transport, S: LogStore> Requester<T, S> {
+    pub(crate) fn new(
+        agent: Arc<Agent<T, S>>,
+        messenger: Arc<Messenger<T, S>>,
+        responder: Arc<Responder<T, S>>,
+    ) -> Arc<Self> {
+        Arc::new(Self { agent, messenger, responder })
+    }
+
     /// Sends `body` to the leader, retrying until `timeout`. The request must be safe to repeat.
     pub(crate) async fn call(&self, body: RequestBody, timeout: Duration) -> Result<Reply> {
-        self.need();
+        self.agent.need();
         let request = match &body {
             RequestBody::Request(request) => Some((metrics::name(request), Instant::now())),
             _ => None,
@@ -48,7 +59,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let asking = tokio::time::timeout(timeout, self.call_with_retries(body, &mut last)).await;
         let answered = asking.unwrap_or_else(|_| Err(self.unanswered(timeout, last)));
         if let Some((request, begun)) = request {
-            self.metrics.record(request, begun.elapsed(), answered.as_ref().err());
+            self.agent.metrics.record(request, begun.elapsed(), answered.as_ref().err());
         }
         answered
     }
@@ -61,8 +72,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // the attempt had no effect.
         let mut open: Option<String> = None;
         loop {
-            self.check_can_call()?;
-            if let Some(member) = self.member().filter(|_| !matches!(body, RequestBody::Offer(..))) {
+            self.agent.check_can_call()?;
+            if let Some(member) = self.agent.member().filter(|_| !matches!(body, RequestBody::Offer(..))) {
                 member.group.wake();
             }
             let target = self.target(&tried);
@@ -100,24 +111,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns the store error if this node is the only voter and its disk is full.
     fn sole_voter_disk_full(&self) -> Option<StoreError> {
-        let cause = self.state.lock().store_error.clone().filter(StoreError::is_full)?;
-        let voters = self.voters();
-        let is_alone = !voters.is_empty() && voters.iter().all(|voter| voter.node == self.me());
+        let cause = self.agent.state.lock().store_error.clone().filter(StoreError::is_full)?;
+        let voters = self.agent.voters();
+        let is_alone = !voters.is_empty() && voters.iter().all(|voter| voter.node == self.agent.me());
         is_alone.then_some(cause)
-    }
-
-    /// Fails if this node has left the mesh or its group was superseded.
-    pub(crate) fn check_can_call(&self) -> Result<()> {
-        if self.presence.is_out() {
-            return Err(CoordinationError::Left(self.realm.clone()));
-        }
-        match self.superseded() {
-            Some(group) => Err(CoordinationError::Unwilling(format!(
-                "the group was recovered from a lost quorum without this node, as {group}: run `macula_ctl \
-                 raft abandon` to join the recovered group"
-            ))),
-            None => Ok(()),
-        }
     }
 
     /// Returns the error for a refusal. If an earlier attempt had an unknown outcome, it may have succeeded
@@ -131,14 +128,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Builds the timeout error. `last` is the latest failure.
     fn unanswered(&self, waited: Duration, last: Option<String>) -> CoordinationError {
-        let realm = self.realm.clone();
-        let store_error = self.state.lock().store_error.clone();
+        let realm = self.agent.realm.clone();
+        let store_error = self.agent.state.lock().store_error.clone();
         let mut why = last.unwrap_or_else(|| "no answer".into());
-        let status = self.status();
+        let status = self.agent.status();
         if !status.has_majority() {
             why = format!("{} of its {} voters are silent; {why}", status.silent.len(), status.voters.len());
         }
-        match (self.group_id(), store_error) {
+        match (self.agent.group_id(), store_error) {
             // This node may be the one that should have founded the group.
             (None, Some(cause)) => CoordinationError::Store(cause),
             (None, None) => CoordinationError::NoGroup { realm, waited },
@@ -165,69 +162,26 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             tokio::select! {
                 answered = self.call_target(target, body) => answered.map(Some),
                 // A new leader is known long before the old one is declared dead.
-                () = self.wait_for_other_leader(target), if !is_change => Ok(None),
+                () = self.messenger.wait_for_other_leader(target), if !is_change => Ok(None),
             }
         };
         let answered = tokio::time::timeout(waited, asking).await.unwrap_or_else(|_| {
-            Err(CoordinationError::Unavailable { realm: self.realm.clone(), waited, why: why.into() })
+            Err(CoordinationError::Unavailable { realm: self.agent.realm.clone(), waited, why: why.into() })
         });
-        let leader = self.known().and_then(|known| known.leader).map(|leader| leader.node);
+        let leader = self.agent.known().and_then(|known| known.leader).map(|leader| leader.node);
         if !matches!(answered, Ok(Some(_))) && leader == target {
-            self.state.lock().participation.forget_leader();
+            self.agent.state.lock().participation.forget_leader();
         }
         answered
     }
 
     async fn call_target(&self, target: Option<NodeId>, body: RequestBody) -> Result<Reply> {
-        let me = self.me();
+        let me = self.agent.me();
         match target {
-            Some(node) if node != me => self.call_leader(node, body).await,
+            Some(node) if node != me => self.messenger.call_leader(node, body).await,
             // Boxed to keep the future small for the common remote case.
-            Some(_) => Ok(Box::pin(self.answer(me, self.envelope(body))).await),
+            Some(_) => Ok(Box::pin(self.responder.answer(me, self.agent.envelope(body))).await),
             None => Err(CoordinationError::Unreachable("the members of the group are not known yet".into())),
-        }
-    }
-
-    /// Completes when a leader other than `tried` becomes known.
-    pub(crate) async fn wait_for_other_leader(&self, tried: Option<NodeId>) {
-        // A member that has not been admitted yet gets no Raft traffic, so it polls like a client.
-        let is_admitted = |member: &Member<S>| member.group.runs() && !member.group.lead().voters.is_empty();
-        let Some(member) = self.member().filter(is_admitted) else {
-            tokio::time::sleep(PROBE_DELAY).await;
-            return Box::pin(self.poll_for_new_leader(tried)).await;
-        };
-        let mut roles = member.group.roles();
-        let other = || member.group.leader().map(|leader| leader.node).filter(|node| Some(*node) != tried);
-        // Ignore a leader with which this member has already lost contact, since `tried` is based on newer
-        // reports from peers.
-        let missed_in = other().filter(|node| self.has_lost_leader(node)).map(|_| member.group.lead().term);
-        loop {
-            if other().is_some() && missed_in != Some(member.group.lead().term) {
-                return;
-            }
-            if !roles.changed().await {
-                return std::future::pending().await;
-            }
-        }
-    }
-
-    /// Polls the other voters until one names a different leader. Non-members are not notified of elections.
-    async fn poll_for_new_leader(&self, tried: Option<NodeId>) {
-        let pauses =
-            std::iter::repeat_n(FAST_PROBE_INTERVAL, FAST_PROBES).chain(std::iter::repeat(PROBE_DELAY));
-        for pause in pauses {
-            let voters = self.known().map(|known| known.voters).unwrap_or_default();
-            let others: Vec<_> =
-                voters.iter().map(|voter| voter.node).filter(|node| Some(*node) != tried).collect();
-            if let Some(other) = self.sample(&others, 1).pop() {
-                let body = self.envelope(RequestBody::Discover);
-                let reply = tokio::time::timeout(PROBE_DELAY, self.call_node(other, &body)).await;
-                let leader = reply.ok().and_then(Result::ok).and_then(|reply| reply.leader());
-                if leader.is_some() && leader != tried {
-                    return;
-                }
-            }
-            tokio::time::sleep(pause).await;
         }
     }
 
@@ -241,47 +195,34 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             };
             let last = &tried[tried.len().saturating_sub(1)..];
             let choices = [without(tried), without(last), nodes.to_vec()];
-            self.sample(choices.iter().find(|nodes| !nodes.is_empty())?, 1).pop()
+            self.agent.sample(choices.iter().find(|nodes| !nodes.is_empty())?, 1).pop()
         };
-        if let Some(member) = self.member() {
-            if let Some(leader) = self.best_known_leader(&member) {
+        if let Some(member) = self.agent.member() {
+            if let Some(leader) = self.agent.best_known_leader(&member) {
                 return Some(leader.node);
             }
             // Without a leader, try any voter. The list is empty until this member is admitted.
             let voters = member.group.lead().voters.into_iter().map(|voter| voter.node);
             // Skip this node if its engine has failed.
-            let voters = voters.filter(|node| member.group.runs() || *node != self.me());
+            let voters = voters.filter(|node| member.group.runs() || *node != self.agent.me());
             if let Some(voter) = any(&voters.collect::<Vec<_>>()) {
                 return Some(voter);
             }
         }
-        let known = self.known()?;
-        let me = self.me();
+        let known = self.agent.known()?;
+        let me = self.agent.me();
         if !known.voters.is_empty() && known.voters.iter().all(|voter| voter.node == me) {
             return None;
         }
         // Peers may still list this node as a voter after it has lost its store.
-        let gone = |node: &NodeId| *node == me || self.env.peers.is_gone(node);
+        let gone = |node: &NodeId| *node == me || self.agent.env.peers.is_gone(node);
         let leader = known.leader.map(|leader| leader.node).filter(|node| !gone(node));
         let alive = known.voters.iter().map(|voter| voter.node).filter(|node| !gone(node));
         leader.or_else(|| any(&alive.collect::<Vec<_>>())).or_else(|| {
             // All known voters are gone, so restart discovery.
-            self.forget_info();
+            self.agent.forget_info();
             None
         })
-    }
-
-    /// Returns the engine's leader, or the one reported by peers if the engine has lost contact.
-    pub(crate) fn best_known_leader(&self, member: &Member<S>) -> Option<VoterId> {
-        let leader = member.group.leader();
-        if leader.is_some_and(|leader| !self.has_lost_leader(&leader.node)) {
-            return leader;
-        }
-        let term = member.group.lead().term;
-        let reported = self.known().filter(|known| known.term >= term).and_then(|known| known.leader);
-        reported
-            .filter(|reported| reported.node != self.me() && !self.env.peers.is_gone(&reported.node))
-            .or(leader)
     }
 
     fn classify(&self, reply: Reply) -> NextStep {
@@ -289,13 +230,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             Outcome::Done => NextStep::Answered(reply),
             Outcome::NotLeader => {
                 let named = reply.leader();
-                if named.is_some() && named == self.target(&[]) && named != Some(self.me()) {
+                if named.is_some() && named == self.target(&[]) && named != Some(self.agent.me()) {
                     return NextStep::Redirect;
                 }
                 NextStep::Retry("the group has no leader".into())
             }
             Outcome::NoGroup | Outcome::OtherGroup => {
-                self.forget_info();
+                self.agent.forget_info();
                 NextStep::Retry("the contacted node is not in the group".into())
             }
             Outcome::Unknown => NextStep::Retry("the leader changed during the request".into()),
@@ -311,21 +252,67 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Sends a state-changing request and decodes the answer.
     pub(crate) async fn request(&self, request: Request, timeout: Duration) -> Result<Answer> {
         request.check()?;
-        self.may_request(&request)?;
+        self.agent.guard.may_request(&request)?;
         let reply = self.call(RequestBody::Request(request), timeout).await?;
         let answer =
             Answer::decode(reply.answer).map_err(|cause| CoordinationError::Protocol(cause.to_string()))?;
         answer.granted().map_err(|refusal| {
-            self.metrics.refused.inc();
+            self.agent.metrics.refused.inc();
             refusal.into()
         })
     }
 
     /// Runs a linearizable query.
     pub(crate) async fn query(&self, query: Query, timeout: Duration) -> Result<QueryResult> {
-        self.may_query(&query)?;
+        self.agent.guard.may_query(&query)?;
         let reply = self.call(RequestBody::Query(query), timeout).await?;
         reply.seen().map_err(|cause| CoordinationError::Protocol(cause.to_string()))
+    }
+}
+
+impl<T: Transport, S: LogStore> Messenger<T, S> {
+    /// Completes when a leader other than `tried` becomes known.
+    pub(crate) async fn wait_for_other_leader(&self, tried: Option<NodeId>) {
+        // A member that has not been admitted yet gets no Raft traffic, so it polls like a client.
+        let is_admitted = |member: &Member<S>| member.group.runs() && !member.group.lead().voters.is_empty();
+        let Some(member) = self.agent.member().filter(is_admitted) else {
+            tokio::time::sleep(PROBE_DELAY).await;
+            return Box::pin(self.poll_for_new_leader(tried)).await;
+        };
+        let mut roles = member.group.roles();
+        let other = || member.group.leader().map(|leader| leader.node).filter(|node| Some(*node) != tried);
+        // Ignore a leader with which this member has already lost contact, since `tried` is based on newer
+        // reports from peers.
+        let missed_in =
+            other().filter(|node| self.agent.has_lost_leader(node)).map(|_| member.group.lead().term);
+        loop {
+            if other().is_some() && missed_in != Some(member.group.lead().term) {
+                return;
+            }
+            if !roles.changed().await {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Polls the other voters until one names a different leader. Non-members are not notified of elections.
+    async fn poll_for_new_leader(&self, tried: Option<NodeId>) {
+        let pauses =
+            std::iter::repeat_n(FAST_PROBE_INTERVAL, FAST_PROBES).chain(std::iter::repeat(PROBE_DELAY));
+        for pause in pauses {
+            let voters = self.agent.known().map(|known| known.voters).unwrap_or_default();
+            let others: Vec<_> =
+                voters.iter().map(|voter| voter.node).filter(|node| Some(*node) != tried).collect();
+            if let Some(other) = self.agent.sample(&others, 1).pop() {
+                let body = self.agent.envelope(RequestBody::Discover);
+                let reply = tokio::time::timeout(PROBE_DELAY, self.call_node(other, &body)).await;
+                let leader = reply.ok().and_then(Result::ok).and_then(|reply| reply.leader());
+                if leader.is_some() && leader != tried {
+                    return;
+                }
+            }
+            tokio::time::sleep(pause).await;
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 //! voter can become leader and name the requester in each command. Sessions, queue positions and writers
 //! belong to the original requester.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -18,31 +18,21 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use macula_proto::NodeId;
 use macula_transport::Transport;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::messenger::{CHANGE_TIMEOUT, Messenger, REPLY_TIMEOUT};
+use super::server::Responder;
 use crate::LogStore;
 use crate::group::error::{CoordinationError, Result};
-use crate::group::member::agent::{Agent, Member};
-use crate::group::wire::client::{CHANGE_TIMEOUT, REPLY_TIMEOUT};
+use crate::group::member::agent::Member;
 use crate::group::wire::message::{Forwarded, Outcome, Reply, RequestBody};
 use crate::objects::{QueueOperation, Request};
 
 /// Time without a reply after which the direct route is probed.
 const PROBE_DELAY: Duration = Duration::from_millis(100);
 
-/// Time for which a probe result stays valid.
-const PROBE_TTL: Duration = Duration::from_secs(1);
-
-/// Time after which the connection to an unresponsive live node is suspect, since the node's address may have
-/// changed.
-const STALE_AFTER: Duration = Duration::from_secs(3);
-
 /// Timeout of the final probe before reconnecting.
 const STALE_ANSWER: Duration = Duration::from_secs(2);
-
-/// Maximum number of cached probe results.
-const PROBE_RESULTS_MAX: usize = 32;
 
 /// Delay before trying an additional forwarder.
 const NEXT_ROUTE_DELAY: Duration = Duration::from_millis(25);
@@ -61,50 +51,6 @@ const WATCH_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const SILENCE_PROBE_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const SILENCE_PROBE_INTERVAL_MAX: Duration = Duration::from_secs(600);
 const SILENCE_FACTOR: u32 = 3;
-
-/// The latest result of probing a node.
-#[derive(Clone, Copy, Debug)]
-struct ProbeResult {
-    is_reached: bool,
-    /// Time at which `is_reached` last changed.
-    since: Instant,
-    at: Instant,
-}
-
-/// Direct reachability of other nodes.
-#[derive(Debug, Default)]
-pub(crate) struct Reach {
-    found: Mutex<BTreeMap<NodeId, ProbeResult>>,
-    /// Target and time of the last successfully forwarded request.
-    relayed: Mutex<Option<(NodeId, Instant)>>,
-}
-
-impl Reach {
-    fn note(&self, node: NodeId, is_reached: bool) {
-        let mut all = self.found.lock();
-        let at = Instant::now();
-        if all.len() >= PROBE_RESULTS_MAX {
-            all.clear();
-        }
-        let before = all.get(&node).filter(|found| found.is_reached == is_reached);
-        let since = before.map_or(at, |found| found.since);
-        all.insert(node, ProbeResult { is_reached, since, at });
-    }
-
-    fn found(&self, node: &NodeId) -> Option<ProbeResult> {
-        self.found.lock().get(node).copied()
-    }
-
-    /// Returns whether `node` has been unreachable for [`STALE_AFTER`].
-    fn is_stale(&self, node: &NodeId) -> bool {
-        self.found(node).is_some_and(|found| !found.is_reached && found.since.elapsed() >= STALE_AFTER)
-    }
-
-    /// Returns whether requests recently reached `node` through a forwarder.
-    pub(crate) fn is_forwarded_to(&self, node: &NodeId) -> bool {
-        self.relayed.lock().is_some_and(|(to, at)| to == *node && at.elapsed() < PROBE_TTL * 2)
-    }
-}
 
 /// Returns whether `body` may be forwarded. Offers may not, since a member needs a direct link to the
 /// leader.
@@ -135,14 +81,14 @@ const fn may_repeat(body: &RequestBody) -> bool {
 }
 
 /// The requester's side.
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> Messenger<T, S> {
     /// Sends a request to the presumed leader, directly or through another voter.
     pub(crate) async fn call_leader(&self, node: NodeId, body: RequestBody) -> Result<Reply> {
-        let envelope = self.envelope(body);
+        let envelope = self.agent.envelope(body);
         if !is_forwardable(&envelope.body) {
             return self.call_node(node, &envelope).await;
         }
-        if !self.is_unreachable(&node) || self.forwarders(&node).is_empty() {
+        if !self.agent.is_unreachable(&node) || self.forwarders(&node).is_empty() {
             tokio::select! {
                 answered = self.call_node(node, &envelope) => match answered {
                     Err(CoordinationError::Unreachable(_)) if !self.forwarders(&node).is_empty() => {}
@@ -155,27 +101,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Box::pin(self.call_via_forwarders(node, envelope.body)).await
     }
 
-    /// Returns whether `node` is known to be unreachable from here.
-    pub(crate) fn is_unreachable(&self, node: &NodeId) -> bool {
-        self.pipeline.reach.found(node).is_some_and(|found| !found.is_reached) || self.has_lost_leader(node)
-    }
-
-    /// Returns whether `node` is this member's leader and its heartbeats have stopped.
-    pub(crate) fn has_lost_leader(&self, node: &NodeId) -> bool {
-        self.member().is_some_and(|member| {
-            member.group.leader().is_some_and(|leader| leader.node == *node)
-                && member.group.time_since_contact() >= member.group.timing().silence_max()
-        })
-    }
-
     /// Completes once `node` turns out to be unreachable and a forwarder is available.
     async fn wait_until_unreachable(&self, node: NodeId) {
         loop {
             tokio::time::sleep(PROBE_DELAY).await;
-            let recent = self.pipeline.reach.found(&node).filter(|found| found.at.elapsed() < PROBE_TTL);
-            let is_reached = match recent {
-                Some(found) => found.is_reached,
-                None => !self.has_lost_leader(&node) && Box::pin(self.probe(node)).await,
+            let is_reached = match self.agent.reach.recent(&node) {
+                Some(is_reached) => is_reached,
+                None => !self.agent.has_lost_leader(&node) && Box::pin(self.probe(node)).await,
             };
             if !is_reached && !self.forwarders(&node).is_empty() {
                 return;
@@ -186,17 +118,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns whether `node` answers a discovery request. Such a request does not have to wait for the
     /// node's disk.
     pub(crate) async fn probe(&self, node: NodeId) -> bool {
-        let reach = &self.pipeline.reach;
-        let is_stale = self.pipeline.reach.is_stale(&node);
-        let round_trip = self.env.peers.round_trip(&node).unwrap_or_default();
-        let brief = self.config.timing.stretched(round_trip).lease().min(REPLY_TIMEOUT / 2);
+        let reach = &self.agent.reach;
+        let is_stale = self.agent.reach.is_stale(&node);
+        let round_trip = self.agent.env.peers.round_trip(&node).unwrap_or_default();
+        let brief = self.agent.config.timing.stretched(round_trip).lease().min(REPLY_TIMEOUT / 2);
         let timeout = if is_stale { STALE_ANSWER } else { brief };
-        let body = self.envelope(RequestBody::Discover);
+        let body = self.agent.envelope(RequestBody::Discover);
         let is_reached =
             matches!(tokio::time::timeout(timeout, self.call_node(node, &body)).await, Ok(Ok(_)));
-        if is_stale && !is_reached && !self.env.peers.is_gone(&node) {
-            self.env.peers.reconnect(&node);
-            reach.found.lock().remove(&node);
+        if is_stale && !is_reached && !self.agent.env.peers.is_gone(&node) {
+            self.agent.env.peers.reconnect(&node);
+            reach.forget(&node);
         }
         reach.note(node, is_reached);
         is_reached
@@ -205,11 +137,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Completes when `node` becomes unreachable. Probes periodically, since a passive watcher would not
     /// notice. `heard` returns the time of the last change that `node` sent.
     pub(crate) async fn until_lost(&self, node: NodeId, heard: impl Fn() -> Instant) {
-        let peers = &self.env.peers;
+        let peers = &self.agent.env.peers;
         let mut probed = Instant::now();
         let mut next_round = probed + WATCH_PROBE_INTERVAL;
         let mut was_doubted = false;
-        while !self.is_unreachable(&node) || self.probe(node).await {
+        while !self.agent.is_unreachable(&node) || self.probe(node).await {
             tokio::time::sleep(WATCH_CHECK_INTERVAL).await;
             let now = Instant::now();
             let heard = heard();
@@ -220,7 +152,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             was_doubted = is_doubted;
             if now >= next_round {
                 next_round = now + WATCH_PROBE_INTERVAL;
-                is_due |= is_doubted || !self.saves_traffic();
+                is_due |= is_doubted || !self.agent.saves_traffic();
             }
             if is_due {
                 probed = now;
@@ -232,7 +164,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Completes once `node` is reachable.
     async fn wait_until_reachable(&self, node: NodeId) {
         loop {
-            self.env.peers.insist(&node);
+            self.agent.env.peers.insist(&node);
             if self.probe(node).await {
                 return;
             }
@@ -243,12 +175,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the voters that could forward to `leader`, in random order.
     fn forwarders(&self, leader: &NodeId) -> Vec<NodeId> {
         // Include reported voters, since the configuration of a returning member may be outdated.
-        let reported = self.known().map(|known| known.voters).unwrap_or_default();
+        let reported = self.agent.known().map(|known| known.voters).unwrap_or_default();
         let voters: BTreeSet<NodeId> =
-            self.voters().iter().chain(&reported).map(|voter| voter.node).collect();
-        let is_route = |node: &NodeId| node != leader && *node != self.me() && !self.env.peers.is_gone(node);
+            self.agent.voters().iter().chain(&reported).map(|voter| voter.node).collect();
+        let is_route =
+            |node: &NodeId| node != leader && *node != self.agent.me() && !self.agent.env.peers.is_gone(node);
         let routes: Vec<NodeId> = voters.into_iter().filter(is_route).collect();
-        self.sample(&routes, routes.len())
+        self.agent.sample(&routes, routes.len())
     }
 
     /// Tries forwarders until one returns the leader's reply or names another leader.
@@ -260,8 +193,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // forwarder with outdated information may never reply.
         let (ways_max, delay) =
             if may_repeat(&body) { (usize::MAX, Duration::ZERO) } else { (1, PROBE_DELAY) };
-        let direct = self.envelope(body.clone());
-        let relayed = self.envelope(RequestBody::Forwarded(Box::new(Forwarded { requester: None, body })));
+        let direct = self.agent.envelope(body.clone());
+        let relayed =
+            self.agent.envelope(RequestBody::Forwarded(Box::new(Forwarded { requester: None, body })));
         let mut in_flight = FuturesUnordered::new();
         let mut busy = Vec::new();
         let mut is_reached = false;
@@ -281,7 +215,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                         && is_from_leader(&leader, &reply)
                     {
                         if route != leader {
-                            *self.pipeline.reach.relayed.lock() = Some((leader, Instant::now()));
+                            self.agent.reach.note_forwarded(leader);
                         }
                         return Ok(reply);
                     }
@@ -319,7 +253,7 @@ fn is_from_leader(leader: &NodeId, reply: &Reply) -> bool {
 }
 
 /// The forwarder's and the leader's side.
-impl<T: Transport, S: LogStore> Agent<T, S> {
+impl<T: Transport, S: LogStore> Responder<T, S> {
     /// Handles a forwarded request, by relaying it or by answering it as the leader.
     pub(crate) fn forward<'a>(
         &'a self,
@@ -329,18 +263,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
             let Forwarded { requester, body } = forwarded;
-            let refused = |why: &str| self.refuse(Outcome::BadQuestion, why);
+            let refused = |why: &str| self.agent.refuse(Outcome::BadQuestion, why);
             if !is_forwardable(&body) {
                 return refused("this request cannot be forwarded");
             }
             let leader = member.group.leader().map(|leader| leader.node);
             match requester {
                 Some(requester) if member.group.lead().voters.iter().any(|voter| voter.node == from) => {
-                    self.answer(requester, self.envelope(body)).await
+                    self.answer(requester, self.agent.envelope(body)).await
                 }
                 Some(_) => refused("only a voter may forward another node's request"),
-                None if leader == Some(self.me()) => self.answer(from, self.envelope(body)).await,
-                None => match leader.filter(|leader| !self.has_lost_leader(leader)) {
+                None if leader == Some(self.agent.me()) => self.answer(from, self.agent.envelope(body)).await,
+                None => match leader.filter(|leader| !self.agent.has_lost_leader(leader)) {
                     Some(leader) => self.relay(from, leader, body).await,
                     None => self.not_leader(None),
                 },
@@ -351,13 +285,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Relays a request to the leader and returns the reply.
     async fn relay(&self, requester: NodeId, leader: NodeId, body: RequestBody) -> Reply {
         let timeout = if matches!(body, RequestBody::Manage(_)) { CHANGE_TIMEOUT } else { REPLY_TIMEOUT };
-        let body =
-            self.envelope(RequestBody::Forwarded(Box::new(Forwarded { requester: Some(requester), body })));
-        let asking = tokio::time::timeout(timeout, self.call_node(leader, &body));
+        let body = self
+            .agent
+            .envelope(RequestBody::Forwarded(Box::new(Forwarded { requester: Some(requester), body })));
+        let asking = tokio::time::timeout(timeout, self.messenger.call_node(leader, &body));
         let reply = tokio::select! {
             reply = asking => reply.ok().and_then(Result::ok),
-            () = self.wait_for_other_leader(Some(leader)) => None,
+            () = self.messenger.wait_for_other_leader(Some(leader)) => None,
         };
-        reply.unwrap_or_else(|| self.reply(Outcome::Unknown))
+        reply.unwrap_or_else(|| self.agent.reply(Outcome::Unknown))
     }
 }

@@ -122,7 +122,7 @@ async fn only_voters_may_forward() {
         let body = RequestBody::Forwarded(Box::new(Forwarded { requester, body }));
         RequestEnvelope { realm: Realm::default(), group: None, body }
     };
-    let from_client = mesh.node(client).agent();
+    let from_client = &mesh.node(client).default_client().messenger;
     let reported = from_client
         .call_node(mesh.node(leader).me(), &envelope(Some(victim), RequestBody::Request(open.clone())))
         .await
@@ -177,8 +177,8 @@ async fn non_idempotent_requests_use_one_route_at_a_time() {
         transport.connect(Target::Id(requester)).await.unwrap();
     }
     mesh.cut(leader, client);
-    let agent = mesh.node(client).agent();
-    assert!(!agent.probe(lead).await);
+    let messenger = &mesh.node(client).default_client().messenger;
+    assert!(!messenger.probe(lead).await);
     let log: LogName = "orders".parse().unwrap();
     for (body, routes) in [
         (RequestBody::Manage(Manage::Transfer(None)), 1),
@@ -186,7 +186,7 @@ async fn non_idempotent_requests_use_one_route_at_a_time() {
         (RequestBody::Request(Request::Retain { log, retention: Retention::default() }), 1),
         (RequestBody::Query(Query::Logs(None)), 2),
     ] {
-        let asking = agent.call_leader(lead, body.clone());
+        let asking = messenger.call_leader(lead, body.clone());
         assert!(tokio::time::timeout(Duration::from_millis(500), asking).await.is_err());
         let forwarded = silent.0.lock().iter().filter(|forwarded| **forwarded == body).count();
         assert_eq!(forwarded, routes, "{body:?}");

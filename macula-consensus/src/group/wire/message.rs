@@ -1,37 +1,20 @@
 //! Requests and replies of the group protocol, and their encoding as frames.
 
 use bytes::Bytes;
-use macula_proto::{Frame, FrameKind, NodeId, ProtoError, Realm, RealmError, decode, wire};
+use macula_proto::{Frame, FrameKind, NodeId, ProtoError, Realm, decode, wire};
 use prost::Message as _;
 
+use super::fields::{MessageError, NO_STORAGE, names_in, names_out, node_in};
 use crate::group::member::compare::VoterState;
-use crate::group::member::replica::{NO_STORAGE, names_in, names_out};
 use crate::group::session::query::{Query, QueryResult};
 use crate::lease::KeepAlive;
 use crate::objects::codec::id_out;
-use crate::objects::{CodecError, Epoch, FencingToken, GroupVersion, Request};
+use crate::objects::{Epoch, FencingToken, GroupVersion, Request};
 use crate::raft::codec::{self as raft, group_of, group_parts, voter_in, voter_out};
 use crate::{GroupId, VoterId};
 
 /// Maximum number of voters in a reply.
 const VOTERS_MAX: usize = 16;
-
-/// An error from decoding a request or reply.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum MessageError {
-    #[error(transparent)]
-    Proto(#[from] ProtoError),
-    #[error(transparent)]
-    Message(#[from] macula_proto::MessageError),
-    #[error(transparent)]
-    Codec(#[from] CodecError),
-    #[error(transparent)]
-    Raft(#[from] raft::CodecError),
-    #[error(transparent)]
-    Realm(#[from] RealmError),
-    #[error("{0}")]
-    Wrong(&'static str),
-}
 
 /// The body of a request.
 #[derive(Clone, Debug, PartialEq)]
@@ -314,9 +297,4 @@ impl Manage {
             Change::Transfer(node) => Self::Transfer(Some(node_in(&node)?)),
         })
     }
-}
-
-/// Decodes a node id.
-pub(crate) fn node_in(bytes: &Bytes) -> Result<NodeId, MessageError> {
-    Ok(NodeId::try_from(bytes.as_ref()).map_err(CodecError::from)?)
 }

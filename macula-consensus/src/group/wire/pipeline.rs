@@ -7,24 +7,16 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesOrdered;
 use macula_proto::erase::boxed;
 use macula_proto::{Frame, NodeId};
-use macula_transport::{FrameBatch, ResetCode, StreamRx, StreamTx, Transport};
+use macula_transport::{FrameBatch, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::LogStore;
-use crate::group::error::{CoordinationError, Result};
-use crate::group::member::agent::Agent;
-use crate::group::wire::forwarding::Reach;
-use crate::group::wire::message::{Reply, RequestBody, RequestEnvelope};
-use crate::objects::GroupVersion;
+use crate::group::error::Result;
 
 /// Maximum number of unanswered requests on a stream. Further senders wait.
-const UNANSWERED_MAX: usize = 1_024;
+pub(super) const UNANSWERED_MAX: usize = 1_024;
 
 /// Maximum number of frames sent in one batch.
 const BATCH_MAX: usize = 64;
@@ -36,8 +28,6 @@ const LINGER: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct RequestPipeline {
     open: Mutex<Option<(NodeId, Requests)>>,
-    /// Direct reachability of the nodes that requests go to.
-    pub(crate) reach: Reach,
 }
 
 type Requests = mpsc::Sender<PendingRequest>;
@@ -89,7 +79,7 @@ impl RequestPipeline {
     }
 }
 
-const STREAM_ENDED: &str = "the stream ended without an answer";
+pub(super) const STREAM_ENDED: &str = "the stream ended without an answer";
 
 /// Guard for an outstanding request. If it is dropped unanswered, the stream may be stuck, so the next
 /// request opens a new one.
@@ -171,89 +161,6 @@ async fn send_all(
         }
     }
     let _ = tx.finish();
-}
-
-/// The client side.
-impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Sends one request to `node`, without retries.
-    pub(crate) async fn call_node(&self, node: NodeId, envelope: &RequestEnvelope) -> Result<Reply> {
-        if let RequestBody::Request(request) = &envelope.body
-            && request.version() > GroupVersion::FIRST
-            && let Some(refused) = Box::pin(self.refused_for(node, request)).await?
-        {
-            return Ok(refused);
-        }
-        let broken = |cause: &dyn std::fmt::Display| CoordinationError::Protocol(cause.to_string());
-        let frame = envelope.to_frame().map_err(|cause| broken(&cause))?;
-        let answer = match envelope.body {
-            RequestBody::Request(_) => self.pipeline.call(&self.env.transport, node, frame).await,
-            _ => self.call_on_own_stream(node, frame).await,
-        };
-        let frame = answer.map_err(CoordinationError::Unreachable)?;
-        let reply = Reply::from_frame(&frame).map_err(|cause| broken(&cause))?;
-        self.versions.note(node, reply.version);
-        if let Some(info) = &reply.info {
-            self.learn(node, info);
-        }
-        Ok(reply)
-    }
-
-    /// Sends a request on its own stream, avoiding head-of-line blocking.
-    pub(crate) async fn call_on_own_stream(&self, node: NodeId, frame: Frame) -> Result<Frame, String> {
-        let stream = self.env.transport.stream(node, frame).await;
-        let (mut tx, mut rx) = stream.map_err(|cause| cause.to_string())?;
-        tx.finish().map_err(|cause| cause.to_string())?;
-        rx.recv().await.map_err(|cause| cause.to_string())?.ok_or_else(|| STREAM_ENDED.into())
-    }
-}
-
-/// The server side.
-impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Serves the requests on a stream and replies in order.
-    pub(crate) async fn serve_requests(
-        &self,
-        from: NodeId,
-        first: RequestEnvelope,
-        tx: &mut impl StreamTx,
-        rx: &mut impl StreamRx,
-    ) {
-        self.need();
-        let mut answers = FuturesOrdered::new();
-        let mut is_over = false;
-        answers.push_back(self.answer(from, first));
-        while !(is_over && answers.is_empty()) {
-            tokio::select! {
-                received = rx.recv(), if !is_over && answers.len() < UNANSWERED_MAX => match received {
-                    Ok(Some(frame)) => match RequestEnvelope::from_frame(&frame) {
-                        Ok(envelope) if envelope.realm == self.realm => answers.push_back(self.answer(from, envelope)),
-                        _ => {
-                            rx.stop(ResetCode::PROTOCOL);
-                            return tx.reset(ResetCode::PROTOCOL);
-                        }
-                    },
-                    Ok(None) => is_over = true,
-                    Err(_) => return,
-                },
-                Some(reply) = answers.next() => {
-                    let mut batch = FrameBatch::default();
-                    let mut next = Some(reply);
-                    while let Some(reply) = next {
-                        let Some(frame) = framed(&reply) else { return tx.reset(ResetCode::PROTOCOL) };
-                        batch.push(frame);
-                        next = answers.next().now_or_never().flatten();
-                    }
-                    if tx.send_batch(batch).await.is_err() {
-                        return;
-                    }
-                }
-            }
-        }
-        let _ = tx.finish();
-    }
-}
-
-fn framed(reply: &Reply) -> Option<Frame> {
-    reply.to_frame().inspect_err(|cause| tracing::error!(%cause, "could not encode an answer")).ok()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use macula_proto::{FrameKind, wire};
 use macula_transport::memory::{Faults, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
-use macula_transport::{Inbound, LaneId, PeerEvent};
+use macula_transport::{Inbound, LaneId, PeerEvent, ResetCode};
 use tokio_util::sync::CancellationToken;
 
 use super::*;

@@ -10,8 +10,9 @@ use super::super::limits::Bounded;
 use super::super::position::{
     Epoch, FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId, WriterId, WriterSequence,
 };
-use super::super::version::GroupVersion;
-use super::{CodecError, millis};
+use super::CodecError;
+use crate::objects::group_version::GroupVersion;
+use crate::objects::limits::millis;
 
 impl Answer {
     pub(super) fn to_wire(&self) -> wire::ObjectAnswer {

@@ -7,8 +7,8 @@ use prost::Message;
 
 use super::super::command::{Command, Request};
 use super::super::position::{Epoch, LogIndex, SessionId};
-use super::super::version::GroupVersion;
 use super::{CodecError, id_out, pack, unpack};
+use crate::objects::group_version::GroupVersion;
 
 impl Command {
     pub(super) fn to_wire(&self) -> wire::ObjectCommand {

@@ -8,12 +8,13 @@ use macula_proto::wire;
 use macula_proto::wire::log_queue::Operation;
 
 use super::super::answer::Refusal;
-use super::super::consumer::{ConsumerOptions, Handout, Settings};
+use super::super::consumer::{Handout, Settings};
 use super::super::limits::{Bounded, OPEN_ENTRIES_MAX};
 use super::super::position::{ConsumerId, LogOffset, Nonce, RequestId, SessionId};
-use super::super::queue::QueueOperation;
 use super::request::{self, check_entries, check_size};
-use super::{CodecError, millis, pack, unpack};
+use super::{CodecError, pack, unpack};
+use crate::objects::command::{ConsumerOptions, QueueOperation};
+use crate::objects::limits::millis;
 
 impl QueueOperation {
     pub(super) fn check(&self) -> Result<(), Refusal> {

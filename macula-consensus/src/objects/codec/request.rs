@@ -7,13 +7,15 @@ use macula_proto::wire;
 use macula_proto::wire::object_request::Kind;
 
 use super::super::answer::Refusal;
-use super::super::command::{LockMode, Request, Retention};
+use super::super::command::{Request, Retention};
 use super::super::limits::{
     APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, Bounded, TTL_MAX, TTL_MIN, VALUE_BYTES_MAX,
 };
 use super::super::position::{FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
-use super::super::queue::QueueOperation;
-use super::{CodecError, millis, split_one};
+use super::{CodecError, split_one};
+use crate::objects::change::LockMode;
+use crate::objects::command::QueueOperation;
+use crate::objects::limits::millis;
 
 impl Request {
     /// Checks the limits that do not depend on the group's state.

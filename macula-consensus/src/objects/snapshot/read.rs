@@ -10,7 +10,7 @@ use macula_proto::{NodeId, UnixMillis, wire};
 use super::super::age::AgeClock;
 use super::super::capture::{Capture, CaptureInfo};
 use super::super::codec::CodecError;
-use super::super::command::{LockMode, Retention};
+use super::super::command::Retention;
 use super::super::consumer::{Consumer, Gap, OpenEntry, Settings, Worker};
 use super::super::election::{Candidate, Election};
 use super::super::limits::{DISMISSED_MAX, Limits, TTL_MAX, TTL_MIN, VALUE_BYTES_MAX};
@@ -24,9 +24,10 @@ use super::super::position::{
 use super::super::recovery::{self, RECOVERIES_MAX};
 use super::super::session::Session;
 use super::super::time_index::TimeIndex;
-use super::super::version::GroupVersion;
 use super::super::window::RequestWindow;
 use super::SnapshotError;
+use crate::objects::change::LockMode;
+use crate::objects::group_version::GroupVersion;
 
 /// Reads records one at a time, adding each object once it is complete.
 pub(super) struct Reader {

@@ -6,8 +6,7 @@ use macula_proto::wire::object_record::Kind;
 
 use super::super::age::AgeClock;
 use super::super::capture::Capture;
-use super::super::codec::{id_out, millis};
-use super::super::command::LockMode;
+use super::super::codec::id_out;
 use super::super::consumer::Consumer;
 use super::super::election::{Candidate, Election};
 use super::super::lock::{Lock, Wait};
@@ -17,8 +16,10 @@ use super::super::names::{ConsumerName, ElectionName, LockName, LogName};
 use super::super::position::{FencingToken, SessionId, WriterId};
 use super::super::recovery;
 use super::super::session::Session;
-use super::super::version::GroupVersion;
 use super::put_record;
+use crate::objects::change::LockMode;
+use crate::objects::group_version::GroupVersion;
+use crate::objects::limits::millis;
 
 #[derive(Default)]
 pub(super) struct Writer {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use macula_proto::{NetworkInfo, NodeId, Timestamp};
 
-use super::{CAUGHT_UP_ENTRIES, LEARNERS_MAX, Planner, Presence, Step};
+use super::{CAUGHT_UP_ENTRIES, LEARNERS_MAX, Planner, Presence};
 use crate::group::leader::location::{Location, Locations, SETTLE_TIME};
-use crate::group::leader::placement::{Candidate, Placement, Seat};
+use crate::group::leader::placement::{Candidate, Placement, Seat, Step};
 use crate::raft::{GroupStatus, VoterId};
 
 /// Time a returning member must stay up before it can become a voter or the leader, so that a node in a crash
