@@ -10,18 +10,21 @@
 //! enough for a difference to reach all of them. The interval grows while a shard does not change. It
 //! can grow to hours, because a replica that has an update which the others lack has itself changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
 use super::backoff;
-use super::message::{LIST_MAX, Message, PARTS};
+use super::message::{LIST_MAX, Message};
 use super::object::ObjectId;
 use super::object_table::{ObjectEntry, tag};
-use super::placement::{SHARDS, Shard};
-use super::replica::{Now, Replica};
+use crate::now::Now;
+use crate::object_table::{ObjectTable, part_of};
+use crate::peer_queues::PeerQueues;
+use crate::placement::Placement;
+use crate::shard::{PARTS, SHARDS, Shard};
 
 /// Comparison interval of a shard that is changing. It doubles each time the shard is found unchanged.
 const PERIOD: Duration = Duration::from_secs(30);
@@ -43,6 +46,15 @@ const COMPARISON_TIMEOUT: Duration = Duration::from_secs(600);
 /// Number of peers that must confirm this node's copy of a shard before it counts as complete. One is not
 /// enough, because that peer could be wrong.
 const CONFIRMATIONS_MIN: usize = 2;
+
+#[derive(Debug)]
+pub(crate) struct AntiEntropy {
+    /// The anti-entropy state of each shard.
+    shard_sync: Vec<ShardSync>,
+    /// Shards for which a peer sent digests, for example in a handover, although this node was not one of
+    /// their replicas.
+    offered_shards: BTreeSet<Shard>,
+}
 
 /// Anti-entropy state of one shard that this node replicates.
 #[derive(Debug, Default)]
@@ -69,6 +81,13 @@ struct LastComparison {
     at: Timestamp,
     /// Whether this node received everything that the peer had.
     is_synced: bool,
+}
+
+/// The content of a [`Message::List`].
+pub(crate) struct DigestList<'a> {
+    pub(crate) parts: u64,
+    pub(crate) tags: (u64, u64),
+    pub(crate) objects: &'a [(u64, u64)],
 }
 
 /// A comparison in progress.
@@ -196,20 +215,87 @@ impl ShardSync {
     }
 }
 
-impl Replica {
-    /// Starts the comparisons that are due.
-    pub(super) fn compare(&mut self, now: Now) {
-        // A handover runs its own comparisons, whose replies could not be told apart from these.
-        if self.handover.is_some() {
-            return;
+const fn has_part(parts: u64, tag: u64) -> bool {
+    parts >> part_of(tag) & 1 == 1
+}
+
+impl AntiEntropy {
+    pub(crate) fn new() -> Self {
+        Self {
+            shard_sync: Shard::all().map(|_| ShardSync::default()).collect(),
+            offered_shards: BTreeSet::new(),
         }
+    }
+
+    pub(crate) fn shard(&mut self, shard: Shard) -> &mut ShardSync {
+        &mut self.shard_sync[shard.index()]
+    }
+
+    pub(crate) fn was_offered(&self, shard: Shard) -> bool {
+        self.offered_shards.contains(&shard)
+    }
+
+    pub(crate) fn lost(&mut self, now: Timestamp, node: &NodeId) {
+        self.shard_sync.iter_mut().for_each(|shard| shard.lost(now, node));
+    }
+
+    /// Records a peer's final message, and returns whether it belongs to a running comparison.
+    pub(crate) fn on_done(&mut self, from: &NodeId, shard: Shard, is_all: bool, is_complete: bool) -> bool {
+        let Some(comparison) = self.shard(shard).comparison.as_mut().filter(|it| it.with == *from) else {
+            return false;
+        };
+        comparison.result = Some(CompareDone { is_all, is_complete });
+        true
+    }
+
+    /// Returns whether this node is a replica of the shard and has all its objects.
+    pub(crate) fn is_complete(&self, placement: &Placement, shard: Shard) -> bool {
+        let is_alone = || placement.others(shard).is_empty();
+        placement.is_mine(shard) && (self.shard_sync[shard.index()].is_complete() || is_alone())
+    }
+
+    /// Returns the number of shards that this node replicates, and how many of them are complete.
+    pub(crate) fn shard_counts(&self, placement: &Placement) -> (usize, usize) {
+        let is_mine = |shard: &Shard| placement.is_mine(*shard);
+        let complete = Shard::all().filter(|shard| self.is_complete(placement, *shard)).count();
+        (Shard::all().filter(is_mine).count(), complete)
+    }
+
+    /// Returns the number of objects in this node's shards that have fewer than `wanted` confirmed replicas,
+    /// and the lowest replica count among them.
+    pub(crate) fn under_replicated(
+        &self,
+        placement: &Placement,
+        table: &ObjectTable,
+        wanted: usize,
+    ) -> (usize, usize) {
+        let mut objects = 0;
+        let mut fewest = wanted;
+        for shard in Shard::all().filter(|shard| placement.is_mine(*shard)) {
+            let replicas = 1 + self.shard_sync[shard.index()].confirmed_replicas();
+            if replicas < wanted && table.len_of(shard) > 0 {
+                objects += table.len_of(shard);
+                fewest = fewest.min(replicas);
+            }
+        }
+        (objects, fewest)
+    }
+
+    /// Starts the comparisons that are due.
+    pub(crate) fn start_due(
+        &mut self,
+        peers: &mut PeerQueues,
+        placement: &Placement,
+        table: &ObjectTable,
+        now: Now,
+    ) {
         let mut sums: BTreeMap<NodeId, Vec<(Shard, u64)>> = BTreeMap::new();
-        for shard in Shard::all().filter(|shard| self.placement.is_mine(*shard)) {
-            let others = self.placement.others(shard);
-            let sum = self.table.sum(shard);
+        for shard in Shard::all().filter(|shard| placement.is_mine(*shard)) {
+            let others = placement.others(shard);
+            let sum = table.sum(shard);
             let shard_sync = &mut self.shard_sync[shard.index()];
             if let Some(Comparison { with, since, .. }) = shard_sync.comparison {
-                let last_heard = self.peers.get(&with).map_or(since, |peer| peer.last_heard.max(since));
+                let last_heard = peers.get(&with).map_or(since, |peer| peer.last_heard.max(since));
                 if now.clock.since(last_heard) < IDLE_TIMEOUT && now.clock.since(since) < COMPARISON_TIMEOUT {
                     continue;
                 }
@@ -221,76 +307,103 @@ impl Replica {
             }
         }
         for (with, sums) in sums {
-            self.send(with, Message::Sums(sums));
+            peers.send(with, Message::Sums(sums));
         }
     }
 
-    pub(super) fn on_sums(&mut self, now: Now, from: NodeId, sums: &[(Shard, u64)]) {
+    /// Answers a peer's digests, and returns how many of them differ.
+    pub(crate) fn on_sums(
+        &mut self,
+        peers: &mut PeerQueues,
+        placement: &Placement,
+        table: &ObjectTable,
+        now: Now,
+        from: NodeId,
+        sums: &[(Shard, u64)],
+    ) -> u64 {
+        let mut differences = 0;
         let mut result: BTreeMap<CompareDone, Vec<Shard>> = BTreeMap::new();
         for (shard, sum) in sums.iter().take(SHARDS) {
-            if !self.placement.is_mine(*shard) {
+            if !placement.is_mine(*shard) {
                 self.offered_shards.insert(*shard);
             }
-            let own = self.table.sum(*shard);
-            let others = self.placement.others(*shard);
-            self.tally.differences += u64::from(own != *sum);
+            let own = table.sum(*shard);
+            let others = placement.others(*shard);
+            differences += u64::from(own != *sum);
             if own == *sum {
                 if others.contains(&from) {
                     let shard_sync = &mut self.shard_sync[shard.index()];
                     shard_sync.compared.insert(from, LastComparison { at: now.clock, is_synced: true });
                     shard_sync.update_completeness(others);
                 }
-                let is_complete = self.is_complete(*shard);
+                let is_complete = self.is_complete(placement, *shard);
                 result.entry(CompareDone { is_all: true, is_complete }).or_default().push(*shard);
-            } else if self.is_full(&from) {
+            } else if peers.is_full(&from) {
                 result.entry(CompareDone { is_all: false, is_complete: false }).or_default().push(*shard);
             } else if *sum == 0 {
-                self.on_list(from, *shard, u64::MAX, (0, u64::MAX), &[]);
+                self.on_list(
+                    peers,
+                    placement,
+                    table,
+                    from,
+                    *shard,
+                    DigestList { parts: u64::MAX, tags: (0, u64::MAX), objects: &[] },
+                );
             } else {
-                let sums = self.table.part_sums(*shard);
-                self.send(from, Message::Parts { shard: *shard, sums });
+                let sums = table.part_sums(*shard);
+                peers.send(from, Message::Parts { shard: *shard, sums });
             }
         }
         for (CompareDone { is_all, is_complete }, shards) in result {
-            self.send(from, Message::CompareDone { shards, is_all, is_complete });
+            peers.send(from, Message::CompareDone { shards, is_all, is_complete });
         }
+        differences
     }
 
     /// Replies to a peer's partition digests with a list of the objects in the partitions that differ.
-    pub(super) fn on_parts(&mut self, from: NodeId, shard: Shard, theirs: &[u64; PARTS]) {
+    pub(crate) fn on_parts(
+        &mut self,
+        peers: &mut PeerQueues,
+        table: &ObjectTable,
+        from: NodeId,
+        shard: Shard,
+        theirs: &[u64; PARTS],
+    ) {
         if let Some(comparison) = &mut self.shard_sync[shard.index()].comparison {
             comparison.has_difference = true;
         }
-        let own = self.table.part_sums(shard);
+        let own = table.part_sums(shard);
         let parts =
             (0..PARTS).filter(|part| own[*part] != theirs[*part]).fold(0, |parts, part| parts | 1 << part);
         let listed = |(id, entry): (&ObjectId, &ObjectEntry)| (tag(id), entry.digest());
-        let mut objects: Vec<_> = self.table.in_shard(shard).map(listed).collect();
+        let mut objects: Vec<_> = table.in_shard(shard).map(listed).collect();
         objects.retain(|(tag, digest)| *digest != 0 && has_part(parts, *tag));
         objects.sort_unstable();
         let mut tags = (0, u64::MAX);
         if let Some(spare) = objects.len().checked_sub(LIST_MAX).filter(|spare| *spare > 0) {
             // Pick a random window, so that every object is covered eventually.
-            objects.drain(..self.random.random_range(0..=spare));
+            objects.drain(..peers.random().random_range(0..=spare));
             objects.truncate(LIST_MAX);
             tags = (objects[0].0, objects[LIST_MAX - 1].0);
         }
-        self.send(from, Message::List { shard, parts, tags, objects });
+        peers.send(from, Message::List { shard, parts, tags, objects });
     }
 
     /// Handles a peer's object list: sends the objects that the peer lacks or that differ, and requests those
     /// that this node lacks.
-    pub(super) fn on_list(
+    pub(crate) fn on_list(
         &mut self,
+        peers: &mut PeerQueues,
+        placement: &Placement,
+        table: &ObjectTable,
         from: NodeId,
         shard: Shard,
-        parts: u64,
-        (first, last): (u64, u64),
-        objects: &[(u64, u64)],
+        list: DigestList<'_>,
     ) {
+        let DigestList { parts, tags: (first, last), objects } = list;
         let mut theirs: BTreeMap<u64, u64> = objects.iter().copied().collect();
         let mut differ = Vec::new();
-        for (id, entry) in self.table.in_shard(shard).filter(|(_, entry)| entry.digest() != 0) {
+        for (id, entry) in table.in_shard(shard).filter(|(_, entry)| entry.digest() != 0) {
             let tag = tag(id);
             let digest = theirs.remove(&tag);
             let is_listed = has_part(parts, tag) && (first..=last).contains(&tag);
@@ -299,48 +412,26 @@ impl Replica {
             }
         }
         let is_everything = (first, last) == (0, u64::MAX);
-        let is_all =
-            differ.iter().all(|(id, have_both)| self.send_object(from, id, *have_both)) && is_everything;
+        let is_all = differ.iter().all(|(id, have_both)| peers.send_object(table, from, id, *have_both))
+            && is_everything;
         if !theirs.is_empty() {
-            self.send(from, Message::Want { shard, tags: theirs.into_keys().collect() });
+            peers.send(from, Message::Want { shard, tags: theirs.into_keys().collect() });
         }
-        let is_complete = self.is_complete(shard);
-        self.send(from, Message::CompareDone { shards: vec![shard], is_all, is_complete });
+        let is_complete = self.is_complete(placement, shard);
+        peers.send(from, Message::CompareDone { shards: vec![shard], is_all, is_complete });
     }
 
-    pub(super) fn on_want(&mut self, from: NodeId, shard: Shard, tags: &[u64]) {
-        let is_wanted = |id: &&ObjectId| tags.binary_search(&tag(id)).is_ok();
-        let wanted: Vec<_> =
-            self.table.in_shard(shard).map(|(id, _)| id).filter(is_wanted).cloned().collect();
-        // Objects that do not fit in the outbox are picked up by the next comparison.
-        let _ = wanted.iter().all(|id| self.send_object(from, id, false));
-    }
-
-    pub(super) fn on_compare_done(
+    /// Finishes a comparison once the peer has sent its final message .
+    pub(crate) fn finish(
         &mut self,
+        placement: &Placement,
+        table: &ObjectTable,
         now: Now,
-        from: NodeId,
-        shards: &[Shard],
-        is_all: bool,
-        is_complete: bool,
+        with: &NodeId,
+        shard: Shard,
     ) {
-        for shard in shards.iter().take(SHARDS) {
-            let comparison = self.shard_sync[shard.index()].comparison.as_mut();
-            if let Some(comparison) = comparison.filter(|comparison| comparison.with == from) {
-                comparison.result = Some(CompareDone { is_all, is_complete });
-                self.end_comparison(now, &from, *shard);
-            }
-        }
-        self.compare(now);
-    }
-
-    /// Finishes a comparison once the peer has sent its final message and all pulls from it are done.
-    pub(super) fn end_comparison(&mut self, now: Now, with: &NodeId, shard: Shard) {
-        if self.is_pulling(with, shard) {
-            return;
-        }
-        let others = self.placement.others(shard);
-        let sum = self.table.sum(shard);
+        let others = placement.others(shard);
+        let sum = table.sum(shard);
         let shard_sync = &mut self.shard_sync[shard.index()];
         if let Some(comparison) =
             shard_sync.comparison.take_if(|one| one.with == *with && one.result.is_some())
@@ -349,23 +440,11 @@ impl Replica {
             shard_sync.end(now.clock, &comparison, result, sum, others);
         }
     }
-
-    /// Sends an object, or its bucket digests if it is large. Returns `false` if the peer's outbox is full.
-    pub(super) fn send_object(&mut self, to: NodeId, id: &ObjectId, wants_reply: bool) -> bool {
-        if self.is_full(&to) {
-            return false;
-        }
-        let Some(entry) = self.table.get(id) else { return true };
-        let message = Message::of_object(id, &entry.object, wants_reply);
-        self.send(to, message);
-        true
-    }
 }
 
-pub(super) const fn part_of(tag: u64) -> usize {
-    (tag >> 58) as usize
-}
-
-const fn has_part(parts: u64, tag: u64) -> bool {
-    parts >> part_of(tag) & 1 == 1
+pub(crate) fn on_want(peers: &mut PeerQueues, table: &ObjectTable, from: NodeId, shard: Shard, tags: &[u64]) {
+    let is_wanted = |id: &&ObjectId| tags.binary_search(&tag(id)).is_ok();
+    let wanted: Vec<_> = table.in_shard(shard).map(|(id, _)| id).filter(is_wanted).cloned().collect();
+    // Objects that do not fit in the outbox are picked up by the next comparison.
+    let _ = wanted.iter().all(|id| peers.send_object(table, from, id, false));
 }

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use macula_proto::NodeId;
 
 use super::blob_store::BlobKey;
-use super::blobs::BlobRef;
 use super::follow::EXPIRY_GRACE;
 use super::object::{Content, Kind, ObjectId};
 use super::object_table::ObjectTable;
-use super::placement::Shard;
-use super::replica::{Now, Replica};
+use super::replica::Replica;
+use crate::blob_store::BlobRef;
+use crate::now::Now;
+use crate::shard::Shard;
 
 /// A sealed value that refers to a blob.
 #[derive(Debug)]
@@ -111,7 +112,7 @@ impl Replica {
     pub(super) fn referenced_blobs(&mut self, now: Now) -> BTreeSet<BlobKey> {
         let table = &self.table;
         self.blobs.0.retain(|id, entry| register_value(table, id) == Some(&entry.record.value));
-        let may_collect = self.may_collect(now);
+        let may_collect = self.wall_clock.may_collect(&self.table, now);
         let is_over = |id: &ObjectId| {
             let expired_for = table.get(id).and_then(|entry| entry.object.expired_for(now.unix));
             may_collect && expired_for >= Some(EXPIRY_GRACE)
@@ -133,7 +134,8 @@ impl Replica {
         let mut holders_of = BTreeMap::new();
         let role = |record: Arc<BlobRecord>| {
             let shard = record.id.shard();
-            let holders: &Vec<NodeId> = holders_of.entry(shard).or_insert_with(|| self.blob_holders(shard));
+            let holders: &Vec<NodeId> =
+                holders_of.entry(shard).or_insert_with(|| self.placement.blob_holders(shard));
             let replicas = self.placement.of(shard);
             let fetches = |node: &NodeId| replicas.contains(&self.me) && replicas.contains(node);
             BlobRole {
@@ -148,12 +150,6 @@ impl Replica {
             }
         };
         records.into_iter().map(role).collect()
-    }
-
-    /// Returns the nodes that store a shard's blobs, nearest first: its replicas, with the next nearest nodes
-    /// in place of those that run an older release.
-    pub(super) fn blob_holders(&self, shard: Shard) -> Vec<NodeId> {
-        self.placement.nearest(shard, &self.outdated)
     }
 }
 
@@ -210,7 +206,7 @@ mod tests {
                     at(second),
                     &id,
                     &written.to_change(Bytes::from(content)),
-                    crate::write_acks::Durability::Synced,
+                    crate::outbox::Durability::Synced,
                 )
                 .unwrap();
         }
@@ -229,10 +225,10 @@ mod tests {
             (0..8).map(|number| ReplicaNode { node: node(number), is_durable: true }).collect();
         replica.placement.update(&members);
         let shard = Shard(0);
-        assert_eq!(replica.blob_holders(shard), replica.placement.of(shard));
-        replica.outdated = replica.placement.of(shard).iter().copied().collect();
-        let holders = replica.blob_holders(shard);
+        assert_eq!(replica.placement.blob_holders(shard), replica.placement.of(shard));
+        replica.placement.outdated = replica.placement.of(shard).iter().copied().collect();
+        let holders = replica.placement.blob_holders(shard);
         assert_eq!(holders.len(), members.len() - REPLICATION_FACTOR);
-        assert!(holders.iter().all(|node| !replica.outdated.contains(node)));
+        assert!(holders.iter().all(|node| !replica.placement.outdated.contains(node)));
     }
 }

@@ -14,9 +14,9 @@ use tokio::time::{Instant, timeout_at};
 use super::blob_index::{BlobRecord, BlobRole};
 use super::blob_store::BlobKey;
 use super::blob_transfer::TransferError;
-use super::follow::COPIES_MIN;
-use super::handover::{HandoverCause, HandoverError};
 use super::service::{RealmState, SharedState};
+use crate::error::{HandoverCause, HandoverError};
+use crate::placement::COPIES_MIN;
 
 /// Maximum number of blobs that are transferred at once.
 const TRANSFERS_MAX: usize = 4;
@@ -216,8 +216,8 @@ impl<T: Transport> SharedState<T> {
                 let replica = realm_state.replica.lock();
                 let mut skipped = skipped.lock().clone();
                 skipped.extend(replica.leaving_peers());
-                skipped.extend(&replica.outdated);
-                if replica.outdated.iter().any(|node| replica.placement.is_live(node)) {
+                skipped.extend(&replica.placement.outdated);
+                if replica.placement.outdated.iter().any(|node| replica.placement.is_live(node)) {
                     outcome = outcome.map_err(|earlier| earlier.max(HandoverCause::Refused));
                 }
                 replica.placement.nearest(record.id.shard(), &skipped)

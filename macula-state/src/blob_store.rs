@@ -8,15 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_proto::Name;
+use macula_storage::sync_directory;
 use macula_transport::sys::DiskBytes;
 use macula_transport::{disk_writes, file};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::task::spawn_blocking;
 
-use super::blobs::BlobRef;
-use super::service::StateError;
-use macula_storage::sync_directory;
+use crate::error::StateError;
 
 /// The identifier of a stored blob. It covers the register's name as well as the content, so that a value
 /// cannot refer to the blob of a register that its author may not read.
@@ -281,6 +280,21 @@ fn write_file(directory: &Path, key: BlobKey, content: &[u8]) -> io::Result<()> 
         directory.ancestors().take(2).try_for_each(sync_directory)?;
     }
     file::replace_own(&directory.join(key.file_name()), content)
+}
+
+/// The hash and length by which a sealed value refers to a blob.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlobRef {
+    /// The SHA-256 hash of the content.
+    pub sha256: [u8; 32],
+    /// The length of the content.
+    pub bytes: usize,
+}
+
+impl BlobRef {
+    pub(super) fn of(content: &[u8]) -> Self {
+        Self { sha256: Sha256::digest(content).into(), bytes: content.len() }
+    }
 }
 
 #[cfg(test)]

@@ -18,12 +18,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::blob_index::BlobRecord;
-use super::blobs::{BLOB_BYTES_MAX, BlobRef};
+use super::blobs::BLOB_BYTES_MAX;
 use super::codec::{Decode as _, Encode as _, Reader};
 use super::message::Message;
 use super::object::ObjectId;
 use super::sealed::{SEAL_TIMEOUT, Written};
 use super::service::{RealmState, SharedState};
+use crate::blob_store::BlobRef;
 
 const CHUNK_BYTES: usize = 32 << 10;
 

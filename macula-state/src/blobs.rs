@@ -19,32 +19,17 @@ use futures_util::stream::FuturesUnordered;
 use macula_proto::{Name, Realm};
 use macula_transport::Transport;
 use macula_transport::sys::DiskBytes;
-use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, timeout_at};
 
 use super::blob_index::BlobRecord;
 use super::blob_transfer::TransferError;
 use super::object::{Kind, ObjectId};
 use super::sealed::{SEAL_TIMEOUT, Written};
-use super::service::{RealmState, Result, SharedState, StateError};
+use super::service::{RealmState, SharedState};
+use crate::error::{Result, StateError};
 
 /// Maximum size of a blob, in bytes.
 pub(super) const BLOB_BYTES_MAX: usize = 16 << 20;
-
-/// The hash and length by which a sealed value refers to a blob.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BlobRef {
-    /// The SHA-256 hash of the content.
-    pub sha256: [u8; 32],
-    /// The length of the content.
-    pub bytes: usize,
-}
-
-impl BlobRef {
-    pub(super) fn of(content: &[u8]) -> Self {
-        Self { sha256: Sha256::digest(content).into(), bytes: content.len() }
-    }
-}
 
 /// The outcome of sending a new blob to its other holders.
 #[derive(Default)]
@@ -78,7 +63,7 @@ impl<T: Transport> SharedState<T> {
         self.store_blob(realm_state, &record, content.clone()).await?;
         let copies = self.copy_blob(realm, realm_state, &record, &content).await;
 
-        let holders = realm_state.replica.lock().blob_holders(record.id.shard());
+        let holders = realm_state.replica.lock().placement.blob_holders(record.id.shard());
         let is_holder = holders.is_empty() || holders.contains(&self.inner.me);
         let stored = copies.stored + usize::from(is_holder);
         if stored == 0 && copies.is_full {
@@ -172,7 +157,7 @@ impl<T: Transport> SharedState<T> {
         let mut deadline: Option<Instant> = None;
         loop {
             // The holders change if one of them turns out to run an older release.
-            let holders = realm_state.replica.lock().blob_holders(record.id.shard());
+            let holders = realm_state.replica.lock().placement.blob_holders(record.id.shard());
             for node in holders {
                 if tried.insert(node) {
                     transfers.push(self.put_blob(node, realm, record, Some(content.clone())));
@@ -204,7 +189,7 @@ impl<T: Transport> SharedState<T> {
         let author = written.map(|written| written.by);
         let mut tried = BTreeSet::from([self.inner.me]);
         loop {
-            let holders = realm_state.replica.lock().blob_holders(record.id.shard());
+            let holders = realm_state.replica.lock().placement.blob_holders(record.id.shard());
             let node = holders.into_iter().chain(author).find(|node| !tried.contains(node))?;
             tried.insert(node);
             if let Ok(content) = self.get_blob(node, realm, record).await {

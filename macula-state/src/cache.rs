@@ -11,10 +11,10 @@ use std::time::Duration;
 use macula_proto::Timestamp;
 
 use super::actor::Actor;
-use super::follow::{COPIES_MIN, FOLLOWS_MAX};
+use super::follow::FOLLOWS_MAX;
 use super::object::ObjectId;
 use super::object_table::ObjectTable;
-use super::replica::{Now, Replica};
+use crate::placement::{COPIES_MIN, Placement};
 
 /// Maximum number of cached objects per realm. Each one costs a subscription at a replica.
 pub(super) const CACHED_OBJECTS_MAX: usize = 4_096;
@@ -25,7 +25,7 @@ const CACHED_BYTES_MAX: usize = 16 << 20;
 /// Time after its last use at which an object leaves the cache.
 const UNUSED_MAX: Duration = Duration::from_secs(30 * 86_400);
 
-/// How long after its last use an object cannot be displaced by [`Replica::prefetch`]. This bounds the
+/// How long after its last use an object cannot be displaced by a prefetched one. This bounds the
 /// traffic of a subscriber whose topics do not all fit.
 const PROTECTED_FOR: Duration = Duration::from_secs(86_400);
 
@@ -65,13 +65,19 @@ impl Usage {
 }
 
 impl OfflineCache {
+    /// Returns whether an object of about `bytes` may be prefetched, and reserves its room if so.
+    pub(crate) fn admit(&mut self, table: &ObjectTable, id: &ObjectId, bytes: usize) -> bool {
+        self.is_enabled && (self.used.contains_key(id) || self.protected.try_add(bytes, bytes_max(table)))
+    }
+
     /// Returns whether an object is exempt from eviction.
     pub(super) fn holds(&self, id: &ObjectId) -> bool {
         self.is_enabled && self.used.contains_key(id)
     }
 
     /// Drops the least recently used objects that exceed the limits.
-    fn trim(&mut self, now: Timestamp, table: &ObjectTable, bytes_max: usize) {
+    pub(crate) fn trim(&mut self, now: Timestamp, table: &ObjectTable) {
+        let bytes_max = bytes_max(table);
         let mut entries: Vec<_> = std::mem::take(&mut self.used).into_iter().collect();
         entries.sort_by_key(|(_, used)| Reverse(*used));
         let mut total = Usage::default();
@@ -93,79 +99,68 @@ impl OfflineCache {
             self.used.insert(id, used);
         }
     }
-}
 
-impl Replica {
     /// Records that a local program uses an object.
-    pub(super) fn mark_used(&mut self, now: Timestamp, id: &ObjectId) {
-        if let Some(used) = self.cache.used.get_mut(id) {
+    pub(crate) fn mark_used(
+        &mut self,
+        placement: &Placement,
+        table: &ObjectTable,
+        now: Timestamp,
+        id: &ObjectId,
+    ) {
+        if let Some(used) = self.used.get_mut(id) {
             *used = Some(now);
             return;
         }
         // A replica waits for no content, and lookups of missing objects are frequent: one for each subscription.
-        let is_missing = self.placement.is_mine(id.shard()) && self.digest_of(id) == 0;
-        if self.cache.is_enabled || !is_missing {
-            self.add_to_cache(id, Some(now));
+        let is_missing = placement.is_mine(id.shard()) && table.digest_of(id) == 0;
+        if self.is_enabled || !is_missing {
+            self.insert(table, now, id, Some(now));
         }
     }
 
     /// Adds an object from the disk, which does not record whether this node used or only replicated it.
-    pub(super) fn mark_restored(&mut self, id: &ObjectId) {
-        if !self.cache.used.contains_key(id) {
-            self.add_to_cache(id, None);
+    pub(crate) fn mark_restored(&mut self, table: &ObjectTable, now: Timestamp, id: &ObjectId) {
+        if !self.used.contains_key(id) {
+            self.insert(table, now, id, None);
         }
     }
 
     /// Records whether this node is on standby. When it stops being a replica, the values of other nodes that it
     /// has loaded from the disk but not used leave the cache, so that it no longer receives their updates.
-    pub(super) fn set_standby(&mut self, is_standby: bool) {
-        if std::mem::replace(&mut self.cache.has_offered, !is_standby) && is_standby {
-            let mut cached = std::mem::take(&mut self.cache.used);
-            cached.retain(|id, used| used.is_some() || self.is_last_writer(id) != Some(false));
-            self.cache.used = cached;
+    pub(crate) fn set_standby(&mut self, placement: &Placement, table: &ObjectTable, is_standby: bool) {
+        if std::mem::replace(&mut self.has_offered, !is_standby) && is_standby {
+            let mut cached = std::mem::take(&mut self.used);
+            cached.retain(|id, used| used.is_some() || is_last_writer(placement, table, id) != Some(false));
+            self.used = cached;
         }
     }
 
     /// Returns whether this node wrote a value that only one replica has on disk. It keeps such values beyond
     /// the limits of the cache, so that it can restore them if that disk is lost.
-    pub(super) fn is_second_copy(&self, id: &ObjectId) -> bool {
-        let has_room = self.table.len() <= FOLLOWS_MAX / 2 && self.table.bytes() <= self.bytes_max / 2;
-        self.cache.is_enabled
+    pub(crate) fn is_second_copy(&self, placement: &Placement, table: &ObjectTable, id: &ObjectId) -> bool {
+        let has_room = table.len() <= FOLLOWS_MAX / 2 && table.bytes() <= table.bytes_max / 2;
+        self.is_enabled
             && has_room
-            && self.is_last_writer(id) == Some(true)
-            && self.copies_max(id) < COPIES_MIN
+            && is_last_writer(placement, table, id) == Some(true)
+            && placement.copies_max(id) < COPIES_MIN
     }
 
-    /// Returns whether this node wrote the value of a register, or `None` for other objects.
-    fn is_last_writer(&self, id: &ObjectId) -> Option<bool> {
-        let stamp = self.table.get(id)?.object.stamp()?;
-        Some(stamp.actor().node == Actor::new(&self.me, 0).node)
-    }
-
-    fn add_to_cache(&mut self, id: &ObjectId, used: Option<Timestamp>) {
+    fn insert(&mut self, table: &ObjectTable, now: Timestamp, id: &ObjectId, used: Option<Timestamp>) {
         // A trim leaves at most twice the maximum: as many empty objects as ones with content.
-        if self.cache.used.len() >= 3 * CACHED_OBJECTS_MAX {
-            self.trim_cache();
+        if self.used.len() >= 3 * CACHED_OBJECTS_MAX {
+            self.trim(now, table);
         }
-        self.cache.used.insert(id.clone(), used);
+        self.used.insert(id.clone(), used);
     }
+}
 
-    /// Follows an object of about `bytes` that a local program has received by other means, if the cache is
-    /// enabled and has room.
-    pub(super) fn prefetch(&mut self, now: Now, id: &ObjectId, bytes: usize) {
-        let bytes_max = self.cached_bytes_max();
-        let cache = &mut self.cache;
-        if cache.is_enabled && (cache.used.contains_key(id) || cache.protected.try_add(bytes, bytes_max)) {
-            self.follow(now, id);
-        }
-    }
+/// Returns whether this node wrote the value of a register, or `None` for other objects.
+fn is_last_writer(placement: &Placement, table: &ObjectTable, id: &ObjectId) -> Option<bool> {
+    let stamp = table.get(id)?.object.stamp()?;
+    Some(stamp.actor().node == Actor::new(&placement.me(), 0).node)
+}
 
-    pub(super) fn trim_cache(&mut self) {
-        let bytes_max = self.cached_bytes_max();
-        self.cache.trim(self.now.clock, &self.table, bytes_max);
-    }
-
-    fn cached_bytes_max(&self) -> usize {
-        CACHED_BYTES_MAX.min(self.bytes_max / 4)
-    }
+fn bytes_max(table: &ObjectTable) -> usize {
+    CACHED_BYTES_MAX.min(table.bytes_max / 4)
 }

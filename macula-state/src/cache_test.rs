@@ -65,7 +65,7 @@ fn replica_without_a_cache_records_only_the_use_of_existing_objects() {
 fn object_that_exceeds_the_budget_is_evicted() {
     let picture = id(Kind::Lww, "picture");
     let (mut net, home) = mesh_with_home(&picture);
-    net.replica(home).bytes_max = 40_000;
+    net.replica(home).table.bytes_max = 40_000;
     net.edit(home, &picture, Edit::Write(vec![7; 20_000].into()));
     net.settle(600);
     assert_eq!(net.view(home, &picture), None);
@@ -118,7 +118,7 @@ fn mesh_with_cached_objects(count: u8) -> (Net, NodeId, NodeId) {
     let home = nodes[nodes.len() - 1];
     net.standby = (count > 5).then_some(home);
     net.replica(home).cache.is_enabled = true;
-    net.replica(home).in_other_sites = nodes[1..].iter().copied().collect();
+    net.replica(home).placement.in_other_sites = nodes[1..].iter().copied().collect();
     net.settle(5);
     for number in 0..100 {
         net.edit(home, &id(Kind::Lww, &format!("lamp.{number}")), Edit::Write(text("on")));
@@ -164,7 +164,7 @@ fn private_node_follows_through_the_server() {
     for node in net.ids() {
         assert_eq!(net.replica(node).followers.len(), if node == server { 100 } else { 0 });
     }
-    assert_eq!(net.replica(server).peer(home).follows.len(), 100);
+    assert_eq!(net.replica(server).peers.peer(home).follows.len(), 100);
 }
 
 #[test]

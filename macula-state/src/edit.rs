@@ -27,23 +27,8 @@ use super::object::{Content, DeltaPayload, Kind};
 use super::rows::{Key, Leaf, Row, Rows};
 use super::rows_delta::{RowChange, RowsDelta};
 use super::stamp::Stamp;
-use super::wall_clock::horizon;
-
-/// Maximum size of a value, in bytes.
-pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-
-/// Maximum size of a set element, in bytes.
-pub const ELEMENT_BYTES_MAX: usize = 4 * 1024;
-
-/// Maximum length of a map field's name, in bytes.
-pub const FIELD_BYTES_MAX: usize = 255;
-
-/// Maximum nesting depth of maps.
-pub const DEPTH_MAX: usize = 8;
-
-/// Maximum size of a row key: the field names with their kinds, then an element. Each has a length prefix of
-/// up to two bytes.
-pub(super) const KEY_BYTES_MAX: usize = DEPTH_MAX * (FIELD_BYTES_MAX + 3) + ELEMENT_BYTES_MAX + 2;
+use crate::limits::{DEPTH_MAX, ELEMENT_BYTES_MAX, FIELD_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::object::horizon;
 
 /// Maximum number of concurrent values in a register. The oldest values are dropped when this limit or
 /// `VALUES_BYTES_MAX` is exceeded.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::listing::Listing;
 use crate::message::FollowStatus;
-use crate::search::SearchScope;
+use crate::search::{Search, SearchScope};
 
 /// Simulated time allowed for all replicas to converge, in seconds.
 const CONVERGENCE_SECONDS: usize = 100;

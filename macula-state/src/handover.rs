@@ -21,14 +21,18 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
-use super::anti_entropy::part_of;
-use super::follow::COPIES_MIN;
-use super::message::{Message, PARTS};
+use super::message::Message;
 use super::object::{Delta, DeltaPayload, ObjectId};
 use super::object_table::tag;
-use super::placement::{REPLICATION_FACTOR, SHARDS, Shard};
-use super::replica::{Now, Replica};
+use super::placement::REPLICATION_FACTOR;
+use super::replica::Replica;
 use super::rows_delta::RowsDelta;
+use crate::error::{HandoverCause, HandoverError};
+use crate::now::Now;
+use crate::object_table::{ObjectTable, part_of};
+use crate::peer_queues::PeerQueues;
+use crate::placement::{COPIES_MIN, Placement};
+use crate::shard::{PARTS, SHARDS, Shard};
 
 /// Timeout of a round with a successor that has responded before.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,36 +47,6 @@ const SPARE_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 const ROUND_BYTES_MIN: usize = 32 << 10;
 const ROUND_BYTES_MAX: usize = 2 << 20;
 const FAST_ROUND: Duration = Duration::from_secs(1);
-
-/// The error returned when a node stops or leaves its mesh while it has shared objects or retained values
-/// that no other node has confirmed storing.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("could not hand over {objects} of this node's shared objects and retained values: {cause}")]
-#[non_exhaustive]
-pub struct HandoverError {
-    /// Number of objects and retained values, including deletions.
-    pub objects: usize,
-    /// Why they were not handed over.
-    pub cause: HandoverCause,
-}
-
-/// The reason for a [`HandoverError`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-#[non_exhaustive]
-pub enum HandoverCause {
-    /// None of the nodes that remain in the mesh stores shared state.
-    #[error("no node that stores shared state (`state.keep`) stays in the mesh")]
-    NoSuccessor,
-    /// The remaining nodes did not answer.
-    #[error("the other nodes cannot be reached, or their disks do not accept writes")]
-    Unreachable,
-    /// The remaining nodes did not accept the objects.
-    #[error("the other nodes refused them; check their `state.memory_max`, the policy and this node's clock")]
-    Refused,
-    /// The transfer was still running at the deadline.
-    #[error("the transfer took longer than `state.handover_timeout`")]
-    Timeout,
-}
 
 /// The state of a handover. It is kept after the transfers finish, until the node has left.
 #[derive(Debug)]
@@ -212,76 +186,53 @@ impl Handover {
             transfer.waiting_since = Some(now);
         }
     }
-}
-
-impl Replica {
-    /// Returns the peers that are known to be departing at the same time as this node.
-    pub(super) fn leaving_peers(&self) -> BTreeSet<NodeId> {
-        self.handover.as_ref().map(|handover| handover.leaving.clone()).unwrap_or_default()
-    }
-
-    /// Starts handing over the shards that this node replicates, and its own updates to other objects.
-    pub(crate) fn begin_handover(&mut self, now: Now) {
-        let is_stored = |shard: &Shard| self.placement.is_mine(*shard) || self.offered_shards.contains(shard);
-        let stored: BTreeSet<Shard> = Shard::all().filter(is_stored).collect();
-        let owed_in = |shard: Shard| -> Vec<ObjectId> {
-            let held = self.table.in_shard(shard).filter(|(_, entry)| entry.digest() != 0);
-            let owed = held.filter(|(id, _)| stored.contains(&shard) || self.has_own_changes(id));
-            owed.map(|(id, _)| id.clone()).collect()
-        };
-        let owed = Shard::all().map(owed_in).collect();
-        self.handover = Some(Handover {
-            owed,
-            stored,
-            successors: vec![Vec::new(); SHARDS],
-            transfers: BTreeMap::new(),
-            leaving: BTreeSet::new(),
-            has_silent_peers: false,
-        });
-        self.plan_handover(now);
-    }
 
     /// Chooses the successors of each shard, and continues the transfers to them.
-    pub(super) fn plan_handover(&mut self, now: Now) {
-        let Some(handover) = &mut self.handover else { return };
+    pub(crate) fn plan(
+        &mut self,
+        peers: &mut PeerQueues,
+        placement: &Placement,
+        table: &ObjectTable,
+        now: Now,
+    ) {
         let is_safe = |shard: Shard| {
-            handover.transfers.values().any(|transfer| transfer.is_done() && transfer.listed.contains(&shard))
+            self.transfers.values().any(|transfer| transfer.is_done() && transfer.listed.contains(&shard))
         };
-        let timeout = if handover.shards().all(is_safe) { SPARE_CONTACT_TIMEOUT } else { CONTACT_TIMEOUT };
-        let silent = handover.transfers.iter().filter(|(_, transfer)| transfer.is_silent(now.clock, timeout));
+        let timeout = if self.shards().all(is_safe) { SPARE_CONTACT_TIMEOUT } else { CONTACT_TIMEOUT };
+        let silent = self.transfers.iter().filter(|(_, transfer)| transfer.is_silent(now.clock, timeout));
         let mut skipped: BTreeSet<NodeId> = silent.map(|(node, _)| *node).collect();
-        handover.has_silent_peers =
-            skipped.difference(&handover.leaving).any(|node| self.placement.is_live(node));
-        skipped.extend(&handover.leaving);
-        skipped.insert(self.me);
+        self.has_silent_peers = skipped.difference(&self.leaving).any(|node| placement.is_live(node));
+        skipped.extend(&self.leaving);
+        skipped.insert(placement.me());
 
         let mut nodes = BTreeSet::new();
         for shard in Shard::all() {
-            let mut successors = self.placement.nearest(shard, &skipped);
-            successors.truncate(if handover.stored.contains(&shard) {
-                REPLICATION_FACTOR
-            } else {
-                COPIES_MIN
-            });
-            if !handover.owed[shard.index()].is_empty() {
+            let mut successors = placement.nearest(shard, &skipped);
+            successors.truncate(if self.stored.contains(&shard) { REPLICATION_FACTOR } else { COPIES_MIN });
+            if !self.owed[shard.index()].is_empty() {
                 for node in &successors {
-                    handover.transfers.entry(*node).or_default().assigned.insert(shard);
+                    self.transfers.entry(*node).or_default().assigned.insert(shard);
                     nodes.insert(*node);
                 }
             }
-            handover.successors[shard.index()] = successors;
+            self.successors[shard.index()] = successors;
         }
         for node in nodes {
-            self.begin_round(now, node);
+            self.begin_round(peers, table, now, node);
         }
     }
 
     /// Sends the next round to a successor, unless a round is outstanding or the transfer is done.
-    pub(super) fn begin_round(&mut self, now: Now, node: NodeId) {
-        let Some(handover) = &mut self.handover else { return };
-        let Some(transfer) = handover.transfers.get_mut(&node) else { return };
+    pub(crate) fn begin_round(
+        &mut self,
+        peers: &mut PeerQueues,
+        table: &ObjectTable,
+        now: Now,
+        node: NodeId,
+    ) {
+        let Some(transfer) = self.transfers.get_mut(&node) else { return };
         let is_pulling = matches!(transfer.large, Some((_, PullProgress::Running)));
-        if transfer.is_done() || transfer.round.is_some() || is_pulling || handover.leaving.contains(&node) {
+        if transfer.is_done() || transfer.round.is_some() || is_pulling || self.leaving.contains(&node) {
             return;
         }
         let mut messages = Vec::new();
@@ -289,8 +240,8 @@ impl Replica {
 
         let unlisted = transfer.assigned.difference(&transfer.listed);
         let compared: BTreeMap<_, _> = unlisted.map(|shard| (*shard, Difference::Unknown)).collect();
-        let stored = compared.keys().filter(|shard| handover.stored.contains(*shard));
-        let sums: Vec<_> = stored.map(|shard| (*shard, self.table.sum(*shard))).collect();
+        let stored = compared.keys().filter(|shard| self.stored.contains(*shard));
+        let sums: Vec<_> = stored.map(|shard| (*shard, table.sum(*shard))).collect();
         if !sums.is_empty() {
             messages.extend([Message::Leaving, Message::Sums(sums)]);
         }
@@ -300,7 +251,7 @@ impl Replica {
             && transfer.large.is_none()
             && let Some(id) = transfer.queue.pop_front()
         {
-            match self.table.get(&id).map(|entry| Message::of_object(&id, &entry.object, false)) {
+            match table.get(&id).map(|entry| Message::of_object(&id, &entry.object, false)) {
                 Some(summary @ Message::Summary { .. }) => {
                     messages.push(summary);
                     transfer.large = Some((id, PullProgress::Offered));
@@ -315,25 +266,32 @@ impl Replica {
             }
         }
 
-        let number = u64::from(self.random.random::<u32>());
+        let number = u64::from(peers.random().random::<u32>());
         messages.extend([Message::Save(number), Message::Save(number + 1)]);
         transfer.round = Some(Round { number, objects, compared });
         transfer.waiting_since.get_or_insert(now.clock);
         for message in messages {
-            self.send(node, message);
+            peers.send(node, message);
         }
     }
 
     /// Updates the handover from an incoming message, before the message is dispatched.
-    pub(super) fn observe_in_handover(&mut self, now: Now, from: NodeId, message: &Message) {
-        let Some(handover) = &mut self.handover else { return };
-        if let Some(transfer) = handover.transfers.get_mut(&from) {
+    pub(crate) fn observe(
+        &mut self,
+        peers: &mut PeerQueues,
+        placement: &Placement,
+        table: &ObjectTable,
+        now: Now,
+        from: NodeId,
+        message: &Message,
+    ) {
+        if let Some(transfer) = self.transfers.get_mut(&from) {
             transfer.has_answered = true;
         }
-        let round = handover.transfers.get_mut(&from).and_then(|transfer| transfer.round.as_mut());
+        let round = self.transfers.get_mut(&from).and_then(|transfer| transfer.round.as_mut());
         match (message, round) {
             // Tell the sender that this node is departing too and cannot be its successor.
-            (Message::Save(_), _) if self.placement.is_live(&self.me) => self.send(from, Message::Leaving),
+            (Message::Save(_), _) if placement.is_live(&placement.me()) => peers.send(from, Message::Leaving),
             (Message::Parts { shard, sums }, Some(round)) => {
                 if let Some(difference) = round.compared.get_mut(shard) {
                     *difference = Difference::Parts(sums.clone());
@@ -350,17 +308,23 @@ impl Replica {
             }
             (Message::Saved(number), Some(round)) if number.wrapping_sub(round.number) < 2 => {
                 let is_accepted = *number == round.number;
-                self.end_round(now, from, is_accepted);
+                self.end_round(peers, table, now, from, is_accepted);
             }
             _ => {}
         }
     }
 
-    fn end_round(&mut self, now: Now, node: NodeId, is_accepted: bool) {
-        let Some(handover) = &mut self.handover else { return };
-        let Some(transfer) = handover.transfers.get_mut(&node) else { return };
+    fn end_round(
+        &mut self,
+        peers: &mut PeerQueues,
+        table: &ObjectTable,
+        now: Now,
+        node: NodeId,
+        is_accepted: bool,
+    ) {
+        let Some(transfer) = self.transfers.get_mut(&node) else { return };
         let Some(round) = transfer.round.take() else { return };
-        if handover.leaving.contains(&node) {
+        if self.leaving.contains(&node) {
             return;
         }
         if is_accepted {
@@ -369,12 +333,12 @@ impl Replica {
             }
         }
         for (shard, difference) in round.compared {
-            let owed = handover.owed[shard.index()].iter();
+            let owed = self.owed[shard.index()].iter();
             let missing: Vec<ObjectId> = match difference {
                 Difference::None => Vec::new(),
                 Difference::Unknown => owed.cloned().collect(),
                 Difference::Parts(theirs) => {
-                    let own = self.table.part_sums(shard);
+                    let own = table.part_sums(shard);
                     owed.filter(|id| own[part_of(tag(id))] != theirs[part_of(tag(id))]).cloned().collect()
                 }
             };
@@ -390,7 +354,62 @@ impl Replica {
         let round_bytes = if is_fast { transfer.round_bytes * 2 } else { transfer.round_bytes / 2 };
         transfer.round_bytes = round_bytes.clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
         transfer.waiting_since = transfer.large.is_some().then_some(now.clock);
-        self.begin_round(now, node);
+        self.begin_round(peers, table, now, node);
+    }
+
+    /// Forwards a delta that arrives during the handover to those successors that are not yet replicas of the
+    /// object.
+    pub(crate) fn forward_to_successors(
+        &mut self,
+        peers: &mut PeerQueues,
+        placement: &Placement,
+        id: &ObjectId,
+        change: &Delta,
+        from: Option<NodeId>,
+    ) {
+        // A causal context without its rows would make the successor treat the missing rows as removed.
+        if matches!(change.part, DeltaPayload::Rows(RowsDelta::Seen(_))) {
+            return;
+        }
+        let shard = id.shard();
+        let mut nodes = self.successors[shard.index()].clone();
+        nodes.retain(|node| {
+            Some(*node) != from && !placement.of(shard).contains(node) && !peers.is_full(node)
+        });
+        for node in nodes {
+            for change in change.clone().split() {
+                peers.send(node, Message::Whole { id: id.clone(), change, wants_reply: false });
+            }
+        }
+    }
+}
+
+impl Replica {
+    /// Returns the peers that are known to be departing at the same time as this node.
+    pub(super) fn leaving_peers(&self) -> BTreeSet<NodeId> {
+        self.handover.as_ref().map(|handover| handover.leaving.clone()).unwrap_or_default()
+    }
+
+    /// Starts handing over the shards that this node replicates, and its own updates to other objects.
+    pub(crate) fn begin_handover(&mut self, now: Now) {
+        let is_stored =
+            |shard: &Shard| self.placement.is_mine(*shard) || self.anti_entropy.was_offered(*shard);
+        let stored: BTreeSet<Shard> = Shard::all().filter(is_stored).collect();
+        let owed_in = |shard: Shard| -> Vec<ObjectId> {
+            let held = self.table.in_shard(shard).filter(|(_, entry)| entry.digest() != 0);
+            let owed = held.filter(|(id, _)| stored.contains(&shard) || self.follows.has_own_changes(id));
+            owed.map(|(id, _)| id.clone()).collect()
+        };
+        let owed = Shard::all().map(owed_in).collect();
+        self.handover = Some(Handover {
+            owed,
+            stored,
+            successors: vec![Vec::new(); SHARDS],
+            transfers: BTreeMap::new(),
+            leaving: BTreeSet::new(),
+            has_silent_peers: false,
+        });
+        self.plan_handover(now);
     }
 
     /// Returns whether `node` is a live replica that is not known to be departing.
@@ -406,23 +425,9 @@ impl Replica {
         }
     }
 
-    /// Forwards a delta that arrives during the handover to those successors that are not yet replicas of the
-    /// object.
-    pub(super) fn forward_to_successors(&mut self, id: &ObjectId, change: &Delta, from: Option<NodeId>) {
-        let Some(handover) = &self.handover else { return };
-        // A causal context without its rows would make the successor treat the missing rows as removed.
-        if matches!(change.part, DeltaPayload::Rows(RowsDelta::Seen(_))) {
-            return;
-        }
-        let shard = id.shard();
-        let mut nodes = handover.successors[shard.index()].clone();
-        nodes.retain(|node| {
-            Some(*node) != from && !self.placement.of(shard).contains(node) && !self.is_full(node)
-        });
-        for node in nodes {
-            for change in change.clone().split() {
-                self.send(node, Message::Whole { id: id.clone(), change, wants_reply: false });
-            }
+    pub(crate) fn plan_handover(&mut self, now: Now) {
+        if let Some(handover) = &mut self.handover {
+            handover.plan(&mut self.peers, &self.placement, &self.table, now);
         }
     }
 }

@@ -3,7 +3,7 @@
 use rand::seq::SliceRandom as _;
 
 use super::*;
-use crate::handover::{HandoverCause, HandoverError};
+use crate::error::{HandoverCause, HandoverError};
 
 /// Creates registers in most shards, a tombstone and a multi-chunk set. Returns the expected views.
 fn fill(net: &mut Net) -> Vec<(ObjectId, View)> {
@@ -129,7 +129,7 @@ fn objects_over_the_memory_limit_are_reported() {
     let mut net = Net::new(2, 7);
     net.settle(3);
     let nodes = net.ids();
-    net.replica(nodes[1]).bytes_max = 0;
+    net.replica(nodes[1]).table.bytes_max = 0;
     net.edit(nodes[0], &id(Kind::Lww, "lamp"), Edit::Write(text("on")));
     begin(&mut net, nodes[0]);
     let refused = HandoverError { objects: 1, cause: HandoverCause::Refused };
@@ -158,7 +158,7 @@ fn a_reader_has_nothing_to_hand_over() {
     net.open(others[0], &lamp);
     net.flow();
     begin(&mut net, others[0]);
-    assert_eq!(net.replica(others[0]).waiting().count(), 0);
+    assert_eq!(net.replica(others[0]).peers.waiting().count(), 0);
 }
 
 #[test]
@@ -173,6 +173,7 @@ fn replicas_are_restored_within_seconds_of_each_crash() {
     for (object, view) in &objects {
         assert_eq!(net.views(object), vec![view.clone(); 3], "{object}");
     }
-    assert_eq!(net.replica(nodes[0]).under_replicated(3), (0, 3));
-    assert_eq!(net.replica(nodes[0]).under_replicated(5), (objects.len() - 1, 3));
+    let Replica { anti_entropy, placement, table, .. } = net.replica(nodes[0]);
+    assert_eq!(anti_entropy.under_replicated(placement, table, 3), (0, 3));
+    assert_eq!(anti_entropy.under_replicated(placement, table, 5), (objects.len() - 1, 3));
 }

@@ -114,7 +114,7 @@ impl<T: Transport> SharedState<T> {
         }
         let wants_reply =
             matches!(message, Message::Survey { .. } | Message::Find { .. } | Message::Follow(_));
-        if wants_reply && realm_state.replica.lock().is_alone() {
+        if wants_reply && realm_state.replica.lock().placement.is_alone() {
             // Refresh the placement first. A node that assumes it is alone would report its shards as
             // complete.
             self.update_placement(&realm, realm_state);

@@ -7,6 +7,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -19,9 +20,15 @@ use tokio::time::{Instant, timeout};
 use super::edit::{View, view};
 use super::message::Message;
 use super::object::{Object, ObjectId};
-use super::placement::Shard;
 use super::search::{Search, SearchEntry, SearchPage, SearchScope};
-use super::service::{RealmState, Result, SharedState};
+use super::service::{RealmState, SharedState};
+use crate::error::Result;
+use crate::message::CHANGE_BYTES_MAX;
+use crate::object::Content;
+use crate::object_table::ObjectEntry;
+use crate::replica::Replica;
+use crate::search::PAGE_OBJECTS_MAX;
+use crate::shard::Shard;
 
 /// Timeout of one search request.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -449,7 +456,7 @@ impl<T: Transport> SharedState<T> {
     }
 
     fn send_now(&self, realm_state: &RealmState, node: NodeId, message: Message) {
-        realm_state.replica.lock().send(node, message);
+        realm_state.replica.lock().peers.send(node, message);
         self.inner.to_send.notify_one();
     }
 
@@ -460,12 +467,82 @@ impl<T: Transport> SharedState<T> {
             return Some(realm_state.replica.lock().search(search));
         }
         let (request, answer) = self.inner.requests.register(node);
-        realm_state.replica.lock().send_search(node, request.number, search.clone());
+        realm_state
+            .replica
+            .lock()
+            .peers
+            .send(node, Message::Find { request: request.number, search: search.clone() });
         self.inner.to_send.notify_one();
         let answer = timeout(SEARCH_TIMEOUT, answer).await;
         if answer.is_err() {
             tracing::debug!(peer = %node, "shared state search timed out");
         }
         answer.ok()?.ok()
+    }
+}
+
+impl Replica {
+    /// Returns the nodes to query for a shard, in order. Only this node is returned if its copy is complete.
+    pub(crate) fn search_targets(&self, shard: Shard) -> Vec<NodeId> {
+        if self.is_complete(shard) {
+            return vec![self.me];
+        }
+        let preferred_replica = self.placement.preferred_replica(shard, 0);
+        let others =
+            self.placement.others(shard).iter().copied().filter(|node| Some(*node) != preferred_replica);
+        let mut targets: Vec<_> = preferred_replica.into_iter().chain(others).collect();
+        // Outdated replicas lack the objects with long names.
+        targets.sort_by_key(|node| self.placement.outdated.contains(node));
+        targets.push(self.me);
+        targets
+    }
+
+    /// Searches the local objects. If this node's copy of the shard is incomplete, tombstones are returned
+    /// too, because the other nodes that the requester queries may have missed those deletions.
+    pub(crate) fn search(&self, search: &Search) -> SearchPage {
+        let is_complete = self.is_complete(search.shard);
+        let is_expired = |entry: &ObjectEntry| entry.object.expired_for(self.now.unix).is_some();
+        let is_match = |(id, entry): &(&ObjectId, &ObjectEntry)| {
+            let is_wanted = match search.scope {
+                SearchScope::Open | SearchScope::Sealed => {
+                    !is_expired(entry) || !is_complete && entry.digest() != 0
+                }
+                SearchScope::SealedWithExpired | SearchScope::OpenWithExpired => entry.digest() != 0,
+            };
+            search.is_for(id) && is_wanted
+        };
+        let mut found = SearchPage { is_complete, ..SearchPage::default() };
+        let content_max = search.content_max.min(CHANGE_BYTES_MAX / 2);
+        let mut page_bytes = 0;
+        for (id, entry) in self.table.after_id(search.shard, search.after.as_ref()).filter(is_match) {
+            let bytes = entry.object.bytes();
+            let is_short = bytes <= if is_expired(entry) { CHANGE_BYTES_MAX / 2 } else { content_max };
+            page_bytes += id.name.as_str().len() + if is_short { bytes } else { 0 };
+            if found.objects.len() >= PAGE_OBJECTS_MAX
+                || page_bytes > CHANGE_BYTES_MAX / 2 && !found.objects.is_empty()
+            {
+                found.has_more = true;
+                break;
+            }
+            let content = is_short.then(|| entry.object.whole());
+            found.objects.push(SearchEntry { id: id.clone(), bytes: self.size(&entry.object), content });
+        }
+        found
+    }
+
+    /// Returns the length of a register's value, or the approximate memory size of any other object.
+    fn size(&self, object: &Object) -> usize {
+        match object.content() {
+            Content::Register(register) => register.value(self.now.unix).map_or(0, Bytes::len),
+            Content::Counter(_) | Content::Rows(_) => object.bytes(),
+        }
+    }
+
+    /// Runs a search for a peer. Returns `None` if its outbox has no space for the reply.
+    pub(crate) fn search_for(&mut self, node: NodeId, search: &Search) -> Option<SearchPage> {
+        let now = self.now.clock;
+        let peer = self.peers.peer(node);
+        peer.last_heard = now;
+        (!peer.outbox.is_overfull()).then(|| self.search(search))
     }
 }

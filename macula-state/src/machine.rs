@@ -14,9 +14,11 @@ use super::edit::{Edit, EditError, View, view};
 use super::message::Message;
 use super::object::ObjectId;
 use super::placement::ReplicaNode;
-use super::replica::{Now, Replica};
+use super::replica::Replica;
 use super::rows::{Key, Row};
-use super::store::{Saved, restore};
+use super::store::restore;
+use crate::now::Now;
+use crate::saved::Saved;
 
 /// Memory limit for the objects of one state machine, in bytes.
 const BYTES_MAX: usize = 64 << 20;
@@ -110,7 +112,7 @@ impl StateMachine {
 
     /// Writes unsaved changes to the disk.
     pub fn save(&mut self) {
-        if let Some((number, saved)) = self.replica.take_unsaved() {
+        if let Some((number, saved)) = self.replica.table.take_unsaved() {
             saved.into_iter().for_each(|saved| self.disk.write(saved));
             self.replica.saved(number);
         }
@@ -122,11 +124,11 @@ impl StateMachine {
     /// If a message does not fit in a frame.
     pub fn take(&mut self) -> Vec<(NodeId, Frame)> {
         let mut frames = Vec::new();
-        for to in self.replica.waiting().collect::<Vec<_>>() {
+        for to in self.replica.peers.waiting().collect::<Vec<_>>() {
             let frame = |message: Message| message.to_frame(&self.realm).expect("messages fit a frame");
-            frames.extend(self.replica.take(&to).into_iter().map(|message| (to, frame(message))));
+            frames.extend(self.replica.peers.take(&to).into_iter().map(|message| (to, frame(message))));
             // A second call marks the previous batch as delivered.
-            self.replica.take(&to);
+            self.replica.peers.take(&to);
         }
         frames
     }

@@ -7,6 +7,7 @@ use macula_proto::Name;
 use super::*;
 use crate::register::Register;
 use crate::sealed::{Proofs, Written};
+use crate::stamp::Stamp;
 
 #[test]
 fn full_node_accepts_deltas_that_do_not_grow_objects() {
@@ -20,7 +21,7 @@ fn full_node_accepts_deltas_that_do_not_grow_objects() {
     net.edit(author, &lamps, Edit::Insert(vec![text("hall"), text("kitchen")]));
     net.edit(author, &visits, Edit::Count(1));
     net.flow();
-    net.replica(full).bytes_max = 0;
+    net.replica(full).table.bytes_max = 0;
     net.edit(author, &lamps, Edit::Remove(vec![text("hall")]));
     net.edit(author, &visits, Edit::Count(1));
     net.edit(author, &name, Edit::Write(text("lamp")));
@@ -43,7 +44,7 @@ fn full_node_accepts_smaller_state_after_partition() {
     net.edit(full, &picture, Edit::Write(vec![7; 5_000].into()));
     net.settle(3);
     net.isolate(full);
-    net.replica(full).bytes_max = net.replica(full).table().bytes();
+    net.replica(full).table.bytes_max = net.replica(full).table().bytes();
     net.edit(author, &lamps, Edit::Remove((0..50).map(element).collect()));
     net.edit(author, &lamps, Edit::Insert((200..220).map(element).collect()));
     net.heal();
@@ -60,11 +61,11 @@ fn object_is_not_evicted_while_replicas_are_full() {
     net.settle(5);
     let picture = id(Kind::Lww, "picture");
     let (replicas, others) = net.replicas(&picture);
-    replicas.iter().for_each(|replica_node| net.replica(*replica_node).bytes_max = 0);
+    replicas.iter().for_each(|replica_node| net.replica(*replica_node).table.bytes_max = 0);
     net.edit(others[0], &picture, Edit::Write(vec![7; 10_000].into()));
     net.settle(600);
     assert!(net.view(others[0], &picture).is_some(), "the only copy must not be evicted");
-    replicas.iter().for_each(|replica_node| net.replica(*replica_node).bytes_max = 1 << 20);
+    replicas.iter().for_each(|replica_node| net.replica(*replica_node).table.bytes_max = 1 << 20);
     net.settle(1_000);
     let keep = replicas.iter().filter(|replica_node| net.view(**replica_node, &picture).is_some());
     assert_eq!(keep.count(), replicas.len());

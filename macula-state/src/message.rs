@@ -9,11 +9,11 @@ use super::buckets::{BUCKETS, Buckets};
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::context::CausalContext;
 use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
-use super::outdated::has_long_name;
-use super::placement::{SHARDS, Shard};
 use super::rows::Key;
 use super::search::{Search, SearchPage};
 use super::stamp::Stamp;
+use crate::object::has_long_name;
+use crate::shard::{PARTS, SHARDS, Shard};
 
 /// Maximum number of entries in any list of a message.
 pub(crate) const LIST_MAX: usize = 16_384;
@@ -24,9 +24,6 @@ const COALESCED_IDS_MAX: usize = 2_048;
 
 /// Maximum size of a set or map that is sent in one message. Larger ones are pulled in chunks.
 const WHOLE_BYTES_MAX: usize = 64 << 10;
-
-/// Number of partitions into which anti-entropy divides a shard.
-pub(crate) const PARTS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message {

@@ -1,10 +1,15 @@
 //! Prometheus metrics for shared state.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::NodeId;
+use macula_transport::sys::DiskBytes;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::status::StateStatus;
+use crate::metric_deltas::MetricDeltas;
 
 /// The shared state metrics of one node, summed over its realms.
 #[derive(Clone, Debug, Default)]
@@ -31,15 +36,6 @@ pub struct StateMetrics {
     pub saves: Counter,
     /// Number of failed disk writes.
     pub failures: Counter,
-}
-
-/// Counter increments that have not been added to [`StateMetrics`] yet.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MetricDeltas {
-    pub(crate) taken: u64,
-    pub(crate) refused: u64,
-    pub(crate) held: u64,
-    pub(crate) differences: u64,
 }
 
 impl StateMetrics {
@@ -93,4 +89,42 @@ impl StateMetrics {
             registry.register(name, help, counter.clone());
         }
     }
+}
+
+/// The status of one realm's shared state on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StateStatus {
+    /// Number of objects that this node replicates or has cached.
+    pub objects: usize,
+    /// Approximate memory size of the objects, in bytes.
+    pub bytes: usize,
+    /// The limit for `bytes`. Once it is reached, the node rejects changes that would add data.
+    pub bytes_max: usize,
+    /// Number of the realm's 64 shards that this node replicates, and for how many of them it has a complete
+    /// copy.
+    pub shards: (usize, usize),
+    /// Number of reachable nodes that replicate shared state, including this one if it does. If there are
+    /// none, changes stay on this node.
+    pub keepers: usize,
+    /// Number of objects that this node replicates and that have fewer than `replicas_wanted` confirmed
+    /// replicas.
+    pub under_replicated: usize,
+    /// How long `under_replicated` has been above zero. A short period is normal after a replica set changes.
+    pub under_replicated_for: Duration,
+    /// The lowest number of confirmed replicas among the objects that this node replicates.
+    pub replicas: usize,
+    /// Target number of replicas per object: five, or in a smaller mesh the number of replica nodes,
+    /// including failed ones.
+    pub replicas_wanted: usize,
+    /// The error that is preventing writes to this node's disk, if any.
+    pub trouble: Option<Arc<str>>,
+    /// Total size of the blobs on this node, which hold the payloads of large retained values.
+    pub blob_bytes: DiskBytes,
+    /// The limit for `blob_bytes`.
+    pub blob_bytes_max: DiskBytes,
+    /// Number of blobs that this node has repeatedly failed to fetch, or to copy to a node that should have them.
+    pub under_replicated_blobs: usize,
+    /// The peers whose release is too old for the blobs or the long names that this node has.
+    pub outdated: Vec<NodeId>,
 }

@@ -8,17 +8,26 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use macula_proto::limits::is_long_name;
 use macula_proto::{Name, UnixMillis};
 
 use super::actor::{Actor, mix};
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::counter::Counter;
 use super::edit::{Edit, EditError};
-use super::placement::Shard;
 use super::register::Register;
 use super::rows::{Key, Rows};
 use super::rows_delta::RowsDelta;
 use super::stamp::Stamp;
+use crate::shard::Shard;
+
+/// 2020-01-01. A clock that shows an earlier time is assumed to be unset, as on a board without a
+/// battery-backed clock.
+pub(crate) const PLAUSIBLE_TIME_MIN: UnixMillis = UnixMillis(1_577_836_800_000);
+
+/// Tolerated clock skew for sealed values. It can be large because the next writer picks a later timestamp
+/// than the current value's.
+const SEALED_AHEAD_MAX: Duration = Duration::from_secs(86_400);
 
 /// The CRDT type of an object, which determines how concurrent updates are resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -469,6 +478,19 @@ impl Decode for Delta {
             _ => return Err(DecodeError("unknown delta type")),
         };
         Ok(Self { epoch, part })
+    }
+}
+
+pub(super) fn has_long_name(id: &ObjectId) -> bool {
+    is_long_name(id.name.as_str())
+}
+
+/// Returns the reference time to pass to [`Stamp::is_ahead`] for objects of this kind.
+pub(super) const fn horizon(kind: Kind, now: UnixMillis) -> UnixMillis {
+    match kind {
+        _ if now.0 < PLAUSIBLE_TIME_MIN.0 => UnixMillis(u64::MAX),
+        Kind::Sealed => UnixMillis(now.0.saturating_add(SEALED_AHEAD_MAX.as_millis() as u64)),
+        _ => now,
     }
 }
 

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use macula_proto::UnixMillis;
 
 use super::actor::{Actor, mix};
-use super::anti_entropy::part_of;
 use super::codec::{DecodeError, Encode as _};
 use super::edit::{Edit, EditError, shed};
-use super::message::PARTS;
 use super::object::{Content, Delta, DeltaPayload, Joined, Object, ObjectId};
-use super::placement::{SHARDS, Shard};
 use super::rows::Key;
-use super::store::{Head, Saved};
+use crate::now::Now;
+use crate::object::Kind;
+use crate::saved::{Head, Saved};
+use crate::shard::{PARTS, SHARDS, Shard};
 
 /// Size at which a write batch is cut off. The table is locked while a batch is being encoded.
 const SAVED_BYTES_MAX: usize = 4 << 20;
@@ -53,6 +53,9 @@ pub(crate) type SaveNumber = u64;
 
 #[derive(Debug)]
 pub(crate) struct ObjectTable {
+    /// Memory limit for objects, in bytes.
+    pub(super) bytes_max: usize,
+
     /// The objects of each shard.
     objects: Vec<BTreeMap<ObjectId, ObjectEntry>>,
     sums: [u64; SHARDS],
@@ -66,9 +69,10 @@ pub(crate) struct ObjectTable {
 }
 
 impl ObjectTable {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         let objects = Shard::all().map(|_| BTreeMap::new()).collect();
         Self {
+            bytes_max,
             objects,
             sums: [0; SHARDS],
             bytes: 0,
@@ -397,6 +401,26 @@ impl ObjectTable {
             self.put_unsaved(id, *since, *is_new || newer.is_new, old.chain(newer.rows));
         }
     }
+
+    pub(crate) fn digest_of(&self, id: &ObjectId) -> u64 {
+        self.get(id).map_or(0, ObjectEntry::digest)
+    }
+
+    /// Returns whether the memory limit permits a delta. Deltas that shrink an object or barely grow it are
+    /// always permitted.
+    pub(crate) fn has_room(&self, now: Now, id: &ObjectId, change: &Delta) -> bool {
+        let bytes = change.bytes();
+        let small_delta_bytes = small_delta_bytes(id.kind);
+        if self.bytes() + bytes <= self.bytes_max {
+            return true;
+        }
+        match self.get(id) {
+            Some(entry) => {
+                entry.object.growth(change) <= small_delta_bytes as i64 || change.removes(now.unix)
+            }
+            None => bytes <= small_delta_bytes && change.removes(now.unix),
+        }
+    }
 }
 
 /// Returns an object's tag: the hash of its id, which identifies it in digests and anti-entropy messages.
@@ -440,4 +464,17 @@ fn saved(id: ObjectId, what: Unsaved, object: Option<&Object>) -> Saved {
         }
     };
     Saved { id, since, is_new: what.is_new, head: Some(Head { epoch: *object.epoch(), content }), rows }
+}
+
+pub(super) const fn part_of(tag: u64) -> usize {
+    (tag >> 58) as usize
+}
+
+/// Returns the maximum delta size that is exempt from the memory limit. Counters and sealed values carry more
+/// metadata than other kinds.
+const fn small_delta_bytes(kind: Kind) -> usize {
+    match kind {
+        Kind::Sealed | Kind::Counter => 1_024,
+        _ => 256,
+    }
 }

@@ -133,7 +133,7 @@ impl<T: Transport> SharedState<T> {
             .inner
             .realms
             .values()
-            .flat_map(|realm_state| realm_state.replica.lock().waiting().collect::<Vec<_>>())
+            .flat_map(|realm_state| realm_state.replica.lock().peers.waiting().collect::<Vec<_>>())
             .collect();
         let mut links = self.inner.links.lock();
         let now = Instant::now();
@@ -201,7 +201,7 @@ impl<T: Transport> SharedState<T> {
     fn take(&self, node: NodeId) -> Vec<(&Realm, Message)> {
         let mut all = Vec::new();
         for (realm, realm_state) in &self.inner.realms {
-            let messages = realm_state.replica.lock().take(&node);
+            let messages = realm_state.replica.lock().peers.take(&node);
             let mut hidden = BTreeSet::new();
             for message in messages {
                 let object = message.object().cloned();

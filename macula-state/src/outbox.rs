@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::message::Message;
 use super::object::{Delta, DeltaPayload, ObjectId};
-use super::write_acks::Durability;
 
 /// Maximum size of a coalesced delta.
 const COALESCED_BYTES_MAX: usize = 256 << 10;
@@ -151,6 +150,16 @@ impl Outbox {
         self.bytes = 0;
         changes.chain(std::mem::take(&mut self.messages)).chain(missed).chain(skip_sync).chain(save).collect()
     }
+}
+
+/// The extent to which a change must be stored before it is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Durability {
+    /// The operating system has the change, which therefore survives a crash of the process. It is synced within
+    /// seconds.
+    Written,
+    /// The change survives a power loss.
+    Synced,
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use super::*;
 use crate::actor::Actor;
 use crate::edit::Edit;
 use crate::object::{Kind, Object};
-use crate::placement::Shard;
+use crate::shard::Shard;
 
 const ME: Actor = Actor { node: 1, run: 1 };
 

@@ -3,18 +3,12 @@
 //! Such a peer stores no blobs, and discards any message that contains a long name, along with the other objects
 //! in that message. Objects with long names are therefore hidden from it, as if the policy forbade them.
 
-use macula_proto::limits::is_long_name;
 use macula_proto::{Capabilities, NodeId, Realm};
 use macula_transport::{PeerInfo, Transport};
 
 use super::message::Message;
-use super::object::ObjectId;
-use super::replica::Replica;
 use super::service::SharedState;
-
-pub(super) fn has_long_name(id: &ObjectId) -> bool {
-    is_long_name(id.name.as_str())
-}
+use crate::object::has_long_name;
 
 /// Removes the objects with long names from a message. Returns `None` if it concerns only such an object.
 pub(super) fn without_long_names(mut message: Message) -> Option<Message> {
@@ -32,7 +26,7 @@ impl<T: Transport> SharedState<T> {
     /// Records whether a connected peer is outdated.
     pub(super) fn note_release(&self, peer: &PeerInfo) {
         for realm_state in self.inner.realms.values() {
-            let outdated = &mut realm_state.replica.lock().outdated;
+            let outdated = &mut realm_state.replica.lock().placement.outdated;
             if peer.capabilities.contains(Capabilities::LARGE_MESSAGES) {
                 outdated.remove(&peer.id);
             } else {
@@ -42,39 +36,20 @@ impl<T: Transport> SharedState<T> {
     }
 
     pub(super) fn is_outdated(&self, realm: &Realm, peer: &NodeId) -> bool {
-        self.realm_state(realm).is_ok_and(|realm_state| realm_state.replica.lock().outdated.contains(peer))
+        self.realm_state(realm)
+            .is_ok_and(|realm_state| realm_state.replica.lock().placement.outdated.contains(peer))
     }
 
     /// Forgets the outdated peers that are neither replica nodes nor connected.
     pub(super) fn prune_outdated(&self) {
         for realm_state in self.inner.realms.values() {
-            let outdated = realm_state.replica.lock().outdated.clone();
+            let outdated = realm_state.replica.lock().placement.outdated.clone();
             for node in outdated.iter().filter(|node| !self.inner.transport.is_connected(node)) {
                 let mut replica = realm_state.replica.lock();
                 if !replica.placement.is_live(node) {
-                    replica.outdated.remove(node);
+                    replica.placement.outdated.remove(node);
                 }
             }
-        }
-    }
-}
-
-impl Replica {
-    /// Returns the replica through which to follow an object, after `tried` others.
-    pub(super) fn replica_to_follow(&self, id: &ObjectId, tried: usize) -> Option<NodeId> {
-        let shard = id.shard();
-        let last = tried + self.placement.others(shard).len();
-        let mut replicas = (tried..last).filter_map(|tried| self.preferred_replica(shard, tried));
-        let knows_object = |node: &NodeId| !self.outdated.contains(node) || !has_long_name(id);
-        replicas.find(knows_object).or_else(|| self.preferred_replica(shard, tried))
-    }
-
-    /// Returns the outdated peers, if this node has values that they cannot read.
-    pub(super) fn peers_missing_values(&self) -> Vec<NodeId> {
-        if self.has_long_names || !self.blobs.is_empty() {
-            self.outdated.iter().copied().collect()
-        } else {
-            Vec::new()
         }
     }
 }
@@ -83,6 +58,7 @@ impl Replica {
 mod tests {
     use super::super::object::Kind;
     use super::*;
+    use crate::object::ObjectId;
 
     #[test]
     fn names_within_the_released_limits_are_not_hidden() {

@@ -7,7 +7,7 @@ use macula_proto::Realm;
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::rows::Key;
-use super::store::{Head, Saved, prefix};
+use crate::saved::{Head, Saved, prefix};
 
 /// The patch of each object, by its key in the database.
 #[derive(Debug, Default)]

@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula_proto::{Realm, report};
+use macula_storage::Compactor;
 use macula_transport::{Transport, disk_writes};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
@@ -28,10 +29,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::object::ObjectId;
 use super::object_table::SaveNumber;
 use super::replica::Replica;
-use super::service::{RealmState, SharedState, StateError};
-use super::store::{Loaded, Saved, StateStoreError};
-use super::write_acks::Durability;
-use macula_storage::Compactor;
+use super::service::{RealmState, SharedState};
+use super::store::{Loaded, StateStoreError};
+use crate::error::StateError;
+use crate::outbox::Durability;
+use crate::saved::Saved;
 
 /// Initial delay before retrying a failed write. It doubles after each failure, up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -140,7 +142,7 @@ impl Rewrite {
 impl RealmState {
     /// Waits until a change is on the disk.
     pub(super) async fn until_saved(&self, change: SaveNumber) -> Result<(), StateError> {
-        self.replica.lock().want_sync(change);
+        self.replica.lock().saves.want_sync(change);
         self.to_save.notify_one();
         let mut progress = self.saved.subscribe();
         let is_over = |progress: &Progress| progress.saved >= change || progress.refused >= change;
@@ -249,7 +251,7 @@ impl<T: Transport> SharedState<T> {
             let removals = removals.filter(|(.., changes)| !changes.is_empty());
             removals.unwrap_or_else(|| {
                 let kind = BatchKind::Changes(self.durability_due(unsynced_since));
-                self.take_changes(kind, Replica::take_unsaved)
+                self.take_changes(kind, |replica| replica.table.take_unsaved())
             })
         };
         if changes.is_empty() && until.is_empty() && !(kind.syncs() && unsynced_since.is_some()) {
@@ -272,7 +274,7 @@ impl<T: Transport> SharedState<T> {
 
     /// Returns the durability that the next write needs.
     fn durability_due(&self, unsynced_since: Option<Instant>) -> Durability {
-        let is_wanted = |realm_state: &RealmState| realm_state.replica.lock().is_sync_wanted();
+        let is_wanted = |realm_state: &RealmState| realm_state.replica.lock().saves.is_sync_wanted();
         let is_overdue = unsynced_since.is_some_and(|since| since.elapsed() >= SYNC_DELAY);
         if is_overdue || self.inner.realms.values().any(is_wanted) {
             Durability::Synced
@@ -400,7 +402,7 @@ impl<T: Transport> SharedState<T> {
 impl RealmState {
     /// Marks all written changes as synced, and notifies their waiters.
     fn mark_synced(&self) {
-        let Some(until) = self.replica.lock().unsynced() else { return };
+        let Some(until) = self.replica.lock().saves.unsynced() else { return };
         self.replica.lock().saved(until);
         self.saved.send_modify(|progress| progress.saved = progress.saved.max(until));
     }

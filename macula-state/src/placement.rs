@@ -10,39 +10,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula_proto::{Distance, Key, Name, NodeId, Realm};
+use macula_proto::{Distance, Key, NodeId, Realm};
 
-use super::actor::mix;
+use crate::object::{ObjectId, has_long_name};
+use crate::shard::{SHARDS, Shard};
+
+/// Number of replicas that must have persisted an object before a follower evicts it. One is not enough,
+/// because that replica could crash or be dishonest.
+pub(super) const COPIES_MIN: usize = 2;
 
 /// Number of nodes that replicate each object.
 pub const REPLICATION_FACTOR: usize = 5;
-
-pub(crate) const SHARDS: usize = 64;
-
-/// One of the hash partitions of a realm's objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Shard(pub(crate) u8);
-
-impl Shard {
-    /// Returns the shard of all objects with this name, regardless of their kind.
-    pub(crate) fn of(name: &Name) -> Self {
-        let hash = name.as_str().bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
-        Self((hash >> 58) as u8)
-    }
-
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
-        (0..SHARDS as u8).map(Self)
-    }
-
-    pub(crate) const fn index(self) -> usize {
-        self.0 as usize
-    }
-
-    /// Returns the shard's bit in a mask of shards.
-    pub(crate) const fn bit(self) -> u64 {
-        1 << self.0
-    }
-}
 
 /// A node that offers to replicate shared state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +35,11 @@ pub struct ReplicaNode {
 /// This node's view of the replica set of each shard.
 #[derive(Debug)]
 pub(crate) struct Placement {
+    /// The replica nodes that are behind the uplinks of other sites.
+    pub(super) in_other_sites: BTreeSet<NodeId>,
+    /// Peers that run a release without blobs and long names.
+    pub(super) outdated: BTreeSet<NodeId>,
+
     me: NodeId,
     shard_keys: Vec<Key>,
     /// The live candidate nodes, and whether each is durable.
@@ -80,7 +63,17 @@ impl Placement {
         let none = || vec![Vec::new(); SHARDS];
         let live = BTreeMap::new();
         let members = Vec::new();
-        Self { me, shard_keys: shard_keys.collect(), live, members, peak: 0, of: none(), others: none() }
+        Self {
+            in_other_sites: BTreeSet::new(),
+            outdated: BTreeSet::new(),
+            me,
+            shard_keys: shard_keys.collect(),
+            live,
+            members,
+            peak: 0,
+            of: none(),
+            others: none(),
+        }
     }
 
     /// Updates the candidate nodes. Returns the shards whose replica sets have changed.
@@ -175,6 +168,47 @@ impl Placement {
     /// Returns whether `node` stores its replicas on disk.
     pub(crate) fn is_durable(&self, node: &NodeId) -> bool {
         self.live.get(node) == Some(&true)
+    }
+
+    /// Returns the replica to contact for a shard. The choice depends on this node's id, to spread the load.
+    /// Replicas in other sites come last.
+    pub(crate) fn preferred_replica(&self, shard: Shard, tried: usize) -> Option<NodeId> {
+        let others = self.others(shard);
+        let own = usize::from(self.me.as_bytes()[31]);
+        let position = tried.checked_rem(others.len())?;
+        let near = self.near_replicas(shard);
+        let is_remote = position >= near;
+        let group = others.iter().filter(|node| self.in_other_sites.contains(node) == is_remote);
+        group.cycle().nth(own % others.len() + position).copied()
+    }
+
+    /// Returns the replica through which to follow an object, after `tried` others.
+    pub(crate) fn replica_to_follow(&self, id: &ObjectId, tried: usize) -> Option<NodeId> {
+        let shard = id.shard();
+        let last = tried + self.others(shard).len();
+        let mut replicas = (tried..last).filter_map(|tried| self.preferred_replica(shard, tried));
+        let knows_object = |node: &NodeId| !self.outdated.contains(node) || !has_long_name(id);
+        replicas.find(knows_object).or_else(|| self.preferred_replica(shard, tried))
+    }
+
+    /// Returns the number of a shard's other replicas that are public or in this node's site.
+    pub(crate) fn near_replicas(&self, shard: Shard) -> usize {
+        self.others(shard).iter().filter(|node| !self.in_other_sites.contains(node)).count()
+    }
+
+    /// Returns the number of other durable replicas of an object.
+    pub(crate) fn copies_max(&self, id: &ObjectId) -> usize {
+        self.others(id.shard()).iter().filter(|node| self.is_durable(node)).count()
+    }
+
+    /// Returns the nodes that store a shard's blobs, nearest first: its replicas, with the next nearest nodes
+    /// in place of those that run an older release.
+    pub(crate) fn blob_holders(&self, shard: Shard) -> Vec<NodeId> {
+        self.nearest(shard, &self.outdated)
+    }
+
+    pub(crate) const fn me(&self) -> NodeId {
+        self.me
     }
 }
 

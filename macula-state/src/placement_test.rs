@@ -1,4 +1,5 @@
 use super::*;
+use crate::actor::mix;
 
 fn node(number: u16) -> NodeId {
     let mut bytes = [0; 32];

@@ -18,11 +18,12 @@ use super::buckets::{BUCKETS, Buckets};
 use super::context::CausalContext;
 use super::message::{CHANGE_BYTES_MAX, Message};
 use super::object::{Content, Delta, DeltaPayload, ObjectId};
-use super::placement::Shard;
-use super::replica::{Now, Replica};
+use super::replica::Replica;
 use super::rows::Key;
 use super::rows_delta::{Range, RowsDelta};
 use super::stamp::Stamp;
+use crate::now::Now;
+use crate::shard::{SHARDS, Shard};
 
 /// Maximum memory size of the rows in one chunk.
 const CHUNK_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
@@ -66,7 +67,7 @@ impl Replica {
         let own = self.table.get(&id).map(|entry| (*entry.object.epoch(), entry.object.content()));
         let buckets = match own {
             Some((own, _)) if own > epoch => {
-                self.send_object(from, &id, false);
+                self.peers.send_object(&self.table, from, &id, false);
                 return;
             }
             Some((own, Content::Rows(rows))) if own == epoch => Buckets::that_differ(rows.digests(), digests),
@@ -77,12 +78,12 @@ impl Replica {
         if self.pulls.contains_key(&key) || of_node >= PULLS_MAX {
             return self.mark_skipped(&from, &id);
         }
-        let number = self.random.random::<u32>().into();
+        let number = self.peers.random().random::<u32>().into();
         let last_heard = self.now.clock;
         let peer_digest = wants_reply.then(|| digest(&context, digests));
         self.pulls.insert(key, Pull { number, last_heard, epoch, context, peer_digest });
         // If no bucket differs, the empty reply completes the pull.
-        self.send(from, Message::Pull { id, number, buckets, after: None });
+        self.peers.send(from, Message::Pull { id, number, buckets, after: None });
     }
 
     pub(super) fn on_pull(
@@ -102,8 +103,10 @@ impl Replica {
         }
         let part = DeltaPayload::Rows(chunk);
         let change = Delta { epoch: *entry.object.epoch(), part };
-        self.send(from, Message::Rows { id, number, change });
-        self.begin_round(now, from);
+        self.peers.send(from, Message::Rows { id, number, change });
+        if let Some(handover) = &mut self.handover {
+            handover.begin_round(&mut self.peers, &self.table, now, from);
+        }
     }
 
     /// Joins a chunk, then requests the next one or completes the pull.
@@ -112,7 +115,7 @@ impl Replica {
         let Some(pull) = self.pulls.get_mut(&key).filter(|pull| pull.number == number) else { return };
         pull.last_heard = now.clock;
         let is_same_epoch = pull.epoch == change.epoch;
-        let is_upstream = self.is_upstream(&from, &key.0);
+        let is_upstream = self.follows.is_upstream(&self.placement, &from, &key.0);
         let is_applied = self.apply_remote(now, from, &key.0, change, is_upstream);
         if let DeltaPayload::Rows(RowsDelta::Range { range, .. }) = &change.part
             && is_applied
@@ -140,7 +143,7 @@ impl Replica {
             let id = id.clone();
             let buckets = range.buckets.clone();
             let after = Some(after.clone());
-            return self.send(*from, Message::Pull { id, number, buckets, after });
+            return self.peers.send(*from, Message::Pull { id, number, buckets, after });
         }
         let Some(Pull { epoch, context, peer_digest, .. }) = self.pulls.remove(key) else { return };
         self.apply_remote(
@@ -154,22 +157,14 @@ impl Replica {
             return;
         };
         if peer_digest.is_some_and(|theirs| theirs != rows.digest()) {
-            self.send_object(*from, id, false);
+            self.peers.send_object(&self.table, *from, id, false);
         }
     }
 
     /// Records that a peer's object was skipped, so that the comparison or follow request is repeated.
     fn mark_skipped(&mut self, from: &NodeId, id: &ObjectId) {
-        let shard = id.shard();
-        self.shard_sync[shard.index()].mark_skipped(from);
-        if let Some(following) = self.following[shard.index()].get_mut(id) {
-            following.mark_skipped(from);
-        }
-    }
-
-    /// Returns whether any object of the shard is being pulled from the peer.
-    pub(super) fn is_pulling(&self, from: &NodeId, shard: Shard) -> bool {
-        self.pulls.keys().any(|(id, node)| node == from && id.shard() == shard)
+        self.anti_entropy.shard(id.shard()).mark_skipped(from);
+        self.follows.mark_skipped(from, id);
     }
 
     /// Abandons the pulls that have timed out.
@@ -186,5 +181,28 @@ impl Replica {
     /// Cancels the pulls of an evicted object, since the remaining chunks would be incomplete.
     pub(super) fn stop_pulls(&mut self, id: &ObjectId) {
         self.pulls.retain(|(pulled, _), _| pulled != id);
+    }
+
+    pub(super) fn on_compare_done(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        shards: &[Shard],
+        is_all: bool,
+        is_complete: bool,
+    ) {
+        for shard in shards.iter().take(SHARDS) {
+            if self.anti_entropy.on_done(&from, *shard, is_all, is_complete) {
+                self.end_comparison(now, &from, *shard);
+            }
+        }
+        self.compare(now);
+    }
+
+    /// Finishes a comparison whose final message has arrived, unless objects are still being pulled.
+    fn end_comparison(&mut self, now: Now, with: &NodeId, shard: Shard) {
+        if !self.pulls.keys().any(|(id, node)| node == with && id.shard() == shard) {
+            self.anti_entropy.finish(&self.placement, &self.table, now, with, shard);
+        }
     }
 }

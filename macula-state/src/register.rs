@@ -13,9 +13,9 @@ use macula_proto::UnixMillis;
 
 use super::actor::Actor;
 use super::codec::{Decode, DecodeError, Encode, Reader};
-use super::edit::VALUE_BYTES_MAX;
 use super::generation::Generation;
 use super::stamp::Stamp;
+use crate::limits::VALUE_BYTES_MAX;
 
 /// A flag that is stored in an actor's generation field, which registers do not otherwise use.
 ///

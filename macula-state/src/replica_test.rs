@@ -13,6 +13,7 @@ use crate::codec::Decode as _;
 use crate::edit::{View, view};
 use crate::machine::{StateDisk, StateMachine};
 use crate::object::Kind;
+use crate::peer_queues::QUEUED_BYTES_MAX;
 
 #[path = "cache_test.rs"]
 mod cache;
@@ -414,9 +415,9 @@ fn dropped_delta_is_replicated_before_eviction() {
     net.edit(guest, &lamps, Edit::Insert(vec![text("hall")]));
     net.send(guest);
     // The guest's follow request is still unanswered.
-    net.replica(guest).queued += QUEUED_BYTES_MAX;
+    net.replica(guest).peers.queued += QUEUED_BYTES_MAX;
     net.edit(guest, &lamps, Edit::Insert(vec![text("kitchen")]));
-    net.replica(guest).queued -= QUEUED_BYTES_MAX;
+    net.replica(guest).peers.queued -= QUEUED_BYTES_MAX;
     (0..400).for_each(|_| tick(&mut net));
     assert_eq!(net.view(guest, &lamps), None, "the unused object should have been evicted");
     assert_eq!(net.view(replica_node, &lamps), Some(View::Set([text("hall"), text("kitchen")].into())));
@@ -463,7 +464,8 @@ fn shards_complete_once_unresponsive_replica_is_removed() {
             net.replica(*me).tick(now.into(), around);
         }
         net.flow();
-        net.replica(nodes[0]).shard_counts()
+        let replica = net.replica(nodes[0]);
+        replica.anti_entropy.shard_counts(&replica.placement)
     };
     // Membership still reports the dead node as alive.
     let before = (0..7).map(|_| tick(&all)).last();

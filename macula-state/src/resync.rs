@@ -9,8 +9,8 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 
 use super::follow::REFRESH_INTERVAL_MAX;
-use super::replica::Replica;
-use super::write_acks::Durability;
+use crate::outbox::Durability;
+use crate::peer_queues::PeerQueues;
 
 /// Bounds of the delay before a notice is repeated, which equals the time since the first one.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(4);
@@ -42,27 +42,31 @@ impl ResyncNotices {
     pub(super) fn cancel(&mut self, node: &NodeId) {
         self.0.remove(node);
     }
-}
 
-impl Replica {
     /// Tells a follower to subscribe again. `since` is when its subscriptions were dropped.
-    pub(super) fn request_resync(&mut self, now: Timestamp, follower: NodeId, since: Timestamp) {
-        let save = self.post(follower, |outbox| {
+    pub(crate) fn request(
+        &mut self,
+        peers: &mut PeerQueues,
+        now: Timestamp,
+        follower: NodeId,
+        since: Timestamp,
+    ) {
+        let save = peers.post(follower, |outbox| {
             outbox.miss();
             outbox.want_stored(Durability::Written)
         });
-        if self.resync.0.len() < NOTICES_MAX {
+        if self.0.len() < NOTICES_MAX {
             let repeat_at = now + now.since(since).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-            self.resync.0.insert(follower, Notice { since, repeat_at, save });
+            self.0.insert(follower, Notice { since, repeat_at, save });
         }
     }
 
     /// Repeats the notices that are due, unless the follower has refreshed its subscriptions by now.
-    pub(super) fn repeat_resync_notices(&mut self, now: Timestamp) {
-        let due: Vec<_> = self.resync.0.extract_if(.., |_, notice| notice.repeat_at <= now).collect();
+    pub(crate) fn repeat(&mut self, peers: &mut PeerQueues, now: Timestamp) {
+        let due: Vec<_> = self.0.extract_if(.., |_, notice| notice.repeat_at <= now).collect();
         for (follower, Notice { since, .. }) in due {
             if now.since(since) < REFRESH_INTERVAL_MAX {
-                self.request_resync(now, follower, since);
+                self.request(peers, now, follower, since);
             }
         }
     }

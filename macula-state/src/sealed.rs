@@ -17,17 +17,20 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::actor::Actor;
-use super::blobs::BlobRef;
 use super::message::Message;
 use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
-use super::placement::Shard;
 use super::register::Register;
-use super::replica::{Now, Replica};
+use super::replica::Replica;
 use super::search::SearchScope;
-use super::service::{RealmState, Result, SharedState, StateError};
+use super::service::{RealmState, SharedState};
 use super::stamp::Stamp;
-use super::wall_clock::horizon;
-use super::write_acks::{Durability, WriteId};
+use super::write_acks::WriteId;
+use crate::blob_store::BlobRef;
+use crate::error::{Result, StateError};
+use crate::now::Now;
+use crate::object::horizon;
+use crate::outbox::Durability;
+use crate::shard::Shard;
 
 /// How long a writer waits for all replicas to acknowledge a value.
 pub(super) const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -287,7 +290,8 @@ impl<T: Transport> SharedState<T> {
         let is_complete = realm_state.replica.lock().is_complete(id.shard());
         let _object = if is_complete { None } else { Some(self.open_any(realm, id.clone()).await?) };
         let mut replica = realm_state.replica.lock();
-        replica.mark_used(self.inner.now().clock, &id);
+        let Replica { cache, placement, table, .. } = &mut *replica;
+        cache.mark_used(placement, table, self.inner.now().clock, &id);
         let value = replica.get(&id).and_then(|entry| own_value(&id, &entry.object));
         Ok((value, replica.is_confirmed(&id)))
     }
@@ -328,11 +332,14 @@ impl<T: Transport> SharedState<T> {
     /// Waits for all other replicas to acknowledge an update, except for silent ones. Returns how many did, and
     /// how many were expected to.
     async fn until_copied(&self, realm_state: &RealmState, id: WriteId) -> (usize, usize) {
-        let awaited = || realm_state.replica.lock().awaited_replicas(id);
+        let awaited = || {
+            let replica = realm_state.replica.lock();
+            replica.copies.awaited_replicas(&replica.placement, id)
+        };
         let is_over = realm_state.wait_until(SEAL_TIMEOUT, || self.are_silent(&awaited())).await;
         let mut replica = realm_state.replica.lock();
-        let (copies, possible) = replica.copies(id);
-        replica.forget_copies(id);
+        let (copies, possible) = replica.copies.counts(&replica.placement, id);
+        replica.copies.forget(id);
         // Only a node with a disk can stand in for silent replicas.
         (copies, if is_over && self.inner.store.is_durable() { copies } else { possible })
     }

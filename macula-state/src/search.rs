@@ -1,17 +1,13 @@
 //! Searches a shard for objects by name prefix, optionally returning their content.
 
 use bytes::Bytes;
-use macula_proto::NodeId;
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
-use super::message::CHANGE_BYTES_MAX;
-use super::object::{Content, Delta, Kind, Object, ObjectId};
-use super::object_table::ObjectEntry;
-use super::placement::Shard;
-use super::replica::Replica;
+use super::object::{Delta, Kind, ObjectId};
+use crate::shard::Shard;
 
 /// Maximum number of objects in one page of results.
-const PAGE_OBJECTS_MAX: usize = 4_096;
+pub(crate) const PAGE_OBJECTS_MAX: usize = 4_096;
 
 /// The class of objects that a search returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,72 +73,6 @@ impl Search {
         id.shard() == self.shard
             && is_sealed == self.scope.is_sealed()
             && id.name.as_str().starts_with(&self.prefix)
-    }
-}
-
-impl Replica {
-    /// Returns the nodes to query for a shard, in order. Only this node is returned if its copy is complete.
-    pub(crate) fn search_targets(&self, shard: Shard) -> Vec<NodeId> {
-        if self.is_complete(shard) {
-            return vec![self.me];
-        }
-        let preferred_replica = self.preferred_replica(shard, 0);
-        let others =
-            self.placement.others(shard).iter().copied().filter(|node| Some(*node) != preferred_replica);
-        let mut targets: Vec<_> = preferred_replica.into_iter().chain(others).collect();
-        // Outdated replicas lack the objects with long names.
-        targets.sort_by_key(|node| self.outdated.contains(node));
-        targets.push(self.me);
-        targets
-    }
-
-    /// Searches the local objects. If this node's copy of the shard is incomplete, tombstones are returned
-    /// too, because the other nodes that the requester queries may have missed those deletions.
-    pub(crate) fn search(&self, search: &Search) -> SearchPage {
-        let is_complete = self.is_complete(search.shard);
-        let is_expired = |entry: &ObjectEntry| entry.object.expired_for(self.now.unix).is_some();
-        let is_match = |(id, entry): &(&ObjectId, &ObjectEntry)| {
-            let is_wanted = match search.scope {
-                SearchScope::Open | SearchScope::Sealed => {
-                    !is_expired(entry) || !is_complete && entry.digest() != 0
-                }
-                SearchScope::SealedWithExpired | SearchScope::OpenWithExpired => entry.digest() != 0,
-            };
-            search.is_for(id) && is_wanted
-        };
-        let mut found = SearchPage { is_complete, ..SearchPage::default() };
-        let content_max = search.content_max.min(CHANGE_BYTES_MAX / 2);
-        let mut page_bytes = 0;
-        for (id, entry) in self.table.after_id(search.shard, search.after.as_ref()).filter(is_match) {
-            let bytes = entry.object.bytes();
-            let is_short = bytes <= if is_expired(entry) { CHANGE_BYTES_MAX / 2 } else { content_max };
-            page_bytes += id.name.as_str().len() + if is_short { bytes } else { 0 };
-            if found.objects.len() >= PAGE_OBJECTS_MAX
-                || page_bytes > CHANGE_BYTES_MAX / 2 && !found.objects.is_empty()
-            {
-                found.has_more = true;
-                break;
-            }
-            let content = is_short.then(|| entry.object.whole());
-            found.objects.push(SearchEntry { id: id.clone(), bytes: self.size(&entry.object), content });
-        }
-        found
-    }
-
-    /// Returns the length of a register's value, or the approximate memory size of any other object.
-    fn size(&self, object: &Object) -> usize {
-        match object.content() {
-            Content::Register(register) => register.value(self.now.unix).map_or(0, Bytes::len),
-            Content::Counter(_) | Content::Rows(_) => object.bytes(),
-        }
-    }
-
-    /// Runs a search for a peer. Returns `None` if its outbox has no space for the reply.
-    pub(crate) fn search_for(&mut self, node: NodeId, search: &Search) -> Option<SearchPage> {
-        let now = self.now.clock;
-        let peer = self.peer(node);
-        peer.last_heard = now;
-        (!peer.outbox.is_overfull()).then(|| self.search(search))
     }
 }
 

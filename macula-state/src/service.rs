@@ -1,11 +1,12 @@
 //! The shared state service, which connects one [`Replica`] per realm to the disk and the transport.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use macula_proto::{Access, Action, Clock, Events, Forbidden, Gate, NodeId, Permit, Realm};
+use macula_proto::{Access, Action, Clock, Events, Gate, NodeId, Permit, Realm};
 use macula_transport::Transport;
 use macula_transport::sys::DiskBytes;
 use parking_lot::Mutex;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::blob_store::BlobStore;
 use super::blob_transfer::TransferLimits;
 use super::edit::{Edit, EditError, View, contains, exists, view};
-use super::handover::{Handover, HandoverCause, HandoverError};
+use super::handover::Handover;
 use super::inbound::VerificationBatch;
 use super::listing::SearchRequests;
 use super::metrics::StateMetrics;
@@ -24,9 +25,11 @@ use super::object::{Content, Kind, ObjectId};
 use super::outbound::PeerLink;
 use super::persistence::{Progress, Saving};
 use super::placement::{REPLICATION_FACTOR, ReplicaNode};
-use super::replica::{LocalWrite, Now, Replica};
+use super::replica::{LocalWrite, Replica};
 use super::sealed::Proofs;
 use super::store::StateStore;
+use crate::error::{HandoverCause, HandoverError, Result, StateError};
+use crate::now::Now;
 
 /// How long opening an object waits for its replicas.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -124,55 +127,6 @@ impl Default for StateConfig {
         Self { memory_max: 256 << 20, disk_max: 1 << 30 }
     }
 }
-
-/// An error from reading or modifying shared state.
-#[derive(Debug, Clone, thiserror::Error)]
-#[non_exhaustive]
-pub enum StateError {
-    /// This node is not in the realm.
-    #[error("this node is not in realm `{0}`")]
-    NotInRealm(Realm),
-    /// The policy denied access. Nothing was changed.
-    #[error(transparent)]
-    Forbidden(#[from] Forbidden),
-    /// The edit was rejected. Nothing was changed.
-    #[error(transparent)]
-    Edit(#[from] EditError),
-    /// The change was applied and is being replicated, but is not on this node's disk.
-    #[error("the change was applied, but is not on this node's disk yet: {0}")]
-    Unsaved(Arc<str>),
-    /// More copies were requested than the object can have. Nothing has changed.
-    #[error("nothing has changed: {wanted} copies on other nodes were requested, but {}", too_few(*possible))]
-    TooFewKeepers {
-        /// Number of other nodes that can store the object on disk.
-        possible: usize,
-        /// Number of copies requested.
-        wanted: usize,
-    },
-    /// The change was applied, but fewer replicas than requested have persisted it.
-    #[error("the change was applied, but only {copies} of {wanted} replicas have persisted it")]
-    Copies {
-        /// Number of replicas that acknowledged the change.
-        copies: usize,
-        /// Number of acknowledgements required.
-        wanted: usize,
-        /// The timeout that applied.
-        waited: Duration,
-    },
-    /// A blob could not be stored, for the given reason. Nothing was changed.
-    #[error("{0}")]
-    Blob(Arc<str>),
-}
-
-fn too_few(possible: usize) -> String {
-    match possible {
-        0 => "no other reachable node stores shared state on disk (`state.keep`, `node.data_dir`)".into(),
-        _ if possible + 1 == REPLICATION_FACTOR => format!("at most {possible} are possible"),
-        _ => format!("only {possible} can be stored"),
-    }
-}
-
-pub(super) type Result<T> = std::result::Result<T, StateError>;
 
 /// The shared state service of one node. Clones are handles to the same service.
 pub struct SharedState<T: Transport> {
@@ -458,7 +412,7 @@ impl<T: Transport> SharedState<T> {
             // With more candidates, the private ones are about to withdraw.
             let few = replica_nodes.iter().map(|replica_node| replica_node.node).take(4 * REPLICATION_FACTOR);
             let remote = few.filter(|node| self.inner.peers.is_in_other_site(node)).collect();
-            realm_state.replica.lock().in_other_sites = remote;
+            realm_state.replica.lock().placement.in_other_sites = remote;
             let site_spares = if is_behind_nat { self.site_spares(realm) } else { Vec::new() };
             realm_state.replica.lock().site_spares = site_spares;
             let is_standby = self.inner.peers.is_standby(realm);
@@ -595,7 +549,7 @@ impl<T: Transport> SharedObject<T> {
         let write = {
             let mut replica = self.realm_state().replica.lock();
             extra.retain(|(node, _)| !replica.placement.is_live(node));
-            let possible = replica.copies_max(&self.id) + extra.len();
+            let possible = replica.placement.copies_max(&self.id) + extra.len();
             if copies > possible {
                 return Err(StateError::TooFewKeepers { possible, wanted: copies });
             }
@@ -663,7 +617,10 @@ impl<T: Transport> SharedObject<T> {
     /// Returns whether the nodes that would send this object's updates have stopped acknowledging.
     fn are_sources_silent(&self) -> bool {
         let transport = &self.state.inner.transport;
-        let mut sources = self.realm_state().replica.lock().sources_of(&self.id);
+        let mut sources = {
+            let replica = self.realm_state().replica.lock();
+            replica.follows.sources_of(&replica.placement, &self.id)
+        };
         sources.retain(|node| transport.is_connected(node));
         !sources.is_empty() && self.state.are_silent(&sources)
     }
@@ -695,7 +652,7 @@ impl AckGuard<'_> {
 
 impl Drop for AckGuard<'_> {
     fn drop(&mut self) {
-        self.realm_state.replica.lock().forget_copies(self.id);
+        self.realm_state.replica.lock().copies.forget(self.id);
     }
 }
 

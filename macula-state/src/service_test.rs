@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use macula_proto::{AllowAll, Frame, UnixMillis};
+use macula_proto::{AllowAll, Forbidden, Frame, UnixMillis};
+use macula_storage::disk::Disk;
 use macula_testkit::RunningNode;
 use macula_transport::memory::{Faults, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, PeerEvent, TokioClock, Transport as _};
@@ -11,10 +12,9 @@ use tokio::time::{Instant, sleep};
 
 use super::*;
 use crate::message::Message;
+use crate::metrics::StateStatus;
 use crate::sealed::Written;
 use crate::search::{Search, SearchScope};
-use crate::status::StateStatus;
-use macula_storage::disk::Disk;
 
 /// Timeout for any step of a test, in simulated time.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -514,7 +514,7 @@ async fn hidden_page_does_not_end_listing() {
     let scope = SearchScope::Open;
     let search = Search { shard: last.shard(), prefix: String::new(), after: None, content_max, scope };
     mesh.node(0).answer(realm_state, &realm, requester, 7, search);
-    let messages = realm_state.replica.lock().take(&requester);
+    let messages = realm_state.replica.lock().peers.take(&requester);
     let found = messages.iter().find_map(|message| match message {
         Message::SearchPage { found, .. } => Some(found),
         _ => None,
@@ -538,7 +538,7 @@ async fn survey_reveals_only_the_shards_with_visible_matches() {
     let shard = ids[0].shard();
     let search = Search { shard, prefix: "a.".into(), after: None, content_max: 0, scope: SearchScope::Open };
     node.answer_survey(realm_state, &realm, mesh.id(1), 7, &search);
-    let messages = realm_state.replica.lock().take(&mesh.id(1));
+    let messages = realm_state.replica.lock().peers.take(&mesh.id(1));
     assert!(messages.contains(&Message::Surveyed { request: 7, empty: !shard.bit() }), "{messages:?}");
 }
 

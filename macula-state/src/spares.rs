@@ -6,13 +6,13 @@
 use macula_proto::{NodeId, Realm};
 use macula_transport::Transport;
 
-use super::follow::COPIES_MIN;
-use super::message::Message;
 use super::object::{Delta, ObjectId};
 use super::placement::{REPLICATION_FACTOR, ReplicaNode};
-use super::replica::{Now, Replica};
+use super::replica::Replica;
 use super::service::{RealmState, SharedState};
 use super::write_acks::Holder;
+use crate::now::Now;
+use crate::placement::COPIES_MIN;
 
 /// Maximum number of nodes in a writer's site that receive all its writes.
 const SITE_SPARES_MAX: usize = 2;
@@ -20,28 +20,17 @@ const SITE_SPARES_MAX: usize = 2;
 impl Replica {
     /// Sends a local update to the spare nodes of this site, unless enough disks elsewhere receive it.
     pub(super) fn copy_within_site(&mut self, id: &ObjectId, change: &Delta) {
-        if self.placement.is_mine(id.shard()) || self.copies_max(id) < COPIES_MIN {
+        if self.placement.is_mine(id.shard()) || self.placement.copies_max(id) < COPIES_MIN {
             for spare in self.site_spares.clone() {
-                self.send_to_spare(spare, id, change);
+                self.peers.send_to_spare(spare, id, change);
             }
         }
-    }
-
-    /// Queues a delta for a spare node. Returns `false` if its outbox is full.
-    pub(super) fn send_to_spare(&mut self, spare: NodeId, id: &ObjectId, change: &Delta) -> bool {
-        if self.is_full(&spare) {
-            return false;
-        }
-        for change in change.clone().split() {
-            self.send(spare, Message::Keep { id: id.clone(), change });
-        }
-        true
     }
 
     pub(super) fn on_keep(&mut self, now: Now, from: NodeId, id: &ObjectId, change: &Delta) {
         if self.apply_remote(now, from, id, change, true) {
             // The writer may fail before it reaches a replica.
-            self.mark_unreplicated(id);
+            self.follows.mark_unreplicated(id);
             self.prefetch(now, id, change.bytes());
         }
     }
@@ -63,7 +52,7 @@ impl<T: Transport> SharedState<T> {
         id: &ObjectId,
         wanted: usize,
     ) -> Vec<(NodeId, Holder)> {
-        let provided = realm_state.replica.lock().copies_max(id);
+        let provided = realm_state.replica.lock().placement.copies_max(id);
         if wanted <= provided {
             return Vec::new();
         }

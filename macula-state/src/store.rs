@@ -22,10 +22,15 @@ use std::fs;
 use std::io::ErrorKind;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use macula_proto::Realm;
+use macula_storage::{
+    Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, create_verified, discard_staged,
+    is_damage, is_disk_full, open_verified, quarantine, staging_path, with_suffix,
+};
 use macula_transport::sys::FileId;
 use parking_lot::{Mutex, MutexGuard};
 use redb::{
@@ -38,18 +43,15 @@ use super::context::CausalContext;
 use super::counter::Counter;
 use super::journal::{Journal, JournalId};
 use super::object::{Content, Kind, Object, ObjectId};
-use super::object_table::SaveNumber;
 use super::patches::{Patch, Patches};
 use super::register::Register;
 use super::rows::{Key, Row, Rows};
 use super::stamp::Stamp;
-use super::write_acks::Durability;
+use crate::outbox::Durability;
+use crate::saved::{Saved, prefix};
+
 #[cfg(test)]
 use macula_storage::disk::{Disk, JOURNAL, TABLES};
-use macula_storage::{
-    Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, create_verified, discard_staged,
-    is_damage, is_disk_full, open_verified, quarantine, staging_path, with_suffix,
-};
 
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
 const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
@@ -79,35 +81,6 @@ pub(crate) struct Loaded {
     /// Number of entries whose object id could not be decoded. They are left in place, since a later version
     /// may have written them.
     unknown: usize,
-}
-
-/// The pending changes of one object.
-#[derive(Debug)]
-pub(crate) struct Saved {
-    pub(crate) id: ObjectId,
-    /// Sequence number of the oldest unsaved change.
-    pub(crate) since: SaveNumber,
-    /// Whether all stored rows of the object are deleted first.
-    pub(crate) is_new: bool,
-    /// `None` if the object was removed.
-    pub(crate) head: Option<Head>,
-    /// Changed rows, with `None` for deleted ones.
-    pub(crate) rows: Vec<(Key, Option<Bytes>)>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Head {
-    pub(crate) epoch: Stamp,
-    pub(crate) content: Bytes,
-}
-
-impl Saved {
-    /// Returns the approximate size in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        let row = |(key, row): &(Key, Option<Bytes>)| key.len() + row.as_ref().map_or(0, Bytes::len);
-        let head = self.head.as_ref().map_or(0, |head| head.content.len());
-        64 + head + self.rows.iter().map(row).sum::<usize>()
-    }
 }
 
 /// An error from reading or writing the shared state file.
@@ -617,10 +590,6 @@ fn create_staged(path: &Path) -> Result<Database, Error> {
 fn install_staged(path: &Path, new: Database) -> Result<(), Error> {
     new.close()?;
     Ok(commit_staged(path)?)
-}
-
-pub(super) fn prefix(realm: &Realm) -> Vec<u8> {
-    Bytes::copy_from_slice(realm.as_str().as_bytes()).to_bytes().into()
 }
 
 /// Returns the range of all keys that start with `prefix`.

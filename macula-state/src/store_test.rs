@@ -80,7 +80,7 @@ fn every_kind_of_object_is_persisted_per_realm() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     let store = StateStore::at(&path);
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     assert_eq!(views(&store), []);
     insert(&mut table, "hall".into());
     insert(&mut table, "kitchen".into());
@@ -108,7 +108,7 @@ fn invalid_file_is_quarantined() {
     for content in [&b""[..], b"something else", &[0; 100_000]] {
         fs::write(&path, content).unwrap();
         let store = StateStore::at(&path);
-        let mut table = ObjectTable::new();
+        let mut table = ObjectTable::new(usize::MAX);
         assert_eq!(views(&store), []);
         assert_eq!(fs::read(folder.path().join("state.redb.damaged")).unwrap(), content);
         edit(&mut table, Kind::Counter, Edit::Count(1));
@@ -123,7 +123,7 @@ fn rewrite_in_parts_tolerates_concurrent_changes() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     let store = StateStore::at(&path);
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     assert_eq!(views(&store), []);
     let object = |number: usize| ObjectId { name: format!("n.{number}").parse().unwrap(), kind: Kind::Set };
     let add = |table: &mut ObjectTable, number: usize, element: u8| {
@@ -148,7 +148,7 @@ fn rewrite_in_parts_tolerates_concurrent_changes() {
 fn unreadable_object_does_not_affect_others() {
     let folder = tempfile::tempdir().unwrap();
     let store = StateStore::at(&folder.path().join("state.redb"));
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     assert_eq!(views(&store), []);
     insert(&mut table, "hall".into());
     edit(&mut table, Kind::Counter, Edit::Count(3));
@@ -176,7 +176,7 @@ fn unreadable_object_does_not_affect_others() {
     let loaded = store.load(&realm()).unwrap();
     assert!(loaded.damaged.keys().eq([&id(Kind::Lww), &id(Kind::Mv), &id(Kind::Set)]));
     assert_eq!(loaded.unknown, 1);
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     loaded.objects.into_iter().for_each(|(id, object)| table.restore(id, object));
     // One of the damaged objects arrives from another node before its damaged rows are deleted.
     loaded.damaged.keys().for_each(|id| table.replace_saved(id));
@@ -206,7 +206,7 @@ fn removed_or_replaced_file_is_rewritten() {
     let path = folder.path().join("state.redb");
     let old = folder.path().join("old");
     let store = StateStore::at(&path);
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     assert_eq!(views(&store), []);
     fs::copy(&path, &old).unwrap();
     for (is_replaced, is_closed) in [(false, false), (true, false), (false, true)] {
@@ -235,11 +235,11 @@ fn removed_or_replaced_file_is_rewritten() {
 fn object_forgotten_before_loading_stays_intact_on_disk() {
     let folder = tempfile::tempdir().unwrap();
     let store = StateStore::at(&folder.path().join("state.redb"));
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     assert_eq!(views(&store), []);
     insert(&mut table, "hall".into());
     save(&store, &mut table).unwrap();
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     let next_run = Actor { node: 1, run: 2 << 16 };
     let kitchen = Edit::Insert(vec!["kitchen".into()]);
     table.edit(&id(Kind::Set), UnixMillis(1), next_run, kitchen).unwrap();
@@ -255,7 +255,7 @@ fn object_forgotten_before_loading_stays_intact_on_disk() {
 fn saving_resumes_without_loss_after_a_full_disk() {
     let disk = Disk::default();
     let store = StateStore::on_disk(&disk);
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     assert_eq!(views(&store), []);
     insert(&mut table, "hall".into());
     save(&store, &mut table).unwrap();
@@ -278,7 +278,7 @@ fn file_shrinks_after_a_deletion() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     let store = StateStore::at(&path);
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     let elements: Vec<Bytes> = (0..2_000).map(|number| format!("{number:03000}").into()).collect();
     for element in &elements {
         edit(&mut table, Kind::Set, Edit::Insert(vec![element.clone()]));
@@ -297,7 +297,7 @@ fn file_shrinks_after_a_deletion() {
 fn corrupted_after_opening(path: &Path) -> (StateStore, ObjectTable) {
     const PAGE_BYTES: usize = 4_096;
     let store = StateStore::at(path);
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     for number in 0..3_000 {
         insert(&mut table, format!("{number:03000}"));
     }
@@ -338,7 +338,7 @@ fn write_unsynced(store: &StateStore, table: &mut ObjectTable) {
 /// Returns a store on `disk` whose database has a set, and whose journal has changes to it and a counter.
 fn with_journal(disk: &Disk) -> (StateStore, ObjectTable) {
     let store = StateStore::on_disk(disk);
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     insert(&mut table, "hall".into());
     insert(&mut table, "attic".into());
     save(&store, &mut table).unwrap();
@@ -397,7 +397,7 @@ fn journal_belongs_to_its_database() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     let journal = folder.path().join("state.redb.journal");
-    let mut table = ObjectTable::new();
+    let mut table = ObjectTable::new(usize::MAX);
     let count = |store: &StateStore, table: &mut ObjectTable| {
         for _ in 0..3 {
             edit(table, Kind::Counter, Edit::Count(1));
@@ -449,7 +449,7 @@ proptest! {
         prop_assert!(after_each[acked..].contains(&views(&store)));
 
         // Records beyond a gap must not reappear behind new ones.
-        let mut table = ObjectTable::new();
+        let mut table = ObjectTable::new(usize::MAX);
         store.load(&realm()).unwrap().objects.into_iter().for_each(|(id, object)| table.restore(id, object));
         for _ in 0..2 {
             edit(&mut table, Kind::Lww, Edit::Write(vec![0; 15_000].into()));
@@ -468,7 +468,7 @@ proptest! {
     fn saved_changes_survive_power_loss(cut: prop::sample::Index, seed: u64, second: prop::sample::Index) {
         let disk = Disk::default();
         let store = StateStore::on_disk(&disk);
-        let mut table = ObjectTable::new();
+        let mut table = ObjectTable::new(usize::MAX);
         prop_assert_eq!(views(&store), []);
         // Skip power cuts during initialization: a real file is only renamed into place after it.
         let made = disk.events();
@@ -494,7 +494,7 @@ proptest! {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state.redb");
         let store = StateStore::at(&path);
-        let mut table = ObjectTable::new();
+        let mut table = ObjectTable::new(usize::MAX);
         prop_assert_eq!(views(&store), []);
         let mut known = vec![Vec::new()];
         for number in 0..8 {

@@ -8,40 +8,40 @@
 //! | This clock may be ahead | Garbage collection pauses for an hour after a start or a jump |
 //! | This clock is not set | No value is deferred, and deletions use the newest timestamp seen |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp, UnixMillis};
 
 use super::actor::Actor;
 use super::object::{Delta, DeltaPayload, Kind, Object, ObjectId};
-use super::placement::Shard;
-use super::replica::{Now, Replica};
+use super::replica::Replica;
 use super::stamp::{AHEAD_MAX, Stamp};
+use crate::now::Now;
+use crate::object::{PLAUSIBLE_TIME_MIN, horizon};
+use crate::object_table::ObjectTable;
+use crate::shard::Shard;
 
-/// 2020-01-01. A clock that shows an earlier time is assumed to be unset, as on a board without a
-/// battery-backed clock.
-const PLAUSIBLE_TIME_MIN: UnixMillis = UnixMillis(1_577_836_800_000);
+/// Maximum number of deltas that are deferred because their timestamps are in the future.
+const HELD_MAX: usize = 1_000;
 
-/// Tolerated clock skew for sealed values. It can be large because the next writer picks a later timestamp
-/// than the current value's.
-const SEALED_AHEAD_MAX: Duration = Duration::from_secs(86_400);
+/// Maximum total size of the deferred deltas, in bytes.
+const HELD_BYTES_MAX: usize = 4 << 20;
+
+/// Maximum number of nodes for which a clock skew warning is logged.
+const WARNED_NODES_MAX: usize = 100;
 
 /// How long garbage collection pauses after a start or a jump of the clock.
 const COLLECTION_PAUSE: Duration = Duration::from_secs(3_600);
 
-/// Returns the reference time to pass to [`Stamp::is_ahead`] for objects of this kind.
-pub(super) const fn horizon(kind: Kind, now: UnixMillis) -> UnixMillis {
-    match kind {
-        _ if now.0 < PLAUSIBLE_TIME_MIN.0 => UnixMillis(u64::MAX),
-        Kind::Sealed => UnixMillis(now.0.saturating_add(SEALED_AHEAD_MAX.as_millis() as u64)),
-        _ => now,
-    }
-}
-
 /// Observations of this node's wall clock.
 #[derive(Debug, Default)]
 pub(super) struct WallClock {
+    /// Deferred register deltas with future timestamps, ordered by time, each with its sender.
+    deferred: BTreeMap<(UnixMillis, ObjectId), (NodeId, Delta)>,
+    /// Nodes for which a clock skew warning has already been logged.
+    ahead: BTreeSet<u64>,
+
     last: Option<Now>,
     /// The size of the last jump backwards, in milliseconds.
     set_back_ms: u64,
@@ -78,6 +78,80 @@ impl WallClock {
     pub(super) fn plausible(&self, now: UnixMillis) -> UnixMillis {
         if now < PLAUSIBLE_TIME_MIN { now.max(self.newest) } else { now }
     }
+
+    /// Logs a warning about a delta whose timestamp is in the future, once per author. Either
+    /// the author's clock or this node's is wrong.
+    pub(crate) fn note_ahead(&mut self, now: Now, from: NodeId, id: &ObjectId, stamp: &Stamp) {
+        let author = stamp.actor();
+        if self.ahead.len() < WARNED_NODES_MAX && self.ahead.insert(author.node) {
+            let ahead = Duration::from_millis(stamp.unix().0.saturating_sub(now.unix.0));
+            tracing::warn!(
+                author = %short(author.node), peer = %from.short(), object = %id, ?ahead,
+                "a node's clock is ahead of this node's; its shared state writes are deferred until this clock catches up"
+            );
+        }
+    }
+
+    /// Defers a delta until its timestamp is reached. Deltas beyond the limits are dropped and left to
+    /// anti-entropy.
+    pub(crate) fn defer(&mut self, from: NodeId, id: &ObjectId, change: &Delta, until: UnixMillis) {
+        self.deferred.insert((until, id.clone()), (from, change.clone()));
+        while self.deferred.len() > HELD_MAX
+            || self.deferred.values().map(|(_, change)| change.bytes()).sum::<usize>() > HELD_BYTES_MAX
+        {
+            self.deferred.pop_last();
+        }
+    }
+
+    /// Returns the latest epoch among a register's deferred values.
+    fn deferred_epoch(&self, id: &ObjectId) -> Option<Stamp> {
+        self.deferred.iter().filter(|((_, held), _)| held == id).map(|(_, (_, change))| change.epoch).max()
+    }
+
+    /// Returns whether some replica of a register may have a stamp that is ahead of this node's clock.
+    pub(crate) fn has_disputed_stamp(&self, table: &ObjectTable, now: Now, id: &ObjectId) -> bool {
+        let own = table.get(id).map(|entry| &entry.object);
+        let epoch = own.map(|object| *object.epoch()).unwrap_or_default();
+        own.and_then(Object::stamp).is_some_and(|stamp| stamp.is_ahead(horizon(id.kind, now.unix)))
+            || self.backdated.contains(id)
+            || self.deferred_epoch(id).is_some_and(|held| held >= epoch)
+    }
+
+    /// Deletes a register just before it is written, if some replica may hold a stamp for it that is ahead of
+    /// this node's clock.
+    ///
+    /// No stamp for the new value is safe in that situation. If the existing stamp is wrong, peers would
+    /// defer an even later stamp. If this node's clock is behind, a stamp with the local time would lose to
+    /// the existing one. A deletion starts a new epoch, so the write that follows it wins either way, on all
+    /// releases.
+    pub(crate) fn discard_disputed_value(
+        &mut self,
+        table: &mut ObjectTable,
+        now: Now,
+        id: &ObjectId,
+        actor: Actor,
+    ) {
+        self.backdated.remove(id);
+        if let Some(epoch) = self.deferred_epoch(id) {
+            let joined = table.join(id, &Delta { epoch, ..Object::new(id.kind).whole() });
+            debug_assert!(joined.is_ok(), "the id determines the kind");
+        }
+        table.delete(id, now.unix, actor);
+    }
+
+    /// Removes the next deferred delta whose time has come, and returns it with its sender.
+    pub(super) fn pop_due(&mut self, now: UnixMillis) -> Option<(NodeId, ObjectId, Delta)> {
+        let ((_, id), (from, change)) =
+            self.deferred.first_entry().filter(|entry| entry.key().0 <= now)?.remove_entry();
+        Some((from, id, change))
+    }
+
+    /// Returns whether expired values and tombstones may be garbage-collected. Unless memory is low,
+    /// collection pauses after a start or a clock jump, so that a wrong clock can be corrected first.
+    pub(super) fn may_collect(&self, table: &ObjectTable, now: Now) -> bool {
+        self.paused_at.is_none_or(|since| now.clock.since(since) >= COLLECTION_PAUSE)
+            || table.bytes() > table.bytes_max / 2
+    }
 }
 
 impl Replica {
@@ -91,47 +165,9 @@ impl Replica {
             return;
         }
         Shard::all().for_each(|shard| self.correct_stamps(now, shard));
-        let peers: Vec<NodeId> = self.peers.keys().copied().collect();
-        for peer in peers {
+        for peer in self.peers.ids() {
             self.on_missed(now, peer);
         }
-    }
-
-    /// Returns whether expired values and tombstones may be garbage-collected. Unless memory is low,
-    /// collection pauses after a start or a clock jump, so that a wrong clock can be corrected first.
-    pub(super) fn may_collect(&self, now: Now) -> bool {
-        self.wall_clock.paused_at.is_none_or(|since| now.clock.since(since) >= COLLECTION_PAUSE)
-            || self.table.bytes() > self.bytes_max / 2
-    }
-
-    /// Returns the latest epoch among a register's deferred values.
-    fn deferred_epoch(&self, id: &ObjectId) -> Option<Stamp> {
-        self.deferred.iter().filter(|((_, held), _)| held == id).map(|(_, (_, change))| change.epoch).max()
-    }
-
-    /// Returns whether some replica of a register may have a stamp that is ahead of this node's clock.
-    pub(super) fn has_disputed_stamp(&self, now: Now, id: &ObjectId) -> bool {
-        let own = self.table.get(id).map(|entry| &entry.object);
-        let epoch = own.map(|object| *object.epoch()).unwrap_or_default();
-        own.and_then(Object::stamp).is_some_and(|stamp| stamp.is_ahead(horizon(id.kind, now.unix)))
-            || self.wall_clock.backdated.contains(id)
-            || self.deferred_epoch(id).is_some_and(|held| held >= epoch)
-    }
-
-    /// Deletes a register just before it is written, if some replica may hold a stamp for it that is ahead of
-    /// this node's clock.
-    ///
-    /// No stamp for the new value is safe in that situation. If the existing stamp is wrong, peers would
-    /// defer an even later stamp. If this node's clock is behind, a stamp with the local time would lose to
-    /// the existing one. A deletion starts a new epoch, so the write that follows it wins either way, on all
-    /// releases.
-    pub(super) fn discard_disputed_value(&mut self, now: Now, id: &ObjectId, actor: Actor) {
-        self.wall_clock.backdated.remove(id);
-        if let Some(epoch) = self.deferred_epoch(id) {
-            let joined = self.table.join(id, &Delta { epoch, ..Object::new(id.kind).whole() });
-            debug_assert!(joined.is_ok(), "the id determines the kind");
-        }
-        self.table.delete(id, now.unix, actor);
     }
 
     /// Restamps the values in a shard that this node wrote while its clock was ahead, so that peers accept
@@ -164,4 +200,11 @@ impl Replica {
             }
         }
     }
+}
+
+/// Formats a node id for logging, given only its first eight bytes.
+fn short(node: u64) -> String {
+    let mut id = [0; 32];
+    id[..8].copy_from_slice(&node.to_be_bytes());
+    NodeId::from_bytes(id).short()
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::register::Register;
+use crate::stamp::Stamp;
 
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
@@ -57,7 +58,7 @@ fn restamped_value_appears_unless_a_later_one_exists() {
         write(&mut net, node, &only, "first");
         write(&mut net, node, &replaced, "first");
         // The peer writes without having received the first value.
-        net.replica(peer).deferred.clear();
+        while net.replica(peer).wall_clock.pop_due(UnixMillis(u64::MAX)).is_some() {}
         write(&mut net, peer, &replaced, "second");
         correct_clock(&mut net, node, with_restart);
         net.settle(70);

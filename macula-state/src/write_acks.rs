@@ -6,21 +6,14 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 
 use super::object::{Delta, Kind, ObjectId};
-use super::placement::Shard;
-use super::replica::{Now, Replica};
+use super::replica::Replica;
+use crate::now::Now;
+use crate::outbox::Durability;
+use crate::placement::Placement;
+use crate::shard::Shard;
 
 /// Age at which an entry is dropped, in case the caller stopped waiting without removing it.
 const PENDING_AGE_MAX: Duration = Duration::from_secs(60);
-
-/// The extent to which a change must be stored before it is acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Durability {
-    /// The operating system has the change, which therefore survives a crash of the process. It is synced within
-    /// seconds.
-    Written,
-    /// The change survives a power loss.
-    Synced,
-}
 
 /// The role of a node that is asked to store an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +49,28 @@ impl WriteAcks {
     pub(super) fn forget_old(&mut self, now: Timestamp) {
         self.waited.retain(|_, copied| now.since(copied.since) < PENDING_AGE_MAX);
     }
+
+    /// Returns how many other replicas have acknowledged an update, and the highest count that can still be
+    /// reached.
+    pub(crate) fn counts(&self, placement: &Placement, id: WriteId) -> (usize, usize) {
+        let Some(copied) = self.waited.get(&id) else { return (0, 0) };
+        let may_come = |node: &&NodeId| {
+            copied.at.contains(*node) || copied.extra.contains_key(*node) || placement.is_live(node)
+        };
+        (copied.at.len(), copied.requested.keys().filter(may_come).count())
+    }
+
+    /// Returns the live replicas that have not acknowledged an update yet.
+    pub(crate) fn awaited_replicas(&self, placement: &Placement, id: WriteId) -> Vec<NodeId> {
+        let Some(copied) = self.waited.get(&id) else { return Vec::new() };
+        let is_awaited = |node: &&NodeId| !copied.at.contains(*node) && placement.is_live(node);
+        copied.requested.keys().filter(is_awaited).copied().collect()
+    }
+
+    /// Stops tracking an update.
+    pub(crate) fn forget(&mut self, id: WriteId) {
+        self.waited.remove(&id);
+    }
 }
 
 impl Replica {
@@ -74,7 +89,7 @@ impl Replica {
                 let number = self.copy_to(replica_node, Holder::Replica, id, change, durability);
                 requested.extend(number.map(|number| (replica_node, number)));
             } else {
-                self.send_change(replica_node, id, change, true);
+                self.peers.send_change(replica_node, id, change, true);
             }
         }
         self.copies.last += 1;
@@ -113,12 +128,12 @@ impl Replica {
             // A follower behind a NAT omits the replicas in other sites, so its upstream must forward to them.
             let must_forward = self.cache.is_enabled
                 && !self.placement.is_mine(id.shard())
-                && self.upstream_of(id) == Some(node);
-            self.post(node, |outbox| outbox.change(id, change, !must_forward))
+                && self.follows.upstream_of(&self.placement, id) == Some(node);
+            self.peers.post(node, |outbox| outbox.change(id, change, !must_forward))
         } else {
-            self.send_to_spare(node, id, change)
+            self.peers.send_to_spare(node, id, change)
         };
-        is_queued.then(|| self.post(node, |outbox| outbox.want_stored(durability)))
+        is_queued.then(|| self.peers.post(node, |outbox| outbox.want_stored(durability)))
     }
 
     /// Records that these objects were not sent to `node` because the access policy forbids it, so that its
@@ -130,33 +145,6 @@ impl Replica {
         for copied in self.copies.waited.values_mut().filter(|copied| objects.contains(&copied.object)) {
             copied.requested.remove(node);
         }
-    }
-
-    /// Returns how many other replicas have acknowledged an update, and the highest count that can still be
-    /// reached.
-    pub(crate) fn copies(&self, id: WriteId) -> (usize, usize) {
-        let Some(copied) = self.copies.waited.get(&id) else { return (0, 0) };
-        let may_come = |node: &&NodeId| {
-            copied.at.contains(*node) || copied.extra.contains_key(*node) || self.placement.is_live(node)
-        };
-        (copied.at.len(), copied.requested.keys().filter(may_come).count())
-    }
-
-    /// Returns the live replicas that have not acknowledged an update yet.
-    pub(super) fn awaited_replicas(&self, id: WriteId) -> Vec<NodeId> {
-        let Some(copied) = self.copies.waited.get(&id) else { return Vec::new() };
-        let is_awaited = |node: &&NodeId| !copied.at.contains(*node) && self.placement.is_live(node);
-        copied.requested.keys().filter(is_awaited).copied().collect()
-    }
-
-    /// Returns the number of other durable replicas of an object.
-    pub(crate) fn copies_max(&self, id: &ObjectId) -> usize {
-        self.placement.others(id.shard()).iter().filter(|node| self.placement.is_durable(node)).count()
-    }
-
-    /// Stops tracking an update.
-    pub(crate) fn forget_copies(&mut self, id: WriteId) {
-        self.copies.waited.remove(&id);
     }
 
     pub(super) fn on_saved(&mut self, from: NodeId, number: u64) {
