@@ -449,7 +449,7 @@ mod power_tests;
 #[path = "stamp_test.rs"]
 mod stamp_tests;
 
-pub(crate) fn failure(cause: impl std::fmt::Display) -> StoreError {
+pub(crate) fn failure(cause: impl fmt::Display) -> StoreError {
     StoreError::Failed(cause.to_string().into())
 }
 

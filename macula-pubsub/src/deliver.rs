@@ -15,8 +15,10 @@
 pub(crate) mod acks;
 pub(crate) mod alias;
 pub(crate) mod audience;
+pub(crate) mod coverage;
 pub(crate) mod dedup;
 pub(crate) mod feed;
+pub(crate) mod inbox;
 pub(crate) mod local;
 pub(crate) mod mailbox;
 pub(crate) mod partial;

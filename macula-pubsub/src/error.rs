@@ -3,37 +3,11 @@
 use std::time::Duration;
 
 use macula_dht::DirectoryError;
-use macula_proto::{Forbidden, ProtoError, Realm};
+use macula_proto::{Forbidden, Realm};
 
-use crate::message::{CONTENT_TYPE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX};
-use crate::send::group::GROUPS_MAX;
+use crate::group::GROUPS_MAX;
+use crate::message::PayloadError;
 use crate::{Pattern, Published, RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, STORED_PAYLOAD_BYTES_MAX};
-
-/// A payload exceeds a limit.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum PayloadError {
-    /// The content is too large.
-    #[error(
-        "message of {0} bytes exceeds `pubsub.payload_bytes_max`, which is 1 MiB by default and at most 16 MiB"
-    )]
-    Bytes(usize),
-    /// The content type is too long.
-    #[error("content type of {0} bytes exceeds the limit of {CONTENT_TYPE_BYTES_MAX} bytes")]
-    ContentType(usize),
-    /// Too many headers.
-    #[error("{0} headers exceed the limit of {HEADERS_MAX} per message")]
-    Headers(usize),
-    /// A header's name is empty or too long.
-    #[error("a header name must be 1 to {HEADER_NAME_BYTES_MAX} bytes long, not {0}")]
-    HeaderName(usize),
-    /// The total size of the headers is too large.
-    #[error("headers of {0} bytes in total exceed the limit of {HEADERS_BYTES_MAX} bytes")]
-    HeadersBytes(usize),
-    /// The message does not fit in a frame.
-    #[error(transparent)]
-    Frame(#[from] ProtoError),
-}
 
 /// A message was not published, or may have missed subscribers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

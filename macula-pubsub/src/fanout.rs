@@ -21,34 +21,34 @@
 //! executes the effects of the state machines.
 
 mod driver;
+pub(crate) mod key;
 mod member;
+mod membership;
+mod publication;
 mod publisher;
 mod roster;
 pub mod tree;
 pub(crate) mod wire;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use macula_proto::{Realm, Signer, Timestamp, Verifier};
+use macula_dht::Directory;
+use macula_proto::{Signer, Timestamp, Verifier};
+use macula_transport::Transport;
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
 
+use crate::core::Core;
+use crate::deliver::inbox::Inbox;
+use key::TreeKey;
+use membership::Member;
+use publication::Publication;
+
 pub use member::TreeInfo;
 pub(crate) use publisher::Spread;
-
-use crate::Pattern;
-use member::Member;
-use publisher::Publication;
-
-/// Identifies a tree by the realm and the exact pattern that its members subscribe to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct TreeKey {
-    pub(crate) realm: Realm,
-    pub(crate) pattern: Pattern,
-}
 
 /// A node's state for all trees.
 pub(crate) struct Fanout {
@@ -85,5 +85,29 @@ impl Fanout {
             planned: Timestamp::ZERO,
         };
         Self { signer, verifier, state: Mutex::new(state), woken: Notify::new() }
+    }
+}
+
+/// Runs the trees that this node publishes to or is a member of.
+pub(crate) struct Trees<T: Transport, D: Directory> {
+    core: Arc<Core<T, D>>,
+    inbox: Arc<Inbox<T, D>>,
+    /// Tree state, set by [`enable`](Self::enable).
+    fanout: OnceLock<Fanout>,
+}
+
+impl<T: Transport, D: Directory> Trees<T, D> {
+    pub(crate) const fn new(core: Arc<Core<T, D>>, inbox: Arc<Inbox<T, D>>) -> Self {
+        Self { core, inbox, fanout: OnceLock::new() }
+    }
+
+    /// Enables trees. Only the first call takes effect.
+    pub(crate) fn enable(&self, signer: Arc<dyn Signer>, verifier: Arc<dyn Verifier>, seed: u64) {
+        let _ = self.fanout.set(Fanout::new(signer, verifier, seed));
+        let _ = self.core.routes.direct_max.set(self.core.config.direct_max);
+    }
+
+    pub(crate) fn signer(&self) -> Option<Arc<dyn Signer>> {
+        self.fanout.get().map(|fanout| fanout.signer.clone())
     }
 }

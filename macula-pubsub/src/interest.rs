@@ -8,3 +8,4 @@ mod overflow;
 mod page_watches;
 pub(crate) mod route;
 pub(crate) mod subscribers;
+pub(crate) mod table;

@@ -107,6 +107,7 @@
 mod bus;
 #[cfg(feature = "testing")]
 pub mod conformance;
+mod core;
 mod deliver;
 mod deprecated;
 mod error;
@@ -114,6 +115,7 @@ mod fanout;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzzing;
+mod group;
 mod interest;
 #[cfg(feature = "testing")]
 mod memory;
@@ -131,18 +133,19 @@ mod topic;
 pub use bus::Bus;
 pub use deliver::dedup::IDS_REMEMBERED;
 pub use deliver::feed::{Feed, FeedHandle, FeedInterest};
+pub use deliver::inbox::HeadersObserver;
+pub use deliver::local::{SubscriptionInfo, SubscriptionState};
 pub use deliver::stored::StoredMessage;
-pub use deliver::subscription::{
-    RetainedReport, Subscription, SubscriptionId, SubscriptionInfo, SubscriptionState,
-};
+pub use deliver::subscription::{RetainedReport, Subscription};
 pub use deliver::wakeups::batch_wakeups;
 #[allow(deprecated, reason = "re-exports the former names")]
 pub use deprecated::{
     Followed, FollowedCopy, KEPT_BYTES_MAX, KEPT_VALUE_BYTES_MAX, Keeping, KeptFound, KeptMark, KeptReader,
     KeptValue,
 };
-pub use error::{PayloadError, PublishError, RetainError, SubscribeError};
+pub use error::{PublishError, RetainError, SubscribeError};
 pub use fanout::{TreeInfo, tree};
+pub use group::{GROUP_BYTES_MAX, GROUPS_MAX, Group, GroupError};
 pub use interest::inspect::KnownSubscriber;
 pub use interest::keys::{
     Decoded, INTEREST_BYTES_MAX, INTEREST_PATTERNS_MAX, PREFIX_DEPTH, Want, announced_at, decode, resolved_at,
@@ -150,6 +153,8 @@ pub use interest::keys::{
 pub use interest::route::RouteInfo;
 #[cfg(feature = "testing")]
 pub use memory::{MemoryBus, MemoryBusNetwork};
+pub use message::PayloadError;
+pub use message::SubscriptionId;
 pub use message::{
     CONTENT_TYPE_BYTES_MAX, Envelope, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, Headers,
     MESSAGE_ID, Message, Payload,
@@ -159,21 +164,25 @@ pub use metrics::{
     RefuseReason,
 };
 pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions, WhenFull};
-pub use pubsub::{HeadersObserver, LiveCopy, PubSub};
+pub use pubsub::{LiveCopy, PubSub};
+pub use retain::digest::PayloadDigest;
 pub use retain::entries::{RetainedEntries, RetainedEntry};
+pub use retain::keys::STORED_PAYLOAD_BYTES_MAX;
 pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, retained_at};
-pub use retain::large::{DeferredValue, PayloadDigest, RetainedLookup};
+pub use retain::large::{DeferredValue, RetainedLookup};
+pub use retain::last_value::ValueVersion;
 pub use retain::store::{
-    FoundValue, LastValues, STORED_PAYLOAD_BYTES_MAX, STORED_VALUE_BYTES_MAX, StoreFuture, StoredValue,
-    StoredValueReader, StoredValues, ValueVersion,
+    FoundValue, LastValues, STORED_VALUE_BYTES_MAX, StoreFuture, StoredValue, StoredValueReader, StoredValues,
 };
 pub use retain::values::{Retained, RetainedFound, RetainedMessage};
 pub use scope::{Scope, ScopeRules};
-pub use send::acknowledged::{Acknowledged, MissReason, Missed};
 pub use send::context::{MissHandler, SendContext};
-pub use send::group::{GROUP_BYTES_MAX, GROUPS_MAX, Group, GroupError};
-pub use send::publish::{Published, SilentNode};
-pub use send::publisher::{Publisher, Sending};
+pub use send::outcome::Acknowledged;
+pub use send::outcome::Published;
+pub use send::outcome::{MissReason, Missed};
+pub use send::progress::Sending;
+pub use send::publish::SilentNode;
+pub use send::publisher::Publisher;
 pub use send::sequence::{Sequence, Turn};
 pub use send::traced::{CopyOutcome, PublishTrace, TracedCopy};
 pub use sizes::SizeHistogram;

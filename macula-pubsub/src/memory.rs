@@ -12,14 +12,14 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::deliver::audience::{Audience, Delivery, Offering};
+use crate::deliver::coverage::Coverage;
 use crate::deliver::dedup::{Deduplicator, IdKey};
 use crate::deliver::local::{LocalTable, Subscriber};
-use crate::deliver::partial::Coverage;
 use crate::deliver::receipt::{Outcome, Tracker};
 use crate::deliver::subscription::{SubscriptionOwner, Withdrawal};
+use crate::group::Scope;
 use crate::message::Content;
 use crate::send::acknowledged::read_outcome;
-use crate::send::group::Scope;
 use crate::{
     Acknowledged, Bus, Group, Pattern, Payload, PublishError, PublishOptions, Published, SubscribeError,
     SubscribeOptions, Subscription,

@@ -2,19 +2,19 @@
 
 mod folding;
 
+use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::limits::LARGE_PAYLOAD_BYTES_MAX;
-use macula_proto::{Frame, FrameKind, Name, NodeId, PublicationTime, Realm, UnixMillis, wire};
+use macula_proto::{Frame, FrameKind, Name, NodeId, ProtoError, PublicationTime, Realm, UnixMillis, wire};
 
-use crate::deliver::acks::AckNumber;
 use crate::deliver::receipt::Receipt;
+use crate::group::{GROUPS_MAX, Scope};
 use crate::metrics::RefuseReason;
-use crate::send::group::{GROUPS_MAX, Scope};
-use crate::{Group, Pattern, PayloadError, SubscriptionId};
+use crate::{Group, Pattern};
 
 /// Maximum length of a content type, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 128;
@@ -540,6 +540,46 @@ impl Incoming {
         };
         Ok(Self { content, wait, scope, number, positions })
     }
+}
+
+/// Publisher-assigned identifier of a message that requires an acknowledgement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AckNumber(pub(crate) u64);
+
+/// Identifier of a subscription, unique on one node until it restarts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct SubscriptionId(pub u64);
+
+impl fmt::Display for SubscriptionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A payload exceeds a limit.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PayloadError {
+    /// The content is too large.
+    #[error(
+        "message of {0} bytes exceeds `pubsub.payload_bytes_max`, which is 1 MiB by default and at most 16 MiB"
+    )]
+    Bytes(usize),
+    /// The content type is too long.
+    #[error("content type of {0} bytes exceeds the limit of {CONTENT_TYPE_BYTES_MAX} bytes")]
+    ContentType(usize),
+    /// Too many headers.
+    #[error("{0} headers exceed the limit of {HEADERS_MAX} per message")]
+    Headers(usize),
+    /// A header's name is empty or too long.
+    #[error("a header name must be 1 to {HEADER_NAME_BYTES_MAX} bytes long, not {0}")]
+    HeaderName(usize),
+    /// The total size of the headers is too large.
+    #[error("headers of {0} bytes in total exceed the limit of {HEADERS_BYTES_MAX} bytes")]
+    HeadersBytes(usize),
+    /// The message does not fit in a frame.
+    #[error(transparent)]
+    Frame(#[from] ProtoError),
 }
 
 #[cfg(test)]

@@ -281,3 +281,25 @@ impl Default for PubSubConfig {
         }
     }
 }
+
+/// Delivery requirements for a message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SendOptions {
+    pub(crate) options: PublishOptions,
+    /// Sequence number of the retained value with the same content, or 0 if there is none.
+    pub(crate) retained_as: u64,
+    /// Whether each node must report the outcome.
+    pub(crate) is_acknowledged: bool,
+    /// Whether to send only if all subscribers are known; see
+    /// [`publish_to_all`](crate::PubSub::publish_to_all).
+    pub(crate) is_to_all: bool,
+    /// Whether copies for unresponsive nodes are left to a background task; see
+    /// [`SendContext::on_miss`](crate::SendContext::on_miss).
+    pub(crate) skips_silent: bool,
+}
+
+impl From<PublishOptions> for SendOptions {
+    fn from(options: PublishOptions) -> Self {
+        Self { options, retained_as: 0, is_acknowledged: false, is_to_all: false, skips_silent: false }
+    }
+}

@@ -1,53 +1,38 @@
 //! [`PubSub`], the pub/sub service of one node.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_dht::{Announcer, Directory, DirectoryError};
-use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{
-    Access, Action, Clock, Events, Forbidden, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier, report,
+    Capabilities, Clock, Events, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier, report,
 };
 use macula_transport::Transport;
-use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
-use crate::deliver::acks::Acks;
-use crate::deliver::audience::ToWake;
-use crate::deliver::dedup::Deduplicator;
-use crate::deliver::feed::SharedQueue;
-use crate::deliver::local::{LocalTable, Subscriber};
-use crate::deliver::partial::Coverage;
+use crate::core::Core;
+use crate::deliver::coverage::Coverage;
+use crate::deliver::inbox::{HeadersObserver, Inbox};
+use crate::deliver::local::{SharedQueue, Subscriber};
 use crate::deliver::subscription::{SubscriptionOwner, Withdrawal};
-use crate::deliver::window::Window;
-use crate::fanout::{Fanout, TreeInfo};
-use crate::interest::keys::Interests;
-use crate::interest::route::{Route, Routes};
+use crate::fanout::{TreeInfo, Trees};
+use crate::interest::route::Route;
+use crate::interest::table::Interests;
 use crate::message::Content;
-use crate::retain::keys::RetainedTable;
-use crate::retain::shared::Shared;
+use crate::retain::Retainer;
+use crate::retain::shared_store::Shared;
 use crate::sealed::Sealed;
-use crate::send::link::LinkLimits;
 use crate::send::recent::RecentRoutes;
 use crate::{
-    Acknowledged, Bus, Headers, LastValues, Pattern, Payload, PubSubConfig, PubSubMetrics, PublishError,
+    Acknowledged, Bus, LastValues, Pattern, Payload, PubSubConfig, PubSubMetrics, PublishError,
     PublishOptions, Published, RouteInfo, Scope, SendContext, StoredValueReader, SubscribeError,
     SubscribeOptions, Subscription, SubscriptionInfo, SubscriptionState,
 };
 
-/// Number of deduplication window shards. Sharding by publisher reduces contention between connections.
-pub(crate) const WINDOW_SHARDS: usize = 16;
-
 /// Number of sweeps for idle routes per `cache_ttl`.
 const SWEEPS_PER_TTL: u32 = 4;
-
-/// Callback that receives the topic, publisher and headers of a message. Must not block.
-pub type HeadersObserver = fn(&Name, &NodeId, &Headers);
 
 /// A message with an [outbox position](crate::Envelope::outbox_position), on its way between this node and another.
 #[derive(Clone, Copy, Debug)]
@@ -93,42 +78,17 @@ pub struct PubSub<T: Transport, D: Directory> {
     pub(crate) context: SendContext,
 }
 
+/// Publishes messages, and connects the other parts.
 pub(crate) struct Inner<T: Transport, D: Directory> {
-    pub(crate) transport: T,
-    pub(crate) me: NodeId,
-    pub(crate) epoch: u64,
-    pub(crate) gate: Arc<dyn Gate>,
-    /// Version of the access policy against which local subscriptions were last checked.
-    gate_generation: AtomicU64,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) config: PubSubConfig,
-    /// See [`PubSub::set_payload_bytes_max`].
-    pub(crate) payload_bytes_max: AtomicUsize,
-    pub(crate) metrics: PubSubMetrics,
-    pub(crate) events: Events,
-    pub(crate) local: LocalTable,
-    pub(crate) directory: D,
-    pub(crate) announcer: Arc<Announcer<D, Sealed<Interests>>>,
+    pub(crate) core: Arc<Core<T, D>>,
+    pub(crate) inbox: Arc<Inbox<T, D>>,
+    pub(crate) trees: Arc<Trees<T, D>>,
+    pub(crate) retainer: Arc<Retainer<T, D>>,
     /// Announces interests to the other members of the scope, if [there is one](PubSub::set_scope).
     pub(crate) scope_announcer: OnceLock<Arc<Announcer<D, Sealed<Interests>>>>,
-    pub(crate) retained: Arc<Announcer<D, Sealed<RetainedTable>>>,
-    /// For each realm, set once the values retained before the last restart have been recovered.
-    pub(crate) resumed: BTreeMap<Realm, OnceCell<()>>,
-    pub(crate) routes: Routes<D>,
     pub(crate) recent: RecentRoutes,
-    pub(crate) windows: [Mutex<Window>; WINDOW_SHARDS],
-    pub(crate) to_wake: ToWake,
     /// The last acknowledgement number assigned by this node.
     pub(crate) acknowledged: AtomicU64,
-    pub(crate) acks: Arc<Acks>,
-    pub(crate) dedup: Arc<Deduplicator>,
-    pub(crate) tasks: TaskTracker,
-    /// Tree state, set by [`PubSub::with_trees`].
-    pub(crate) fanout: OnceLock<Fanout>,
-    /// Store for retained values. If unset, they are stored in the directory.
-    pub(crate) shared: OnceLock<Shared>,
-    /// Called for each delivered remote message that has headers.
-    pub(crate) observer: OnceLock<HeadersObserver>,
     copy_observer: OnceLock<CopyObserver>,
 }
 
@@ -146,56 +106,17 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         epoch: u64,
         config: PubSubConfig,
     ) -> Self {
-        let me = transport.local().id;
-        let metrics = PubSubMetrics::default();
-        let limits = LinkLimits {
-            waiting_bytes_max: config.link_queue_bytes,
-            unacked_bytes_max: config.unacked_bytes,
-            dial_timeout: config.dial_timeout,
-        };
-        let resent = metrics.resent.clone();
-        let failures = &metrics.announce_failures;
-        let interests = Sealed::new(Interests::default(), gate.clone());
-        let announcer = Announcer::new(directory.clone(), interests, failures.clone());
-        let values = Sealed::new(RetainedTable::default(), gate.clone());
-        let retained = Announcer::new(directory.clone(), values, failures.clone());
+        let core = Arc::new(Core::new(transport, directory, gate, liveness, clock, epoch, config));
+        let inbox = Arc::new(Inbox::new(core.clone()));
         let inner = Inner {
-            me,
-            epoch,
-            local: LocalTable::new(config.subscriptions_max),
-            announcer: Arc::new(announcer),
+            trees: Arc::new(Trees::new(core.clone(), inbox.clone())),
+            retainer: Arc::new(Retainer::new(core.clone())),
+            core,
+            inbox,
             scope_announcer: OnceLock::new(),
-            retained: Arc::new(retained),
-            resumed: config.realms.iter().map(|realm| (realm.clone(), OnceCell::new())).collect(),
-            directory: directory.clone(),
-            routes: Routes::new(
-                directory,
-                liveness,
-                gate.clone(),
-                me,
-                config.max_cache_size.get(),
-                limits,
-                resent,
-            ),
             recent: RecentRoutes::new(),
-            windows: std::array::from_fn(|_| Mutex::new(Window::new(config.window_topics / WINDOW_SHARDS))),
-            to_wake: Mutex::default(),
             acknowledged: AtomicU64::new(0),
-            acks: Arc::default(),
-            dedup: Arc::default(),
-            tasks: TaskTracker::new(),
-            fanout: OnceLock::new(),
-            shared: OnceLock::new(),
-            observer: OnceLock::new(),
             copy_observer: OnceLock::new(),
-            transport,
-            gate_generation: AtomicU64::new(gate.generation()),
-            gate,
-            clock,
-            config,
-            payload_bytes_max: AtomicUsize::new(PAYLOAD_BYTES_MAX),
-            metrics,
-            events: Events::default(),
         };
         Self { inner: Arc::new(inner), context: SendContext::default() }
     }
@@ -206,9 +127,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Without trees, every message is sent directly to each node.
     #[must_use]
     pub fn with_trees(self, signer: Arc<dyn Signer>, verifier: Arc<dyn Verifier>, seed: u64) -> Self {
-        // Only the first call takes effect.
-        let _ = self.inner.fanout.set(Fanout::new(signer, verifier, seed));
-        let _ = self.inner.routes.direct_max.set(self.inner.config.direct_max);
+        self.inner.trees.enable(signer, verifier, seed);
         self
     }
 
@@ -218,11 +137,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Call it once, before use, and follow it with [`set_retained_store`](Self::set_retained_store).
     pub fn set_scope(&self, scope: Arc<Scope>, directory: D) {
         let inner = &self.inner;
-        let interests = Sealed::new(Interests::default(), inner.gate.clone());
-        let announcer = Announcer::new(directory.clone(), interests, inner.metrics.announce_failures.clone());
+        let interests = Sealed::new(Interests::default(), inner.core.gate.clone());
+        let announcer =
+            Announcer::new(directory.clone(), interests, inner.core.metrics.announce_failures.clone());
         // Only the first call takes effect.
         let _ = inner.scope_announcer.set(Arc::new(announcer));
-        let _ = inner.routes.scope.set((scope, directory));
+        let _ = inner.core.routes.scope.set((scope, directory));
     }
 
     /// Stores retained values in `values` instead of the directory, and verifies them with `reader`.
@@ -230,10 +150,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Call it once, before use and after [`with_trees`](Self::with_trees), whose key signs the values.
     pub fn set_retained_store(&self, values: Arc<dyn LastValues>, reader: StoredValueReader) {
         let inner = &self.inner;
-        if let Some(fanout) = inner.fanout.get() {
+        if let Some(signer) = inner.trees.signer() {
             // Only the first call takes effect.
-            let _ =
-                inner.shared.set(Shared::new(values, reader, fanout.signer.clone(), inner.scope().cloned()));
+            let _ = inner.core.shared.set(Shared::new(values, reader, signer, inner.core.scope().cloned()));
         }
     }
 
@@ -241,14 +160,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ///
     /// Messages from other nodes are received regardless of this limit.
     pub fn set_payload_bytes_max(&self, bytes_max: usize) {
-        self.inner.payload_bytes_max.store(bytes_max, Ordering::Relaxed);
+        self.inner.core.payload_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Sets a callback for each remote message that has headers and local subscribers. Call it once, before
     /// use.
     pub fn observe_headers(&self, observer: HeadersObserver) {
-        // Only the first call takes effect.
-        let _ = self.inner.observer.set(observer);
+        self.inner.inbox.observe_headers(observer);
     }
 
     /// Sets a callback for each [`LiveCopy`] that this node sends or receives, which must not block. Call it once, before use.
@@ -288,19 +206,19 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         required: Coverage,
     ) -> Result<Subscription, SubscribeError> {
         let inner = &self.inner;
-        if !inner.config.realms.contains(realm) {
+        if !inner.core.config.realms.contains(realm) {
             return Err(SubscribeError::NotInRealm(realm.clone()));
         }
-        let allowed = inner.check_subscription(realm, &pattern, required)?;
-        let topic_check = (required == Coverage::Part).then(|| inner.topic_check());
-        let subscriber = inner.local.add(realm, pattern, &options, shared, allowed, topic_check)?;
+        let allowed = inner.core.check_subscription(realm, &pattern, required)?;
+        let topic_check = (required == Coverage::Part).then(|| inner.core.topic_check());
+        let subscriber = inner.core.local.add(realm, pattern, &options, shared, allowed, topic_check)?;
         if is_catching_up {
             subscriber.mailbox.begin_catch_up();
         }
-        inner.metrics.subscriptions_added.inc();
-        inner.metrics.subscriptions.inc();
+        inner.core.metrics.subscriptions_added.inc();
+        inner.core.metrics.subscriptions.inc();
         report!(
-            inner.events,
+            inner.core.events,
             Debug,
             "subscription_added",
             "subscription added",
@@ -348,27 +266,27 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            () = inner.announcer.maintain() => {}
+            () = inner.core.announcer.maintain() => {}
             Some(()) = maintain_scope => {}
-            () = inner.retained.maintain() => {}
+            () = inner.retainer.announcer().maintain() => {}
             () = inner.sweep() => {}
-            () = inner.send_acks() => {}
-            () = inner.maintain_trees() => {}
-            () = inner.maintain_legacy() => {}
+            () = inner.inbox.send_acks() => {}
+            () = inner.trees.maintain_trees() => {}
+            () = inner.retainer.maintain_legacy() => {}
         }
-        inner.leave_trees();
-        inner.local.close();
-        inner.flush_acks();
+        inner.trees.leave_trees();
+        inner.core.local.close();
+        inner.inbox.flush_acks();
         let farewell = async {
             if let Some(announcer) = inner.scope_announcer.get() {
                 announcer.withdraw_all().await?;
             }
-            let withdrawn = inner.announcer.withdraw_all().await;
-            inner.tasks.close();
-            inner.tasks.wait().await;
+            let withdrawn = inner.core.announcer.withdraw_all().await;
+            inner.core.tasks.close();
+            inner.core.tasks.wait().await;
             withdrawn
         };
-        if !matches!(tokio::time::timeout(inner.config.shutdown_timeout, farewell).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(inner.core.config.shutdown_timeout, farewell).await, Ok(Ok(()))) {
             tracing::debug!("could not withdraw all subscriptions; the remaining ones will expire");
         }
     }
@@ -379,40 +297,40 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Returns the first failure. All records are still attempted, and [`run`](Self::run) retries the failed
     /// ones.
     pub async fn replay(&self) -> Result<(), DirectoryError> {
-        let retained = self.inner.retained.replay().await;
-        self.inner.announcer.replay().await.and(retained)
+        let retained = self.inner.retainer.announcer().replay().await;
+        self.inner.core.announcer.replay().await.and(retained)
     }
 
     /// Signals that the gate's policy has changed. Routes are rebuilt before their next use, and this node's
     /// records are resealed where necessary.
     pub fn policy_changed(&self) {
-        self.inner.routes.invalidate();
-        self.inner.announcer.review();
+        self.inner.core.routes.invalidate();
+        self.inner.core.announcer.review();
         self.inner.scope_announcer.get().inspect(|announcer| announcer.review());
-        self.inner.retained.review();
+        self.inner.retainer.announcer().review();
     }
 
     /// Signals that a node has died, left or returned. Routes are rebuilt before their next use, without the
     /// nodes that are gone.
     pub fn liveness_changed(&self) {
-        self.inner.routes.invalidate();
-        self.inner.drop_departed_peers();
+        self.inner.core.routes.invalidate();
+        self.inner.trees.drop_departed_peers();
     }
 
     /// Signals that this previously isolated node has joined a mesh. Subscribers are looked up again before
     /// the next message is published.
     pub fn mesh_joined(&self) {
-        self.inner.routes.reset(self.inner.clock.now(), &self.inner.metrics);
+        self.inner.core.routes.reset(self.inner.core.clock.now(), &self.inner.core.metrics);
     }
 
     /// Returns the trees that this node is a member of, sorted by realm and pattern.
     pub fn trees(&self) -> Vec<TreeInfo> {
-        self.inner.trees()
+        self.inner.trees.trees()
     }
 
     /// Returns the active subscriptions, sorted by id.
     pub fn subscriptions(&self) -> Vec<SubscriptionInfo> {
-        self.inner.local.infos()
+        self.inner.core.local.infos()
     }
 
     /// Returns the local subscriptions in any realm that match `topic`, and those whose pattern satisfies
@@ -422,25 +340,25 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         topic: &Name,
         is_like: impl Fn(&Pattern) -> bool,
     ) -> Vec<SubscriptionState> {
-        self.inner.refresh_policy();
-        self.inner.local.about(topic, is_like)
+        self.inner.core.refresh_policy();
+        self.inner.core.local.about(topic, is_like)
     }
 
     /// Returns the cached routes, sorted by realm and topic.
     pub fn routes(&self) -> Vec<RouteInfo> {
         let inner = &self.inner;
-        let now = self.inner.clock.now();
+        let now = self.inner.core.clock.now();
         let info = |route: &Arc<Route>| {
             let mut order = route.order()?;
             Some(RouteInfo {
                 realm: route.realm().clone(),
                 topic: route.topic().clone(),
-                peers: inner.plan_for(route, &mut order.plan).remote.peers(),
+                peers: inner.core.plan_for(route, &mut order.plan).remote.peers(),
                 last_sequence: order.last_sequence,
                 idle: route.idle(now),
             })
         };
-        let mut infos: Vec<RouteInfo> = inner.routes.all().iter().filter_map(info).collect();
+        let mut infos: Vec<RouteInfo> = inner.core.routes.all().iter().filter_map(info).collect();
         infos.sort_by(|a, b| (&a.realm, &a.topic).cmp(&(&b.realm, &b.topic)));
         infos
     }
@@ -448,36 +366,32 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Returns whether many routes were evicted in the last minute because the cache had reached
     /// [`max_cache_size`](PubSubConfig::max_cache_size).
     pub fn is_cache_thrashing(&self) -> bool {
-        self.inner.routes.cache.is_thrashing(self.inner.clock.now())
+        self.inner.core.routes.cache.is_thrashing(self.inner.core.clock.now())
     }
 
     /// Registers the [`metrics`](Self::metrics) and the route cache's metrics in `registry`, with the prefix
     /// `pubsub_`.
     pub fn register_metrics(&self, registry: &mut Registry) {
-        self.inner.metrics.register(registry);
+        self.inner.core.metrics.register(registry);
         let help = "Cached routes evicted because the cache was full";
-        registry.register("pubsub_route_overflows", help, self.inner.routes.cache.overflows().clone());
+        registry.register("pubsub_route_overflows", help, self.inner.core.routes.cache.overflows().clone());
         let help =
             "Copies not sent because the peer's release does not support long topics or large messages";
-        registry.register("pubsub_unsupported", help, self.inner.routes.outdated.withheld.clone());
+        registry.register("pubsub_unsupported", help, self.inner.core.routes.outdated.withheld.clone());
     }
 
     /// Returns the source of subscription events.
     pub fn events(&self) -> &Events {
-        &self.inner.events
+        &self.inner.core.events
     }
 
     /// Returns the service's metrics.
     pub fn metrics(&self) -> &PubSubMetrics {
-        &self.inner.metrics
+        &self.inner.core.metrics
     }
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    pub(crate) fn scope(&self) -> Option<&Arc<Scope>> {
-        self.routes.scope.get().map(|(scope, _)| scope)
-    }
-
     /// Passes a message for `subscriber` to the observer, if it is a [`LiveCopy`].
     pub(crate) fn report_live_copy(&self, content: &Content, subscriber: NodeId) {
         let Content { publisher, outbox_position, topic, payload, .. } = content;
@@ -486,30 +400,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Checks whether the gate permits this node to perform `action`.
-    pub(crate) fn check(&self, realm: &Realm, action: Action<'_>) -> Result<(), Forbidden> {
-        self.gate.check(Access { peer: self.me, realm, action })
-    }
-
-    /// Rechecks the local subscriptions if the policy has changed.
-    pub(crate) fn refresh_policy(&self) {
-        let generation = self.gate.generation();
-        if self.gate_generation.swap(generation, Ordering::AcqRel) != generation {
-            let may = |realm: &Realm, pattern: &Pattern| {
-                self.check(realm, Action::Subscribe(pattern.as_str())).is_ok()
-            };
-            self.local.review(may, &self.events);
-        }
-    }
-
     /// Removes a subscriber, and returns whether it was present.
     fn forget(&self, subscriber: &Subscriber) -> bool {
-        let was_there = self.local.remove(subscriber);
+        let was_there = self.core.local.remove(subscriber);
         if was_there {
-            self.metrics.subscriptions_removed.inc();
-            self.metrics.subscriptions.dec();
+            self.core.metrics.subscriptions_removed.inc();
+            self.core.metrics.subscriptions.dec();
             report!(
-                self.events,
+                self.core.events,
                 Debug,
                 "subscription_removed",
                 "subscription removed",
@@ -521,10 +419,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     async fn sweep(&self) {
-        let every = (self.config.cache_ttl / SWEEPS_PER_TTL).max(Duration::from_millis(10));
+        let every = (self.core.config.cache_ttl / SWEEPS_PER_TTL).max(Duration::from_millis(10));
         loop {
             tokio::time::sleep(every).await;
-            self.routes.sweep(self.clock.now(), self.config.cache_ttl, &self.metrics);
+            self.core.routes.sweep(self.core.clock.now(), self.core.config.cache_ttl, &self.core.metrics);
             self.recent.sweep();
         }
     }
@@ -582,6 +480,30 @@ impl<T: Transport, D: Directory> Clone for PubSub<T, D> {
 
 impl<T: Transport, D: Directory> std::fmt::Debug for PubSub<T, D> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "PubSub(of {})", self.inner.me.short())
+        write!(f, "PubSub(of {})", self.inner.core.me.short())
+    }
+}
+
+impl<T: Transport, D: Directory> PubSub<T, D> {
+    /// Returns the nodes that have missed messages because their release does not support long topics or large
+    /// payloads, each with the number of messages. A node is listed until it is upgraded or gone.
+    pub fn outdated_subscribers(&self) -> Vec<(NodeId, u64)> {
+        let routes = &self.inner.core.routes;
+        let peers = self.inner.core.transport.peers();
+        let mut missed = routes.outdated.missed.lock();
+        for peer in peers.iter().filter(|peer| peer.capabilities.contains(Capabilities::LARGE_MESSAGES)) {
+            missed.remove(&peer.id);
+        }
+        missed.retain(|peer, _| !routes.is_gone(peer));
+        missed.iter().map(|(peer, messages)| (*peer, *messages)).collect()
+    }
+
+    /// Returns the connected nodes whose release cannot find all of this node's queue groups, because there are too
+    /// many for one directory record. The groups may miss these nodes' messages, or get them more than once.
+    pub fn outdated_publishers(&self) -> Vec<NodeId> {
+        let needs_pages = self.inner.core.announcer.with(|interests| interests.needs_pages());
+        let peers = if needs_pages { self.inner.core.transport.peers() } else { Vec::new() };
+        let outdated = peers.iter().filter(|peer| !peer.capabilities.contains(Capabilities::LARGE_MESSAGES));
+        outdated.map(|peer| peer.id).collect()
     }
 }

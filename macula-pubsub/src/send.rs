@@ -12,10 +12,12 @@
 //! ```
 
 pub(crate) mod acknowledged;
+mod batch;
 pub(crate) mod context;
 pub(crate) mod dispatch;
 pub(crate) mod group;
 pub(crate) mod link;
+pub(crate) mod outcome;
 pub(crate) mod outdated;
 mod pause;
 pub(crate) mod plan;

@@ -4,20 +4,14 @@
 //! for each number, so that it can acknowledge a retransmission without delivering it twice.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use macula_dht::Directory;
-use macula_proto::{Contact, Frame, FrameKind, NodeId, wire};
-use macula_transport::{LaneId, Transport};
+use macula_proto::{NodeId, wire};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::deliver::receipt::Outcome;
-use crate::message::{Content, Incoming};
-use crate::metrics::RefuseReason;
-use crate::pubsub::Inner;
+use crate::message::AckNumber;
 
 /// Number of recent acknowledgement numbers remembered per publisher.
 pub(crate) const REMEMBERED_MAX: usize = 4_096;
@@ -27,10 +21,6 @@ const PUBLISHERS_MAX: usize = 1_024;
 
 /// Maximum number of acknowledgements per frame.
 const BATCH_MAX: usize = 512;
-
-/// Publisher-assigned identifier of a message that requires an acknowledgement.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct AckNumber(pub(crate) u64);
 
 /// Recorded outcomes and unsent acknowledgements for all publishers.
 #[derive(Debug, Default)]
@@ -201,71 +191,6 @@ pub(crate) fn read(acks: &wire::PublishAcks) -> impl Iterator<Item = (AckNumber,
     lists
         .into_iter()
         .flat_map(|(numbers, outcome)| numbers.iter().map(move |number| (AckNumber(*number), outcome)))
-}
-
-impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Returns whether this is a retransmission, and repeats its acknowledgement if the outcome is known.
-    pub(super) fn is_retransmission(&self, incoming: &Incoming) -> bool {
-        let Some(number) = incoming.number else { return false };
-        let Content { publisher, epoch, .. } = incoming.content;
-        match self.acks.status(publisher, epoch, number) {
-            AckStatus::New => false,
-            AckStatus::Open => true,
-            AckStatus::Settled(outcome) => {
-                self.acks.settle(publisher, epoch, number, outcome);
-                true
-            }
-        }
-    }
-
-    /// Reports the outcome of an undelivered message, if the publisher asked for an acknowledgement.
-    pub(super) fn answer(&self, incoming: &Incoming, outcome: Outcome) {
-        let Some(number) = incoming.number else { return };
-        let Content { publisher, epoch, .. } = incoming.content;
-        if self.acks.open(publisher, epoch, number) {
-            self.acks.settle(publisher, epoch, number, outcome);
-        }
-    }
-
-    /// Handles a peer's acknowledgements of messages published by this node.
-    pub(super) fn on_acks(&self, from: NodeId, frame: &Frame) -> Result<(), RefuseReason> {
-        let acks: wire::PublishAcks = frame.header().map_err(|_| RefuseReason::Malformed)?;
-        if acks.epoch == self.epoch {
-            let link = self.routes.link(&Contact { id: from, addrs: Vec::new() });
-            read(&acks).for_each(|(number, outcome)| link.acknowledge(number, outcome));
-        }
-        Ok(())
-    }
-
-    /// Sends acknowledgements to publishers as they become due. Never returns.
-    pub(crate) async fn send_acks(self: &Arc<Self>) {
-        loop {
-            let publisher = self.acks.next_to_notify().await;
-            self.tasks.spawn(self.clone().send_acks_to(publisher));
-        }
-    }
-
-    /// Starts sending all acknowledgements that are currently queued.
-    pub(crate) fn flush_acks(self: &Arc<Self>) {
-        while let Some(publisher) = self.acks.try_next_to_notify() {
-            self.tasks.spawn(self.clone().send_acks_to(publisher));
-        }
-    }
-
-    async fn send_acks_to(self: Arc<Self>, publisher: NodeId) {
-        while let Some(acks) = self.acks.next_batch(publisher) {
-            let frame = Frame::new(FrameKind::PUBLISHED, &acks, Bytes::new());
-            let sent = async {
-                let lane = self.transport.lane(publisher, LaneId::CONTROL).await.ok()?;
-                lane.send(frame.ok()?).await.ok()
-            };
-            if tokio::time::timeout(self.config.dial_timeout, sent).await.ok().flatten().is_none() {
-                // The publisher retransmits on its next connection.
-                tracing::debug!(peer = %publisher.short(), "an acknowledgement could not be sent");
-                return self.acks.give_up(publisher);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -3,19 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::mailbox::ToWake;
 use crate::deliver::local::{LocalTable, Subscriber};
 use crate::deliver::mailbox::{Mailbox, Offer, Parked, Room};
 use crate::deliver::receipt::{Outcome, Tracker};
 use crate::deliver::run::Run;
+use crate::group::Scope;
 use crate::message::{Content, Envelope, Headers};
-use crate::send::group::Scope;
 use crate::{Group, Message, Payload};
-
-/// Mailboxes to wake once no more incoming frames are ready. Contains no duplicates.
-pub(crate) type ToWake = Mutex<Vec<Arc<Mailbox>>>;
 
 /// The local subscribers of a topic, cached across consecutive messages along with their envelopes.
 #[derive(Debug, Default)]

@@ -20,8 +20,8 @@ use sha2::{Digest as _, Sha256};
 use crate::Group;
 use crate::deliver::audience::{Audience, Delivery, Offering};
 use crate::deliver::receipt::{Outcome, Receipt, Tracker};
+use crate::group::Scope;
 use crate::message::Content;
-use crate::send::group::Scope;
 
 /// Minimum number of recent message ids that a node remembers. It remembers at most twice as many, which
 /// takes up to 10 MB.

@@ -7,8 +7,9 @@ use macula_dht::{Announced, Directory};
 use macula_proto::Realm;
 use macula_transport::Transport;
 
+use super::coverage::Coverage;
+use super::local::SharedQueue;
 use crate::deliver::mailbox::Mailbox;
-use crate::deliver::partial::Coverage;
 use crate::{
     LagPolicy, Message, Pattern, PubSub, SubscribeError, SubscribeOptions, Subscription, SubscriptionId,
 };
@@ -36,18 +37,11 @@ pub struct FeedHandle {
 #[derive(Debug)]
 pub struct FeedInterest(Subscription);
 
-/// An existing queue for a new subscription to deliver into.
-pub(crate) struct SharedQueue<'a> {
-    pub(crate) id: SubscriptionId,
-    pub(crate) mailbox: &'a Arc<Mailbox>,
-    pub(crate) is_announced: bool,
-}
-
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Creates a feed with no patterns. The filter and group in `options` are ignored.
     pub fn feed(&self, options: &SubscribeOptions) -> Feed {
         let mailbox = Arc::new(Mailbox::new(options));
-        let id = self.inner.local.add_feed(&mailbox);
+        let id = self.inner.core.local.add_feed(&mailbox);
         Feed(FeedHandle { id, mailbox, lag: options.lag, coverage: Coverage::Whole, is_announced: true })
     }
 

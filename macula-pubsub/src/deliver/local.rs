@@ -1,21 +1,20 @@
 //! The table of local subscriptions.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Acquire, Ordering::Release};
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 
 use macula_proto::{Events, Key, Name, Realm, report};
 use parking_lot::RwLock;
 
-use crate::deliver::feed::SharedQueue;
+use super::coverage::{Coverage, TopicCheck};
 use crate::deliver::mailbox::Mailbox;
-use crate::deliver::partial::{Coverage, TopicCheck};
-use crate::interest::keys::Reach;
-use crate::interest::keys::Want;
+use crate::interest::keys::{Reach, Want};
 use crate::message::Content;
 use crate::{
-    LagPolicy, Message, Pattern, Payload, SubscribeError, SubscribeOptions, SubscriptionId, SubscriptionInfo,
-    SubscriptionState, Trie,
+    Filter, Group, LagPolicy, Message, Pattern, Payload, SubscribeError, SubscribeOptions, SubscriptionId,
+    Trie,
 };
 
 /// Maximum number of subscriptions reported for one topic.
@@ -293,4 +292,48 @@ impl Subscriber {
             dropped: counts.lagged,
         }
     }
+}
+
+/// Settings and statistics of a subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubscriptionInfo {
+    /// The subscription's id.
+    pub id: SubscriptionId,
+    /// The subscription's realm.
+    pub realm: Realm,
+    /// The subscribed topic or pattern.
+    pub pattern: Pattern,
+    /// The filter that messages must pass, if any.
+    pub filter: Option<Filter>,
+    /// The queue group, if any.
+    pub group: Option<Group>,
+    /// Policy applied when the queue is full.
+    pub lag: LagPolicy,
+    /// Number of queued messages.
+    pub queued: usize,
+    /// Total payload size of the queued messages, in bytes.
+    pub queued_bytes: usize,
+    /// Number of messages received by the application.
+    pub delivered: u64,
+    /// Number of messages dropped because the subscriber lagged.
+    pub dropped: u64,
+}
+
+/// A subscription and any conditions that currently block delivery to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SubscriptionState {
+    /// Settings and statistics.
+    pub info: SubscriptionInfo,
+    /// Whether the queue is full.
+    pub is_full: bool,
+    /// Whether a policy change has forbidden the subscription, so that it receives nothing.
+    pub is_barred: bool,
+}
+
+/// An existing queue for a new subscription to deliver into.
+pub(crate) struct SharedQueue<'a> {
+    pub(crate) id: SubscriptionId,
+    pub(crate) mailbox: &'a Arc<Mailbox>,
+    pub(crate) is_announced: bool,
 }

@@ -15,9 +15,11 @@
 //! Retained values are delivered first. Until they have been looked up and received, the queue's limits are
 //! raised so that live messages are not lost.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::AcqRel, Ordering::Release};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{AcqRel, Release};
 use std::time::Duration;
 
 use macula_proto::{Name, NodeId};
@@ -25,11 +27,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::deliver::audience::ToWake;
 use crate::deliver::queue::{Queue, QueueLimit};
 use crate::deliver::receipt::Receipt;
 use crate::deliver::run::Run;
-use crate::deliver::wakeups;
 use crate::message::Envelope;
 use crate::{LagPolicy, Message, SubscribeOptions};
 
@@ -156,7 +156,7 @@ impl Mailbox {
     /// is set and the lag policy allows it.
     pub(crate) fn offer(self: &Arc<Self>, message: Message, may_wait: bool) -> Offer {
         let offer = self.offer_quietly(message, may_wait);
-        wakeups::wake(self);
+        wake(self);
         offer
     }
 
@@ -584,6 +584,24 @@ impl Parked {
 impl Drop for Parked {
     fn drop(&mut self) {
         self.give_up();
+    }
+}
+
+/// Mailboxes to wake once no more incoming frames are ready. Contains no duplicates.
+pub(crate) type ToWake = Mutex<Vec<Arc<Mailbox>>>;
+
+thread_local! {
+    /// The mailboxes to wake after the current poll of [`batch_wakeups`](crate::batch_wakeups), or `None` outside of one.
+    pub(super) static DEFERRED: RefCell<Option<ToWake>> = const { RefCell::new(None) };
+}
+
+/// Wakes a mailbox's subscriber, now or at the end of the current batch.
+fn wake(mailbox: &Arc<Mailbox>) {
+    let defer =
+        |deferred: &RefCell<Option<ToWake>>| deferred.borrow().as_ref().map(|it| mailbox.wake_later(it));
+    // The thread-local is unavailable while the thread exits.
+    if DEFERRED.try_with(defer).ok().flatten().is_none() {
+        mailbox.wake();
     }
 }
 

@@ -51,7 +51,7 @@ struct Copy {
     message: Arc<Shared>,
 }
 
-struct Shared {
+pub(crate) struct Shared {
     received: AtomicBool,
     lost: AtomicBool,
     callback: Mutex<Option<(Outcome, Callback)>>,

@@ -11,18 +11,8 @@ use macula_dht::{Announced, DirectoryError};
 use macula_proto::Realm;
 
 use crate::deliver::local::Subscriber;
-use crate::message::Content;
-use crate::{Filter, Group, LagPolicy, Message, Pattern};
-
-/// Identifier of a subscription, unique on one node until it restarts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct SubscriptionId(pub u64);
-
-impl fmt::Display for SubscriptionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
+use crate::message::{Content, SubscriptionId};
+use crate::{Filter, Group, Message, Pattern};
 
 /// An active subscription, which is a [`Stream`] of messages. Dropping it stops delivery immediately and withdraws its
 /// announcement in the background.
@@ -45,43 +35,6 @@ pub struct RetainedReport {
     pub lost: u64,
     /// Number of lookups that failed, timed out or were incomplete. If nonzero, values may be missing.
     pub failed: usize,
-}
-
-/// Settings and statistics of a subscription.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SubscriptionInfo {
-    /// The subscription's id.
-    pub id: SubscriptionId,
-    /// The subscription's realm.
-    pub realm: Realm,
-    /// The subscribed topic or pattern.
-    pub pattern: Pattern,
-    /// The filter that messages must pass, if any.
-    pub filter: Option<Filter>,
-    /// The queue group, if any.
-    pub group: Option<Group>,
-    /// Policy applied when the queue is full.
-    pub lag: LagPolicy,
-    /// Number of queued messages.
-    pub queued: usize,
-    /// Total payload size of the queued messages, in bytes.
-    pub queued_bytes: usize,
-    /// Number of messages received by the application.
-    pub delivered: u64,
-    /// Number of messages dropped because the subscriber lagged.
-    pub dropped: u64,
-}
-
-/// A subscription and any conditions that currently block delivery to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct SubscriptionState {
-    /// Settings and statistics.
-    pub info: SubscriptionInfo,
-    /// Whether the queue is full.
-    pub is_full: bool,
-    /// Whether a policy change has forbidden the subscription, so that it receives nothing.
-    pub is_barred: bool,
 }
 
 /// The bus that owns a subscription.

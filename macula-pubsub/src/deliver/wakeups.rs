@@ -1,17 +1,9 @@
 //! Wakes a local subscriber once for several messages.
 
-use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 
-use crate::deliver::audience::ToWake;
-use crate::deliver::mailbox::Mailbox;
-
-thread_local! {
-    /// The mailboxes to wake after the current poll of [`batch_wakeups`], or `None` outside of one.
-    static DEFERRED: RefCell<Option<ToWake>> = const { RefCell::new(None) };
-}
+use super::mailbox::{DEFERRED, ToWake};
 
 /// Runs `publishing`, and wakes the local subscribers of its messages only when it waits or completes.
 ///
@@ -24,16 +16,6 @@ pub async fn batch_wakeups<F: Future>(publishing: F) -> F::Output {
         publishing.as_mut().poll(cx)
     })
     .await
-}
-
-/// Wakes a mailbox's subscriber, now or at the end of the current batch.
-pub(super) fn wake(mailbox: &Arc<Mailbox>) {
-    let defer =
-        |deferred: &RefCell<Option<ToWake>>| deferred.borrow().as_ref().map(|it| mailbox.wake_later(it));
-    // The thread-local is unavailable while the thread exits.
-    if DEFERRED.try_with(defer).ok().flatten().is_none() {
-        mailbox.wake();
-    }
 }
 
 /// A guard that wakes the deferred mailboxes.

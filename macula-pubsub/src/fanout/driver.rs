@@ -9,16 +9,15 @@ use macula_proto::erase::boxed;
 use macula_proto::{Contact, Frame, NodeId};
 use macula_transport::Transport;
 
+use super::key::TreeKey;
 use super::wire::{self, TreeContent};
-use super::{State, TreeKey};
+use super::{State, Trees};
 use crate::deliver::alias::CachedHeader;
-use crate::deliver::receipt::Outcome;
 use crate::fanout::tree::{ControlMessage, Effect, Gossip};
 use crate::message::Incoming;
-use crate::pubsub::Inner;
 use crate::send::link::{Link, Offered, Sent};
 
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Trees<T, D> {
     /// Executes `effects` and any that they trigger. Returns the number of copies pushed to peers.
     pub(super) fn execute(
         self: &Arc<Self>,
@@ -56,12 +55,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         message: &ControlMessage,
         more: &mut Vec<Effect<TreeContent>>,
     ) {
-        let Ok(frame) = wire::control(tree, &self.transport.local(), message) else { return };
+        let Ok(frame) = wire::control(tree, &self.core.transport.local(), message) else { return };
         let link = self.link_of(state, tree, to);
         if !self.queue_for_neighbour(tree, &link, frame)
             && let Some(member) = state.members.get_mut(tree)
         {
-            member.tree.on_slow(self.clock.now(), &to.id, more);
+            member.tree.on_slow(self.core.clock.now(), &to.id, more);
         }
     }
 
@@ -80,8 +79,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             if self.queue_for_neighbour(tree, &link, frame.clone()) {
                 pushed += 1;
             } else if let Some(member) = state.members.get_mut(tree) {
-                self.metrics.tree_slow.inc();
-                member.tree.on_slow(self.clock.now(), peer, more);
+                self.core.metrics.tree_slow.inc();
+                member.tree.on_slow(self.core.clock.now(), peer, more);
             }
         }
         pushed
@@ -89,14 +88,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Returns the link to `to`, which stays cached while the peer is a neighbour.
     fn link_of(&self, state: &mut State, tree: &TreeKey, to: &Contact) -> Arc<Link> {
-        let Some(member) = state.members.get_mut(tree) else { return self.routes.link(to) };
-        member.senders.entry(to.id).or_insert_with(|| self.routes.link(to)).clone()
+        let Some(member) = state.members.get_mut(tree) else { return self.core.routes.link(to) };
+        member.senders.entry(to.id).or_insert_with(|| self.core.routes.link(to)).clone()
     }
 
     fn queue_for_neighbour(self: &Arc<Self>, tree: &TreeKey, link: &Arc<Link>, frame: Frame) -> bool {
         let tree = tree.clone();
         let peer = link.peer();
-        self.queue_frame(link, frame, move |inner| inner.link_failed(&tree, &peer))
+        self.queue_frame(link, frame, move |trees| trees.link_failed(&tree, &peer))
     }
 
     /// Queues a frame on a link, returning `false` if the link's queue is full. Calls `failed` if connecting
@@ -107,16 +106,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         frame: Frame,
         failed: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) -> bool {
-        let sent = match link.offer(frame, false, &self.transport, &self.tasks) {
+        let sent = match link.offer(frame, false, &self.core.transport, &self.core.tasks) {
             Offered::Sent => return true,
             Offered::Full | Offered::Unsupported => return false,
             Offered::Waits(_, sent) => sent,
         };
-        let inner = self.clone();
-        self.tasks.spawn(boxed(async move {
-            let sent = tokio::time::timeout(inner.config.dial_timeout, sent).await;
+        let trees = self.clone();
+        self.core.tasks.spawn(boxed(async move {
+            let sent = tokio::time::timeout(trees.core.config.dial_timeout, sent).await;
             if !matches!(sent, Ok(Ok(Sent::Yes))) {
-                failed(&inner);
+                failed(&trees);
             }
         }));
         true
@@ -126,7 +125,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Some(fanout) = self.fanout.get() else { return };
         let mut state = fanout.state.lock();
         if let Some(member) = state.members.get_mut(tree) {
-            member.tree.on_lost(self.clock.now(), peer);
+            member.tree.on_lost(self.core.clock.now(), peer);
             self.plan(&mut state);
         }
     }
@@ -141,18 +140,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if let Some(number) = tree_content.number() {
             // Nodes listed in the directory get acknowledged messages directly, so they ignore the tree copy.
             // A node that has only just been listed may get both copies, and delivers only the first.
-            if !is_unlisted || !self.acks.open(content.publisher, content.epoch, number) {
+            if !is_unlisted || !self.inbox.accept_unacknowledged(&content, number) {
                 return;
             }
-            // Tree copies are not acknowledged. Record an outcome anyway, so that the publisher gets an
-            // answer if a direct copy follows.
-            self.acks.settle_quietly(content.publisher, number, Outcome::Forgotten);
             scope.handed_over = false;
         }
         let incoming = Incoming { content, wait: Duration::ZERO, scope, number: None, positions: Vec::new() };
         let mut cached =
             CachedHeader { is_relayed: !tree_content.is_direct(), ..CachedHeader::new(incoming) };
-        cached.audience.renew(&self.local, &cached.incoming.content);
-        self.deliver(&mut cached, None);
+        cached.audience.renew(&self.core.local, &cached.incoming.content);
+        self.inbox.deliver(&mut cached, None);
     }
 }

@@ -15,17 +15,16 @@ use macula_dht::Directory;
 use macula_proto::erase::boxed;
 use macula_proto::{Access, Action, Contact, Frame, FrameKind, NodeId, Realm, Timestamp};
 use macula_transport::Transport;
-use rand::Rng as _;
-use rand::RngExt as _;
+use rand::{Rng as _, RngExt as _};
 
+use super::key::TreeKey;
+use super::membership::Member;
 use super::wire::{self, ControlFrame, TreeContent};
-use super::{State, TreeKey};
+use super::{State, Trees};
 use crate::Pattern;
 use crate::fanout::tree::{ControlMessage, LinkInfo, Tree};
 use crate::message::Incoming;
 use crate::metrics::RefuseReason;
-use crate::pubsub::Inner;
-use crate::send::link::Link;
 
 /// Minimum time a node stays linked before announcing its membership, so that the tree can stabilize.
 /// Randomized up to twice this value.
@@ -55,24 +54,7 @@ pub struct TreeInfo {
     pub last_hops: u32,
 }
 
-/// This node's state in one tree.
-pub(super) struct Member {
-    pub(super) tree: Tree<TreeContent>,
-    /// Cached outgoing links to neighbours.
-    pub(super) senders: BTreeMap<NodeId, Arc<Link>>,
-    pub(super) is_announced: bool,
-    /// Time to stay linked before announcing membership.
-    announce_delay: Duration,
-    pub(super) leaves_at: Option<Timestamp>,
-    reviewed_at: Timestamp,
-    /// Earliest time of the next directory lookup for peers.
-    next_discovery: Timestamp,
-    last_hops: u32,
-    /// Number of links at the previous maintenance pass.
-    links: usize,
-}
-
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Trees<T, D> {
     pub(crate) fn trees(&self) -> Vec<TreeInfo> {
         let Some(fanout) = self.fanout.get() else { return Vec::new() };
         let state = fanout.state.lock();
@@ -95,7 +77,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return self.on_tree_message(from, frame);
         }
         let (key, control_frame) = wire::read_control(from, &frame).ok_or(RefuseReason::Malformed)?;
-        if !self.config.realms.contains(&key.realm) {
+        if !self.core.config.realms.contains(&key.realm) {
             return Err(RefuseReason::Realm);
         }
         match control_frame {
@@ -110,7 +92,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Returns `false` if this node is not a member of any of those trees.
     pub(crate) fn stage(self: &Arc<Self>, incoming: &Incoming) -> bool {
         let Some(fanout) = self.fanout.get().filter(|_| !incoming.positions.is_empty()) else { return false };
-        let now = self.clock.now();
+        let now = self.core.clock.now();
         let mut state = fanout.state.lock();
         let mut is_staged = false;
         for position in &incoming.positions {
@@ -151,10 +133,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Drops the links to nodes that have died or left.
     pub(crate) fn drop_departed_peers(self: &Arc<Self>) {
         let Some(fanout) = self.fanout.get() else { return };
-        let now = self.clock.now();
+        let now = self.core.clock.now();
         let mut state = fanout.state.lock();
         for member in state.members.values_mut() {
-            let gone = member.tree.links().into_iter().filter(|link| self.routes.is_gone(&link.peer));
+            let gone = member.tree.links().into_iter().filter(|link| self.core.routes.is_gone(&link.peer));
             gone.collect::<Vec<_>>().iter().for_each(|link| member.tree.on_lost(now, &link.peer));
         }
         self.plan(&mut state);
@@ -173,14 +155,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Looks up more peers in the directory, for a member that has no links and no candidates.
     pub(super) fn discover_peers(self: &Arc<Self>, state: &mut State, key: &TreeKey) {
-        let now = self.clock.now();
+        let now = self.core.clock.now();
         if let Some(member) = state.members.get_mut(key)
             && member.next_discovery <= now
         {
             member.next_discovery = now + DISCOVERY_INTERVAL;
-            let inner = self.clone();
+            let trees = self.clone();
             let key = key.clone();
-            self.tasks.spawn(boxed(async move { inner.look_up_peers(&key).await }));
+            self.core.tasks.spawn(boxed(async move { trees.look_up_peers(&key).await }));
         }
     }
 
@@ -188,10 +170,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Some(fanout) = self.fanout.get() else { return Err(RefuseReason::UnknownKind) };
         let (key, gossip) = wire::read_message(frame, fanout.verifier.as_ref())?;
         let content = gossip.body.content();
-        self.check_incoming(content)?;
-        self.metrics.received.inc();
-        self.metrics.message_bytes.observe(content.payload.bytes.len());
-        let now = self.clock.now();
+        self.core.check_incoming(content)?;
+        self.core.metrics.received.inc();
+        self.core.metrics.message_bytes.observe(content.payload.bytes.len());
+        let now = self.core.clock.now();
         let mut state = fanout.state.lock();
         if from != content.publisher {
             self.check_sender(&mut state, from, &key)?;
@@ -208,7 +190,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let leave = Contact { id: from, addrs: Vec::new() };
         self.send_unlinked(&key, &leave, &ControlMessage::Leave);
         drop(state);
-        if content.publisher != self.me {
+        if content.publisher != self.core.me {
             self.deliver_from_tree(&gossip.body, false);
         }
         Ok(())
@@ -229,7 +211,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             && let Some(member) = state.members.get_mut(key)
             && (!is_member || member.tree.linked_since().is_none())
         {
-            member.tree.learn(self.clock.now(), others);
+            member.tree.learn(self.core.clock.now(), others);
             self.plan(state);
         }
     }
@@ -241,13 +223,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         message: ControlMessage,
     ) -> Result<(), RefuseReason> {
         let Some(fanout) = self.fanout.get() else { return Ok(()) };
-        let now = self.clock.now();
+        let now = self.core.clock.now();
         let mut state = fanout.state.lock();
         self.check_sender(&mut state, from.id, key)?;
         let is_linked = state.members.get(key).is_some_and(|member| member.tree.is_linked(&from.id));
         if let ControlMessage::Want { spans, .. } = &message
             && !is_linked
-            && spans.iter().any(|span| span.stream.origin == self.me)
+            && spans.iter().any(|span| span.stream.origin == self.core.me)
         {
             // The sender gets direct copies from this node, and is requesting the ones that it missed.
             self.answer_own(&state, key, from, spans);
@@ -281,23 +263,23 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     fn check_sender(&self, state: &mut State, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
         self.drop_forbidden(state);
         let is_linked = || state.members.get(key).is_some_and(|member| member.tree.is_linked(&peer));
-        if self.gate.is_counting() && is_linked() { Ok(()) } else { self.check_member(peer, key) }
+        if self.core.gate.is_counting() && is_linked() { Ok(()) } else { self.check_member(peer, key) }
     }
 
     /// Checks that `peer` may subscribe to the tree's pattern, as every member must.
     fn check_member(&self, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
         let action = Action::Subscribe(key.pattern.as_str());
         let access = Access { peer, realm: &key.realm, action };
-        self.gate.admit(access).map_err(|_| RefuseReason::Forbidden)
+        self.core.gate.admit(access).map_err(|_| RefuseReason::Forbidden)
     }
 
     /// After a policy change, drops the links to peers that may no longer subscribe.
     pub(super) fn drop_forbidden(&self, state: &mut State) {
-        let generation = self.gate.generation();
+        let generation = self.core.gate.generation();
         if std::mem::replace(&mut state.gate_generation, generation) == generation {
             return;
         }
-        let now = self.clock.now();
+        let now = self.core.clock.now();
         for (key, member) in &mut state.members {
             let links = member.tree.links().into_iter().map(|link| link.peer);
             let forbidden = links.filter(|peer| self.check_member(*peer, key).is_err());
@@ -307,29 +289,29 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Sends a control message to a node that is not a neighbour.
     fn send_unlinked(self: &Arc<Self>, key: &TreeKey, to: &Contact, message: &ControlMessage) {
-        if let Ok(frame) = wire::control(key, &self.transport.local(), message) {
-            self.queue_frame(&self.routes.link(to), frame, |_| {});
+        if let Ok(frame) = wire::control(key, &self.core.transport.local(), message) {
+            self.queue_frame(&self.core.routes.link(to), frame, |_| {});
         }
     }
 
     /// Becomes a member of a tree, if this node subscribes to its pattern and is below `trees_max`. Returns
     /// whether it is now a member.
     pub(super) fn ensure_member(&self, state: &mut State, key: &TreeKey) -> bool {
-        let now = self.clock.now();
+        let now = self.core.clock.now();
         if state.members.contains_key(key) {
             return true;
         }
         state.left.retain(|_, at| now.since(*at) < REVIEW_INTERVAL);
-        let is_wanted = self.local.has_plain(&key.realm, &key.pattern) && !self.local.is_closed();
-        if !is_wanted || state.left.contains_key(key) || state.members.len() >= self.config.trees_max {
+        let is_wanted = self.core.local.has_plain(&key.realm, &key.pattern) && !self.core.local.is_closed();
+        if !is_wanted || state.left.contains_key(key) || state.members.len() >= self.core.config.trees_max {
             return false;
         }
-        let config = self.config.tree.clone();
-        let metrics = self.metrics.tree.clone();
+        let config = self.core.config.tree.clone();
+        let metrics = self.core.metrics.tree.clone();
         let seed = state.rng.next_u64();
         let later = |rng: &mut rand::rngs::StdRng, least: Duration| rng.random_range(least..2 * least);
         let member = Member {
-            tree: Tree::new(now, self.transport.local(), config, metrics, seed),
+            tree: Tree::new(now, self.core.transport.local(), config, metrics, seed),
             senders: BTreeMap::new(),
             is_announced: false,
             announce_delay: later(&mut state.rng, ANNOUNCE_DELAY),
@@ -341,7 +323,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         };
         tracing::debug!(pattern = %key.pattern, "joined a tree");
         state.members.insert(key.clone(), member);
-        self.metrics.trees.set(state.members.len() as i64);
+        self.core.metrics.trees.set(state.members.len() as i64);
         true
     }
 
@@ -352,24 +334,25 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.execute(state, key, out);
         state.members.remove(key);
         self.announce_tree(key, false);
-        self.metrics.trees.set(state.members.len() as i64);
+        self.core.metrics.trees.set(state.members.len() as i64);
         tracing::debug!(pattern = %key.pattern, "left a tree");
     }
 
     /// Updates the tree membership flag in this node's interest record.
     pub(super) fn announce_tree(&self, key: &TreeKey, is_in: bool) {
-        let changed = self.announcer.with(|interests| interests.set_tree(&key.realm, &key.pattern, is_in));
-        self.announcer.sync_later(changed);
+        let changed =
+            self.core.announcer.with(|interests| interests.set_tree(&key.realm, &key.pattern, is_in));
+        self.core.announcer.sync_later(changed);
     }
 
     /// Runs all due maintenance, and returns the time until the next run.
     fn run_due_maintenance(self: &Arc<Self>) -> Duration {
         let Some(fanout) = self.fanout.get() else { return MAINTENANCE_INTERVAL };
         self.retry_entries(fanout);
-        let now = self.clock.now();
+        let now = self.core.clock.now();
         let mut state = fanout.state.lock();
         self.drop_forbidden(&mut state);
-        let ttl = self.config.cache_ttl;
+        let ttl = self.core.config.cache_ttl;
         state.publications.retain(|_, publication| now.since(publication.used) <= ttl);
         let keys: Vec<TreeKey> = state.members.keys().cloned().collect();
         for key in keys {
@@ -389,13 +372,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     fn maintain_tree(self: &Arc<Self>, state: &mut State, now: Timestamp, key: &TreeKey) {
         let Some(member) = state.members.get_mut(key) else { return };
         let is_over = member.leaves_at.is_some_and(|at| at <= now);
-        if is_over || !self.local.has_plain(&key.realm, &key.pattern) {
+        if is_over || !self.core.local.has_plain(&key.realm, &key.pattern) {
             if is_over {
                 state.left.insert(key.clone(), now);
             }
             return self.leave_tree(state, key);
         }
-        member.tree.mark_private(|peer| self.routes.is_private(peer));
+        member.tree.mark_private(|peer| self.core.routes.is_private(peer));
         let links = member.tree.links();
         if member.senders.len() > links.len() {
             member.senders.retain(|peer, _| links.iter().any(|link| link.peer == *peer));
@@ -414,7 +397,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         if member.reviewed_at <= now {
             member.reviewed_at = now + state.rng.random_range(REVIEW_INTERVAL..2 * REVIEW_INTERVAL);
-            self.tasks.spawn(boxed(self.clone().review(key.clone())));
+            self.core.tasks.spawn(boxed(self.clone().review(key.clone())));
         }
     }
 }

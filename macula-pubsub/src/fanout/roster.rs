@@ -14,13 +14,13 @@ use macula_proto::{Contact, Key, NodeId, Timestamp};
 use macula_transport::Transport;
 use rand::seq::IteratorRandom as _;
 
+use super::key::TreeKey;
 use super::member::ANNOUNCE_DELAY;
 use super::wire::TreeContent;
-use super::{Fanout, State, TreeKey};
+use super::{Fanout, State, Trees};
 use crate::Subscription;
 use crate::fanout::tree::Tree;
 use crate::interest::keys;
-use crate::pubsub::Inner;
 
 /// Time that a new neighbour needs to announce that it is in the tree. Publishers with few subscribers only
 /// learn of the tree from such announcements.
@@ -43,7 +43,7 @@ pub(super) struct SubscriberCount {
     all: usize,
 }
 
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Trees<T, D> {
     /// Makes a subscription reachable by publishers, either by announcing it in the directory or, if the
     /// directory key is full, by joining the pattern's tree.
     pub(crate) async fn announce_subscription(
@@ -53,20 +53,20 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<Announced, DirectoryError> {
         let realm = subscription.realm();
         let pattern = subscription.pattern();
-        let announced = self.announcer.sync(key).await;
+        let announced = self.core.announcer.sync(key).await;
         if subscription.group().is_some() {
             return announced;
         }
         let set_unlisted = |is_unlisted| {
             let changed =
-                self.announcer.with(|interests| interests.set_unlisted(realm, pattern, is_unlisted));
-            self.announcer.sync_later(changed);
+                self.core.announcer.with(|interests| interests.set_unlisted(realm, pattern, is_unlisted));
+            self.core.announcer.sync_later(changed);
         };
         let is_refused = matches!(announced, Err(DirectoryError::Refused(_)));
         if is_refused {
             set_unlisted(true);
         }
-        if self.announcer.with(|interests| interests.is_listed(realm, pattern)) {
+        if self.core.announcer.with(|interests| interests.is_listed(realm, pattern)) {
             return announced;
         }
         let tree = TreeKey { realm: realm.clone(), pattern: pattern.clone() };
@@ -92,19 +92,19 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Some(fanout) = self.fanout.get().filter(ensure_member) else { return false };
         self.rely_on_tree(key, true);
         let Some(SubscriberCount { listed, all }) = self.look_up_peers(key).await else { return false };
-        if all < self.config.direct_max / 2 {
+        if all < self.core.config.direct_max / 2 {
             return false;
         }
         // With more than `direct_max` subscribers, publishers use the tree from their first message. Add one
         // because the publisher may itself be a listed subscriber.
-        let is_crowded = listed > self.config.direct_max + 1;
+        let is_crowded = listed > self.core.config.direct_max + 1;
         let is_reached = |tree: &Tree<TreeContent>, now: Timestamp| match is_crowded {
             true => tree.is_settled(now),
             false => tree.linked_since().is_some_and(|since| now.since(since) >= NEIGHBOUR_ANNOUNCE_DELAY),
         };
-        let until = self.clock.now() + JOIN_TIMEOUT;
+        let until = self.core.clock.now() + JOIN_TIMEOUT;
         loop {
-            let now = self.clock.now();
+            let now = self.core.clock.now();
             if fanout.state.lock().members.get(key).is_some_and(|member| is_reached(&member.tree, now)) {
                 return true;
             }
@@ -121,23 +121,24 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut state = fanout.state.lock();
         let mut out = Vec::new();
         if let Some(member) = state.members.get_mut(key) {
-            member.tree.set_unlisted(self.clock.now(), is_unlisted, &mut out);
+            member.tree.set_unlisted(self.core.clock.now(), is_unlisted, &mut out);
             self.execute(&mut state, key, out);
         }
     }
 
     /// Looks up the tree's other subscribers in the directory, and adds some to the passive view.
     pub(super) async fn look_up_peers(&self, key: &TreeKey) -> Option<SubscriberCount> {
-        let found = self.routes.find(key, &self.gate).await.ok()?;
-        let others = subscribers(&found, key, self.me).filter(|other| !self.routes.is_gone(&other.id));
+        let found = self.core.routes.find(key, &self.core.gate).await.ok()?;
+        let others =
+            subscribers(&found, key, self.core.me).filter(|other| !self.core.routes.is_gone(&other.id));
         let others: Vec<Contact> = others.collect();
         let listed = others.len();
         let all = listed * found.estimate.max(found.records.len()) / found.records.len().max(1);
         let mut state = self.fanout.get()?.state.lock();
         let State { members, rng, .. } = &mut *state;
         if let Some(member) = members.get_mut(key) {
-            let some = others.into_iter().sample(rng, self.config.tree.known_max / 2);
-            member.tree.learn(self.clock.now(), some);
+            let some = others.into_iter().sample(rng, self.core.config.tree.known_max / 2);
+            member.tree.learn(self.core.clock.now(), some);
         }
         self.plan(&mut state);
         Some(SubscriberCount { listed, all })
@@ -146,16 +147,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Checks whether a tree is still needed. If this node is not listed in the directory, tries to announce
     /// its record again instead.
     pub(super) async fn review(self: Arc<Self>, key: TreeKey) {
-        if !self.announcer.with(|interests| interests.is_listed(&key.realm, &key.pattern)) {
+        if !self.core.announcer.with(|interests| interests.is_listed(&key.realm, &key.pattern)) {
             return self.announce_again(&key).await;
         }
         let Some(SubscriberCount { all, .. }) = self.look_up_peers(&key).await else { return };
         let Some(fanout) = self.fanout.get() else { return };
-        let now = self.clock.now();
+        let now = self.core.clock.now();
         let mut state = fanout.state.lock();
         let mut out = Vec::new();
         let Some(member) = state.members.get_mut(&key) else { return };
-        if all < self.config.direct_max / 2 {
+        if all < self.core.config.direct_max / 2 {
             member.leaves_at = Some(now + LEAVE_GRACE_PERIOD);
             member.is_announced = false;
             self.announce_tree(&key, false);
@@ -170,11 +171,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// directory lists.
     async fn announce_again(self: &Arc<Self>, key: &TreeKey) {
         let set_unlisted = |is_unlisted| {
-            self.announcer.with(|interests| interests.set_unlisted(&key.realm, &key.pattern, is_unlisted))
+            self.core
+                .announcer
+                .with(|interests| interests.set_unlisted(&key.realm, &key.pattern, is_unlisted))
         };
         let Some(at) = set_unlisted(false) else { return };
-        if self.announcer.sync(&at).await.is_err() {
-            return self.announcer.sync_later(set_unlisted(true));
+        if self.core.announcer.sync(&at).await.is_err() {
+            return self.core.announcer.sync_later(set_unlisted(true));
         }
         // Messages published before this node was listed may still be on their way through the tree.
         tokio::time::sleep(LEAVE_GRACE_PERIOD).await;

@@ -52,6 +52,7 @@ mod effect;
 mod links;
 mod machine;
 mod metrics;
+mod peers;
 mod reorder;
 mod repair;
 mod stream;

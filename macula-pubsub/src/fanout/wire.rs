@@ -10,11 +10,10 @@ use macula_proto::{
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-use super::TreeKey;
-use crate::deliver::acks::AckNumber;
+use super::key::TreeKey;
 use crate::fanout::tree::{Body, CONTACTS_MAX, ControlMessage, Gossip, SPANS_MAX, Span, StreamId};
-use crate::message::{BadFrame, Content, Incoming, TreePosition};
-use crate::send::group::Scope;
+use crate::group::Scope;
+use crate::message::{AckNumber, BadFrame, Content, Incoming, TreePosition};
 
 /// Values of the `step` field in [`wire::TreeLink`].
 mod step {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use macula_dht::{Announced, Announcer, Directory, DirectoryError};
 use macula_transport::Transport;
 
+use super::table::Interests;
 use crate::Subscription;
 use crate::deliver::local::Subscriber;
-use crate::interest::keys::{Interests, Reach, Want, announced_at};
+use crate::interest::keys::{Reach, Want, announced_at};
 use crate::pubsub::Inner;
 use crate::sealed::Sealed;
 
@@ -38,13 +39,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         subscription: &Subscription,
     ) -> Result<Announced, DirectoryError> {
         let pattern = &subscriber.want.pattern;
-        let is_scoped = self.scope().is_some_and(|scope| scope.contains(&subscriber.realm, pattern.as_str()));
+        let is_scoped =
+            self.core.scope().is_some_and(|scope| scope.contains(&subscriber.realm, pattern.as_str()));
         // A tree can stand in for this record.
         let main = (!is_scoped).then(|| (Reach::Mesh, announced_at(&subscriber.realm, pattern)));
         let mut announced = Announced::default();
         for &(reach, key) in subscriber.records.get().into_iter().flatten() {
             announced = match main == Some((reach, key)) {
-                true => self.announce_subscription(subscription, &key).await?,
+                true => self.trees.announce_subscription(subscription, &key).await?,
                 false => self.announcer_for(reach).sync(&key).await?,
             };
         }
@@ -75,7 +77,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     fn wants_of(&self, subscriber: &Subscriber) -> Vec<(Reach, Want)> {
         let Subscriber { realm, want, .. } = subscriber;
-        let Some(scope) = self.scope().filter(|scope| scope.overlaps(realm, &want.pattern)) else {
+        let Some(scope) = self.core.scope().filter(|scope| scope.overlaps(realm, &want.pattern)) else {
             return vec![(Reach::Mesh, want.clone())];
         };
         let inbound = scope.inbound_parts(realm, &want.pattern).into_iter();
@@ -84,6 +86,6 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     fn announcer_for(&self, reach: Reach) -> &Announcer<D, Sealed<Interests>> {
-        self.scope_announcer.get().filter(|_| reach == Reach::Scope).unwrap_or(&self.announcer)
+        self.scope_announcer.get().filter(|_| reach == Reach::Scope).unwrap_or(&self.core.announcer)
     }
 }

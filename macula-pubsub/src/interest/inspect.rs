@@ -49,9 +49,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
         // Refreshing the send plan records which subscribers have died or left since the last message.
         if let Some(mut order) = route.order() {
-            self.inner.plan_for(&route, &mut order.plan);
+            self.inner.core.plan_for(&route, &mut order.plan);
         }
-        for node in route.lost().into_iter().filter(|node| self.inner.routes.is_gone(node)) {
+        for node in route.lost().into_iter().filter(|node| self.inner.core.routes.is_gone(node)) {
             let gone = KnownSubscriber { node, wants: Vec::new(), forbidden: None, is_gone: true };
             known.entry(node).or_insert(gone);
         }
@@ -68,19 +68,23 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         known: &mut BTreeMap<NodeId, KnownSubscriber>,
     ) {
         let node = record.announcer.id;
-        let value = self.gate.unseal(realm, &record.key, &record.value).filter(|_| node != self.me);
+        let value = self.core.gate.unseal(realm, &record.key, &record.value).filter(|_| node != self.core.me);
         let mut wants = value.map(|value| keys::decode(&value).wants).unwrap_or_default();
         wants.retain_mut(|want| abbreviation::resolve(&mut want.pattern, topic));
         for want in wants {
             let action = Action::Subscribe(want.pattern.as_str());
             let access = Access { peer: node, realm, action };
-            let refused =
-                self.gate.check(access).err().filter(|_| !self.gate.allows_part(access, Some(topic)));
+            let refused = self
+                .core
+                .gate
+                .check(access)
+                .err()
+                .filter(|_| !self.core.gate.allows_part(access, Some(topic)));
             let subscriber = known.entry(node).or_insert_with(|| KnownSubscriber {
                 node,
                 wants: Vec::new(),
                 forbidden: None,
-                is_gone: self.routes.is_gone(&node),
+                is_gone: self.core.routes.is_gone(&node),
             });
             subscriber.forbidden = subscriber.forbidden.take().or(refused);
             subscriber.wants.push(want);

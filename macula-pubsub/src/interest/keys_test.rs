@@ -1,6 +1,8 @@
+use macula_dht::Records;
 use proptest::prelude::*;
 
 use super::*;
+use crate::interest::table::Interests;
 use crate::topic::pattern::tests::{any_pattern, any_topic};
 
 fn pattern(text: &str) -> Pattern {

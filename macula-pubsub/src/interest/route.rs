@@ -21,17 +21,16 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
-use crate::fanout::TreeKey;
-use crate::interest::keys::Reach;
+use crate::fanout::key::TreeKey;
+use crate::interest::keys::{self, Reach};
+use crate::interest::overflow;
 use crate::interest::page_watches::PageWatches;
 use crate::interest::subscribers::{self, Subscribers, TreeSubscribers};
-use crate::interest::{keys, overflow};
 use crate::metrics::PubSubMetrics;
-use crate::sealed;
 use crate::send::link::{Link, LinkLimits};
 use crate::send::outdated::OutdatedPeers;
 use crate::send::plan::Plan;
-use crate::{Pattern, Scope};
+use crate::{Pattern, Scope, sealed};
 
 /// Maximum number of dead or departed subscribers remembered per topic.
 const LOST_MAX: usize = 16;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use macula_dht::Record;
 use macula_proto::{Access, Action, Contact, Gate, Name, NodeId, Realm};
 
-use crate::fanout::TreeKey;
+use crate::fanout::key::TreeKey;
 use crate::interest::abbreviation;
 use crate::interest::keys::{self, Decoded};
 use crate::metrics::{FilterPlace, PubSubMetrics, RefuseReason};

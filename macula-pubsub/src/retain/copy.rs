@@ -4,10 +4,11 @@ use macula_dht::Directory;
 use macula_proto::{Name, NodeId, Realm};
 use macula_transport::Transport;
 
-use crate::pubsub::{Inner, PubSub};
-use crate::retain::large::PayloadDigest;
+use super::Retainer;
+use super::digest::PayloadDigest;
+use super::shared_store::Shared;
+use crate::pubsub::PubSub;
 use crate::retain::last_value::{Claim, last_value};
-use crate::retain::shared::Shared;
 use crate::{Pattern, Payload};
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
@@ -23,22 +24,22 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         rename: &(dyn Fn(&Name, &NodeId) -> Option<Name> + Sync),
     ) -> bool {
         let inner = &self.inner;
-        let Some((shared, scope)) = inner.shared.get().zip(inner.scope()) else { return false };
+        let Some((shared, scope)) = inner.core.shared.get().zip(inner.core.scope()) else { return false };
         let found = match store == scope.realm() {
             true => shared.query_mesh(store, pattern, pattern, true).await,
             false => shared.query(store, pattern, pattern, true).await,
         };
         let mut is_complete = found.failed == 0;
-        for (topic, claim) in inner.open_values(shared, scope.realm(), found.values).await {
+        for (topic, claim) in inner.retainer.open_values(shared, scope.realm(), found.values).await {
             if let Some(new) = rename(&topic, &claim.publisher) {
-                is_complete &= inner.copy_value(shared, store, claim, &new).await.is_some();
+                is_complete &= inner.retainer.copy_value(shared, store, claim, &new).await.is_some();
             }
         }
         is_complete
     }
 }
 
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Retainer<T, D> {
     async fn copy_value(&self, shared: &Shared, store: &Realm, claim: Claim, topic: &Name) -> Option<()> {
         let scope = shared.scope.as_ref()?;
         let realm = scope.realm();
@@ -50,16 +51,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Some(());
         }
         let mut payload = claim.value.as_ref().map_or_else(Payload::default, |old| old.payload.clone());
-        self.may_publish(realm, topic, &payload).ok()?;
+        self.core.may_publish(realm, topic, &payload).ok()?;
         let mut digest = None;
         if let Some((old, large)) = claim.value.zip(claim.large) {
             payload.bytes = shared.values.large_payload(store, &old.topic, large.stored.clone()).await?;
             digest = Some(PayloadDigest::of(&payload.bytes));
         }
-        let mut content = self.content(realm, topic, payload);
+        let mut content = self.core.content(realm, topic, payload);
         content.sequence = self.reserve(realm, topic);
         let rank = self.rank(&[]).at(version.at);
-        let value = shared.seal(&*self.gate, &rank, &content, digest, version.until, &before)?;
+        let value = shared.seal(&*self.core.gate, &rank, &content, digest, version.until, &before)?;
         // Other nodes can only clear an imported value that they can see.
         if store == realm && scope.may_enter(realm, topic) && !scope.may_leave(realm, topic) {
             shared.keep_in(realm, &content, value.clone()).await.ok()?;

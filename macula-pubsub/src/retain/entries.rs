@@ -6,8 +6,9 @@ use macula_dht::Directory;
 use macula_proto::{Name, Realm, UnixMillis};
 use macula_transport::Transport;
 
-use crate::deliver::partial::Coverage;
-use crate::pubsub::{Inner, PubSub};
+use super::Retainer;
+use crate::deliver::coverage::Coverage;
+use crate::pubsub::PubSub;
 use crate::retain::last_value::{Claim, last_claim};
 use crate::{DeferredValue, Message, Pattern, SubscribeError, SubscriptionId};
 
@@ -45,13 +46,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         pattern: &Pattern,
     ) -> Result<RetainedEntries, SubscribeError> {
         let inner = &self.inner;
-        if !inner.config.realms.contains(realm) {
+        if !inner.core.config.realms.contains(realm) {
             return Err(SubscribeError::NotInRealm(realm.clone()));
         }
-        let allowed = inner.check_subscription(realm, pattern, Coverage::Part)?;
-        let (mut claims, failed) = inner.all_claims(realm, pattern).await;
+        let allowed = inner.core.check_subscription(realm, pattern, Coverage::Part)?;
+        let (mut claims, failed) = inner.retainer.all_claims(realm, pattern).await;
         if allowed == Coverage::Part {
-            let check = inner.topic_check();
+            let check = inner.core.topic_check();
             claims.retain(|topic, _| check.allows(realm, pattern, Some(topic)));
         }
         let by_topic =
@@ -60,15 +61,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     }
 }
 
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Retainer<T, D> {
     /// Returns the claims on all matching topics, including those without a value, and the number of failed lookups.
     async fn all_claims(&self, realm: &Realm, pattern: &Pattern) -> (BTreeMap<Name, Vec<Claim>>, usize) {
         let mut claims = BTreeMap::new();
         let mut failed = 0;
-        if self.shared.get().is_none_or(|shared| shared.reads_directory(realm, pattern.as_str())) {
+        if self.core.shared.get().is_none_or(|shared| shared.reads_directory(realm, pattern.as_str())) {
             claims = self.claims_of(realm, pattern, &mut failed).await;
         }
-        let Some(shared) = self.shared.get() else { return (claims, failed) };
+        let Some(shared) = self.core.shared.get() else { return (claims, failed) };
         let stored = shared.read(realm, pattern, true).await;
         for (topic, claim) in self.open_values(shared, realm, stored.values).await {
             claims.entry(topic).or_default().push(claim);

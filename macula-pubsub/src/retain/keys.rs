@@ -20,6 +20,10 @@ use crate::interest::keys::prefixes;
 use crate::sealed::RealmRecords;
 use crate::{PREFIX_DEPTH, Pattern};
 
+/// Maximum size of the payload in a [`StoredValue`], in bytes. Larger payloads are
+/// [stored separately](LastValues::keep_large).
+pub const STORED_PAYLOAD_BYTES_MAX: usize = 64 * 1024;
+
 /// Maximum size of a retained record in the directory, in bytes. [`LastValues`](crate::LastValues) supports
 /// larger values.
 pub const RETAINED_BYTES_MAX: usize = 1024;

@@ -19,14 +19,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_dht::Record;
-use macula_proto::{Name, NodeId, Realm, UnixMillis, wire};
+use macula_proto::{Gate, Name, NodeId, Realm, UnixMillis, decode, wire};
 use prost::Message as _;
 
+use super::digest::LargeValue;
+use super::keys::retained_at;
 use crate::Payload;
 use crate::message::{Content, Headers};
 use crate::retain::keys::RETAINED_BYTES_MAX;
-use crate::retain::large::LargeValue;
-use crate::retain::store::ValueVersion;
 
 /// Upper bound on valid timestamps (the year 3084), so that a successor can always pick a later one.
 pub(super) const TIME_MAX: u64 = 1 << 45;
@@ -72,7 +72,7 @@ impl Claim {
     /// Decodes a publisher's record. Returns `None` if it belongs to another topic or exceeds a limit.
     pub(crate) fn read(realm: &Realm, topic: &Name, record: &Record) -> Option<Self> {
         let bytes = Some(&record.value).filter(|value| value.len() <= RETAINED_BYTES_MAX)?;
-        let body = macula_proto::decode::<wire::Retained>(bytes.clone()).ok()?;
+        let body = decode::<wire::Retained>(bytes.clone()).ok()?;
         Self::of(realm, topic, record.announcer.id, body, record.sequence)
     }
 
@@ -257,6 +257,37 @@ impl Rank {
             ..wire::Retained::default()
         }
     }
+}
+
+/// Decodes a retained value from a signed directory record.
+pub(super) fn open_record(
+    realm: &Realm,
+    topic: &Name,
+    publisher: NodeId,
+    signed: &wire::Signed,
+    gate: &dyn Gate,
+) -> Option<Claim> {
+    let record: wire::DhtRecord = decode(signed.body.clone()).ok()?;
+    // Check the key, since tombstones do not contain their topic.
+    let key = retained_at(realm, topic);
+    let is_of_topic = record.key == key.as_bytes()[..] && !record.withdrawn;
+    let value = Some(record.value).filter(|value| is_of_topic && value.len() <= RETAINED_BYTES_MAX)?;
+    let value = gate.unseal(realm, &key, &value)?;
+    Claim::of(realm, topic, publisher, decode(value).ok()?, record.sequence)
+}
+
+/// Version of a retained value, which determines the newest one for a topic. See [`StoredValueReader::mark`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ValueVersion {
+    /// Publication time by the publisher's clock, advanced if necessary to be later than every value that the
+    /// publisher had seen.
+    pub at: UnixMillis,
+    /// The node that published the value.
+    pub publisher: NodeId,
+    /// Distinguishes values from the same publisher. Increases until the publisher restarts.
+    pub number: u64,
+    /// Expiry time, if any.
+    pub until: Option<UnixMillis>,
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ fn content(publisher: u8, sequence: u64, payload: Payload) -> Content {
 
 fn record(publisher: u8, value: Bytes, announced: u64) -> Record {
     let announcer = Contact { id: NodeId::from_bytes([publisher; 32]), addrs: Vec::new() };
-    let key = crate::retain::keys::retained_at(&Realm::default(), &"a.b".parse().unwrap());
+    let key = retained_at(&Realm::default(), &"a.b".parse().unwrap());
     Record { key, announcer, value, sequence: announced }
 }
 

@@ -21,15 +21,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_dht::Directory;
-use macula_proto::{Gate, Key, Name, NodeId, Realm, decode, wire};
+use macula_proto::{Key, Name, Realm, decode, wire};
 use macula_transport::Transport;
 use prost::Message as _;
 
+use super::Retainer;
+use super::shared_store::Shared;
 use crate::message::Content;
-use crate::pubsub::Inner;
-use crate::retain::keys::{RETAINED_BYTES_MAX, RetainedValue, retained_at};
+use crate::retain::keys::{RetainedValue, retained_at};
 use crate::retain::last_value::{Claim, Rank, last_claim};
-use crate::retain::shared::Shared;
 use crate::retain::store::StoredValue;
 use crate::retain::values::run_bounded;
 
@@ -39,24 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time allowed for all nodes to migrate the records of departed legacy members.
 const MIGRATION_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
-/// Decodes a retained value from a signed directory record.
-pub(super) fn open_record(
-    realm: &Realm,
-    topic: &Name,
-    publisher: NodeId,
-    signed: &wire::Signed,
-    gate: &dyn Gate,
-) -> Option<Claim> {
-    let record: wire::DhtRecord = decode(signed.body.clone()).ok()?;
-    // Check the key, since tombstones do not contain their topic.
-    let key = retained_at(realm, topic);
-    let is_of_topic = record.key == key.as_bytes()[..] && !record.withdrawn;
-    let value = Some(record.value).filter(|value| is_of_topic && value.len() <= RETAINED_BYTES_MAX)?;
-    let value = gate.unseal(realm, &key, &value)?;
-    Claim::of(realm, topic, publisher, decode(value).ok()?, record.sequence)
-}
-
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Retainer<T, D> {
     /// Writes a topic's new value to the directory for legacy members, superseding the claims in `before`. If
     /// the legacy format cannot represent the value, those members see no retained value.
     pub(super) async fn mirror_to_legacy(
@@ -89,7 +72,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             Some(keys) => keys.clone(),
             None => self.retained.with(|table| table.clear(realm, topic)),
         };
-        self.metrics.retained.set(self.retained.with(|table| table.len()) as i64);
+        self.core.metrics.retained.set(self.retained.with(|table| table.len()) as i64);
         if !uses_directory && !before.iter().any(|claim| claim.is_record) {
             return;
         }
@@ -106,7 +89,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Reacts to legacy members joining and leaving. Never returns.
     pub(crate) async fn maintain_legacy(&self) {
-        let Some(shared) = self.shared.get() else { return std::future::pending().await };
+        let Some(shared) = self.core.shared.get() else { return std::future::pending().await };
         if !shared.uses_directory() {
             self.show_records(false);
         }
@@ -135,12 +118,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             table.show(are_shown);
             (table.keys(), table.len())
         });
-        self.metrics.retained.set(shown as i64);
+        self.core.metrics.retained.set(shown as i64);
         self.retained.sync_later(keys);
     }
 
     async fn mirror_all_to_legacy(&self, shared: &Shared) {
-        for realm in &self.config.realms {
+        for realm in &self.core.config.realms {
             if let Err(error) = self.resume_retained(realm).await {
                 tracing::debug!(%error, %realm, "could not recover retained values for older members");
             }
@@ -156,7 +139,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut changed = Vec::new();
         for (realm, topic, number, found) in run_bounded(last).await.into_iter().flatten() {
             let claims = self.open_values(shared, &realm, found).await;
-            let is_own = |content: &Content| content.publisher == self.me && content.sequence == number;
+            let is_own = |content: &Content| content.publisher == self.core.me && content.sequence == number;
             if !claims.iter().any(|(_, claim)| claim.value.as_ref().is_some_and(is_own)) {
                 // The value has since been replaced or cleared.
                 changed.extend(self.retained.with(|table| table.clear_if(&realm, &topic, number)));
@@ -186,8 +169,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     fn topic_of(&self, signed: &wire::Signed) -> Option<(&Realm, Name)> {
         let record: wire::DhtRecord = decode(signed.body.clone()).ok()?;
         let key = Key::from_bytes(record.key.as_ref().try_into().ok()?);
-        self.config.realms.iter().find_map(|realm| {
-            let body: wire::Retained = decode(self.gate.unseal(realm, &key, &record.value)?).ok()?;
+        self.core.config.realms.iter().find_map(|realm| {
+            let body: wire::Retained = decode(self.core.gate.unseal(realm, &key, &record.value)?).ok()?;
             let topic: Name = body.topic.parse().ok()?;
             (key == retained_at(realm, &topic)).then_some((realm, topic))
         })

@@ -14,10 +14,11 @@ use bytes::Bytes;
 use macula_dht::DirectoryError;
 use macula_proto::{Name, Realm};
 
+use super::keys::STORED_PAYLOAD_BYTES_MAX;
+use super::shared_store::Shared;
 use crate::Pattern;
 use crate::message::Content;
-use crate::retain::shared::Shared;
-use crate::retain::store::{FoundValue, STORED_PAYLOAD_BYTES_MAX, StoreFuture, StoredValue, StoredValues};
+use crate::retain::store::{FoundValue, StoreFuture, StoredValue, StoredValues};
 
 impl Shared {
     /// Returns the values that match `pattern`. Expired ones may be included, and always are with `with_over`. Being cut

@@ -11,13 +11,13 @@ use macula_dht::{Directory, DirectoryError, Record};
 use macula_proto::{Key, Name, Realm};
 use macula_transport::Transport;
 
-use crate::pubsub::Inner;
+use super::Retainer;
 use crate::retain::keys::{RETAINED_TOPICS_MAX, RetainedValue, read_shard, retained_at, shard_at};
 use crate::retain::last_value::Claim;
 use crate::retain::values::run_bounded;
 use crate::sealed;
 
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Retainer<T, D> {
     /// Recovers the values that this node retained in `realm` before restarting. Recovery runs only once, and
     /// concurrent callers wait for it.
     pub(crate) async fn resume_retained(&self, realm: &Realm) -> Result<(), DirectoryError> {
@@ -66,13 +66,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         wanted: Vec<(Key, X)>,
     ) -> Result<Vec<(X, Record)>, DirectoryError> {
         let find = |(key, what)| {
-            let find = sealed::find(self.directory.clone(), self.gate.clone(), realm.clone(), key);
+            let find = sealed::find(self.core.directory.clone(), self.core.gate.clone(), realm.clone(), key);
             async move { (what, find.await) }
         };
         let mut records = Vec::new();
         for done in run_bounded(wanted.into_iter().map(find)).await {
             let (what, found) = done.map_err(|_| DirectoryError::Closed)?;
-            records.extend(found?.by(&self.me).map(|record| (what, record.clone())));
+            records.extend(found?.by(&self.core.me).map(|record| (what, record.clone())));
         }
         Ok(records)
     }

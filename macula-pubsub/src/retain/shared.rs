@@ -9,26 +9,23 @@
 //! `legacy.rs` handles members that only support the directory.
 
 use std::num::NonZeroUsize;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
 use macula_dht::{Directory, DirectoryError};
-use macula_proto::{Action, Domain, Gate, Name, Realm, Signer, UnixMillis, seal, wire};
+use macula_proto::{Action, Name, Realm, UnixMillis};
 use macula_transport::Transport;
-use prost::Message as _;
 
+use super::Retainer;
+use super::digest::PayloadDigest;
+use super::keys::STORED_PAYLOAD_BYTES_MAX;
+use super::shared_store::Shared;
 use crate::message::Content;
 use crate::metrics::RefuseReason;
-use crate::pubsub::Inner;
-use crate::retain::large::{PayloadDigest, seal_large};
-use crate::retain::last_value::{Claim, Rank, gone_by, last_value};
-use crate::retain::store::{
-    FoundValue, LastValues, STORED_PAYLOAD_BYTES_MAX, StoredValue, StoredValueReader, StoredValues,
-};
+use crate::retain::last_value::{Claim, Rank, last_value};
+use crate::retain::store::{FoundValue, StoredValues};
 use crate::retain::values::{RetainOutcome, Values};
-use crate::{Pattern, Payload, PublishError, RetainError, Scope};
+use crate::{Pattern, Payload, PublishError, RetainError};
 
 /// Maximum number of values verified inline. Larger sets are verified on blocking threads.
 const INLINE_VERIFY_MAX: usize = 64;
@@ -36,66 +33,7 @@ const INLINE_VERIFY_MAX: usize = 64;
 /// The same limit for values that only need decoding.
 const INLINE_DECODE_MAX: usize = 8_192;
 
-/// The store for retained values, with the means to sign and verify them.
-pub(crate) struct Shared {
-    pub(crate) values: Arc<dyn LastValues>,
-    pub(super) reader: StoredValueReader,
-    signer: Arc<dyn Signer>,
-    pub(super) scope: Option<Arc<Scope>>,
-    /// Whether legacy members were seen and their records have not been migrated yet.
-    pub(super) had_legacy: AtomicBool,
-}
-
-impl Shared {
-    pub(crate) fn new(
-        values: Arc<dyn LastValues>,
-        reader: StoredValueReader,
-        signer: Arc<dyn Signer>,
-        scope: Option<Arc<Scope>>,
-    ) -> Self {
-        Self { values, reader, signer, scope, had_legacy: AtomicBool::new(false) }
-    }
-
-    /// Returns whether the directory must be consulted as well.
-    pub(super) fn uses_directory(&self) -> bool {
-        self.has_older_members() || self.had_legacy.load(Relaxed)
-    }
-
-    /// Returns whether legacy members are currently present.
-    pub(super) fn has_older_members(&self) -> bool {
-        let has_older = self.values.has_older_members();
-        if has_older {
-            self.had_legacy.store(true, Relaxed);
-        }
-        has_older
-    }
-
-    /// Signs `content` as the successor of `claims`, expiring at `until`. A nonzero `failed` means that
-    /// `claims` may be incomplete. A large payload is replaced by its `digest`.
-    pub(super) fn seal(
-        &self,
-        gate: &dyn Gate,
-        rank: &Rank,
-        content: &Content,
-        digest: Option<PayloadDigest>,
-        until: Option<UnixMillis>,
-        (claims, failed): &(Vec<Claim>, usize),
-    ) -> Option<StoredValue> {
-        let gone = until.filter(|_| *failed == 0).and_then(|until| gone_by(claims, until.max(rank.time())));
-        let body = rank.to_stored(content, until, gone);
-        if let Some(digest) = digest {
-            let bytes = seal_large(&*self.signer, gate, content, body, digest).encode_to_vec().into();
-            let mark = self.reader.claim(&content.realm, &content.topic, &bytes, true).ok()?.mark();
-            return Some(StoredValue { bytes, mark });
-        }
-        let signed = seal(&*self.signer, Domain::RETAINED, body.encode_to_vec().into());
-        let bytes = wire::KeptValue { value: Some(signed), record: None }.encode_to_vec().into();
-        let mark = Claim::of(&content.realm, &content.topic, content.publisher, body, 0)?.mark();
-        Some(StoredValue { bytes, mark })
-    }
-}
-
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Retainer<T, D> {
     /// Stores a message as the topic's value, with an optional lifetime.
     pub(super) async fn store_shared(
         &self,
@@ -105,7 +43,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         payload: Payload,
         lifetime: Option<Duration>,
     ) -> Result<RetainOutcome, RetainError> {
-        self.may_publish(realm, topic, &payload)?;
+        self.core.may_publish(realm, topic, &payload)?;
         let bytes = payload.bytes.len();
         let is_large = bytes > STORED_PAYLOAD_BYTES_MAX;
         if is_large && !shared.values.stores_large_payloads() {
@@ -119,10 +57,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         // If the existing values cannot be read, the local clock determines the order.
         let before = self.current_claims(shared, realm, topic).await;
-        let mut content = self.content(realm, topic, payload);
+        let mut content = self.core.content(realm, topic, payload);
         // Measure the lifetime from now rather than from the value's timestamp, which can be hours ahead if
         // the previous publisher's clock was fast.
-        let now = self.clock.unix();
+        let now = self.core.clock.unix();
         let until = |rank: &Rank| {
             let millis = u64::try_from(lifetime?.as_millis()).unwrap_or(u64::MAX);
             let until = now.0.saturating_add(millis.max(1));
@@ -150,15 +88,18 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // A node that is cut off cannot tell whether a value exists, so it always writes a tombstone.
         let is_cut_off = shared.concerns_mesh(realm, topic) && shared.values.is_cut_off(realm);
         if claims.is_empty() && *failed > 0 && !is_cut_off {
-            return Err(DirectoryError::Unreachable { asked: *failed, waited: self.config.lookup_timeout });
+            return Err(DirectoryError::Unreachable {
+                asked: *failed,
+                waited: self.core.config.lookup_timeout,
+            });
         }
-        let may_clear = self.check(realm, Action::Publish(topic)).is_ok();
+        let may_clear = self.core.check(realm, Action::Publish(topic)).is_ok();
         let is_found = last_value(claims.iter()).is_some();
         let may_exist = is_found || is_cut_off;
         if !may_exist || !may_clear {
             return Ok(false);
         }
-        let mut content = self.content(realm, topic, Payload::new(""));
+        let mut content = self.core.content(realm, topic, Payload::new(""));
         // A tombstone is a value that expires at its own timestamp.
         let attempt = self.store_after(shared, &mut content, None, &before, |rank| Some(rank.time())).await;
         if let Some((rank, stored)) = attempt {
@@ -180,10 +121,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Option<(Rank, Result<usize, DirectoryError>)> {
         // Do not await before the sequence number is reserved, so that this node's timestamps and sequence
         // numbers increase together.
-        let now = self.clock.unix();
+        let now = self.core.clock.unix();
         let rank = self.rank(&before.0);
         content.sequence = self.reserve(&content.realm, &content.topic);
-        let value = shared.seal(&*self.gate, &rank, content, digest, until(&rank), before)?;
+        let value = shared.seal(&*self.core.gate, &rank, content, digest, until(&rank), before)?;
         let stored = shared.keep(content, value).await;
         if matches!(stored, Ok(2..)) || !shared.values.is_ahead(rank.time()) {
             return Some((rank, stored));
@@ -200,7 +141,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // No other replica accepted a timestamp after the previous value's, so that value came from a fast
         // clock. Store the new value again with the local time.
         let rank = rank.at(now);
-        let value = shared.seal(&*self.gate, &rank, content, digest, until(&rank), before)?;
+        let value = shared.seal(&*self.core.gate, &rank, content, digest, until(&rank), before)?;
         let stored = shared.keep(content, value).await;
         Some((rank, stored))
     }
@@ -262,7 +203,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Vec<(Name, Claim)> {
         let realm = realm.clone();
         let reader = shared.reader.clone();
-        let now = self.clock.unix();
+        let now = self.core.clock.unix();
         let open = move |values: Vec<FoundValue>| -> Vec<Result<(Name, Claim), RefuseReason>> {
             let unproven = values.iter().filter(|value| !value.is_proven).map(|value| &value.bytes);
             reader.prove(&unproven.collect::<Vec<_>>());
@@ -291,7 +232,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
             opened
         };
-        let refused = |reason: &RefuseReason| self.metrics.refuse(*reason);
+        let refused = |reason: &RefuseReason| self.core.metrics.refuse(*reason);
         opened.into_iter().filter_map(|claim| claim.inspect_err(refused).ok()).collect()
     }
 }

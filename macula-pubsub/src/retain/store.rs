@@ -22,15 +22,13 @@ use macula_proto::{
 };
 use parking_lot::Mutex;
 
+use super::digest::PayloadDigest;
+use super::keys::STORED_PAYLOAD_BYTES_MAX;
+use super::last_value::{ValueVersion, open_record};
 use crate::message::HEADERS_BYTES_MAX;
 use crate::metrics::RefuseReason;
-use crate::retain::large::{PayloadDigest, digest_of, large_body, open_large};
+use crate::retain::large::{digest_of, large_body, open_large};
 use crate::retain::last_value::Claim;
-use crate::retain::legacy::open_record;
-
-/// Maximum size of the payload in a [`StoredValue`], in bytes. Larger payloads are
-/// [stored separately](LastValues::keep_large).
-pub const STORED_PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum size of a [`StoredValue`] in bytes, including topic, headers and signature.
 pub const STORED_VALUE_BYTES_MAX: usize =
@@ -148,20 +146,6 @@ pub struct StoredValue {
     pub bytes: Bytes,
     /// The version contained in `bytes`.
     pub mark: ValueVersion,
-}
-
-/// Version of a retained value, which determines the newest one for a topic. See [`StoredValueReader::mark`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ValueVersion {
-    /// Publication time by the publisher's clock, advanced if necessary to be later than every value that the
-    /// publisher had seen.
-    pub at: UnixMillis,
-    /// The node that published the value.
-    pub publisher: NodeId,
-    /// Distinguishes values from the same publisher. Increases until the publisher restarts.
-    pub number: u64,
-    /// Expiry time, if any.
-    pub until: Option<UnixMillis>,
 }
 
 /// Result of a query to [`LastValues`].

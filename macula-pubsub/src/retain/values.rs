@@ -20,20 +20,21 @@ use macula_transport::Transport;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
-use crate::deliver::partial::Coverage;
+use super::Retainer;
+use super::digest::LargeValue;
+use crate::deliver::coverage::Coverage;
 use crate::message::Content;
 use crate::metrics::RefuseReason;
-use crate::pubsub::{Inner, PubSub};
+use crate::options::SendOptions;
+use crate::pubsub::PubSub;
 use crate::retain::keys::{
     RETAINED_BYTES_MAX, RetainedFull, RetainedValue, index_at, read_shard, retained_at,
 };
-use crate::retain::large::{DeferredValue, LOADED_BYTES_MAX, LargeValue, RetainedLookup};
+use crate::retain::large::{DeferredValue, LOADED_BYTES_MAX, RetainedLookup};
 use crate::retain::last_value::{Claim, Rank, TooLarge, last_claim, last_value};
-use crate::sealed;
-use crate::send::dispatch::SendOptions;
 use crate::{
     Acknowledged, FeedHandle, Message, Pattern, Payload, PublishError, PublishOptions, Published,
-    RetainError, SubscribeError, SubscribeOptions, Subscription,
+    RetainError, SubscribeError, SubscribeOptions, Subscription, sealed,
 };
 
 /// Maximum number of concurrent lookups.
@@ -180,7 +181,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<Acknowledged, RetainError> {
         let inner = &self.inner;
         self.context.turn.wait_for_topic(topic).await;
-        let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
+        let RetainOutcome { payload, number, holders } =
+            inner.retainer.keep(realm, topic, payload, lifetime).await?;
         let terms = SendOptions { retained_as: number, ..options.into() };
         let route = inner.route(realm, topic);
         let acknowledged = inner.publish_until_taken(route, payload, terms, &self.context, within).await;
@@ -223,7 +225,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<Retained, RetainError> {
         let inner = &self.inner;
         self.context.turn.wait_for_topic(topic).await;
-        let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
+        let RetainOutcome { payload, number, holders } =
+            inner.retainer.keep(realm, topic, payload, lifetime).await?;
         let terms = SendOptions { retained_as: number, ..options.into() };
         let published = inner.publish(inner.route(realm, topic), payload, terms, &self.context).await?;
         match holders {
@@ -243,28 +246,28 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// could not be updated, which is retried in the background.
     pub async fn clear_retained(&self, realm: &Realm, topic: &Name) -> Result<bool, DirectoryError> {
         let inner = &self.inner;
-        if !inner.config.realms.contains(realm) {
+        if !inner.core.config.realms.contains(realm) {
             return Ok(false);
         }
-        if let Some(shared) = inner.shared.get() {
-            return inner.clear_shared(shared, realm, topic).await;
+        if let Some(shared) = inner.core.shared.get() {
+            return inner.retainer.clear_shared(shared, realm, topic).await;
         }
-        inner.resume_retained(realm).await?;
-        let claims = inner.claims(realm, topic).await?;
+        inner.retainer.resume_retained(realm).await?;
+        let claims = inner.retainer.claims(realm, topic).await?;
         let existed = last_value(claims.iter()).is_some();
-        let is_left = last_value(claims.iter().filter(|claim| claim.publisher != inner.me)).is_some();
-        let may_clear = inner.check(realm, Action::Publish(topic)).is_ok();
-        let keys = inner.retained.with(|table| table.clear(realm, topic));
-        inner.metrics.retained.set(inner.retained.with(|table| table.len()) as i64);
+        let is_left = last_value(claims.iter().filter(|claim| claim.publisher != inner.core.me)).is_some();
+        let may_clear = inner.core.check(realm, Action::Publish(topic)).is_ok();
+        let keys = inner.retainer.retained.with(|table| table.clear(realm, topic));
+        inner.core.metrics.retained.set(inner.retainer.retained.with(|table| table.len()) as i64);
         let mut result = Ok(());
         if existed && is_left && may_clear {
             // Without a tombstone, another node's value would reappear.
-            let mut content = inner.content(realm, topic, Payload::new(""));
-            content.sequence = inner.reserve(realm, topic);
-            let record = inner.rank(&claims).to_tombstone(&content);
-            result = inner.retained.leave(&retained_at(realm, topic), record).await;
+            let mut content = inner.core.content(realm, topic, Payload::new(""));
+            content.sequence = inner.retainer.reserve(realm, topic);
+            let record = inner.retainer.rank(&claims).to_tombstone(&content);
+            result = inner.retainer.retained.leave(&retained_at(realm, topic), record).await;
         }
-        let in_step = inner.retained.sync_all(keys).await;
+        let in_step = inner.retainer.retained.sync_all(keys).await;
         result.and(in_step).map(|_| existed && (may_clear || !is_left))
     }
 
@@ -275,7 +278,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// to `pattern`.
     pub async fn retained(&self, realm: &Realm, pattern: &Pattern) -> Result<RetainedFound, SubscribeError> {
         let Values { contents, failed, .. } =
-            self.inner.may_find_retained(realm, pattern, Coverage::Whole, usize::MAX).await?;
+            self.inner.retainer.may_find_retained(realm, pattern, Coverage::Whole, usize::MAX).await?;
         let shown = |Content { topic, payload, publisher, .. }| RetainedMessage { topic, payload, publisher };
         Ok(RetainedFound { values: contents.into_iter().map(shown).collect(), failed })
     }
@@ -294,7 +297,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         realm: &Realm,
         pattern: &Pattern,
     ) -> Result<(Vec<Message>, usize), SubscribeError> {
-        let values = self.inner.may_find_retained(realm, pattern, feed.coverage, usize::MAX).await?;
+        let values = self.inner.retainer.may_find_retained(realm, pattern, feed.coverage, usize::MAX).await?;
         let RetainedLookup { values, failed, .. } = values.into_lookup(feed, pattern);
         Ok((values, failed))
     }
@@ -310,7 +313,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         realm: &Realm,
         pattern: &Pattern,
     ) -> Result<RetainedLookup, SubscribeError> {
-        let values = self.inner.may_find_retained(realm, pattern, feed.coverage, LOADED_BYTES_MAX).await?;
+        let values =
+            self.inner.retainer.may_find_retained(realm, pattern, feed.coverage, LOADED_BYTES_MAX).await?;
         Ok(values.into_lookup(feed, pattern))
     }
 
@@ -323,7 +327,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         realm: &Realm,
         pattern: &Pattern,
     ) -> Result<RetainedLookup, SubscribeError> {
-        let values = self.inner.may_find_retained(realm, pattern, Coverage::Whole, 0).await?;
+        let values = self.inner.retainer.may_find_retained(realm, pattern, Coverage::Whole, 0).await?;
         let feed = self.feed(&SubscribeOptions::default());
         Ok(values.into_lookup(feed.handle(), pattern))
     }
@@ -347,22 +351,22 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         if options.group.is_some() {
             return Err(SubscribeError::RetainedInGroup);
         }
-        let is_shared = self.inner.shared.get().is_some();
+        let is_shared = self.inner.core.shared.get().is_some();
         let mut subscription =
             self.subscribe_from(realm, pattern.clone(), options, None, is_shared, Coverage::Whole).await?;
         let Values { contents, large, failed } =
-            self.inner.find_retained(realm, &pattern, LOADED_BYTES_MAX).await;
+            self.inner.retainer.find_retained(realm, &pattern, LOADED_BYTES_MAX).await;
         subscription.put_retained(&contents, failed);
         if !large.is_empty() {
             let subscriber = subscription.defer_retained(large.len());
-            tokio::spawn(boxed(self.inner.clone().deliver_deferred(subscriber, large)));
+            tokio::spawn(boxed(self.inner.retainer.clone().deliver_deferred(subscriber, large)));
         }
-        self.inner.metrics.retained_delivered.inc_by(subscription.retained().queued as u64);
+        self.inner.core.metrics.retained_delivered.inc_by(subscription.retained().queued as u64);
         Ok(subscription)
     }
 }
 
-impl<T: Transport, D: Directory> Inner<T, D> {
+impl<T: Transport, D: Directory> Retainer<T, D> {
     /// Stores a message as the topic's value, if this node may publish it.
     async fn keep(
         &self,
@@ -371,27 +375,27 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         payload: Payload,
         lifetime: Option<Duration>,
     ) -> Result<RetainOutcome, RetainError> {
-        if let Some(shared) = self.shared.get() {
+        if let Some(shared) = self.core.shared.get() {
             return self.store_shared(shared, realm, topic, payload, lifetime).await;
         }
         if lifetime.is_some() {
             return Err(RetainError::Lifetime);
         }
-        self.may_publish(realm, topic, &payload)?;
+        self.core.may_publish(realm, topic, &payload)?;
         self.resume_retained(realm).await.map_err(RetainError::Earlier)?;
         // If the existing values cannot be read, the local clock determines the order.
         let rank = self.rank(&self.claims(realm, topic).await.unwrap_or_default());
-        let mut content = self.content(realm, topic, payload);
+        let mut content = self.core.content(realm, topic, payload);
         content.sequence = self.reserve(realm, topic);
         let record = rank.to_record(&content).map_err(|TooLarge(bytes)| RetainError::TooLarge(bytes))?;
-        let bytes = self.gate.seal(realm, &retained_at(realm, topic), record.clone()).len();
+        let bytes = self.core.gate.seal(realm, &retained_at(realm, topic), record.clone()).len();
         if bytes > RETAINED_BYTES_MAX {
             return Err(RetainError::TooLarge(bytes));
         }
         let value = RetainedValue::new(content.sequence, record);
         let keys = self.retained.with(|table| table.set(realm, topic, value));
         let keys = keys.map_err(|RetainedFull| RetainError::Full)?;
-        self.metrics.retained.set(self.retained.with(|table| table.len()) as i64);
+        self.core.metrics.retained.set(self.retained.with(|table| table.len()) as i64);
         let holders = self.retained.sync_all(keys).await.map(|Announced { holders, .. }| holders);
         Ok(RetainOutcome { payload: content.payload, number: content.sequence, holders })
     }
@@ -399,7 +403,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Reserves a sequence number for a retained value, lower than that of any later message on the topic.
     pub(super) fn reserve(&self, realm: &Realm, topic: &Name) -> u64 {
         loop {
-            let route = self.routes.get(realm, topic, self.clock.now(), &self.metrics);
+            let route = self.core.routes.get(realm, topic, self.core.clock.now(), &self.core.metrics);
             if let Some(mut order) = route.order() {
                 order.last_sequence += 1;
                 return order.last_sequence;
@@ -409,8 +413,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Looks up the claims of authorized publishers on a topic in the directory.
     pub(super) async fn claims(&self, realm: &Realm, topic: &Name) -> Result<Vec<Claim>, DirectoryError> {
-        let directory = self.directory.clone();
-        let gate = self.gate.clone();
+        let directory = self.core.directory.clone();
+        let gate = self.core.gate.clone();
         match sealed::find(directory, gate, realm.clone(), retained_at(realm, topic)).await {
             Ok(found) => Ok(self.read_claims(realm, topic, &found)),
             // Without peers there are no records to find.
@@ -422,18 +426,18 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     fn read_claims(&self, realm: &Realm, topic: &Name, found: &Found) -> Vec<Claim> {
         let read = |record: &Record| {
             let access = Access { peer: record.announcer.id, realm, action: Action::Publish(topic) };
-            let claim = match self.gate.check(access) {
+            let claim = match self.core.gate.check(access) {
                 Ok(()) => Claim::read(realm, topic, record).ok_or(RefuseReason::Malformed),
                 Err(_) => Err(RefuseReason::Forbidden),
             };
-            claim.inspect_err(|reason| self.metrics.refuse(*reason)).ok()
+            claim.inspect_err(|reason| self.core.metrics.refuse(*reason)).ok()
         };
         found.records.iter().filter_map(read).collect()
     }
 
     /// Returns a rank with which a new claim by this node supersedes `claims`.
     pub(super) fn rank(&self, claims: &[Claim]) -> Rank {
-        Rank::after(claims, &self.me, self.clock.unix())
+        Rank::after(claims, &self.core.me, self.core.clock.unix())
     }
 
     /// Looks up the values that match `pattern`, if this node may subscribe to it.
@@ -444,13 +448,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         required: Coverage,
         bytes_max: usize,
     ) -> Result<Values, SubscribeError> {
-        if !self.config.realms.contains(realm) {
+        if !self.core.config.realms.contains(realm) {
             return Err(SubscribeError::NotInRealm(realm.clone()));
         }
-        let allowed = self.check_subscription(realm, pattern, required)?;
+        let allowed = self.core.check_subscription(realm, pattern, required)?;
         let mut values = self.find_retained(realm, pattern, bytes_max).await;
         if allowed == Coverage::Part {
-            let check = self.topic_check();
+            let check = self.core.topic_check();
             values.contents.retain(|content| check.allows(realm, pattern, Some(&content.topic)));
             values.large.retain(|value| check.allows(realm, pattern, Some(value.topic())));
         }
@@ -459,7 +463,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Looks up the values of all topics that match, and loads large payloads until they reach `bytes_max`.
     async fn find_retained(&self, realm: &Realm, pattern: &Pattern, bytes_max: usize) -> Values {
-        let mut values = match self.shared.get() {
+        let mut values = match self.core.shared.get() {
             Some(shared) => self.find_shared(shared, realm, pattern).await,
             None => {
                 let mut failed = 0;
@@ -467,7 +471,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 Values::of_claims(&claims, failed)
             }
         };
-        self.metrics.retained_failures.inc_by(values.failed as u64);
+        self.core.metrics.retained_failures.inc_by(values.failed as u64);
         self.load_up_to(&mut values, bytes_max).await;
         values
     }
@@ -479,7 +483,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         pattern: &Pattern,
         failed: &mut usize,
     ) -> BTreeMap<Name, Vec<Claim>> {
-        let deadline = Instant::now() + self.config.lookup_timeout;
+        let deadline = Instant::now() + self.core.config.lookup_timeout;
         let topics = match pattern.as_str().parse::<Name>() {
             Ok(topic) => BTreeSet::from([topic]),
             Err(_) => self.listed(realm, pattern, deadline, failed).await,
@@ -514,7 +518,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                     let peer = record.announcer.id;
                     let may_be = |topic: &Name| {
                         let access = Access { peer, realm, action: Action::Publish(topic) };
-                        pattern.matches(topic) && self.gate.check(access).is_ok()
+                        pattern.matches(topic) && self.core.gate.check(access).is_ok()
                     };
                     topics.extend(listed.topics.into_iter().filter(may_be));
                 }
@@ -536,7 +540,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         failed: &mut usize,
     ) -> Vec<(X, Found)> {
         let find = |(key, what)| {
-            let find = sealed::find(self.directory.clone(), self.gate.clone(), realm.clone(), key);
+            let find = sealed::find(self.core.directory.clone(), self.core.gate.clone(), realm.clone(), key);
             async move { (what, tokio::time::timeout_at(deadline, find).await) }
         };
         let mut answers = Vec::new();

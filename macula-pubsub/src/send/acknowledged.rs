@@ -13,19 +13,21 @@ use std::time::Duration;
 use macula_dht::Directory;
 use macula_proto::{Frame, Name, NodeId, Realm};
 use macula_transport::Transport;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::deliver::acks::AckNumber;
+use super::outcome::{Acknowledged, MissReason};
+use super::progress::UnackedCopy;
 use crate::deliver::audience::Audience;
 use crate::deliver::receipt::{Outcome, Tracker};
+use crate::group::Scope;
 use crate::interest::route::Route;
-use crate::message::Content;
+use crate::message::{AckNumber, Content};
 use crate::metrics::AckOutcome;
+use crate::options::SendOptions;
 use crate::pubsub::{Inner, PubSub};
-use crate::send::dispatch::SendOptions;
-use crate::send::group::{Member, Pick, Scope};
+use crate::send::group::{Member, Pick};
 use crate::send::link::Link;
 use crate::send::progress::{Pending, Progress};
 use crate::{Group, MissHandler, Payload, PayloadError, PublishError, PublishOptions, SendContext};
@@ -38,101 +40,6 @@ const DEAD_PEER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Time after which a node without a connection counts as unresponsive.
 const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(1);
-
-/// Result of an acknowledged publish.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Acknowledged {
-    /// Nodes on which every matching subscription processed the message or, if it is durable, has it on disk.
-    /// Sorted by id, and may include this node.
-    pub taken: Vec<NodeId>,
-    /// Known subscribing nodes that did not confirm processing the message, sorted by id.
-    pub missed: Vec<Missed>,
-    /// Queue groups that processed the message, each with the node that did so, sorted by name.
-    pub groups: Vec<(Group, NodeId)>,
-    /// Queue groups in which no member processed the message.
-    pub unserved: Vec<Group>,
-    /// Upper bound on the number of remote subscribers beyond the directory's listing limit. They get the
-    /// message through a fan-out tree, and do not acknowledge it.
-    pub unnamed: usize,
-    /// Number of lookups that did not succeed in time. If nonzero, subscribers may have been missed.
-    pub unresolved: usize,
-}
-
-impl Acknowledged {
-    /// Returns whether every subscriber has processed the message, or will get it from
-    /// [this node's outbox](MissReason::InOutbox).
-    pub fn is_complete(&self) -> bool {
-        self.missed.iter().all(|missed| missed.reason == MissReason::InOutbox)
-            && self.unserved.is_empty()
-            && self.unnamed == 0
-            && self.unresolved == 0
-    }
-}
-
-impl Acknowledged {
-    /// Records the outcome for one node.
-    pub(crate) fn note(&mut self, node: NodeId, outcome: Result<Outcome, MissReason>) {
-        match outcome {
-            Ok(Outcome::Unwanted) => {}
-            Ok(_) => self.taken.push(node),
-            Err(reason) => self.missed.push(Missed { node, reason }),
-        }
-    }
-}
-
-/// A node that is not known to have processed a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Missed {
-    /// The node's id.
-    pub node: NodeId,
-    /// The reason for the miss.
-    pub reason: MissReason,
-}
-
-/// Reason why a node did not acknowledge a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum MissReason {
-    /// A subscription lost the message because its queue was full, it was ended, or its handler panicked.
-    #[error("a subscription there dropped it")]
-    Lagged,
-    /// The node no longer has a matching subscription.
-    #[error("it no longer subscribes")]
-    Gone,
-    /// The node's policy forbids the message.
-    #[error("forbidden there")]
-    Refused,
-    /// No connection was established before the deadline. The node did not receive the message.
-    #[error("no connection")]
-    Unreachable,
-    /// The node did not answer before the deadline. It may have received the message, and may still process
-    /// it.
-    #[error("no answer")]
-    Silent,
-    /// The message was not sent, because too much data already sent to the node is unacknowledged.
-    #[error("too many messages to it are unacknowledged")]
-    Full,
-    /// The node received the message, but no longer knows the outcome.
-    #[error("it has forgotten whether the message was taken")]
-    Forgotten,
-    /// The message is on disk in this node's outbox, and will be forwarded to the node's durable subscriptions.
-    /// This is not a failure.
-    #[error("waiting in this node's outbox")]
-    InOutbox,
-    /// The message waits for the node's durable subscriptions in memory only, and is lost if this node stops.
-    #[error("waiting in memory only, because this node has no data directory or its disk is not responding")]
-    NotStored,
-    /// The message was not sent, because the node's release does not support the length of its topic or its size.
-    #[error("its release does not support long topics or large messages: upgrade it")]
-    Unsupported,
-}
-
-/// A copy for one node, which is retransmitted until it is acknowledged or this handle is dropped.
-pub(crate) struct UnackedCopy {
-    link: Arc<Link>,
-    number: AckNumber,
-    outcome: oneshot::Receiver<Outcome>,
-}
 
 /// Reports the lost copies of one message.
 #[derive(Clone)]
@@ -148,12 +55,6 @@ impl Misses {
         if let Err(Silent | Unreachable | Full | Forgotten) = outcome {
             self.handler.report(&self.topic, Some(node));
         }
-    }
-}
-
-impl Drop for UnackedCopy {
-    fn drop(&mut self) {
-        self.link.forget(self.number);
     }
 }
 
@@ -234,7 +135,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         // The message was accepted earlier, possibly under a higher size limit.
         payload.check()?;
         let route = self.inner.route_for(realm, topic, &Payload::default())?;
-        route.ready(Instant::now() + within.min(self.inner.config.lookup_timeout)).await;
+        route.ready(Instant::now() + within.min(self.inner.core.config.lookup_timeout)).await;
         let Some((mut content, pick)) = self.inner.address_group(&route, payload, group) else {
             return Ok(false);
         };
@@ -257,7 +158,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<Acknowledged, PayloadError> {
         let now = Instant::now();
         let is_to_all = context.all_or_none;
-        let timeout = if is_to_all { within } else { within.min(self.config.lookup_timeout) };
+        let timeout = if is_to_all { within } else { within.min(self.core.config.lookup_timeout) };
         let skips_silent = context.on_miss.is_some();
         let terms = SendOptions { is_acknowledged: true, is_to_all, skips_silent, ..terms };
         let misses = context.on_miss.clone().map(|handler| Misses { handler, topic: route.topic().clone() });
@@ -268,7 +169,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
         let acknowledged =
             self.await_all(progress, terms, deadline, misses.as_ref(), &context.stored_groups).await;
-        self.metrics.acknowledged_seconds.observe(now.elapsed());
+        self.core.metrics.acknowledged_seconds.observe(now.elapsed());
         Ok(Acknowledged { unresolved, ..acknowledged })
     }
 
@@ -283,7 +184,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<UnackedCopy, NodeId> {
         // In these two modes the caller's own concurrency bounds the data, as long as it waits for the peer.
         let is_bounded = terms.is_to_all || (terms.skips_silent && !self.is_silent(&link.peer()));
-        let outcome = link.send_reliably(number, frame, !is_bounded, &self.transport, &self.tasks);
+        let outcome = link.send_reliably(number, frame, !is_bounded, &self.core.transport, &self.core.tasks);
         let outcome = outcome.ok_or(link.peer())?;
         Ok(UnackedCopy { link: link.clone(), number, outcome })
     }
@@ -292,13 +193,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     fn address_group(&self, route: &Route, payload: Payload, group: &Group) -> Option<(Content, Pick)> {
         let mut order = route.order()?;
         let sequence = order.last_sequence + 1;
-        let plan = self.plan_for(route, &mut order.plan);
+        let plan = self.core.plan_for(route, &mut order.plan);
         let mut members =
-            plan.remote.choose(&payload, true, &self.metrics).groups.remove(group).unwrap_or_default();
+            plan.remote.choose(&payload, true, &self.core.metrics).groups.remove(group).unwrap_or_default();
         // Copies for an unresponsive node would pile up in its connection, and all arrive when it recovers.
         members.retain(|member| !matches!(member, Member::There(link) if self.is_silent(&link.peer())));
         let content = Content { payload, sequence, ..plan.content.clone() };
-        if Audience::of(&self.local, &content).groups(&content.payload).contains(&group) {
+        if Audience::of(&self.core.local, &content).groups(&content.payload).contains(&group) {
             members.push(Member::Here);
         }
         if members.is_empty() {
@@ -361,7 +262,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             };
             if let Some(outcome) = outcome {
                 // A responsive node has the message, even if one of its subscribers is slow to acknowledge it.
-                let has_arrived = outcome == Err(MissReason::Silent) && self.transport.is_connected(&peer);
+                let has_arrived =
+                    outcome == Err(MissReason::Silent) && self.core.transport.is_connected(&peer);
                 misses.filter(|_| !has_arrived).inspect(|misses| misses.report(peer, outcome));
                 self.note(&mut acknowledged, peer, outcome);
             } else if let Some(misses) = misses.cloned() {
@@ -376,7 +278,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         if let Some(outcome) = local_outcome {
             let outcome = tokio::time::timeout_at(deadline, outcome).await;
-            self.note(&mut acknowledged, self.me, read_outcome(outcome.ok().and_then(Result::ok)));
+            self.note(&mut acknowledged, self.core.me, read_outcome(outcome.ok().and_then(Result::ok)));
         }
         while let Some(groups) = &mut groups
             && let Some(served) = groups.join_next().await
@@ -387,7 +289,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 Err(error) => tracing::error!(%error, "could not deliver a message to a queue group"),
             }
         }
-        self.metrics.group_unserved.inc_by(acknowledged.unserved.len() as u64);
+        self.core.metrics.group_unserved.inc_by(acknowledged.unserved.len() as u64);
         acknowledged.taken.sort_unstable();
         acknowledged.missed.sort_unstable_by_key(|missed| missed.node);
         acknowledged.groups.sort_unstable();
@@ -397,7 +299,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Returns once `peer` is silent, or has no connection at or after `connect_by`.
     async fn unresponsive(&self, peer: NodeId, connect_by: Instant) {
-        while !self.is_silent(&peer) && (self.transport.is_connected(&peer) || Instant::now() < connect_by) {
+        while !self.is_silent(&peer)
+            && (self.core.transport.is_connected(&peer) || Instant::now() < connect_by)
+        {
             tokio::time::sleep(RECONNECT_INTERVAL).await;
         }
     }
@@ -410,7 +314,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> (NodeId, Result<Outcome, MissReason>) {
         let link = unacked_copy.link.clone();
         let outcome = self.outcome(&mut unacked_copy, std::slice::from_ref(&link), until).await;
-        self.metrics.acknowledge(ack_outcome(outcome));
+        self.core.metrics.acknowledge(ack_outcome(outcome));
         (link.peer(), outcome)
     }
 
@@ -435,7 +339,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Option<NodeId> {
         // A copy for a silent node would arrive when it recovers, in addition to the stored one.
         pick.skip_silent(|peer| self.is_silent(peer));
-        let (current, watched) = watch::channel(self.me);
+        let (current, watched) = watch::channel(self.core.me);
         tokio::select! {
             biased;
             node = self.try_members(content, pick, terms, deadline, Some(&current)) => node,
@@ -453,13 +357,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         deadline: Instant,
         misses: Misses,
     ) -> Option<NodeId> {
-        let (current, watched) = watch::channel(self.me);
+        let (current, watched) = watch::channel(self.core.me);
         let inner = self.clone();
         let mut serving = Box::pin(async move {
             let peers = pick.peers();
             let node = inner.try_members(&content, pick, terms, deadline, Some(&current)).await;
             for peer in peers {
-                if node.is_none() && (inner.is_silent(&peer) || !inner.transport.is_connected(&peer)) {
+                if node.is_none() && (inner.is_silent(&peer) || !inner.core.transport.is_connected(&peer)) {
                     misses.report(peer, Err(MissReason::Unreachable));
                 }
             }
@@ -482,7 +386,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             tokio::select! {
                 biased;
                 Ok(()) = current.changed() => {}
-                () = self.unresponsive(node, connect_by), if node != self.me => return,
+                () = self.unresponsive(node, connect_by), if node != self.core.me => return,
                 else => return,
             }
         }
@@ -501,12 +405,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut is_first = true;
         while let Some(member) = pick.next(|peer| self.is_silent(peer)) {
             if !std::mem::take(&mut is_first) {
-                self.metrics.group_handovers.inc();
+                self.core.metrics.group_handovers.inc();
             }
             let left = deadline.saturating_duration_since(Instant::now());
             let until = Instant::now() + left / (pick.left() as u32 + 1);
             let node = match &member {
-                Member::Here => self.me,
+                Member::Here => self.core.me,
                 Member::There(link) => link.peer(),
             };
             if let Some(current) = current {
@@ -516,7 +420,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 Member::Here => self.local_outcome(content, &scope, terms.options, until).await,
                 Member::There(link) => self.remote_outcome(content, &scope, link, terms, until).await,
             };
-            self.metrics.acknowledge(ack_outcome(outcome));
+            self.core.metrics.acknowledge(ack_outcome(outcome));
             if outcome == Ok(Outcome::Taken) {
                 return Some(node);
             }
@@ -531,7 +435,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         options: PublishOptions,
         until: Instant,
     ) -> Result<Outcome, MissReason> {
-        let audience = Audience::of(&self.local, content);
+        let audience = Audience::of(&self.core.local, content);
         let (tracker, outcome) = Tracker::with_outcome();
         let delivery = self.offer_locally(&audience, content, options.wait, scope, Some(tracker));
         self.settle_delivery(delivery, (Instant::now() + options.wait).min(until)).await;
@@ -569,18 +473,18 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 return read_outcome(Some(outcome.map_err(|_| MissReason::Unsupported)?));
             }
             // Stop waiting for dead peers, which new messages would skip as well.
-            let is_lost = self.routes.is_gone(&peer) && !self.transport.is_connected(&peer);
+            let is_lost = self.core.routes.is_gone(&peer) && !self.core.transport.is_connected(&peer);
             lost_at = lost_at.or_else(|| Some(Instant::now())).filter(|_| is_lost);
             if next_check == until || lost_at.is_some_and(|at| at.elapsed() >= DEAD_PEER_GRACE_PERIOD) {
                 let was_sent = unacked_copy.link.forget(unacked_copy.number);
                 return Err(if was_sent { MissReason::Silent } else { MissReason::Unreachable });
             }
-            links.iter().for_each(|link| link.resume(&self.transport, &self.tasks));
+            links.iter().for_each(|link| link.resume(&self.core.transport, &self.core.tasks));
         }
     }
 
     fn note(&self, acknowledged: &mut Acknowledged, node: NodeId, outcome: Result<Outcome, MissReason>) {
-        self.metrics.acknowledge(ack_outcome(outcome));
+        self.core.metrics.acknowledge(ack_outcome(outcome));
         acknowledged.note(node, outcome);
     }
 }

@@ -16,18 +16,20 @@ use macula_dht::Directory;
 use macula_proto::{Frame, SeriesBuilder};
 use macula_transport::Transport;
 
+use super::batch::{Batch, alias_header};
 use crate::deliver::alias::ALIASED_HEADER_BYTES_MAX;
 use crate::deliver::audience::{Audience, Delivery, Offering};
 use crate::deliver::receipt::Tracker;
+use crate::group::Scope;
 use crate::interest::route::{Order, Route};
 use crate::interest::subscribers::Subscribers;
 use crate::message::Content;
-use crate::metrics::{DropReason, FilterPlace};
+use crate::metrics::DropReason;
+use crate::options::SendOptions;
 use crate::pubsub::Inner;
 use crate::send::context::SendContext;
-use crate::send::group::Scope;
 use crate::send::link::{Link, Offered, PeerAlias};
-use crate::send::plan::{Batch, Plan, alias_header};
+use crate::send::plan::Plan;
 use crate::send::progress::Progress;
 use crate::sizes::Sizes;
 use crate::{Payload, PayloadError, PublishOptions, Published};
@@ -37,28 +39,6 @@ const LENGTH_BYTES_MAX: usize = 4;
 
 /// Payloads of at least this size get their own frame, which avoids copying them.
 const OWN_FRAME_BYTES_MIN: usize = 4 * 1024;
-
-/// Delivery requirements for a message.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SendOptions {
-    pub(crate) options: PublishOptions,
-    /// Sequence number of the retained value with the same content, or 0 if there is none.
-    pub(crate) retained_as: u64,
-    /// Whether each node must report the outcome.
-    pub(crate) is_acknowledged: bool,
-    /// Whether to send only if all subscribers are known; see
-    /// [`publish_to_all`](crate::PubSub::publish_to_all).
-    pub(crate) is_to_all: bool,
-    /// Whether copies for unresponsive nodes are left to a background task; see
-    /// [`SendContext::on_miss`](crate::SendContext::on_miss).
-    pub(crate) skips_silent: bool,
-}
-
-impl From<PublishOptions> for SendOptions {
-    fn from(options: PublishOptions) -> Self {
-        Self { options, retained_as: 0, is_acknowledged: false, is_to_all: false, skips_silent: false }
-    }
-}
 
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Numbers a message and queues it for every recipient. On error, nothing has been sent.
@@ -70,10 +50,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         terms: SendOptions,
         context: Option<&SendContext>,
     ) -> Result<Progress, PayloadError> {
-        let plan = self.plan_for(route, &mut order.plan);
+        let plan = self.core.plan_for(route, &mut order.plan);
         let bytes = payload.bytes.len();
         plan.load(order.last_sequence + 1, payload, terms);
-        plan.local.renew(&self.local, &plan.content);
+        plan.local.renew(&self.core.local, &plan.content);
         let progress = if plan.is_plain() && !terms.is_acknowledged {
             self.send_plain(plan, terms.options)
         } else {
@@ -96,9 +76,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     #[inline]
     pub(super) fn count_published(&self, route: &Route, bytes: usize) {
-        self.metrics.published.inc();
+        self.core.metrics.published.inc();
         tracing::trace!(realm = %route.realm(), topic = %route.topic(), bytes, "published");
-        self.metrics.message_bytes.observe(bytes);
+        self.core.metrics.message_bytes.observe(bytes);
     }
 
     /// Dispatches as many consecutive messages as can share one frame. Returns `None` if the next message
@@ -110,8 +90,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         payloads: &mut Peekable<impl Iterator<Item = Payload>>,
         options: PublishOptions,
     ) -> Option<Progress> {
-        let plan = self.plan_for(route, &mut order.plan);
-        plan.local.renew(&self.local, &plan.content);
+        let plan = self.core.plan_for(route, &mut order.plan);
+        plan.local.renew(&self.core.local, &plan.content);
         let first = payloads.peek().filter(|first| can_share(first))?;
         if plan.has_long_topic || !plan.remote.is_plain() || !plan.local.is_empty() {
             return None;
@@ -143,9 +123,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut progress = Progress::of(count);
         self.send_batch(&batch, remote, aliases, options, &mut progress).ok()?;
         order.last_sequence += count as u64;
-        self.metrics.published.inc_by(count as u64);
+        self.core.metrics.published.inc_by(count as u64);
         tracing::trace!(realm = %route.realm(), topic = %route.topic(), messages = count, "published");
-        self.metrics.message_bytes.add(&sizes);
+        self.core.metrics.message_bytes.add(&sizes);
         Some(progress)
     }
 
@@ -200,7 +180,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     pub(crate) fn offer(&self, link: &Arc<Link>, frame: Frame, options: PublishOptions) -> Offered {
-        link.offer(frame, may_wait(options), &self.transport, &self.tasks)
+        link.offer(frame, may_wait(options), &self.core.transport, &self.core.tasks)
     }
 
     /// Queues a message for local subscribers and updates the metrics.
@@ -214,8 +194,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Delivery {
         let may_wait = !wait.is_zero();
         let offering = Offering { content, scope, may_wait, tracker, to_wake: None };
-        let delivery = self.dedup.offer(audience, offering);
-        self.count_delivery(&Delivery::default(), &delivery);
+        let delivery = self.core.dedup.offer(audience, offering);
+        self.core.count_delivery(&Delivery::default(), &delivery);
         delivery
     }
 }
@@ -230,21 +210,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Updates the metrics for the remote copies that were sent or dropped between `before` and `now`.
     /// `messages` is the size of the batch.
     pub(crate) fn count_copies(&self, before: &Published, now: &Published, messages: usize) {
-        self.metrics.sent.inc_by((messages * (now.peers - before.peers)) as u64);
-        self.metrics.drop_copies(DropReason::PeerFull, (now.dropped - before.dropped) as u64);
-        self.metrics.drop_copies(DropReason::PeerFailed, (now.failed - before.failed) as u64);
-    }
-
-    /// Updates the metrics for the local copies that were queued or dropped between `before` and `now`.
-    pub(crate) fn count_delivery(&self, before: &Delivery, now: &Delivery) {
-        let taken = now.taken - before.taken;
-        self.metrics.delivered.inc_by(taken as u64);
-        tracing::trace!(subscriptions = taken, "delivered");
-        self.metrics.drop_copies(DropReason::SubscriberFull, now.lost - before.lost);
-        self.metrics.filter(FilterPlace::Subscriber, now.filtered - before.filtered);
-        if now.repeated > before.repeated {
-            self.metrics.duplicates.inc_by((now.repeated - before.repeated) as u64);
-        }
+        self.core.metrics.sent.inc_by((messages * (now.peers - before.peers)) as u64);
+        self.core.metrics.drop_copies(DropReason::PeerFull, (now.dropped - before.dropped) as u64);
+        self.core.metrics.drop_copies(DropReason::PeerFailed, (now.failed - before.failed) as u64);
     }
 }
 

@@ -20,14 +20,15 @@ use macula_proto::{Capabilities, Contact, Frame, NodeId, Series};
 use macula_transport::{LaneError, LaneId, LaneSender, Outgoing, Target, Transport, TransportError};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
 use tokio_util::task::TaskTracker;
 
-use crate::deliver::acks::AckNumber;
+use super::batch::{Batch, alias_header};
 use crate::deliver::alias::ALIASES_MAX;
 use crate::deliver::receipt::Outcome;
+use crate::message::AckNumber;
 use crate::send::outdated::{self, OutdatedPeers};
-use crate::send::plan::{Batch, alias_header};
 
 /// Number of times that queue groups try a peer last after it was found unreachable.
 const BACKOFF_PICKS: u32 = 32;

@@ -25,7 +25,7 @@ const BACKLOG_BYTES: usize = 256 * 1024;
 
 /// Maximum length of a pause. If a peer stays behind for longer, messages to it that may not wait are dropped
 /// once its lane is full.
-const PAUSE_MAX: Duration = Duration::from_millis(10);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 thread_local! {
     /// Bytes published by this thread since its last pause.

@@ -1,20 +1,24 @@
 //! Tracking of copies that are waiting for a connection or for queue space, or that must fail over to another
 //! node of a queue group.
 
+use std::pin::Pin;
+use std::sync::Arc;
+
 use macula_dht::Directory;
 use macula_proto::NodeId;
 use macula_transport::Transport;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::link::Link;
 use crate::deliver::audience::{Audience, Delivery};
 use crate::deliver::receipt::Outcome;
-use crate::message::Content;
+use crate::group::Scope;
+use crate::message::{AckNumber, Content};
 use crate::pubsub::Inner;
-use crate::send::acknowledged::UnackedCopy;
-use crate::send::group::{Member, Pick, Scope};
+use crate::send::group::{Member, Pick};
 use crate::send::link::{Offered, Sent, WaitsFor};
-use crate::{PublishOptions, Published, Sending};
+use crate::{PublishError, PublishOptions, Published};
 
 /// Delivery progress of a batch of messages.
 pub(crate) struct Progress {
@@ -173,7 +177,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 None => published.unserved += 1,
             }
         }
-        self.metrics.group_unserved.inc_by(published.unserved as u64);
+        self.core.metrics.group_unserved.inc_by(published.unserved as u64);
         published
     }
 
@@ -188,9 +192,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Option<usize> {
         let scope = Scope::handed_over(pick.group.clone());
         while let Some(member) = pick.next(|peer| self.is_silent(peer)) {
-            self.metrics.group_handovers.inc();
+            self.core.metrics.group_handovers.inc();
             let Member::There(link) = member else {
-                let audience = Audience::of(&self.local, content);
+                let audience = Audience::of(&self.core.local, content);
                 let delivery = self.offer_locally(&audience, content, options.wait, &scope, None);
                 let delivery = self.settle_delivery(delivery, Instant::now() + options.wait).await;
                 if delivery.taken + delivery.repeated == 0 {
@@ -214,7 +218,42 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     pub(crate) async fn settle_delivery(&self, delivery: Delivery, deadline: Instant) -> Delivery {
         let before = delivery.tally();
         let delivery = delivery.settle(deadline).await;
-        self.count_delivery(&before, &delivery);
+        self.core.count_delivery(&before, &delivery);
         delivery
+    }
+}
+
+/// A publish operation that may still be in progress.
+#[must_use = "dropping this cancels the copies that have not been sent yet"]
+pub enum Sending<'a> {
+    /// Every copy has been sent or dropped.
+    Done(Published),
+    /// Some copies are queued, or the subscribers are still being looked up.
+    Waits(Pin<Box<dyn Future<Output = Result<Published, PublishError>> + Send + 'a>>),
+}
+
+impl Sending<'_> {
+    /// Waits for the operation to finish, and returns the delivery counts.
+    ///
+    /// # Errors
+    /// See [`PubSub::publish_with`].
+    pub async fn end(self) -> Result<Published, PublishError> {
+        match self {
+            Self::Done(published) => Ok(published),
+            Self::Waits(sending) => sending.await,
+        }
+    }
+}
+
+/// A copy for one node, which is retransmitted until it is acknowledged or this handle is dropped.
+pub(crate) struct UnackedCopy {
+    pub(super) link: Arc<Link>,
+    pub(super) number: AckNumber,
+    pub(super) outcome: oneshot::Receiver<Outcome>,
+}
+
+impl Drop for UnackedCopy {
+    fn drop(&mut self) {
+        self.link.forget(self.number);
     }
 }

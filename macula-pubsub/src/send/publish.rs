@@ -3,68 +3,21 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use macula_dht::Directory;
-use macula_proto::{Action, Name, NameError, NodeId, Realm};
+use macula_proto::{Name, NameError, NodeId, Realm};
 use macula_transport::Transport;
 use tokio::time::Instant;
 
+use super::outcome::Published;
 use crate::interest::route::Route;
-use crate::message::Content;
+use crate::options::SendOptions;
 use crate::pubsub::{Inner, PubSub};
-use crate::send::dispatch::SendOptions;
 use crate::send::link::Link;
 use crate::send::pause;
 use crate::send::progress::Progress;
 use crate::{Payload, PayloadError, PublishError, PublishOptions, SendContext, Sending};
-
-/// How many nodes and subscriptions a message was handed to. Only
-/// [`publish_acknowledged`](PubSub::publish_acknowledged) confirms delivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Published {
-    /// Remote nodes whose connection accepted the message. It arrives unless the connection breaks, which can
-    /// take over a minute to detect; see [`silent_subscribers`](PubSub::silent_subscribers). Messages dropped
-    /// by lagging subscribers are counted on their own node.
-    pub peers: usize,
-    /// Local subscriptions that queued the message.
-    pub local: usize,
-    /// Copies dropped because the send queue to a peer, or a local subscription's queue, was full.
-    pub dropped: usize,
-    /// Remote nodes to which no connection could be established in time, or whose release does not support the
-    /// length of the topic or the size of the message.
-    pub failed: usize,
-    /// Remote nodes that were not sent the message because the directory returned only a sample of the
-    /// subscribers. This is an estimated upper bound, since some of those nodes may not want this topic.
-    pub unnamed: usize,
-    /// Remote nodes that get the message through a fan-out tree; see
-    /// [`direct_max`](crate::PubSubConfig::direct_max). Tree members that get a copy from this node are also
-    /// counted in `peers`. Values above 1,000 are estimates.
-    pub by_trees: usize,
-    /// Queue groups for which the message was handed to a remote node's connection or a local subscription.
-    pub groups: usize,
-    /// Queue groups that missed the message because all their nodes were unreachable or full.
-    pub unserved: usize,
-}
-
-impl Published {
-    /// Combines two results, keeping the lower recipient counts and adding up the losses.
-    #[must_use]
-    pub fn and(self, others: Self) -> Self {
-        Self {
-            peers: self.peers.min(others.peers),
-            local: self.local.min(others.local),
-            dropped: self.dropped + others.dropped,
-            failed: self.failed + others.failed,
-            unnamed: self.unnamed.max(others.unnamed),
-            by_trees: self.by_trees.min(others.by_trees),
-            groups: self.groups.min(others.groups),
-            unserved: self.unserved + others.unserved,
-        }
-    }
-}
 
 /// A subscribing node that is connected but unresponsive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +78,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let Some(route) = self.inner.recent.find(realm, topic) else {
             return Ok(self.begin(realm, &topic.parse()?, payload, options)?);
         };
-        self.inner.may_publish_on(&route, &payload)?;
+        self.inner.core.may_publish_on(&route, &payload)?;
         Ok(self.begin_on(&route, payload, options)?)
     }
 
@@ -142,7 +95,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// # Errors
     /// Returns the error that publishing would fail with before it sends anything.
     pub fn check_publish(&self, realm: &Realm, topic: &Name, payload: &Payload) -> Result<(), PublishError> {
-        self.inner.may_publish(realm, topic, payload)
+        self.inner.core.may_publish(realm, topic, payload)
     }
 
     /// Dispatches an already authorized message, immediately if the subscribers are known.
@@ -175,14 +128,17 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// nodes of a queue group are reported only if all of them are unresponsive.
     pub fn silent_subscribers(&self, realm: &Realm, topic: &Name) -> Vec<SilentNode> {
         let inner = &self.inner;
-        let Some(route) = inner.routes.known(realm, topic, inner.clock.now()) else { return Vec::new() };
+        let Some(route) = inner.core.routes.known(realm, topic, inner.core.clock.now()) else {
+            return Vec::new();
+        };
         let Some(mut order) = route.order() else { return Vec::new() };
-        let silent_for = |node: NodeId| Some((node, inner.transport.silent_for(&node)?));
+        let silent_for = |node: NodeId| Some((node, inner.core.transport.silent_for(&node)?));
         // Yields `None` if any of the nodes is responsive.
         let all_silent = |recipient_sets: Vec<NodeId>| {
             recipient_sets.into_iter().map(silent_for).collect::<Option<Vec<_>>>()
         };
         let silent: BTreeMap<NodeId, Duration> = inner
+            .core
             .plan_for(&route, &mut order.plan)
             .remote
             .recipient_sets()
@@ -203,40 +159,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<Arc<Route>, PublishError> {
         let known = self.recent.find(realm, topic.as_str()).map(|route| route.clone());
         match known {
-            Some(route) => self.may_publish_on(&route, payload).map(|()| route),
-            None => self.may_publish(realm, topic, payload).map(|()| self.route(realm, topic)),
+            Some(route) => self.core.may_publish_on(&route, payload).map(|()| route),
+            None => self.core.may_publish(realm, topic, payload).map(|()| self.route(realm, topic)),
         }
-    }
-
-    pub(crate) fn may_publish(
-        &self,
-        realm: &Realm,
-        topic: &Name,
-        payload: &Payload,
-    ) -> Result<(), PublishError> {
-        if self.local.is_closed() {
-            return Err(PublishError::Closed);
-        }
-        self.may_publish_to(realm, topic)?;
-        payload.check_within(self.payload_bytes_max.load(Relaxed))?;
-        Ok(())
-    }
-
-    /// Like [`may_publish`](Self::may_publish), but caches the gate's answer until the policy changes.
-    pub(crate) fn may_publish_on(&self, route: &Route, payload: &Payload) -> Result<(), PublishError> {
-        if self.local.is_closed() {
-            return Err(PublishError::Closed);
-        }
-        route.permit.check(&*self.gate, || self.may_publish_to(route.realm(), route.topic()))?;
-        payload.check_within(self.payload_bytes_max.load(Relaxed))?;
-        Ok(())
-    }
-
-    fn may_publish_to(&self, realm: &Realm, topic: &Name) -> Result<(), PublishError> {
-        if !self.config.realms.contains(realm) {
-            return Err(PublishError::NotInRealm(realm.clone()));
-        }
-        Ok(self.check(realm, Action::Publish(topic))?)
     }
 
     /// Like [`sending`](Self::sending), but adds a pause if a message of `bytes` makes one due.
@@ -254,22 +179,6 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.sending(progress, options)
     }
 
-    /// Builds a message from this node, without a sequence number.
-    pub(crate) fn content(&self, realm: &Realm, topic: &Name, payload: Payload) -> Content {
-        Content {
-            realm: realm.clone(),
-            topic: topic.clone(),
-            payload,
-            publisher: self.me,
-            epoch: self.epoch,
-            sequence: 0,
-            retained_as: 0,
-            outbox_position: Bytes::new(),
-            published_at: None,
-            time: None,
-        }
-    }
-
     /// Publishes an already authorized message once the subscribers have been looked up.
     pub(crate) async fn publish(
         self: &Arc<Self>,
@@ -278,12 +187,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         terms: SendOptions,
         context: &SendContext,
     ) -> Result<Published, PublishError> {
-        let waited = self.config.lookup_timeout;
+        let waited = self.core.config.lookup_timeout;
         let (progress, unresolved) =
             self.look_up(route, payload, terms, context, Instant::now() + waited).await?;
         let published = self.settle(progress, terms.options).await;
         if unresolved > 0 {
-            self.metrics.unresolved.inc();
+            self.core.metrics.unresolved.inc();
             return Err(PublishError::Unresolved { unresolved, waited, published });
         }
         Ok(published)
@@ -348,7 +257,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if let Some(route) = self.recent.find(realm, topic.as_str()) {
             return route.clone();
         }
-        let route = self.routes.get(realm, topic, self.clock.now(), &self.metrics);
+        let route = self.core.routes.get(realm, topic, self.core.clock.now(), &self.core.metrics);
         self.recent.put(&route);
         route
     }

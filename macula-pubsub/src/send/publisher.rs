@@ -1,7 +1,6 @@
 //! A handle for publishing repeatedly to one topic.
 
 use std::iter::Peekable;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use macula_proto::{Name, Realm};
 use macula_transport::Transport;
 use tokio::task::coop::consume_budget;
 
+use super::progress::Sending;
 use crate::interest::route::Route;
 use crate::pubsub::PubSub;
 use crate::{Payload, PublishError, PublishOptions, Published};
@@ -46,28 +46,6 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     }
 }
 
-/// A publish operation that may still be in progress.
-#[must_use = "dropping this cancels the copies that have not been sent yet"]
-pub enum Sending<'a> {
-    /// Every copy has been sent or dropped.
-    Done(Published),
-    /// Some copies are queued, or the subscribers are still being looked up.
-    Waits(Pin<Box<dyn Future<Output = Result<Published, PublishError>> + Send + 'a>>),
-}
-
-impl Sending<'_> {
-    /// Waits for the operation to finish, and returns the delivery counts.
-    ///
-    /// # Errors
-    /// See [`PubSub::publish_with`].
-    pub async fn end(self) -> Result<Published, PublishError> {
-        match self {
-            Self::Done(published) => Ok(published),
-            Self::Waits(sending) => sending.await,
-        }
-    }
-}
-
 impl<T: Transport, D: Directory> Publisher<T, D> {
     /// Publishes a message on this topic.
     ///
@@ -87,7 +65,7 @@ impl<T: Transport, D: Directory> Publisher<T, D> {
     /// # Errors
     /// See [`PubSub::publish_with`].
     pub fn begin(&self, payload: Payload, options: PublishOptions) -> Result<Sending<'_>, PublishError> {
-        self.pubsub.inner.may_publish_on(&self.route, &payload)?;
+        self.pubsub.inner.core.may_publish_on(&self.route, &payload)?;
         self.on_route(|route| self.pubsub.begin_on(route, payload, options))
     }
 
@@ -136,7 +114,7 @@ impl<T: Transport, D: Directory> Publisher<T, D> {
     ) -> Result<Option<Sending<'_>>, PublishError> {
         let Some(next) = payloads.peek() else { return Ok(None) };
         let inner = &self.pubsub.inner;
-        inner.may_publish_on(&self.route, next)?;
+        inner.core.may_publish_on(&self.route, next)?;
         let together = self.on_route(|route| {
             let mut order = route.order().filter(|_| route.is_complete())?;
             inner.dispatch_many(route, &mut order, payloads, options)

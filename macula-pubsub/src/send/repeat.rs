@@ -11,7 +11,8 @@ use macula_proto::Realm;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_transport::Transport;
 
-use super::plan::{Batch, Plan};
+use super::batch::Batch;
+use super::plan::Plan;
 use super::progress::Progress;
 use crate::interest::route::{Order, Route};
 use crate::pubsub::Inner;
@@ -43,11 +44,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let mut order = route.order()?;
         let Order { last_sequence, plan } = &mut *order;
         let plan = plan.as_deref_mut().filter(|plan| plan.is_repeatable(content_type, options.wait))?;
-        let is_valid = plan.checked_at == Some(inner.routes.generation(route, &*inner.gate))
-            && plan.local.is_current(&inner.local)
-            && bytes.len() <= inner.payload_bytes_max.load(Relaxed).min(PAYLOAD_BYTES_MAX)
+        let is_valid = plan.checked_at == Some(inner.core.routes.generation(route, &*inner.core.gate))
+            && plan.local.is_current(&inner.core.local)
+            && bytes.len() <= inner.core.payload_bytes_max.load(Relaxed).min(PAYLOAD_BYTES_MAX)
             && !route.has_waiters()
-            && !inner.local.is_closed()
+            && !inner.core.local.is_closed()
             && self.context.is_empty();
         if !is_valid {
             return None;
@@ -71,9 +72,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if plan.checked_at != generation
             && plan.remote.is_plain()
             && !plan.has_long_topic
-            && self.gate.is_counting()
+            && self.core.gate.is_counting()
             && route.is_complete()
-            && self.may_publish_on(route, &plan.content.payload).is_ok()
+            && self.core.may_publish_on(route, &plan.content.payload).is_ok()
         {
             plan.checked_at = generation;
         }

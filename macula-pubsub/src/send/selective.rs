@@ -16,11 +16,12 @@ use macula_transport::Transport;
 
 use crate::deliver::receipt::Tracker;
 use crate::fanout::Spread;
+use crate::group::{GROUPS_MAX, Scope};
 use crate::interest::subscribers::Chosen;
 use crate::message::{Content, TreePosition};
+use crate::options::SendOptions;
 use crate::pubsub::Inner;
-use crate::send::dispatch::SendOptions;
-use crate::send::group::{GROUPS_MAX, Member, Pick, Scope};
+use crate::send::group::{Member, Pick};
 use crate::send::link::Link;
 use crate::send::plan::Plan;
 use crate::send::progress::Progress;
@@ -86,7 +87,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         for GroupFrame { link, picks, frame } in picked {
             progress.add(self.offer(link, frame, options), picks.to_vec());
         }
-        progress.published.peers += self.spread(content, &copies.spread, number);
+        progress.published.peers += self.trees.spread(content, &copies.spread, number);
         self.count_sent(remote, &mut progress);
         if has_trees && !is_acknowledged {
             progress.published.by_trees = remote.covered + remote.unnamed;
@@ -108,8 +109,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // A large message bypasses the trees, because a member of an older release could not forward it.
         let is_large = plan.is_large();
         let Chosen { links, mut groups } =
-            remote.choose(&content.payload, is_acknowledged || is_large, &self.metrics);
-        let spread = if is_large { Spread::default() } else { self.positions(remote, content.sequence - 1) };
+            remote.choose(&content.payload, is_acknowledged || is_large, &self.core.metrics);
+        let spread =
+            if is_large { Spread::default() } else { self.trees.positions(remote, content.sequence - 1) };
         let mut copies = Copies { links, spread, ..Copies::default() };
         copies.scope.apart =
             if is_large { !remote.trees.is_empty() } else { is_acknowledged && !copies.spread.is_empty() };
@@ -140,7 +142,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Returns whether a peer is connected but unresponsive.
     pub(super) fn is_silent(&self, peer: &NodeId) -> bool {
-        self.transport.silent_for(peer).is_some()
+        self.core.transport.silent_for(peer).is_some()
     }
 }
 

@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::deliver::receipt::Outcome;
+use crate::options::SendOptions;
 use crate::pubsub::{Inner, PubSub};
 use crate::send::acknowledged::read_outcome;
-use crate::send::dispatch::SendOptions;
 use crate::send::progress::{Pending, Progress};
 use crate::{Group, MissReason, Payload, PublishError, PublishOptions};
 
@@ -90,7 +90,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let inner = &self.inner;
         let route = inner.route_for(realm, topic, &payload)?;
         let begun = Instant::now();
-        let timeout = within.min(inner.config.lookup_timeout);
+        let timeout = within.min(inner.core.config.lookup_timeout);
         let terms = SendOptions { is_acknowledged: true, ..options.into() };
         let (progress, unresolved) =
             inner.look_up(route, payload, terms, &self.context, begun + timeout).await?;
@@ -131,7 +131,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }));
         }
         if let Some(outcome) = local_outcome {
-            let me = self.me;
+            let me = self.core.me;
             results.spawn(boxed(async move {
                 let outcome = timeout_at(deadline, outcome).await.ok().and_then(Result::ok);
                 (Some(me), None, read_outcome(outcome).into())

@@ -5,9 +5,10 @@ use macula_proto::{NodeId, Realm};
 use proptest::prelude::*;
 
 use super::*;
-use crate::interest::keys::{self, Interests, Want};
+use crate::group::Scope;
+use crate::interest::keys::{self, Want};
+use crate::interest::table::Interests;
 use crate::message::{Content, Incoming};
-use crate::send::group::Scope;
 
 fn filter(text: &str) -> Filter {
     text.parse().unwrap_or_else(|error| panic!("{text}: {error}"))

@@ -10,8 +10,8 @@ use rand::rngs::StdRng;
 use super::cache::Cache;
 use super::config::TreeConfig;
 use super::effect::{Body, ControlMessage, Effect, Gossip, StreamId};
-use super::links::{Link, LinkRequest, PassivePeer};
 use super::metrics::TreeMetrics;
+use super::peers::{Link, LinkRequest, PassivePeer};
 use super::stream::Stream;
 
 /// Time after which a linked node is assumed to know of all active streams.

@@ -23,7 +23,7 @@ pub(super) enum Value {
 }
 
 /// Returns the value at each path. All are `None` if the content is not valid JSON.
-pub(super) fn read(content: &[u8], paths: &[Path]) -> Vec<Option<Value>> {
+pub(crate) fn read(content: &[u8], paths: &[Path]) -> Vec<Option<Value>> {
     let mut found = vec![None; paths.len()];
     let wanted = paths.iter().enumerate().map(|(number, path)| (number, path.as_slice())).collect();
     let mut json = serde_json::Deserializer::from_slice(content);
@@ -70,7 +70,7 @@ fn below<'p>(wanted: &Wanted<'p>, is_next: impl Fn(&str) -> bool) -> Wanted<'p> 
 }
 
 /// A visitor that maps a field name to the paths that continue into that field.
-struct Name<'s, 'p>(&'s Wanted<'p>);
+pub(crate) struct Name<'s, 'p>(&'s Wanted<'p>);
 
 impl<'de, 'p> DeserializeSeed<'de> for Name<'_, 'p> {
     type Value = Wanted<'p>;

@@ -11,7 +11,7 @@ const PART: &str = "a field, `!` or `(`";
 /// Maximum number of input characters quoted in an error.
 const FOUND_CHARS_MAX: usize = 24;
 
-pub(super) fn parse(text: &str) -> Result<(Expression, Vec<Path>), FilterError> {
+pub(crate) fn parse(text: &str) -> Result<(Expression, Vec<Path>), FilterError> {
     let mut parser = Parser { text, at: 0, tests: 0, paths: Vec::new() };
     let expression = parser.any(0)?;
     parser.skip_space();
