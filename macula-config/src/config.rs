@@ -9,7 +9,6 @@ use macula_trust::Ticket;
 
 use crate::RawConfig;
 use crate::constraint::{CONSTRAINTS, Constraint};
-use crate::disclosure::redacted;
 use crate::error::{ConfigError, Origin};
 use crate::hint::nearest;
 use crate::schema::field::NodeIdSetting;
@@ -17,7 +16,7 @@ use crate::schema::key::{Change, Key};
 use crate::schema::{KEYS, Sections, key_index};
 use crate::source::file::SourceFile;
 use crate::source::path::{ResolvedPath, resolve};
-use crate::value::{Kind, Raw, Value};
+use crate::value::{Kind, Raw, Value, redacted};
 
 /// A validated configuration. Values are read as fields, such as `config.quic.idle_timeout`.
 ///

@@ -2,26 +2,10 @@
 
 use std::path::Path;
 
-use macula_trust::Ticket;
 use toml::de::{DeTable, DeValue};
 
 use crate::source::{line_of, read_text};
 use crate::{Config, ConfigError, Entry, Origin, Raw, Value};
-
-/// Returns `text` without the secrets of tickets, and without the user names and passwords of URLs.
-///
-/// ```
-/// let shown = macula_config::redacted("[\"a=http://ada:p@ss@proxy:3128\", \"b=c@d\"]");
-/// assert_eq!(shown, "[\"a=http://…@proxy:3128\", \"b=c@d\"]");
-/// ```
-pub fn redacted(text: &str) -> String {
-    let redact = |word: &str| {
-        let login =
-            word.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
-        login.map_or_else(|| word.to_owned(), |(scheme, host)| format!("{scheme}://…@{host}"))
-    };
-    Ticket::redact(text).split(' ').map(redact).collect::<Vec<_>>().join(" ")
-}
 
 impl Config {
     /// Fails, without quoting the file, if `raw` names a file that is evidently not of the kind that `key` needs.

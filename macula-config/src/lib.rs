@@ -43,6 +43,7 @@ pub mod data_dir;
 mod deprecated;
 mod disclosure;
 mod error;
+mod gateway;
 mod guard;
 mod hint;
 pub mod policy;
@@ -54,7 +55,6 @@ mod sys;
 mod value;
 
 pub use config::{Config, Entry};
-pub use disclosure::redacted;
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use schema::field::{
     Anonymous, ClockSetting, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting,
@@ -73,6 +73,7 @@ pub use source::encoding::{TextError, decoded, first_line};
 pub use source::path::expanded;
 pub use value::ip_range::{IpRange, IpRangeError};
 pub use value::listener::{AuthMethods, ListenerSetting};
+pub use value::redacted;
 pub use value::service::ServiceSetting;
 pub use value::tag::{Tag, TagError};
 pub use value::{Kind, Raw, Rule, Value};

@@ -21,8 +21,9 @@ use self::path::expanded;
 use crate::data_dir::BaseDirs;
 use crate::error::{ConfigError, Origin};
 use crate::hint::nearest;
+use crate::schema::key::from_text;
 use crate::schema::{KEYS, SECTIONS, key_index};
-use crate::value::{Raw, without_quotes};
+use crate::value::Raw;
 use crate::{Config, ConfigErrors};
 
 /// Maximum size of a configuration file.
@@ -315,23 +316,7 @@ fn corrected_value(line: &str) -> Option<String> {
     })
 }
 
-/// Interprets untyped text, also accepting TOML syntax for quoted strings and lists.
-pub(crate) fn from_text(text: &str) -> Raw {
-    let bare = text.trim();
-    if !bare.starts_with(['"', '\'', '[']) {
-        return Raw::Plain(text.into());
-    }
-    let line = format!("value = {bare}");
-    let parsed = DeTable::parse(&line).ok().filter(|table| table.get_ref().len() == 1);
-    match parsed.and_then(|table| table.get_ref().get("value").map(|value| raw(value.get_ref()))) {
-        Some(Raw::List(items)) => Raw::List(items),
-        // Quotes left over from a shell or Compose file do not make the value a string.
-        Some(Raw::Text(text)) => Raw::Plain(text),
-        _ => Raw::Plain(without_quotes(bare).into()),
-    }
-}
-
-fn raw(value: &DeValue<'_>) -> Raw {
+pub(crate) fn raw(value: &DeValue<'_>) -> Raw {
     match value {
         DeValue::String(text) => Raw::Text(text.clone().into_owned()),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())

@@ -13,6 +13,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use macula_trust::Ticket;
+
 use self::quantity::show_duration;
 use crate::schema::rule;
 
@@ -339,6 +341,21 @@ pub(crate) fn without_quotes(text: &str) -> &str {
     let between =
         |quote: char| text.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote));
     between('"').or_else(|| between('\'')).unwrap_or(text)
+}
+
+/// Returns `text` without the secrets of tickets, and without the user names and passwords of URLs.
+///
+/// ```
+/// let shown = macula_config::redacted("[\"a=http://ada:p@ss@proxy:3128\", \"b=c@d\"]");
+/// assert_eq!(shown, "[\"a=http://…@proxy:3128\", \"b=c@d\"]");
+/// ```
+pub fn redacted(text: &str) -> String {
+    let redact = |word: &str| {
+        let login =
+            word.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
+        login.map_or_else(|| word.to_owned(), |(scheme, host)| format!("{scheme}://…@{host}"))
+    };
+    Ticket::redact(text).split(' ').map(redact).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ pub use durable::{
     DurableMoved, DurablePull, Loss, Outbox, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
+pub use groups::CapturedMessage;
 pub use groups::{
     Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
     InRealm, Lock, LockEvent, Log, LogEntry, LogLimits, Manage, Recover, Recovered, Resigned, RetainLog,
@@ -73,8 +74,8 @@ pub use mesh::*;
 pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, Usage, WithPath};
 pub use plugins::{DeployPlugin, HIDDEN_SETTING, Plugin, PluginCondition, PluginRemoved, TracedPlugin};
 pub use queues::{
-    Capture, CapturedMessage, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, History, Job, JobBatch,
-    JobReceipt, OpenConsumer, StartCapture, StopCapture,
+    Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, History, Job, JobBatch, JobReceipt,
+    OpenConsumer, StartCapture, StopCapture,
 };
 pub use sites::{RetireSite, RetiredSubscription, ScrapeTarget, Site, SiteBacklog, SiteRetired};
 pub use state::*;

@@ -13,8 +13,9 @@ use tokio::time::timeout;
 use crate::answer::{Document, done, json};
 use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
+use crate::fields::texts;
 use crate::input::{Body, Query};
-use crate::request::{Request, texts};
+use crate::request::Request;
 
 /// Maximum time that a preview waits for the list of plugins.
 const PLUGINS_TIMEOUT: Duration = Duration::from_secs(10);

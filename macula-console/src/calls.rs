@@ -14,8 +14,9 @@ use tokio::sync::Mutex;
 use crate::answer::{Document, LINES_MAX, LineSender, Stream, done, json, send};
 use crate::api::{self, CallEvent};
 use crate::failure::Failure;
+use crate::fields::{micros, texts};
 use crate::input::{Body, Path, Query};
-use crate::request::{Request, micros, millis, texts};
+use crate::request::{Request, millis};
 
 pub(crate) async fn call(request: Request, Body(params): Body<api::Call>) -> Document<api::CallResult> {
     if params.parts {

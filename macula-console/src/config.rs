@@ -10,9 +10,10 @@ use serde_json::Value;
 use crate::answer::{Document, done, json};
 use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
+use crate::fields::now_ms;
 use crate::input::{Body, Path, Query};
 use crate::reconfigure;
-use crate::request::{Request, now_ms};
+use crate::request::Request;
 
 /// Configuration key of the join ticket, which is a secret.
 const TICKET: &str = "bootstrap.ticket";

@@ -10,8 +10,9 @@ use serde::Deserialize;
 use crate::answer::{Document, LINES_MAX, Stream, json, send};
 use crate::api::{EventLevel, NodeEvent};
 use crate::failure::Failure;
+use crate::fields::now_ms;
 use crate::input::Query;
-use crate::request::{Request, now_ms};
+use crate::request::Request;
 
 /// Interval at which new log lines are sent. It bounds the traffic if sending them is logged too.
 const LOG_INTERVAL: Duration = Duration::from_millis(250);

@@ -43,6 +43,7 @@ mod clients;
 mod config;
 mod durable;
 mod events;
+mod fields;
 mod forward;
 mod groups;
 mod health;

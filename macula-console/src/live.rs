@@ -20,14 +20,16 @@ use macula::WeakNode;
 use macula_http::{Operation, Received};
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use self::source::Sources;
 use self::source::Watched;
 use crate::answer::{Events, LineSender, send_keep_alive};
 use crate::api::{LiveEvent, LiveViews};
 use crate::failure::Failure;
+use crate::fields::now_ms;
 use crate::input::Input;
-use crate::request::{Request, now_ms};
+use crate::request::Request;
 use crate::web;
+
+pub(crate) use self::source::Sources;
 
 /// Idle time after which a keep-alive comment is sent.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);

@@ -10,9 +10,10 @@ use serde::Deserialize;
 use crate::answer::{self, Document, LINES_MAX, LineSender, Stream, json};
 use crate::api::{self, MemberEvent, MemberLine};
 use crate::failure::Failure;
+use crate::fields::{now_ms, texts};
 use crate::input::{Body, Query};
 use crate::network::NodePaths;
-use crate::request::{Request, now_ms, texts};
+use crate::request::Request;
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct MembersQuery {

@@ -10,8 +10,9 @@ use serde::Deserialize;
 use crate::answer::{Document, json};
 use crate::api;
 use crate::failure::Failure;
+use crate::fields::{now_ms, texts};
 use crate::input::{Body, Query, Which};
-use crate::request::{Request, now_ms, texts};
+use crate::request::Request;
 
 /// Returns the admission settings and the node's certificate. Leaves `outdated` empty, because computing it
 /// verifies every member's certificate.

@@ -19,8 +19,9 @@ use tokio::time::timeout;
 use crate::answer::{Document, LINES_MAX, LineSender, Stream, json, line, send};
 use crate::api::{self, SubscribeEvent};
 use crate::failure::Failure;
+use crate::fields::texts;
 use crate::input::{Body, Query};
-use crate::request::{Request, millis, texts};
+use crate::request::{Request, millis};
 
 /// Maximum time that a new subscription waits for the node to join the mesh.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use macula::network::MemberNetwork;
 use macula::{Node, NodeId};
 
 use crate::api;
-use crate::request::{micros, texts};
+use crate::fields::{micros, texts};
 
 /// Returns the node's own position in the network.
 pub(crate) fn own_network(node: &Node) -> api::Network {

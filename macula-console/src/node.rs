@@ -12,15 +12,14 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::answer::{Document, LINES_MAX, Stream, done, json, lines, send};
-use crate::api;
-use crate::clients;
 use crate::failure::Failure;
+use crate::fields::{micros, now_ms, texts};
 use crate::input::{Body, Query, Which};
 use crate::members::mesh;
 use crate::mesh::access;
 use crate::network::{NodePaths, own_network};
-use crate::request::{Request, micros, millis, now_ms, texts};
-use crate::state;
+use crate::request::{Request, millis};
+use crate::{api, clients, state};
 
 pub(crate) async fn status(request: Request) -> Document<api::StatusWithNetwork> {
     let http = request.shared.http_server.url(&request.node);

@@ -10,8 +10,9 @@ use serde::Deserialize;
 
 use crate::answer::{LINES_MAX, LineSender, Stream, send};
 use crate::api::{Encoding, MessagePreview, Payload, PreviewEvent};
+use crate::fields::now_ms;
 use crate::input::Query;
-use crate::request::{Request, now_ms};
+use crate::request::Request;
 
 /// Maximum number of payload bytes in a streamed preview.
 const STREAMED_BYTES_MAX: usize = 16 * 1024;

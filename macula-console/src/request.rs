@@ -3,11 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use axum::extract;
 use macula::{Error, Node, Realm};
-pub(crate) use macula_http::answer::millis;
 use macula_http::answer::{self, LineSender, Stream};
 use macula_http::state::realm;
 use macula_http::{ClientUser, ConnectionInfo, Received};
@@ -16,6 +15,8 @@ use crate::caller::Caller;
 use crate::failure::Failure;
 use crate::http::{Cookie, cookie, new_cookie};
 use crate::routes::Shared;
+
+pub(crate) use macula_http::answer::millis;
 
 /// A request together with its node, caller and shared state.
 pub(crate) struct Request {
@@ -92,17 +93,4 @@ impl Request {
     {
         Ok(answer::stream(self.node.closed(), waiting_max, write))
     }
-}
-
-pub(crate) fn texts<T: ToString>(items: &[T]) -> Vec<String> {
-    items.iter().map(ToString::to_string).collect()
-}
-
-/// Returns the current time in Unix milliseconds.
-pub(crate) fn now_ms() -> u64 {
-    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
-}
-
-pub(crate) fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use macula::pubsub::spelling::{self, Spelling};
 use macula::pubsub::{Payload, RetainedMessage};
 use macula::{Error, Name, Node, Publish, Realm};
@@ -16,8 +15,9 @@ use serde::Deserialize;
 use crate::answer::{Document, JsonBody, json, line};
 use crate::api;
 use crate::failure::Failure;
+use crate::fields::texts;
 use crate::input::{Body, Query};
-use crate::request::{Request, texts};
+use crate::request::Request;
 
 /// Maximum number of values that are cleared at the same time.
 const CONCURRENT_CLEARS_MAX: usize = 64;

@@ -15,11 +15,12 @@ use crate::answer::{Document, json};
 use crate::api;
 use crate::calls::{call_request, result};
 use crate::failure::Failure;
+use crate::fields::micros;
 use crate::input::Body;
 use crate::messages::message;
 use crate::network::NodePaths;
 use crate::plugins::{self, Traced};
-use crate::request::{Request, micros};
+use crate::request::Request;
 
 /// The W3C Trace Context headers.
 const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];

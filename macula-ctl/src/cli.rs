@@ -29,13 +29,20 @@ mod values;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgGroup, Args, CommandFactory as _, FromArgMatches, Parser, Subcommand};
+use clap_complete::Shell;
+use macula_console::api;
+
+use crate::output::{self, Format};
+use help::no_node;
+use usage_error::refuse;
+use values::{canonical_topic, duration, lifetime, one_of, pair, path, text};
+
 pub(crate) use access::{Console, TokenCommand};
 pub(crate) use authz::{AuthzCommand, Explain};
 pub(crate) use backup::{Backup, Restore};
-use clap::error::ErrorKind;
-use clap::parser::ValueSource;
-use clap::{ArgGroup, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
-use clap_complete::Shell;
 pub(crate) use clients::{Clients, ClientsCommand, GatewayScope, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
 pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand, WhenFull};
@@ -43,9 +50,7 @@ pub(crate) use groups::{
     ElectionCommand, LockCommand, LockRun, LogCommand, LogConsume, LogHistory, MemberArgs, Named, RaftCommand,
 };
 pub(crate) use health::{Health, Metrics};
-use help::no_node;
 pub(crate) use import::{ImportCommand, ImportMosquitto, PathMapping};
-use macula_console::api;
 pub(crate) use mesh::{CertCommand, Invite, InviteCommand, MeshCommand, PassphraseSource, StoppedNodeArgs};
 pub(crate) use monitoring::{DebugCommand, Events, Logs, Top};
 pub(crate) use plugin::{PluginAdd, PluginCommand, PluginTest};
@@ -56,10 +61,6 @@ pub(crate) use sites::{
 };
 pub(crate) use state::{Elements, Replication, StateCommand, StatePath};
 pub(crate) use trace::{TraceCall, TraceCommand, TracePublish};
-use usage_error::refuse;
-use values::{canonical_topic, duration, lifetime, one_of, pair, path, text};
-
-use crate::output;
 
 /// Run Macula nodes and control running ones
 #[derive(Debug, Parser)]
@@ -104,6 +105,23 @@ impl Cli {
             );
         }
         cli
+    }
+
+    /// Returns the command-line definition with its help layout.
+    pub(crate) fn definition() -> clap::Command {
+        // All commands parse `--at`, so that those without support for it can explain the error.
+        let hidden = || Arg::new("at").long("at").value_name("HOST:PORT").global(true).hide(true);
+        let command = Self::command().mut_subcommands(|command| match command.get_name() {
+            "members" | "providers" => command,
+            _ => command.arg(hidden()),
+        });
+        let template = help::main_help_template(&command);
+        command.help_template(template)
+    }
+
+    /// Returns the definition for man pages, in which the main page includes all help topics.
+    pub(crate) fn manual() -> clap::Command {
+        Self::definition().after_help(help::all_topics())
     }
 }
 
@@ -210,17 +228,6 @@ pub(crate) struct Global {
     /// Output format
     #[arg(long, short, global = true, value_enum, ignore_case = true, default_value_t = Format::Table)]
     pub(crate) output: Format,
-}
-
-/// Output format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    /// Human-readable tables
-    Table,
-    /// One JSON document
-    Json,
-    /// One JSON document per line
-    Ndjson,
 }
 
 #[derive(Debug, Subcommand)]

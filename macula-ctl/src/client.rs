@@ -4,7 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -21,10 +22,14 @@ use macula_console::selection::Selected;
 use macula_proto::erase::{BoxFuture, boxed};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::timeout;
 
 use crate::error::{CliError, Kind};
 use crate::sys::{process, socket};
 use crate::{group_wait, output, target};
+
+/// Delay before the reason for waiting is printed.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// Maximum size of a response body, or of one line of a streaming response.
 const RESPONSE_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -161,7 +166,7 @@ impl Client {
             let probe = self.exchange(Method::GET, PROBE_ROUTE, Bytes::new());
             tokio::select! {
                 response = &mut response => return response,
-                probe = tokio::time::timeout(PROBE_TIMEOUT, probe) => match probe {
+                probe = timeout(PROBE_TIMEOUT, probe) => match probe {
                     Ok(probe) => drop(probe?),
                     Err(_) => return Err(self.unresponsive(may_change).await),
                 },
@@ -180,7 +185,7 @@ impl Client {
         if !self.is_remote() {
             return Ok(());
         }
-        match tokio::time::timeout(PROBE_TIMEOUT, self.fetch(Method::GET, PROBE_ROUTE, Bytes::new())).await {
+        match timeout(PROBE_TIMEOUT, self.fetch(Method::GET, PROBE_ROUTE, Bytes::new())).await {
             Ok(Err(CliError::Node(error))) if error.code == ErrorCode::Forbidden => {
                 Err(CliError::Node(error))
             }
@@ -371,4 +376,25 @@ impl Lines {
             }
         }
     }
+}
+
+/// Awaits `event`. If it is slow, prints once why the group is unavailable, or `otherwise` if the group is
+/// healthy.
+pub(crate) async fn await_with_notice<R>(
+    client: &Client,
+    otherwise: Option<&str>,
+    event: impl Future<Output = R>,
+) -> R {
+    let mut event = pin!(event);
+    if let Ok(event) = timeout(NOTICE_DELAY, &mut event).await {
+        return event;
+    }
+    tokio::select! {
+        biased;
+        event = &mut event => return event,
+        outage = client.group_outage() => {
+            outage.as_deref().or(otherwise).into_iter().for_each(output::say);
+        }
+    }
+    event.await
 }

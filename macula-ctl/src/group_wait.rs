@@ -1,42 +1,11 @@
 //! Tells the user why a command is waiting for a Raft group.
 
-use std::pin::pin;
-use std::time::Duration;
-
 use macula::coordination::FOUNDING_ADVICE;
 use macula_console::api::Group;
-use tokio::time::timeout;
-
-use crate::client::Client;
-use crate::output;
-
-/// Delay before the reason for waiting is printed.
-const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns whether a request to `path` needs a working Raft group. Recovering and abandoning a group do not.
 pub(crate) fn is_on_group(path: &str) -> bool {
     ["/v1/elections", "/v1/locks", "/v1/logs", "/v1/groups/manage"].iter().any(|part| path.starts_with(part))
-}
-
-/// Awaits `event`. If it is slow, prints once why the group is unavailable, or `otherwise` if the group is
-/// healthy.
-pub(crate) async fn await_with_notice<R>(
-    client: &Client,
-    otherwise: Option<&str>,
-    event: impl Future<Output = R>,
-) -> R {
-    let mut event = pin!(event);
-    if let Ok(event) = timeout(NOTICE_DELAY, &mut event).await {
-        return event;
-    }
-    tokio::select! {
-        biased;
-        event = &mut event => return event,
-        outage = client.group_outage() => {
-            outage.as_deref().or(otherwise).into_iter().for_each(output::say);
-        }
-    }
-    event.await
 }
 
 /// Returns the reason why `group` is unavailable, if it is.

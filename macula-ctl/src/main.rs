@@ -17,6 +17,7 @@ mod group_wait;
 mod log_buffer;
 mod logging;
 mod output;
+mod panics;
 mod passphrase;
 mod reexec;
 mod scratch_dir;
@@ -33,15 +34,14 @@ use macula_console::api;
 use macula_proto::erase::boxed;
 
 use crate::cli::{Cli, Command, LogArgs};
-use crate::commands::access;
 use crate::commands::{
-    authz, bench, calls, check, clients, dev, durable, generate, groups, health, inspect, logs, manage,
-    members, mesh, messages, remote, retained, serve, start, state, stop, survey,
+    access, authz, bench, calls, check, clients, dev, durable, generate, groups, health, inspect, logs,
+    manage, members, mesh, messages, remote, retained, serve, start, state, stop, survey,
 };
 use crate::error::CliError;
 
 fn main() -> ExitCode {
-    stderr::explain_panics();
+    panics::explain_panics();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

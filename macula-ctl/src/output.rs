@@ -3,16 +3,17 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use macula::descriptors;
 use macula::mesh::Ticket;
 use serde::Serialize;
 use time::UtcDateTime;
 
-use crate::cli::Format;
 use crate::error::CliError;
 use crate::{stderr, sys};
 
@@ -328,6 +329,17 @@ pub(crate) fn micros(us: u64) -> String {
         1_000..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
         _ => format!("{:.1} s", us as f64 / 1e6),
     }
+}
+
+/// Output format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    /// Human-readable tables
+    Table,
+    /// One JSON document
+    Json,
+    /// One JSON document per line
+    Ndjson,
 }
 
 #[cfg(test)]

@@ -1,18 +1,16 @@
 //! Non-blocking stderr. While a node runs, a dedicated thread does the writing, so that a paused terminal
 //! (Ctrl-S) or a full pipe cannot block the node.
 
-use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
 use std::mem::take;
 use std::sync::{Arc, OnceLock};
+use std::thread;
 use std::time::Duration;
-use std::{panic, thread};
 
 use macula::mesh::Ticket;
 use parking_lot::{Condvar, Mutex};
-use tracing::Level;
 
-use crate::{log_buffer, output, terminal};
+use crate::log_buffer;
 
 /// Capacity of the queue. Further text is dropped and counted.
 const BYTES_MAX: usize = 256 * 1024;
@@ -35,28 +33,6 @@ pub(crate) fn start() -> io::Result<()> {
     // If a queue already exists, the new thread stays idle.
     let _ = QUEUE.set(queue);
     Ok(())
-}
-
-/// Installs a panic hook that restores the terminal and asks for a bug report, through the log if it is
-/// enabled.
-pub(crate) fn explain_panics() {
-    panic::set_hook(Box::new(|panic| {
-        terminal::restore();
-        let thread = thread::current();
-        let trace = Backtrace::capture();
-        let thread = thread.name().unwrap_or("unnamed");
-        let trace = match trace.status() {
-            BacktraceStatus::Captured => format!("\n{trace}"),
-            _ => String::new(),
-        };
-        let what = "this program has a bug, please report it";
-        if tracing::enabled!(Level::ERROR) {
-            tracing::error!(thread, "{what}: {panic}{trace}");
-        } else {
-            output::say(&format!("{what}: thread `{thread}` {panic}{trace}"));
-        }
-        flush();
-    }));
 }
 
 /// Queues `text`, or writes it directly if there is no writer thread.

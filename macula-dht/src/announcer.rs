@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::Key;
 use macula_proto::erase::boxed;
+use macula_proto::{Backoff, Key};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -29,8 +29,7 @@ use crate::{Announced, Directory, DirectoryError};
 const SYNCS_MAX: usize = 32;
 
 /// Bounds of the exponential backoff for failed announcements.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// The set of records that an `Announcer` keeps in the directory.
 pub trait Records: Send + 'static {
@@ -209,7 +208,7 @@ impl<D: Directory, R: Records> Announcer<D, R> {
         self.sync_later(self.names());
         let mut running = JoinSet::new();
         let mut failed = BTreeSet::new();
-        let mut pause = RETRY_MIN;
+        let mut pause = BACKOFF.min;
         let mut retry_at = Instant::now();
         loop {
             while running.len() < SYNCS_MAX
@@ -221,14 +220,14 @@ impl<D: Directory, R: Records> Announcer<D, R> {
             tokio::select! {
                 biased;
                 Some(done) = running.join_next() => match done {
-                    Ok((Ok(_), _)) => pause = RETRY_MIN,
+                    Ok((Ok(_), _)) => pause = BACKOFF.min,
                     Ok((Err(error), name)) => {
                         // Log only the first failure, since thousands of records may fail together.
                         if failed.is_empty() {
                             let key: Key = name.clone().into();
                             tracing::warn!(key = %key.short(), %error, retry_in = ?pause, "could not announce all records; retrying");
                             retry_at = Instant::now() + pause;
-                            pause = (pause * 2).min(RETRY_MAX);
+                            pause = BACKOFF.after(pause);
                         }
                         failed.insert(name);
                     }

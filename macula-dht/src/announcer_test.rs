@@ -105,7 +105,7 @@ async fn failed_announcement_is_retried_with_backoff() {
     assert!((5..=10).contains(&announced), "{announced}");
     assert_eq!(announcer.failures.get(), announced as u64);
     directory.refuses.store(false, Ordering::Relaxed);
-    sleep(RETRY_MAX + Duration::from_secs(1)).await;
+    sleep(BACKOFF.max + Duration::from_secs(1)).await;
     assert_eq!(found(&directory, 1).await, Some(1));
 }
 

@@ -4,7 +4,7 @@ mod anchors;
 mod history;
 mod mesh;
 mod persistence;
-mod plan;
+pub(crate) mod plan;
 mod uplink;
 
 use std::collections::BTreeSet;
@@ -18,23 +18,21 @@ use macula_proto::erase::boxed;
 use macula_proto::{Clock, Contact, Events, NodeId, report};
 use macula_transport::{Target, Transport as _, TransportError, is_global};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::anchors::ANCHORS_MAX;
 use self::anchors::Anchors;
-pub use self::anchors::{Anchor, AnchorStatus, CutOff};
 use self::history::JoinHistory;
+use crate::peer_sources::{JOIN_TIMEOUT, PeerSources};
+use crate::{JoinError, SavedFiles, Seed, SeedOrigin, first_to_answer};
+
+pub(crate) use self::anchors::ANCHORS_MAX;
+pub use self::anchors::{Anchor, AnchorStatus, CutOff};
 pub use self::history::{Attempt, TargetStatus};
 pub use self::mesh::Mesh;
 pub use self::plan::{BootstrapPlan, BootstrapTarget, MeshState, PlanConfig};
-use crate::multicast::MulticastPeers;
-use crate::{JoinError, Resolver, SavedFiles, Seed, SeedEntry, SeedList, SeedOrigin, first_to_answer};
-
-/// Timeout for joining through a seed, including name resolution.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Interval between saves of the peers while the membership is unchanged.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -57,47 +55,6 @@ pub struct Joined {
     pub members: usize,
     /// Duration of the join.
     pub took: Duration,
-}
-
-/// The sources of bootstrap targets that can change while a node runs. Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub struct PeerSources {
-    /// The seeds. Notify `changed` after modifying them.
-    pub seeds: Arc<Mutex<SeedList>>,
-    /// The resolver for seeds.
-    pub resolver: Resolver,
-    /// The nodes discovered by multicast.
-    pub nearby: MulticastPeers,
-    /// Wakes the join loop so that it reads the sources again.
-    pub changed: Arc<Notify>,
-}
-
-impl PeerSources {
-    /// Resolves all seeds, and returns their addresses followed by those discovered by multicast.
-    pub async fn discovered_addrs(&self) -> Vec<SocketAddr> {
-        self.discovered_addrs_with(BTreeSet::new()).await
-    }
-
-    async fn discovered_addrs_with(&self, mut seeds: BTreeSet<Seed>) -> Vec<SocketAddr> {
-        seeds.extend(self.seeds.lock().entries().into_iter().map(|entry| entry.seed));
-        let mut lookups = JoinSet::new();
-        for seed in seeds {
-            let resolver = self.resolver.clone();
-            lookups.spawn(boxed(
-                async move { timeout(JOIN_TIMEOUT, resolver.addresses(&seed)).await.ok()?.ok() },
-            ));
-        }
-        let resolved = lookups.join_all().await.into_iter().flatten().flatten();
-        resolved.chain(self.nearby.addrs()).collect()
-    }
-
-    /// Returns the seeds and the nodes discovered by multicast, each with its origin.
-    fn targets(&self) -> Vec<(BootstrapTarget, SeedOrigin)> {
-        let seeds = self.seeds.lock().entries();
-        let seeds = seeds.into_iter().map(|SeedEntry { seed, origin }| (BootstrapTarget::Seed(seed), origin));
-        let nearby = self.nearby.addrs().into_iter().map(BootstrapTarget::Nearby);
-        seeds.chain(nearby.map(|target| (target, SeedOrigin::Multicast))).collect()
-    }
 }
 
 /// Joins a mesh through seeds, saved peers and multicast, and rejoins it after a partition.

@@ -60,11 +60,13 @@ mod error;
 pub mod fuzzing;
 mod join;
 pub mod multicast;
+mod peer_sources;
 #[cfg(feature = "port-mapping")]
 mod port_mapping;
 mod resolver;
 mod saved;
 mod seed;
+mod seed_list;
 mod sys;
 
 pub use advertised::{AdvertisedAddr, Advertiser, HOSTS_MAX};
@@ -76,10 +78,13 @@ pub use dns::mock::serve_srv_records;
 pub use error::JoinError;
 pub use join::{
     Anchor, AnchorStatus, Attempt, BootstrapPlan, BootstrapTarget, CutOff, Joined, Joiner, Mesh, MeshState,
-    PeerSources, PlanConfig, TargetStatus,
+    PlanConfig, TargetStatus,
 };
+pub use peer_sources::PeerSources;
 #[cfg(feature = "port-mapping")]
 pub use port_mapping::{MappedPort, PortMapper};
 pub use resolver::Resolver;
 pub use saved::{KnownPeer, PEERS_MAX, PeersFile, SavedFiles, SavedTable, TableFile};
-pub use seed::{SEEDS_MAX, Seed, SeedEntry, SeedError, SeedList, SeedOrigin};
+pub use seed::SEEDS_MAX;
+pub use seed::{Seed, SeedError};
+pub use seed_list::{SeedEntry, SeedList, SeedOrigin};

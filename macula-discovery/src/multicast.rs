@@ -29,6 +29,7 @@ pub use self::beacon::{Beacon, Scope};
 use self::schedule::BeaconSchedule;
 use self::sockets::BeaconSockets;
 use crate::PeerSources;
+pub use crate::peer_sources::MulticastPeers;
 
 /// Time to wait for replies to the first beacon or to a query.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,48 +81,16 @@ pub trait LocalNode: Send + Sync + 'static {
     fn has_left(&self) -> bool;
 }
 
-/// The results of multicast discovery. Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub struct MulticastPeers(Arc<NearbyState>);
-
 #[deprecated(since = "0.2.0", note = "use `MulticastPeers`")]
 #[doc(hidden)]
 pub type NearbyNodes = MulticastPeers;
 
 #[derive(Debug, Default)]
-struct NearbyState {
-    addrs: Mutex<BTreeSet<SocketAddr>>,
-    is_awaited: AtomicBool,
-    received: AtomicU64,
-    failure: Mutex<Option<String>>,
-}
-
-impl MulticastPeers {
-    /// Creates an empty set. Set `is_enabled` only if a [`MulticastDiscovery`] will run, because it makes the
-    /// initial join wait for replies to the first beacon.
-    pub fn new(is_enabled: bool) -> Self {
-        Self(Arc::new(NearbyState { is_awaited: AtomicBool::new(is_enabled), ..NearbyState::default() }))
-    }
-
-    /// Returns the addresses of the discovered nodes that should be dialed.
-    pub fn addrs(&self) -> Vec<SocketAddr> {
-        self.0.addrs.lock().iter().copied().collect()
-    }
-
-    /// Returns the number of beacons received from other senders with a matching scope.
-    pub fn heard(&self) -> u64 {
-        self.0.received.load(Relaxed)
-    }
-
-    /// Returns the socket error that currently prevents discovery, if any.
-    pub fn failure(&self) -> Option<String> {
-        self.0.failure.lock().clone()
-    }
-
-    /// Returns whether replies to the node's first beacon may still arrive.
-    pub fn is_awaited(&self) -> bool {
-        self.0.is_awaited.load(Relaxed)
-    }
+pub(crate) struct NearbyState {
+    pub(crate) addrs: Mutex<BTreeSet<SocketAddr>>,
+    pub(crate) is_awaited: AtomicBool,
+    pub(crate) received: AtomicU64,
+    pub(crate) failure: Mutex<Option<String>>,
 }
 
 /// The task that announces a node on the local network and discovers others.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use macula_proto::{Events, report};
+use macula_proto::{Backoff, Events, report};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -20,8 +20,7 @@ use self::lease::Lease;
 use self::router::Router;
 
 /// Minimum and maximum retry delay. The delay doubles after each failure.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(300);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// Timeout for removing the mapping. If removal fails, the mapping expires with its lease.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,7 +101,7 @@ impl PortMapper {
                     if retry.is_none() {
                         self.report_failed(&error);
                     }
-                    *retry.insert(retry.map_or(RETRY_MIN, |last| (last * 2).min(RETRY_MAX)))
+                    *retry.insert(retry.map_or(BACKOFF.min, |last| BACKOFF.after(last)))
                 }
             };
             sleep(delay).await;

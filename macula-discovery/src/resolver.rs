@@ -64,3 +64,16 @@ fn without_scope(addr: SocketAddr) -> SocketAddr {
         other => other,
     }
 }
+
+impl Seed {
+    /// Resolves the seed to a list of distinct addresses.
+    ///
+    /// The addresses of a host are in the system's order of preference. The targets of SRV records are
+    /// ordered by priority and weight.
+    ///
+    /// # Errors
+    /// Returns the resolver's error. A lookup can be slow, so the caller should apply a timeout.
+    pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+        Resolver::default().addresses(self).await
+    }
+}

@@ -120,7 +120,7 @@ fn apply(hub: &Hub, request: &ClientRequest) -> Vec<ClientDetails> {
     match request.action {
         ClientAction::List { subscriptions_max } => {
             for client in &mut clients {
-                hub.sessions.describe(&session_name(client), subscriptions_max, client);
+                hub.sessions.host().describe(&session_name(client), subscriptions_max, client);
                 client.subscriptions.truncate(subscriptions_max);
             }
         }
@@ -143,7 +143,7 @@ fn apply(hub: &Hub, request: &ClientRequest) -> Vec<ClientDetails> {
 /// Returns the connected clients and the sessions of disconnected ones, sorted by user and client id.
 fn all_clients(hub: &Hub) -> Vec<ClientDetails> {
     let mut sessions: HashMap<SessionName, SessionInfo> =
-        hub.sessions.list().into_iter().map(|session| (session.name.clone(), session)).collect();
+        hub.sessions.host().list().into_iter().map(|session| (session.name.clone(), session)).collect();
     let mut all = hub.clients.details();
     for client in &mut all {
         if let Some(session) = sessions.remove(&session_name(client)) {

@@ -7,8 +7,8 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::Node;
 use macula::config::Anonymous;
+use macula::{Name, Node};
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -16,7 +16,6 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::durable::Reservations;
 use crate::client::throttle::Rate;
 use crate::client::{Authentication, Client, Clients, NewClient};
 use crate::client_log::{Claimed, ClientLog};
@@ -47,7 +46,8 @@ pub struct Hub {
     pub events: Events,
     pub client_log: ClientLog,
     pub quotas: Arc<Quotas>,
-    pub(crate) durable_reservations: Reservations,
+    /// The durable subscriptions that are being created, which already count towards the quota.
+    durable_reservations: Mutex<Vec<Name>>,
     /// Wakes the consumers of durable subscriptions and shared state when the policy changes.
     pub policy_changed: Notify,
     /// Locked during [`refresh`](Self::refresh), so that no caller returns while another is still applying a
@@ -112,7 +112,7 @@ impl Hub {
             client_log: ClientLog::new(events.clone()),
             events,
             quotas,
-            durable_reservations: Reservations::default(),
+            durable_reservations: Mutex::default(),
             policy_changed: Notify::new(),
             enforced: Mutex::default(),
             started: Instant::now(),

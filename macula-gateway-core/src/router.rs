@@ -39,10 +39,10 @@ use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-pub(crate) use audience::Recipient;
 pub(crate) use cursors::Arrival;
 pub(crate) use groups::{GROUPS_BYTES_MAX, group_key, redeliver};
 pub(crate) use retained::RetainedValues;
+pub(crate) use subscriber::Recipient;
 pub(crate) use subscriber::Subscriber;
 
 use self::audience::Audiences;

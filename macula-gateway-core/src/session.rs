@@ -10,9 +10,11 @@
 //!
 //! ```text
 //!   Attached                attached.rs       a connection's handle to its session
-//!   Sessions                sessions.rs       registry: creation, attachment and expiry
+//!   Sessions                sessions.rs       attachment and expiry
 //!     │                     restore.rs        sessions from an earlier run
 //!     │                     revocation.rs     changes of users and of the policy
+//!     ├ Lookups             lookups.rs        retained values for new subscriptions
+//!     ├ Host                host.rs           the sessions by name, which the other parts use too
 //!     │                     overflow.rs       messages that the router has lost
 //!     │                     shared.rs         messages that pass to other members of a shared subscription
 //!     │                     details.rs        descriptions for operators
@@ -22,8 +24,8 @@
 //!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
 //!     ├ Replication         replication.rs    requests between gateways; ../protocol has the state machines
 //!     └ Session             state.rs          one session and its incoming messages
-//!         │                 subscriptions.rs  its subscriptions
 //!         │                 roles.rs          its interfaces to the router, the store and publishers
+//!         ├ Subscriptions   subscriptions.rs  its patterns and their options
 //!         ├ Queue           queue.rs          pending and unacknowledged deliveries
 //!         │   └ Occupancy   occupancy.rs      memory accounting
 //!         ├ Spill           spill.rs          the rest of a long queue, on disk
@@ -53,7 +55,9 @@ mod clean_starts;
 mod cover;
 mod deferred;
 mod details;
+mod host;
 mod inbox;
+mod lookups;
 mod merge;
 mod moves;
 mod occupancy;

@@ -108,7 +108,7 @@ impl Statistics {
 
     fn counts(&self, hub: &Hub) -> BTreeMap<&'static str, u64> {
         let traffic = hub.metrics.traffic(Protocol::Mqtt);
-        let sessions = hub.sessions.list();
+        let sessions = hub.sessions.host().list();
         let connected = self.connected.load(Relaxed);
         let offline = sessions.iter().filter(|session| !session.is_attached).count() as u64;
         let queued: u64 = sessions.iter().map(|session| session.queued).sum();
@@ -129,7 +129,7 @@ impl Statistics {
             ("bytes/sent", traffic.sent_bytes.get()),
             ("publish/messages/received", traffic.received.get()),
             ("publish/messages/sent", traffic.sent.get()),
-            ("publish/messages/dropped", hub.sessions.dropped()),
+            ("publish/messages/dropped", hub.sessions.host().dropped()),
             ("publish/bytes/received", traffic.received_bytes.get()),
             ("publish/bytes/sent", traffic.sent_bytes.get()),
         ]);

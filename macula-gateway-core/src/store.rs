@@ -6,6 +6,7 @@
 //!
 //! Messages that an outbox holds for this gateway are [deferred](Receipt::InOutbox), so that many share a transaction.
 
+mod codec;
 mod record;
 mod spill;
 mod tables;
@@ -19,30 +20,17 @@ use macula::pubsub::durable::Span;
 
 use crate::delivery::{Delivery, Place, SessionId};
 use crate::protocol::{DONE_MAX, Done};
-pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
-pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
-pub(crate) use tables::{
-    LoadedSession, SavedDelivery, read_message, read_queued, write_message, write_queued,
-};
 use writer::{Queued, Shared, Urgency};
+
+pub(crate) use codec::SavedDelivery;
+pub(crate) use codec::{read_message, read_queued, write_message, write_queued};
+pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
+pub(crate) use spill::StoredSession;
+pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
+pub(crate) use tables::LoadedSession;
 
 /// Name of the file in the data directory.
 const FILE: &str = "gateway.redb";
-
-/// A session as the store's writer sees it.
-pub(crate) trait StoredSession: Send + Sync {
-    /// Returns the record to store, or `None` if neither the session nor its will is persisted.
-    fn record(&self) -> Option<SavedSession>;
-
-    /// Returns the subscriptions to store.
-    fn subscriptions(&self) -> Vec<SavedSubscription>;
-
-    /// Releases a delivery that is now on disk.
-    fn written(&self, number: u64);
-
-    /// Takes a page that was read from the spill.
-    fn unspill(&self, page: SpillPage);
-}
 
 /// The party that waits for a message to be written.
 pub(crate) enum Receipt {

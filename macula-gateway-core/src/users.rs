@@ -9,12 +9,13 @@ mod guesses;
 mod marker;
 mod password;
 mod rights;
+mod stamp;
 mod verifier;
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use macula::Node;
@@ -25,20 +26,20 @@ use tokio::time::Instant;
 
 use crate::error::{GatewayError, SignInError};
 use crate::metrics::Metrics;
-pub(crate) use access::Access;
-pub use access::Credential;
 use authorities::Authorities;
-pub(crate) use authorities::ClientChain;
 use file::Table;
-pub use file::{UsersError, UsersFile};
 use marker::UsersMarker;
-pub(crate) use password::PasswordHash;
-pub(crate) use rights::Rights;
 use rights::UserRights;
 use verifier::Verifier;
 
-/// User name of clients without credentials. Policies refer to it as `user:anonymous`.
-pub const ANONYMOUS: &str = "anonymous";
+pub(crate) use access::Access;
+pub use access::Credential;
+pub(crate) use authorities::ClientChain;
+pub use file::ANONYMOUS;
+pub use file::{UsersError, UsersFile};
+pub(crate) use password::PasswordHash;
+pub(crate) use rights::Rights;
+pub use stamp::FileStamp;
 
 /// Maximum number of invalid lines listed in a warning.
 const FAULTS_SHOWN: usize = 5;
@@ -76,19 +77,6 @@ struct LoadError {
     cause: String,
     /// Whether the configuration names a path that holds no users file.
     is_misconfigured: bool,
-}
-
-/// File metadata for detecting changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FileStamp {
-    path: PathBuf,
-    file: Option<crate::sys::FileVersion>,
-}
-
-impl FileStamp {
-    pub fn of(path: &Path) -> Self {
-        Self { path: path.into(), file: crate::sys::file_version(path) }
-    }
 }
 
 impl Users {

@@ -101,9 +101,9 @@ impl GatewayHooks for GatewayControl {
         let of_limits =
             hub.quotas.warnings().chain(hub.users.guessing_warning()).chain(socket_warning(&ports));
         let of_limits = of_limits
-            .chain(hub.sessions.inbox_warnings())
+            .chain(hub.sessions.inbox().warnings())
             .chain(hub.sessions.backlog_warnings())
-            .chain(hub.sessions.storage_warning());
+            .chain(hub.sessions.host().storage_warning());
         ports.troubles().into_iter().chain(of_users).chain(always).chain(of_limits).collect()
     }
 
@@ -115,7 +115,11 @@ impl GatewayHooks for GatewayControl {
         let Some((hub, ports)) = self.hub.upgrade().zip(self.ports.upgrade()) else { return };
         hub.service::<Links>().register(&hub.node, registry);
         if !ports.open().is_empty() {
-            hub.metrics.register(registry, |protocol| hub.clients.count(protocol), hub.sessions.dropped());
+            hub.metrics.register(
+                registry,
+                |protocol| hub.clients.count(protocol),
+                hub.sessions.host().dropped(),
+            );
             hub.quotas.register(registry);
             ports.connection_limits().register(registry.sub_registry_with_prefix("gateway"));
         }
@@ -163,7 +167,7 @@ impl GatewayHooks for GatewayControl {
     fn hand_over(&self, within: Duration) -> BoxFuture<'_, Vec<(String, u64)>> {
         Box::pin(async move {
             let Some(hub) = self.hub.upgrade() else { return Vec::new() };
-            hub.sessions.depart(within).await
+            hub.sessions.host().depart(within).await
         })
     }
 
@@ -206,6 +210,7 @@ fn clients(hub: &Hub) -> Vec<ClientInfo> {
     let now = clock::unix_millis();
     let sessions = hub
         .sessions
+        .host()
         .list()
         .into_iter()
         .map(|session| ((session.name.user.clone(), session.name.id.clone()), session));

@@ -115,8 +115,8 @@ impl Gateway {
         self.ports.run().await;
         // Clients that are still connected after the timeout are dropped.
         let _ = timeout(DISCONNECT_TIMEOUT, self.hub.clients.wait_until_empty()).await;
-        let _ = timeout(WILL_TIMEOUT, self.hub.sessions.wills_are_out()).await;
-        self.hub.sessions.close().await;
+        let _ = timeout(WILL_TIMEOUT, self.hub.sessions.wills().wills_are_out()).await;
+        self.hub.sessions.host().close().await;
         self.over.cancel();
         // Keep this runtime alive for the tunnels. Their sockets are tied to it, and the node needs them to
         // finish shutting down.

@@ -15,12 +15,10 @@ mod serve;
 mod statistics;
 mod transport;
 
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use machine::is_reserved;
 use macula_gateway_core::client_log::Claimed;
 use macula_gateway_core::connection::{Connection, Peer};
 use macula_gateway_core::hub::Hub;
@@ -30,47 +28,13 @@ use macula_http::Stream;
 use macula_mqtt::codec::{Fault, Reason};
 use tokio::time::timeout;
 
-use serve::ClientConnection;
+use serve::{ClientConnection, CloseReason};
 use transport::Transport;
+
+pub(crate) use machine::is_reserved;
 
 /// Time allowed from accepting a connection to sending its CONNACK.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The reason a connection was closed.
-#[derive(Debug)]
-enum CloseReason {
-    /// The connection failed or was closed without DISCONNECT.
-    Io(io::Error),
-    /// The client violated the protocol or was refused.
-    Fault(Fault),
-    /// The gateway closed the connection.
-    Server(Reason),
-    /// The client sent DISCONNECT.
-    Left,
-}
-
-impl CloseReason {
-    /// Returns the Reason Code to send to the client, if any.
-    fn reason(&self) -> Option<Reason> {
-        match self {
-            Self::Fault(fault) => Some(fault.reason),
-            Self::Server(reason) => Some(*reason),
-            Self::Io(_) | Self::Left => None,
-        }
-    }
-}
-
-impl From<io::Error> for CloseReason {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<Fault> for CloseReason {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
-    }
-}
 
 /// Serves an MQTT connection until it closes.
 pub(crate) fn serve(hub: Arc<Hub>, connection: Connection) -> impl Future<Output = ()> {

@@ -191,6 +191,6 @@ impl TestGateway {
 
     /// Returns the number of messages that the gateway's sessions have dropped.
     pub fn dropped(&self) -> u64 {
-        self.hub.sessions.dropped()
+        self.hub.sessions.host().dropped()
     }
 }

@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
 use crate::failure::Failure;
-use crate::port::{SHUTDOWN_GRACE, Stream};
+use crate::stream::{SHUTDOWN_GRACE, Stream};
 
 /// Window after the start of a call in which an EOF is taken to mean that the client half-closed the
 /// connection right after sending its request.

@@ -1,5 +1,6 @@
 //! Maps node errors to HTTP responses with a status, a machine-readable code, a message and a hint.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::Json;
@@ -14,6 +15,7 @@ use macula::error::{JoinError, NameError, TransportError};
 use macula::mesh::{MeshError, Refused, Ticket};
 use macula::network::CutOff;
 use macula::pubsub::durable::DurableError;
+use macula::pubsub::spelling::readable;
 use macula::pubsub::{PatternError, PublishError, RetainError, SubscribeError};
 use macula::rpc::{CallError, RegisterError};
 use macula::state::{EditError, StateError};
@@ -21,8 +23,9 @@ use macula::{Error, Node};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::messaging::with_readable_topics;
-use crate::state::UNCONFIRMED_HINT;
+/// The hint for a value that was not found by an incomplete read.
+pub const UNCONFIRMED_HINT: &str =
+    "it may exist on replicas that this node cannot reach; try again when the node is connected";
 
 /// The body of every error response.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -584,6 +587,13 @@ fn call(error: &CallError) -> CodeAndHint {
         CallError::Directory { cause, .. } => directory(cause),
         _ => (ErrorCode::Internal, None),
     }
+}
+
+/// Converts the topics and patterns that `message` quotes in backticks to their readable spelling.
+pub fn with_readable_topics(message: &str) -> String {
+    let parts = message.split('`').enumerate();
+    let parts = parts.map(|(at, part)| if at % 2 == 1 { readable(part) } else { Cow::Borrowed(part) });
+    parts.collect::<Vec<_>>().join("`")
 }
 
 #[cfg(test)]

@@ -1,12 +1,11 @@
 //! Handler logic for publishing messages and calling procedures.
 
-use std::borrow::Cow;
+pub use crate::failure::with_readable_topics;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula::pubsub::Headers;
-use macula::pubsub::spelling::readable;
 use macula::{CallRequest, Error, Name, Realm};
 
 use crate::failure::Failure;
@@ -17,13 +16,6 @@ use crate::failure::Failure;
 /// `text` is not a valid name.
 pub fn name(text: &str) -> Result<Name, Failure> {
     text.parse().map_err(|error| Error::Name(error).into())
-}
-
-/// Converts the topics and patterns that `message` quotes in backticks to their readable spelling.
-pub fn with_readable_topics(message: &str) -> String {
-    let parts = message.split('`').enumerate();
-    let parts = parts.map(|(at, part)| if at % 2 == 1 { readable(part) } else { Cow::Borrowed(part) });
-    parts.collect::<Vec<_>>().join("`")
 }
 
 /// Converts message headers to strings, as JSON documents and calls require. Invalid UTF-8 is replaced.

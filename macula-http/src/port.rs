@@ -13,7 +13,7 @@ use macula::config::AuthMethods;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -23,11 +23,9 @@ use crate::connection_limits::{ConnectionLimits, ConnectionPermit};
 use crate::failure::{ErrorCode, Failure};
 use crate::linger::Linger;
 use crate::socket::{DeadPeerTimeout, Socket};
+use crate::stream::Stream;
 use crate::tls::Tls;
 use crate::{connection, proxy};
-
-/// How long clients have to read their last response after the node shuts down.
-pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// Timeout for a client's first byte, the TLS handshake and each request head. It is also the idle timeout of
 /// an HTTP connection.
@@ -179,11 +177,6 @@ fn warn_of_untrusted_proxy(proxy: IpAddr) {
         tracing::warn!(%proxy, "a proxy forwards requests, but is not in `security.trusted_proxies`: its clients share its address and its limits");
     });
 }
-
-/// A bidirectional byte stream to a client, with or without TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// The clients that may connect without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

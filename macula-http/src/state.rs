@@ -21,16 +21,13 @@ use crate::received::Received;
 
 mod documents;
 
+pub use crate::failure::UNCONFIRMED_HINT;
 pub use documents::{
     ChangeState, StateChanged, StateContent, StateEdit, StateField, StateLocation, StateObject,
 };
 
 /// Maximum number of other replicas that a change can wait for.
 const REPLICAS_MAX: usize = 4;
-
-/// The hint for a value that was not found by an incomplete read.
-pub const UNCONFIRMED_HINT: &str =
-    "it may exist on replicas that this node cannot reach; try again when the node is connected";
 
 /// Parses a realm name, or returns the node's first realm if `name` is `None`.
 ///

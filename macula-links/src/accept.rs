@@ -21,14 +21,15 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::Links;
 use crate::calls::Procedures;
-use crate::endpoint::{LinkContext, LinkEndpoint, LinkScope, SIGNED_OUT};
+use crate::context::LinkContext;
+use crate::endpoint::{LinkEndpoint, SIGNED_OUT};
 use crate::frame::{Frame, Hello};
 use crate::permit::Permit;
+use crate::scope::{LinkScope, NAMES_MAX};
 use crate::status::Status;
-use crate::subscriptions;
 use crate::wire::Wire;
+use crate::{Links, subscriptions};
 
 /// Time allowed for the dialling side to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
@@ -42,9 +43,6 @@ const LINKS_MAX: usize = 256;
 
 /// How long a link must be down before a new link may replace it.
 const IDLE_MIN: Duration = Duration::from_secs(60);
-
-/// Maximum number of patterns or procedures in each list of a link.
-pub(crate) const NAMES_MAX: usize = 256;
 
 /// Prefix of the internal procedures that gateways call on each other (an escaped `$`).
 const INNER: &str = "-_24";

@@ -51,38 +51,38 @@ mod sender;
 mod session;
 mod state;
 mod suspect;
+mod topic_text;
 mod unqueued;
 mod values;
 mod watermark;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
+use macula_gateway_core::hash::hash;
+use macula_gateway_core::hub::Hub;
 use macula_proto::erase::boxed;
 use macula_proto::report;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::config::Bridge;
-use macula_gateway_core::hash::hash;
-use macula_gateway_core::hub::Hub;
-
 use self::dialler::Dialler;
 use self::election::Role;
 use self::failover::Failover;
 use self::session::BridgeSession;
-use crate::dial;
-use crate::endpoint::{LinkContext, LinkEndpoint, LinkScope};
+use crate::context::LinkContext;
+use crate::endpoint::LinkEndpoint;
 use crate::permit::Permit;
 use crate::progress::SharedProgress;
 use crate::route::Route;
+use crate::scope::LinkScope;
 use crate::status::Status;
-use crate::subscriptions;
+use crate::{dial, subscriptions};
 
-/// Maximum number of characters of a topic to log.
-const SHOWN_MAX: usize = 80;
+pub(crate) use self::config::Bridge;
 
 /// Handle to a bridge. Dropping it disconnects the bridge.
 pub(crate) struct RunningBridge {
@@ -218,11 +218,6 @@ async fn stay_connected(bridge: &Arc<Bridge>, end: LinkEndpoint, is_unreachable:
         }
         session.end.outbox.while_down(route.pause(began.elapsed())).await;
     }
-}
-
-/// Shortens and escapes a topic for a log line.
-fn shown(topic: &str) -> String {
-    topic.chars().take(SHOWN_MAX).collect::<String>().escape_debug().to_string()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use macula::data_dir::file::replace_unsynced;
 use macula_gateway_core::hash::hash;
 
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 
 /// A position in the peer's message sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,14 +21,16 @@ use tokio_rustls::TlsConnector;
 use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::Error as SocketError;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
-use tokio_tungstenite::tungstenite::http::{HeaderValue, header::AUTHORIZATION};
+use tokio_tungstenite::tungstenite::http::HeaderValue;
+use tokio_tungstenite::tungstenite::http::header::AUTHORIZATION;
 use tokio_util::sync::CancellationToken;
 
-use crate::endpoint::{LinkContext, LinkEndpoint};
+use crate::context::LinkContext;
+use crate::endpoint::LinkEndpoint;
 use crate::file::Link;
 use crate::frame::{Frame, Hello};
 use crate::permit::Permit;
-use crate::route::{Addresses, BACKOFF_MAX, Route};
+use crate::route::{Addresses, BACKOFF, Route};
 use crate::status::Status;
 use crate::tcp::{Tcp, TcpOptions};
 use crate::wire::Wire;
@@ -87,7 +89,7 @@ pub(crate) async fn open(context: &Arc<LinkContext>) -> LinkEndpoint {
             Ok(end) => break end,
             Err(error) => note(context, &format!("this node cannot subscribe to the link's topics: {error}")),
         }
-        sleep(BACKOFF_MAX).await;
+        sleep(BACKOFF.max).await;
     };
     // Wait for the node to join first. Messages received before then would not reach the rest of the mesh.
     let _ = end.outbox.while_down(timeout(JOIN_TIMEOUT, context.hub.node.arrived())).await;

@@ -2,22 +2,17 @@
 
 use std::sync::Arc;
 
-use macula::pubsub::Pattern;
-use macula::pubsub::durable::WhenFull;
-use macula::{Error, Realm};
-use macula_gateway_core::hub::Hub;
+use macula::Error;
 use macula_proto::report;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use crate::calls::{Calls, Procedures};
+use crate::calls::Calls;
+use crate::context::LinkContext;
 use crate::frame::{Frame, Hello};
 use crate::inbox::Inbox;
 use crate::outbox::{Outbox, SENT_MAX};
-use crate::permit::Permit;
-use crate::progress::SharedProgress;
 use crate::source::BATCH;
-use crate::status::Status;
 use crate::wire::{HEARTBEAT, Wire};
 
 /// Number of unwritten messages at which fetching from the outbox pauses.
@@ -32,59 +27,6 @@ const UNFINISHED_MAX: usize = SENT_MAX + BATCH;
 
 /// Close reason for a connection whose client was disconnected by the gateway.
 pub(crate) const SIGNED_OUT: &str = "the user was signed out or the node is shutting down";
-
-/// The topics and procedures that cross a link, seen from one end.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct LinkScope {
-    /// Patterns of the local topics to send.
-    pub(crate) sent: Vec<Pattern>,
-    /// The patterns of the messages that are queued, unless all are.
-    pub(crate) queued: Option<Vec<Pattern>>,
-    /// Patterns of the remote topics to receive.
-    pub(crate) received: Vec<Pattern>,
-    /// Prefix added to received topics.
-    pub(crate) prefix_here: String,
-    /// Prefix added to sent topics.
-    pub(crate) prefix_there: String,
-    pub(crate) procedures: Procedures,
-    /// The limit and the policy of this end's queue on disk.
-    pub(crate) queue: QueueLimits,
-}
-
-/// The settings of a link's or a bridge's queue that override the node's `[durable]` section.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct QueueLimits {
-    pub(crate) bytes_max: Option<u64>,
-    pub(crate) when_full: Option<WhenFull>,
-    pub(crate) is_acknowledged_only: bool,
-}
-
-impl LinkScope {
-    pub(crate) fn queued(&self) -> &[Pattern] {
-        self.queued.as_ref().unwrap_or(&self.sent)
-    }
-
-    /// Returns whether either side adds a prefix. If so, a message that makes a round trip returns on a
-    /// different topic.
-    pub(crate) const fn has_prefix(&self) -> bool {
-        !self.prefix_here.is_empty() || !self.prefix_there.is_empty()
-    }
-}
-
-/// The settings and handles that the parts of one link share.
-pub(crate) struct LinkContext {
-    pub(crate) hub: Arc<Hub>,
-    pub(crate) realm: Realm,
-    /// Name of the link's durable subscription, which identifies the link on this node.
-    pub(crate) name: String,
-    /// Whether `name` changes when the peer restarts, because the peer has no [link id](Hello::link_id).
-    pub(crate) is_transient: bool,
-    pub(crate) scope: LinkScope,
-    pub(crate) permit: Permit,
-    pub(crate) status: Arc<Status>,
-    /// Set for a bridge with failover.
-    pub(crate) progress: Option<Arc<SharedProgress>>,
-}
 
 /// One end of a link, with its queues.
 pub(crate) struct LinkEndpoint {

@@ -9,7 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
 use crate::checkpoint::{Checkpoint, CheckpointFile};
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 use crate::frame::LinkMessage;
 use crate::path::{LocalMarks, Path, Stamp};
 use crate::subscriptions;

@@ -13,7 +13,7 @@ use macula_proto::erase::boxed;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 use crate::source::{BATCH, Unconfirmed, subscribe_live};
 
 /// Starts queueing, which continues until the stream is dropped.

@@ -24,7 +24,7 @@ use macula_http::retained::is_clearing;
 use macula_proto::report;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 use crate::frame::{Header, Hello, LinkMessage};
 use crate::path::{Mark, Path, Stamp};
 use crate::progress::SharedProgress;

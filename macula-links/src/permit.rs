@@ -2,14 +2,15 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use macula::authorization::{Principal, Right};
 use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
 use macula::{Name, Node, Realm};
 
 use crate::calls::Procedures;
-use crate::endpoint::LinkScope;
+use crate::scope::LinkScope;
 
 /// The rights that one end of a link needs.
 pub(crate) struct Permit {

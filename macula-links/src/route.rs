@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::network::source_for;
+use macula_proto::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// Bounds of the exponential backoff between attempts.
-const BACKOFF_MIN: Duration = Duration::from_millis(500);
-pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(30);
+pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Maximum number of failed addresses to remember.
 const FAILED_MAX: usize = 16;
@@ -124,8 +124,8 @@ impl Route {
         if std::mem::take(&mut self.has_moved) {
             return self.reset_backoff();
         }
-        let doubled = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        self.backoff = if lasted > BACKOFF_MAX { BACKOFF_MIN } else { doubled };
+        let doubled = BACKOFF.after(self.backoff);
+        self.backoff = if lasted > BACKOFF.max { BACKOFF.min } else { doubled };
         // Jitter keeps links that failed together from reconnecting together.
         let pause = self.backoff.mul_f64(rand::random_range(0.5..1.0));
         tokio::select! {
@@ -178,7 +178,7 @@ mod tests {
             sleep(Duration::from_secs(1)).await;
             network.send_replace(vec![source]);
         };
-        route.backoff = BACKOFF_MAX;
+        route.backoff = BACKOFF.max;
         let began = Instant::now();
         tokio::join!(route.pause(Duration::ZERO), change_in_a_second(ELSEWHERE));
         assert_eq!(began.elapsed(), Duration::from_secs(1));

@@ -14,13 +14,13 @@ use futures_util::future::BoxFuture;
 use macula::data_dir::file::replace_unsynced;
 use macula::pubsub::{DeferredValue, SubscribeOptions};
 use macula::{Answer, Message, Name, Node};
+use macula_proto::Backoff;
 use tokio::time::Instant;
 
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 
 /// Bounds of the interval between lookups on one connection. It doubles after each incomplete lookup.
-const INTERVAL_MIN: Duration = Duration::from_secs(5);
-const INTERVAL_MAX: Duration = Duration::from_secs(600);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 
 /// The state of a link's transfer of retained values.
 pub(crate) struct Snapshot {
@@ -54,7 +54,7 @@ impl Snapshot {
             needs_lookup: is_owed,
             lookup: None,
             not_before: Instant::now(),
-            interval: INTERVAL_MIN,
+            interval: BACKOFF.min,
             values: BTreeMap::new(),
             deferred: BTreeMap::new(),
             loading: None,
@@ -95,7 +95,7 @@ impl Snapshot {
         self.deferred = deferred;
         self.loading = None;
         self.needs_lookup = !is_complete;
-        self.interval = if is_complete { INTERVAL_MIN } else { (self.interval * 2).min(INTERVAL_MAX) };
+        self.interval = if is_complete { BACKOFF.min } else { BACKOFF.after(self.interval) };
         self.not_before = Instant::now() + self.interval;
     }
 
@@ -119,7 +119,7 @@ impl Snapshot {
                 if loaded.is_err() {
                     // A new lookup sends all values again, so let this transfer finish first.
                     self.needs_lookup = true;
-                    self.not_before = Instant::now() + INTERVAL_MAX;
+                    self.not_before = Instant::now() + BACKOFF.max;
                 }
                 self.values.extend(loaded.ok().flatten().map(|message| (topic, message)));
             }

@@ -15,7 +15,7 @@ use macula::{Error, Message};
 use macula_proto::report;
 use tokio::time::Instant;
 
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 use crate::path::Stamp;
 use crate::progress::spans_of;
 use crate::status::SubscriptionRef;

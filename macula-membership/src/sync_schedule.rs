@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use macula_proto::{NodeId, Timestamp};
+use macula_proto::{Backoff, NodeId, Timestamp};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -36,9 +36,7 @@ const UNSCALED_MEMBERS: usize = 32;
 const MISMATCHES_MIN: u32 = 2;
 
 /// Bounds of the delay between syncs that leave the hashes different, which doubles each time.
-const REPAIR_DELAY_MIN: Duration = Duration::from_secs(15);
-
-const REPAIR_DELAY_MAX: Duration = Duration::from_secs(3_600);
+const REPAIR_BACKOFF: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(3_600));
 
 #[derive(Debug)]
 pub(crate) struct SyncSchedule {
@@ -139,7 +137,7 @@ impl SyncSchedule {
             self.repair_delay = Duration::ZERO;
             self.repair_at = now;
         } else if is_due {
-            self.repair_delay = (self.repair_delay * 2).clamp(REPAIR_DELAY_MIN, REPAIR_DELAY_MAX);
+            self.repair_delay = REPAIR_BACKOFF.after(self.repair_delay);
             self.repair_at = now + self.repair_delay;
         }
         is_due

@@ -13,9 +13,9 @@ use tokio::task::spawn_blocking;
 use crate::bindings::{Bindings, check_plugin_name};
 use crate::catalog::{self, Entries};
 use crate::deployment::{Deployment, ModuleHash, Release, is_mesh_closed, is_revoked};
-use crate::host::Shared;
 use crate::runner::{self, environment};
 use crate::sandbox::{Guest, Limits, Module};
+use crate::shared::Shared;
 use crate::storage::Record;
 
 /// Versions from here on are not continued unless they are trusted, so that a forged one cannot exhaust the range.

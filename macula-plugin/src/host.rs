@@ -1,7 +1,6 @@
-//! The host that is attached to a node, and the data that its parts share.
+//! The host that is attached to a node.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,25 +8,22 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::plugin::{LogLine, PluginError, PluginHost, PluginInfo, PluginSpec, PluginStatus, Rejection};
 use macula::pubsub::Payload;
-use macula::{Name, Node, NodeId, WeakNode};
+use macula::{Name, Node, NodeId};
 use macula_proto::erase::boxed;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
-use tokio::sync::{Notify, oneshot};
-use tokio::task::spawn_blocking;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::deploy::{self, Change};
-use crate::monitor::Monitor;
 use crate::sandbox::{Input, Sender};
-use crate::storage::{Records, Storage};
+use crate::shared::Shared;
+use crate::storage::Storage;
 use crate::{metrics, reconciler, remote_logs};
 
 /// Maximum time that [`open`] waits for the stored plugins to start.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-
-pub(crate) const NO_DATA_DIR: &str = "plugins need a data directory, and this node has none";
 
 /// Attaches a plugin host to `node`, or returns the one that is attached already.
 ///
@@ -52,55 +48,6 @@ pub async fn open(node: &Node) -> Arc<dyn PluginHost> {
         let _ = timeout(START_TIMEOUT, has_started).await;
     }
     node.operator().plugins().expect("a host was attached").clone()
-}
-
-pub(crate) struct Shared {
-    node: WeakNode,
-    pub(crate) storage: Option<Storage>,
-    /// Locked while the records are being saved.
-    pub(crate) records: tokio::sync::Mutex<Records>,
-    /// The plugins that are assigned to this node.
-    pub(crate) monitors: RwLock<BTreeMap<String, Arc<Monitor>>>,
-    /// The reconciler's own problems, each with a fix.
-    pub(crate) problems: Mutex<Vec<(String, String)>>,
-    /// Held while this node makes a deployment.
-    pub(crate) deploying: tokio::sync::Mutex<()>,
-    /// Wakes the reconciler.
-    pub(crate) changed: Arc<Notify>,
-    pub(crate) stop: CancellationToken,
-    pub(crate) stopped: CancellationToken,
-}
-
-impl Shared {
-    /// Returns a handle that does not keep the node running.
-    pub(crate) fn node(&self) -> Result<Node, PluginError> {
-        self.node.upgrade().ok_or_else(|| PluginError::Unavailable(macula::Error::Closed.to_string()))
-    }
-
-    /// Accesses the disk without blocking the runtime.
-    pub(crate) async fn on_disk<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(Storage) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let storage = self.storage.clone().ok_or_else(|| io::Error::other(NO_DATA_DIR))?;
-        spawn_blocking(move || work(storage)).await?
-    }
-
-    pub(crate) fn statuses(&self) -> BTreeMap<String, PluginStatus> {
-        let node_name = self.node().map(|node| node.name()).unwrap_or_default();
-        self.monitors
-            .read()
-            .iter()
-            .map(|(name, monitor)| (name.clone(), monitor.status(&node_name)))
-            .collect()
-    }
-
-    pub(crate) fn logs(&self, name: &str) -> Result<Vec<LogLine>, PluginError> {
-        let lines = self.monitors.read().get(name).map(|monitor| monitor.lines());
-        lines.ok_or_else(|| {
-            PluginError::NotFound(format!("plugin `{}` is not assigned to that node", name.escape_debug()))
-        })
-    }
 }
 
 struct Host(Arc<Shared>);

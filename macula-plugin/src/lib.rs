@@ -41,6 +41,7 @@ mod reconciler;
 mod remote_logs;
 mod runner;
 pub mod sandbox;
+mod shared;
 mod storage;
 mod sys;
 

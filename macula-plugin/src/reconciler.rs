@@ -22,9 +22,9 @@ use tokio::time::sleep;
 use self::tasks::{CatalogFollower, Download, Reporter, Task};
 use crate::catalog::{self, Entries};
 use crate::deployment::{Deployment, ModuleHash, is_mesh_closed, is_revoked};
-use crate::host::{NO_DATA_DIR, Shared};
 use crate::monitor::Monitor;
 use crate::runner::{self, Runner};
+use crate::shared::{NO_DATA_DIR, Shared};
 use crate::storage::{Record, Records, Version};
 
 /// Interval at which certificates and the policy are checked again.

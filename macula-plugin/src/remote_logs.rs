@@ -8,7 +8,7 @@ use macula::plugin::{LogLine, PluginError};
 use macula::rpc::CallError;
 use macula::{Call, CallRequest, Decode as _, Error, HandlerError, Json, Node, NodeId, Registration, reply};
 
-use crate::host::Shared;
+use crate::shared::Shared;
 
 const FORBIDDEN: u32 = 403;
 const NOT_FOUND: u32 = 404;

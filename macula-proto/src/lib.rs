@@ -26,6 +26,7 @@
 //!
 //! This crate must not depend on sockets, tasks or any particular policy.
 
+mod backoff;
 mod causes;
 mod clock;
 mod contact;
@@ -69,6 +70,7 @@ pub mod wire {
     }
 }
 
+pub use backoff::Backoff;
 pub use clock::{Clock, PublicationTime, SystemClock, Timestamp, UnixMillis};
 pub use contact::{Contact, ContactError, decode_addrs, encode_addrs};
 pub use event::{Events, LayerEvent, Severity};

@@ -5,6 +5,7 @@ pub(crate) mod cache;
 pub(crate) mod caller;
 pub(crate) mod fast_path;
 pub(crate) mod limits;
+pub(crate) mod opened;
 pub(crate) mod providers;
 pub(crate) mod reply_cache;
 pub(crate) mod request;

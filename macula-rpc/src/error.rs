@@ -8,7 +8,7 @@ use macula_dht::DirectoryError;
 use macula_proto::{Forbidden, Name, NodeId, Realm};
 use macula_transport::TransportError;
 
-use crate::{CallRequest, HeadersError};
+use crate::header_limits::HeadersError;
 
 /// An error from a call. [`may_have_run`](Self::may_have_run) reports whether a handler may have started.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -160,29 +160,6 @@ impl CallError {
             Self::Deadline { .. } => "deadline",
             Self::Overloaded { .. } => "overloaded",
         }
-    }
-}
-
-impl CallError {
-    /// Builds the error for a call that no provider accepted. A refusal takes precedence over a connection
-    /// failure because it is more informative.
-    pub(crate) fn not_accepted(request: &CallRequest, causes: Vec<Attempt>) -> Self {
-        let procedure = request.procedure.clone();
-        if causes.iter().any(|attempt| matches!(attempt.cause, Cause::Overloaded)) {
-            return Self::Overloaded { procedure, causes };
-        }
-        if causes.iter().any(|attempt| attempt.cause.may_have_run()) {
-            return Self::NoProviderReachable { procedure, causes };
-        }
-        for attempt in &causes {
-            if let Cause::Forbidden(text) = &attempt.cause {
-                return Self::Forbidden { provider: attempt.provider, text: text.clone() };
-            }
-        }
-        if causes.iter().all(|attempt| matches!(attempt.cause, Cause::UnknownProcedure)) {
-            return Self::UnknownProcedure { realm: request.realm.clone(), procedure };
-        }
-        Self::NoProviderReachable { procedure, causes }
     }
 }
 

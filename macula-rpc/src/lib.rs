@@ -108,6 +108,7 @@ mod delivery_test;
 mod error;
 #[cfg(test)]
 mod fault_points_test;
+mod header_limits;
 #[cfg(any(test, feature = "testing"))]
 mod memory;
 #[cfg(test)]
@@ -124,14 +125,17 @@ mod server;
 mod suspects_test;
 
 pub use client::caller::Caller;
-pub use client::request::{
-    CONTENT_TYPE_BYTES_MAX, Caching, CallRequest, HEADER_NAME_BYTES_MAX, HEADER_VALUE_BYTES_MAX,
-    HEADERS_BYTES_MAX, HEADERS_MAX, Headers, HeadersError, Reply,
-};
+pub use client::request::{Caching, CallRequest, Headers, Reply};
 pub use client::strategy::{Candidate, Strategy};
 pub use client::stream::{PartError, PartSender, ResultStream};
 pub use config::RpcConfig;
 pub use error::{Attempt, CallError, Cause, HandlerError, RegisterError};
+pub use header_limits::CONTENT_TYPE_BYTES_MAX;
+pub use header_limits::HEADER_NAME_BYTES_MAX;
+pub use header_limits::HEADER_VALUE_BYTES_MAX;
+pub use header_limits::HEADERS_BYTES_MAX;
+pub use header_limits::HEADERS_MAX;
+pub use header_limits::HeadersError;
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryRpc, MemoryRpcNetwork};
 pub use metrics::{Outcome, RpcMetrics};

@@ -18,8 +18,8 @@ use rand::rngs::StdRng;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::attempt::Opened;
 use crate::client::limits::CallLimits;
+use crate::client::opened::Opened;
 use crate::client::providers::Providers;
 use crate::client::reply_cache::ReplyCache;
 use crate::client::responses::Event;

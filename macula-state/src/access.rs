@@ -14,10 +14,11 @@ use macula_transport::Transport;
 
 use super::codec::DecodeError;
 use super::message::Message;
-use super::object::{Kind, ObjectId};
+use super::object::ObjectId;
 use super::outdated::without_long_names;
 use super::placement::ReplicaNode;
 use super::service::{RealmState, SharedState};
+use crate::content::Kind;
 
 impl<T: Transport> SharedState<T> {
     /// Checks that `peer` may read and modify an object.

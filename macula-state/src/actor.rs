@@ -1,9 +1,12 @@
 //! Actors and dots. An actor identifies the author of an update, and a dot identifies the update itself.
 
+use std::collections::BTreeSet;
+
 use macula_proto::NodeId;
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::generation::Generation;
+use crate::generation::{NAMES, NODES};
 
 /// The author of an update: one run of a node (from start to shutdown) within one [`Generation`].
 ///
@@ -102,5 +105,20 @@ impl Decode for Dot {
         } else {
             Err(DecodeError("dot sequence number out of range"))
         }
+    }
+}
+
+impl Generation {
+    /// Returns the latest causally stable generation given an object's actors, or the default if there is
+    /// none.
+    pub(crate) fn settled(actors: impl Iterator<Item = Actor>) -> Self {
+        let mut runs: Vec<_> = actors.map(|actor| (actor.generation(), actor)).collect();
+        runs.sort_unstable();
+        runs.dedup();
+        let mut nodes = BTreeSet::new();
+        let by_node = runs.iter().rev().filter(|(_, actor)| nodes.insert(actor.node)).nth(NODES - 1);
+        let by_name = runs.iter().rev().nth(NAMES - 1);
+        let latest = by_node.max(by_name).map_or(0, |(generation, _)| generation.0);
+        Self(latest.saturating_sub(2))
     }
 }

@@ -8,10 +8,11 @@ use macula_proto::NodeId;
 
 use super::blob_store::BlobKey;
 use super::follow::EXPIRY_GRACE;
-use super::object::{Content, Kind, ObjectId};
+use super::object::ObjectId;
 use super::object_table::ObjectTable;
 use super::replica::Replica;
 use crate::blob_store::BlobRef;
+use crate::content::{Content, Kind};
 use crate::now::Now;
 use crate::shard::Shard;
 

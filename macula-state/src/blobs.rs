@@ -23,9 +23,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::blob_index::BlobRecord;
 use super::blob_transfer::TransferError;
-use super::object::{Kind, ObjectId};
+use super::object::ObjectId;
 use super::sealed::{SEAL_TIMEOUT, Written};
 use super::service::{RealmState, SharedState};
+use crate::content::Kind;
 use crate::error::{Result, StateError};
 
 /// Maximum size of a blob, in bytes.

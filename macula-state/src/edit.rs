@@ -23,12 +23,12 @@ use super::codec::{Encode as _, Reader};
 use super::context::CausalContext;
 use super::counter::{OutOfRange, clamp};
 use super::generation::Generation;
-use super::object::{Content, DeltaPayload, Kind};
-use super::rows::{Key, Leaf, Row, Rows};
+use super::rows::Rows;
 use super::rows_delta::{RowChange, RowsDelta};
 use super::stamp::Stamp;
+use crate::content::{Content, DeltaPayload, Kind, horizon};
 use crate::limits::{DEPTH_MAX, ELEMENT_BYTES_MAX, FIELD_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::object::horizon;
+use crate::row::{Key, Leaf, Row};
 
 /// Maximum number of concurrent values in a register. The oldest values are dropped when this limit or
 /// `VALUES_BYTES_MAX` is exceeded.

@@ -39,7 +39,7 @@ impl Expiries {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::object::Kind;
+    use crate::content::Kind;
 
     #[test]
     fn rewritten_value_has_one_expiry_entry() {

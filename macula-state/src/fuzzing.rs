@@ -6,8 +6,9 @@ use macula_proto::{Frame, UnixMillis};
 use super::codec::{Decode as _, Encode as _, Reader};
 use super::edit::view;
 use super::message::Message;
-use super::object::{Delta, Kind, Object};
+use super::object::{Delta, Object};
 use super::store::read_object;
+use crate::content::Kind;
 
 /// Decodes a frame as a shared state message, and returns whether it is valid.
 ///

@@ -24,21 +24,18 @@
 //! for generations that both sides have compacted. Increments are also lost if they come from a node whose
 //! clock is months behind and that has not seen the counter before.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_proto::UnixMillis;
-
-use super::actor::Actor;
 
 /// Length of a generation.
 const PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
 /// Number of distinct nodes that must have modified an object at least two generations later for a generation
 /// to be stable. One is not enough, because its clock could be wrong.
-const NODES: usize = 3;
+pub(crate) const NODES: usize = 3;
 /// Number of distinct actors that make a generation stable, even if they belong to fewer nodes.
-const NAMES: usize = 64;
+pub(crate) const NAMES: usize = 64;
 
 /// A 30-day period, numbered from the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,19 +55,6 @@ impl Generation {
     pub(crate) fn expired_for(self, now: UnixMillis) -> Option<Duration> {
         let end = PERIOD * (u32::from(self.0) + 1);
         Duration::from_millis(now.0).checked_sub(end)
-    }
-
-    /// Returns the latest causally stable generation given an object's actors, or the default if there is
-    /// none.
-    pub(crate) fn settled(actors: impl Iterator<Item = Actor>) -> Self {
-        let mut runs: Vec<_> = actors.map(|actor| (actor.generation(), actor)).collect();
-        runs.sort_unstable();
-        runs.dedup();
-        let mut nodes = BTreeSet::new();
-        let by_node = runs.iter().rev().filter(|(_, actor)| nodes.insert(actor.node)).nth(NODES - 1);
-        let by_name = runs.iter().rev().nth(NAMES - 1);
-        let latest = by_node.max(by_name).map_or(0, |(generation, _)| generation.0);
-        Self(latest.saturating_sub(2))
     }
 }
 

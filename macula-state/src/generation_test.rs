@@ -8,8 +8,10 @@ use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
+use crate::actor::Actor;
+use crate::content::{Content, Kind};
 use crate::edit::{Edit, View, view};
-use crate::object::{Content, Kind, Object};
+use crate::object::Object;
 
 const KINDS: [Kind; 3] = [Kind::Counter, Kind::Set, Kind::Map];
 const DAY: u64 = 86_400_000;

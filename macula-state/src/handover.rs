@@ -22,11 +22,12 @@ use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
 use super::message::Message;
-use super::object::{Delta, DeltaPayload, ObjectId};
+use super::object::{Delta, ObjectId};
 use super::object_table::tag;
 use super::placement::REPLICATION_FACTOR;
 use super::replica::Replica;
 use super::rows_delta::RowsDelta;
+use crate::content::DeltaPayload;
 use crate::error::{HandoverCause, HandoverError};
 use crate::now::Now;
 use crate::object_table::{ObjectTable, part_of};

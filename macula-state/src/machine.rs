@@ -15,9 +15,9 @@ use super::message::Message;
 use super::object::ObjectId;
 use super::placement::ReplicaNode;
 use super::replica::Replica;
-use super::rows::{Key, Row};
 use super::store::restore;
 use crate::now::Now;
+use crate::row::{Key, Row};
 use crate::saved::Saved;
 
 /// Memory limit for the objects of one state machine, in bytes.

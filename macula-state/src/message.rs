@@ -8,11 +8,12 @@ use macula_proto::{Frame, FrameKind, ProtoError, Realm};
 use super::buckets::{BUCKETS, Buckets};
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::context::CausalContext;
-use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
-use super::rows::Key;
+use super::object::{Delta, Object, ObjectId};
 use super::search::{Search, SearchPage};
 use super::stamp::Stamp;
+use crate::content::{Content, DeltaPayload, Kind};
 use crate::object::has_long_name;
+use crate::row::Key;
 use crate::shard::{PARTS, SHARDS, Shard};
 
 /// Maximum number of entries in any list of a message.

@@ -1,8 +1,8 @@
 use macula_proto::{FrameDecoder, UnixMillis};
 
 use super::super::edit::{View, view};
-use super::super::object::Kind;
 use super::*;
+use crate::content::Kind;
 
 /// Decodes the messages in `docs/vectors/state.txt`, with their realms.
 fn vectors() -> Vec<(String, Message)> {

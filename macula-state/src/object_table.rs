@@ -9,11 +9,11 @@ use macula_proto::UnixMillis;
 use super::actor::{Actor, mix};
 use super::codec::{DecodeError, Encode as _};
 use super::edit::{Edit, EditError, shed};
-use super::object::{Content, Delta, DeltaPayload, Joined, Object, ObjectId};
-use super::rows::Key;
+use super::object::{Delta, Joined, Object, ObjectId};
+use crate::content::{Content, DeltaPayload, Kind};
 use crate::now::Now;
-use crate::object::Kind;
-use crate::saved::{Head, Saved};
+use crate::row::Key;
+use crate::saved::{Head, SaveNumber, Saved};
 use crate::shard::{PARTS, SHARDS, Shard};
 
 /// Size at which a write batch is cut off. The table is locked while a batch is being encoded.
@@ -47,9 +47,6 @@ struct Unsaved {
     /// Whether the stored object is replaced entirely.
     is_new: bool,
 }
-
-/// Sequence number of a change within this process, starting at 1.
-pub(crate) type SaveNumber = u64;
 
 #[derive(Debug)]
 pub(crate) struct ObjectTable {

@@ -12,7 +12,8 @@ use super::*;
 use crate::actor::Dot;
 use crate::buckets::Buckets;
 use crate::edit::{View, view};
-use crate::rows::Leaf;
+use crate::row::Leaf;
+use crate::rows::Rows;
 use crate::rows_delta::{Range, RowChange};
 
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);

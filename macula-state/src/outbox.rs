@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::message::Message;
-use super::object::{Delta, DeltaPayload, ObjectId};
+use super::object::{Delta, ObjectId};
+use crate::content::DeltaPayload;
 
 /// Maximum size of a coalesced delta.
 const COALESCED_BYTES_MAX: usize = 256 << 10;

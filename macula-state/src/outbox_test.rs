@@ -3,8 +3,9 @@ use macula_proto::UnixMillis;
 
 use super::*;
 use crate::actor::Actor;
+use crate::content::Kind;
 use crate::edit::Edit;
-use crate::object::{Kind, Object};
+use crate::object::Object;
 use crate::shard::Shard;
 
 const ME: Actor = Actor { node: 1, run: 1 };

@@ -56,8 +56,8 @@ impl<T: Transport> SharedState<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::object::Kind;
     use super::*;
+    use crate::content::Kind;
     use crate::object::ObjectId;
 
     #[test]

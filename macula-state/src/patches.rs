@@ -6,7 +6,7 @@ use bytes::Bytes;
 use macula_proto::Realm;
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
-use super::rows::Key;
+use crate::row::Key;
 use crate::saved::{Head, Saved, prefix};
 
 /// The patch of each object, by its key in the database.

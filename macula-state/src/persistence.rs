@@ -27,13 +27,12 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::object::ObjectId;
-use super::object_table::SaveNumber;
 use super::replica::Replica;
 use super::service::{RealmState, SharedState};
 use super::store::{Loaded, StateStoreError};
 use crate::error::StateError;
 use crate::outbox::Durability;
-use crate::saved::Saved;
+use crate::saved::{SaveNumber, Saved};
 
 /// Initial delay before retrying a failed write. It doubles after each failure, up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

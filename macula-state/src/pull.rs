@@ -17,12 +17,13 @@ use super::anti_entropy::IDLE_TIMEOUT;
 use super::buckets::{BUCKETS, Buckets};
 use super::context::CausalContext;
 use super::message::{CHANGE_BYTES_MAX, Message};
-use super::object::{Content, Delta, DeltaPayload, ObjectId};
+use super::object::{Delta, ObjectId};
 use super::replica::Replica;
-use super::rows::Key;
 use super::rows_delta::{Range, RowsDelta};
 use super::stamp::Stamp;
+use crate::content::{Content, DeltaPayload};
 use crate::now::Now;
+use crate::row::Key;
 use crate::shard::{SHARDS, Shard};
 
 /// Maximum memory size of the rows in one chunk.

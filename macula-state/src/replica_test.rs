@@ -10,9 +10,9 @@ use rand::seq::IndexedRandom as _;
 use super::*;
 use crate::actor::Actor;
 use crate::codec::Decode as _;
+use crate::content::Kind;
 use crate::edit::{View, view};
 use crate::machine::{StateDisk, StateMachine};
-use crate::object::Kind;
 use crate::peer_queues::QUEUED_BYTES_MAX;
 
 #[path = "cache_test.rs"]

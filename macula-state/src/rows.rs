@@ -21,10 +21,7 @@
 //! Updates do not scan the set, except once per [`Generation`] to prune actors without live dots.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::size_of;
 use std::ops::Bound;
-
-use bytes::Bytes;
 
 use super::actor::{Actor, Dot};
 use super::buckets::{BUCKETS, Buckets, bucket_of};
@@ -32,72 +29,7 @@ use super::context::CausalContext;
 use super::counter::{Count, OutOfRange, check_range};
 use super::generation::Generation;
 use super::rows_delta::{Range, RowChange, RowsDelta};
-use super::stamp::Stamp;
-
-pub(crate) type Key = Bytes;
-
-/// The payload of one dot in a row.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Leaf {
-    /// Membership of a set element.
-    Present,
-    /// A register value.
-    Value(Box<Value>),
-    /// The counter totals of one run of a node.
-    Count(Box<Count>),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Value {
-    pub(crate) stamp: Stamp,
-    pub(crate) bytes: Bytes,
-}
-
-impl Leaf {
-    pub(crate) fn value(stamp: Stamp, bytes: Bytes) -> Self {
-        Self::Value(Box::new(Value { stamp, bytes }))
-    }
-
-    pub(crate) fn count(&self) -> Option<Count> {
-        if let Self::Count(count) = self { Some(**count) } else { None }
-    }
-}
-
-/// The entries of one key, sorted by dot. Empty rows are not stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Row(pub(crate) Vec<(Dot, Leaf)>);
-
-impl Row {
-    pub(crate) fn dots(&self) -> impl Iterator<Item = Dot> {
-        self.0.iter().map(|(dot, _)| *dot)
-    }
-
-    pub(crate) fn has(&self, dot: &Dot) -> bool {
-        self.0.binary_search_by_key(dot, |(dot, _)| *dot).is_ok()
-    }
-
-    /// Returns the exact value of a counter, which may exceed the range of `i64`.
-    pub(crate) fn counted(&self) -> i128 {
-        self.0.iter().filter_map(|(_, leaf)| leaf.count()).map(Count::exact).sum()
-    }
-
-    fn digest(&self) -> u64 {
-        self.dots().fold(0, |sum, dot| sum.wrapping_add(dot.digest()))
-    }
-
-    /// Returns the approximate memory size including the key, which is also an upper bound on the encoded
-    /// size.
-    pub(crate) fn bytes(&self, key: &Key) -> usize {
-        const ROW_BYTES: usize = 3 * size_of::<Key>() + 2 * size_of::<Row>();
-        let content = |(_, leaf): &(Dot, Leaf)| match leaf {
-            Leaf::Present => 0,
-            Leaf::Value(value) => size_of::<Value>() + value.bytes.len(),
-            Leaf::Count(_) => size_of::<Count>(),
-        };
-        let contents = self.0.iter().map(|one| size_of::<(Dot, Leaf)>() + content(one)).sum::<usize>();
-        ROW_BYTES + key.len() + contents
-    }
-}
+use crate::row::{Key, Leaf, Row};
 
 /// A replica of a set or a map.
 #[derive(Clone, Debug, Default)]

@@ -12,9 +12,9 @@ use super::buckets::Buckets;
 use super::codec::{Decode, DecodeError, Encode, Reader, sorted};
 use super::context::CausalContext;
 use super::counter::Count;
-use super::rows::{Key, Leaf, Row, Value};
 use super::stamp::Stamp;
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::row::{Key, Leaf, Row, Value};
 
 /// Size above which a delta is split.
 const CHUNK_BYTES_MAX: usize = 256 << 10;

@@ -5,8 +5,7 @@ use macula_proto::Realm;
 
 use crate::codec::Encode as _;
 use crate::object::ObjectId;
-use crate::object_table::SaveNumber;
-use crate::rows::Key;
+use crate::row::Key;
 use crate::stamp::Stamp;
 
 #[derive(Debug)]
@@ -41,3 +40,6 @@ impl Saved {
 pub(super) fn prefix(realm: &Realm) -> Vec<u8> {
     Bytes::copy_from_slice(realm.as_str().as_bytes()).to_bytes().into()
 }
+
+/// Sequence number of a change within this process, starting at 1.
+pub(crate) type SaveNumber = u64;

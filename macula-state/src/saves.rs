@@ -3,9 +3,10 @@
 use macula_proto::NodeId;
 
 use crate::message::Message;
-use crate::object_table::{ObjectTable, SaveNumber};
+use crate::object_table::ObjectTable;
 use crate::outbox::Durability;
 use crate::peer_queues::PeerQueues;
+use crate::saved::SaveNumber;
 
 /// Maximum number of acknowledgements waiting for a disk write.
 const SAVES_MAX: usize = 10_000;

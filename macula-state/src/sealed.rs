@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::actor::Actor;
 use super::message::Message;
-use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
+use super::object::{Delta, Object, ObjectId};
 use super::register::Register;
 use super::replica::Replica;
 use super::search::SearchScope;
@@ -26,9 +26,9 @@ use super::service::{RealmState, SharedState};
 use super::stamp::Stamp;
 use super::write_acks::WriteId;
 use crate::blob_store::BlobRef;
+use crate::content::{Content, DeltaPayload, Kind, horizon};
 use crate::error::{Result, StateError};
 use crate::now::Now;
-use crate::object::horizon;
 use crate::outbox::Durability;
 use crate::shard::Shard;
 

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
-use super::object::{Delta, Kind, ObjectId};
+use super::object::{Delta, ObjectId};
+use crate::content::Kind;
 use crate::shard::Shard;
 
 /// Maximum number of objects in one page of results.

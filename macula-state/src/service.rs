@@ -21,13 +21,14 @@ use super::handover::Handover;
 use super::inbound::VerificationBatch;
 use super::listing::SearchRequests;
 use super::metrics::StateMetrics;
-use super::object::{Content, Kind, ObjectId};
+use super::object::ObjectId;
 use super::outbound::PeerLink;
 use super::persistence::{Progress, Saving};
 use super::placement::{REPLICATION_FACTOR, ReplicaNode};
 use super::replica::{LocalWrite, Replica};
 use super::sealed::Proofs;
 use super::store::StateStore;
+use crate::content::{Content, Kind};
 use crate::error::{HandoverCause, HandoverError, Result, StateError};
 use crate::now::Now;
 

@@ -42,12 +42,14 @@ use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::context::CausalContext;
 use super::counter::Counter;
 use super::journal::{Journal, JournalId};
-use super::object::{Content, Kind, Object, ObjectId};
+use super::object::{Object, ObjectId};
 use super::patches::{Patch, Patches};
 use super::register::Register;
-use super::rows::{Key, Row, Rows};
+use super::rows::Rows;
 use super::stamp::Stamp;
+use crate::content::{Content, Kind};
 use crate::outbox::Durability;
+use crate::row::{Key, Row};
 use crate::saved::{Saved, prefix};
 
 #[cfg(test)]

@@ -14,11 +14,11 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp, UnixMillis};
 
 use super::actor::Actor;
-use super::object::{Delta, DeltaPayload, Kind, Object, ObjectId};
+use super::object::{Delta, Object, ObjectId};
 use super::replica::Replica;
 use super::stamp::{AHEAD_MAX, Stamp};
+use crate::content::{DeltaPayload, Kind, PLAUSIBLE_TIME_MIN, horizon};
 use crate::now::Now;
-use crate::object::{PLAUSIBLE_TIME_MIN, horizon};
 use crate::object_table::ObjectTable;
 use crate::shard::Shard;
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
 
-use super::object::{Delta, Kind, ObjectId};
+use super::object::{Delta, ObjectId};
 use super::replica::Replica;
+use crate::content::Kind;
 use crate::now::Now;
 use crate::outbox::Durability;
 use crate::placement::Placement;

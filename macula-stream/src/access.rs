@@ -90,35 +90,6 @@ impl Subscriber<'_> {
     }
 }
 
-impl Shared {
-    /// Returns the party that receives a destination's messages.
-    pub(crate) fn subscriber<'a>(&'a self, destination: &'a Destination, realm: &'a Realm) -> Subscriber<'a> {
-        Subscriber {
-            gate: &*self.gate,
-            node: destination.target().map_or(self.me, |(node, _)| node),
-            realm,
-            is_proxy: destination.definition.is_proxy(),
-            user: &destination.user,
-        }
-    }
-
-    /// Fails if the policy allows no topic of a subscription.
-    pub(crate) fn check_subscription(&self, destination: &Destination) -> Result<(), Forbidden> {
-        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
-        let subscriber = self.subscriber(destination, &realm);
-        let mut patterns = destination.definition.patterns.iter();
-        match patterns.next() {
-            None if destination.is_local() => Ok(()),
-            // A proxy withdraws the patterns that its policy forbids, but their messages are still queued.
-            None => subscriber.may_read("#", Scope::Any),
-            Some(first) => subscriber.may_store(first, Scope::Any).or_else(|forbidden| {
-                let is_allowed = |pattern: &String| subscriber.may_store(pattern, Scope::Any).is_ok();
-                if patterns.any(is_allowed) { Ok(()) } else { Err(forbidden) }
-            }),
-        }
-    }
-}
-
 impl ReadRights {
     /// Evaluates the policy again if that is necessary. Fails if it forbids the whole subscription.
     pub(crate) fn refresh(&mut self, shared: &Shared, reader: ReaderId) -> Result<(), Forbidden> {

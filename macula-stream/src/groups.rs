@@ -19,7 +19,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::metrics::DropReason;
+use crate::drop_reason::DropReason;
+use crate::names::backlog_name;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, Refusal};
 use crate::{Delivery, DurableError, DurableSubscription, OutboxPosition, Outgoing};
@@ -76,11 +77,6 @@ struct Redelivery {
     group: Group,
     /// Messages that have been read but not taken by a member, oldest first.
     window: VecDeque<Message>,
-}
-
-/// Returns the name under which operators see a group's backlog, or `None` if it would be invalid.
-pub(crate) fn backlog_name(group: &Group) -> Option<Name> {
-    format!("group.{group}").parse().ok()
 }
 
 impl GroupBacklogs {

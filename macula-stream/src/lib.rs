@@ -44,12 +44,14 @@ mod boundary;
 mod clock;
 mod config;
 mod deprecated;
+mod drop_reason;
 mod error;
 mod forward;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod groups;
+mod inspection;
 mod interest;
 mod live_copies;
 mod maintenance;
@@ -69,12 +71,13 @@ mod unclaimed;
 
 pub use backlog::{Backlog, LogUsage, Loss, Parked};
 pub use config::{DurableConfig, Limits, Storage};
+pub use drop_reason::DropReason;
 pub use error::DurableError;
 pub use groups::GroupMessage;
 pub use interest::SUBSCRIPTIONS_MAX;
 pub use macula_pubsub::WhenFull;
 pub use message::{Exemption, Outgoing};
-pub use metrics::{DropReason, DurableMetrics};
+pub use metrics::DurableMetrics;
 pub use names::{CAPTURE_PREFIX, GATEWAY_SUBSCRIPTION, LINK_PREFIX};
 pub use position::{DurableCopy, OutboxPosition};
 pub use publish::{Placement, Recorded};

@@ -1,6 +1,7 @@
 //! The subscription names that other components own, and the commands that resolve their backlogs.
 
-use macula_proto::NodeId;
+use macula_proto::{Name, NodeId};
+use macula_pubsub::Group;
 
 /// Name of the subscription that holds the messages for a proxy's persistent sessions.
 pub const GATEWAY_SUBSCRIPTION: &str = "gateway-sessions";
@@ -34,4 +35,9 @@ pub(crate) fn remedy(name: &str, owner: &NodeId, realm: &str) -> String {
             "start its consumer, or delete it with `macula_ctl durable delete {name} --owner {owner}{realm}`"
         )
     }
+}
+
+/// Returns the name under which operators see a group's backlog, or `None` if it would be invalid.
+pub(crate) fn backlog_name(group: &Group) -> Option<Name> {
+    format!("group.{group}").parse().ok()
 }

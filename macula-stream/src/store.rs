@@ -20,6 +20,7 @@
 //! The log is not a redb table, because a B-tree rewrites several pages per commit, which wears out an SD
 //! card. Here a message costs its own size in writes.
 
+mod admission;
 mod buffer;
 mod commit;
 mod disk;

@@ -10,7 +10,8 @@ use sha2::{Digest as _, Sha256};
 use webpki::EndEntityCert;
 
 use crate::claims::{Claims, ClaimsError};
-use crate::credential::{self, CredentialError, name};
+use crate::credential::error::CredentialError;
+use crate::credential::{self, name};
 use crate::hmac::MacKey;
 use crate::identity::{CertificateKey, certificate_params};
 use crate::quic::certificate::{key_and_subject, key_identifier, may_certify};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use macula_proto::{Frame, NodeId, ProtoError};
+use macula_proto::{NodeId, ProtoError};
 
 use crate::{LaneId, ResetCode};
 
@@ -172,18 +172,6 @@ pub enum Refusal {
         /// The explanation sent by the peer.
         reason: String,
     },
-}
-
-/// Errors from sending on a lane. Each variant returns the unsent frame.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum LaneError {
-    /// The queue is full.
-    #[error("the lane's queue is full")]
-    Full(Frame),
-    /// The connection is closed.
-    #[error("the lane's connection is closed")]
-    Closed(Frame),
 }
 
 /// Errors from reading or writing a stream.

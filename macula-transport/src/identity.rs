@@ -1,19 +1,18 @@
 //! A node's private key and certificate chain.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use macula_proto::{NodeId, PublicKey, SecretKey, Signer};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyIdMethod, SanType, SerialNumber};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-use crate::Refusal;
-use crate::credential::{self, CredentialError};
+use crate::credential::error::CredentialError;
 use crate::quic::certificate;
 use crate::signer::ProviderSigner;
+use crate::{Refusal, credential};
 
 /// A private key and its certificate chain, leaf first. Cheap to clone.
 ///

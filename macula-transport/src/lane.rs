@@ -7,7 +7,6 @@ use macula_proto::{Frame, Part};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::LaneError;
 use crate::batch::FrameBatch;
 
 /// Identifies one lane of a connection. Frames on a lane stay in order, and lanes do not block each other.
@@ -246,6 +245,18 @@ impl Drop for LaneQueue {
     fn drop(&mut self) {
         self.close();
     }
+}
+
+/// Errors from sending on a lane. Each variant returns the unsent frame.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LaneError {
+    /// The queue is full.
+    #[error("the lane's queue is full")]
+    Full(Frame),
+    /// The connection is closed.
+    #[error("the lane's connection is closed")]
+    Closed(Frame),
 }
 
 #[cfg(test)]

@@ -70,6 +70,7 @@ mod authority;
 mod batch;
 mod claims;
 mod clock;
+mod codes;
 #[cfg(feature = "testing")]
 pub mod conformance;
 mod credential;
@@ -104,16 +105,18 @@ pub use authority::{Authority, AuthorityError};
 pub use batch::FrameBatch;
 pub use claims::{Claims, ClaimsError};
 pub use clock::TokioClock;
-pub use credential::CredentialError;
+pub use codes::{CloseReason, ResetCode};
+pub use credential::error::CredentialError;
 #[allow(deprecated)]
 pub use deprecated::{Turn, Turns};
 pub use durations::DurationHistogram;
-pub use error::{LaneError, Refusal, StreamError, TransportError};
+pub use error::{Refusal, StreamError, TransportError};
 pub use fair_limiter::{FairLimiter, FairPermit};
 pub use host_names::remember_host_name;
 pub use identity::{
     Identity, IdentityError, certificate_name, certificates_pem, issuer_name, subject_name, version_one_key,
 };
+pub use lane::LaneError;
 pub use lane::{LaneId, LaneQueue, LaneSender, Outgoing, lane_queue};
 pub use metrics::{Dropped, TransportMetrics};
 #[cfg(feature = "testing")]
@@ -132,6 +135,5 @@ pub use rustls::pki_types::CertificateDer;
 pub use shared_task::{run_here, spawn_shared};
 pub use ticket_search::find_ticket;
 pub use transport::{
-    CloseReason, HangUp, Inbound, LaneMemory, PeerEvent, PeerInfo, ResetCode, StreamRx, StreamTx, Target,
-    Transport,
+    HangUp, Inbound, LaneMemory, PeerEvent, PeerInfo, StreamRx, StreamTx, Target, Transport,
 };

@@ -9,6 +9,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
+use crate::codes::close_label;
 use crate::quic::PathMetrics;
 use crate::{CloseReason, Refusal};
 
@@ -258,19 +259,6 @@ const fn purpose(kind: FrameKind) -> usize {
         Service::Platform if kind.0 < FrameKind::STATE.0 => 5,
         Service::Platform => 6,
         _ => 7,
-    }
-}
-
-pub(crate) const fn close_label(reason: CloseReason) -> &'static str {
-    match reason {
-        CloseReason::Idle => "idle",
-        CloseReason::Evicted => "evicted",
-        CloseReason::Shutdown => "shutdown",
-        CloseReason::TimedOut => "timed_out",
-        CloseReason::Protocol => "protocol",
-        CloseReason::Revoked => "revoked",
-        CloseReason::GivenUp => "given_up",
-        CloseReason::Lost => "lost",
     }
 }
 

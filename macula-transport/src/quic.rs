@@ -15,18 +15,21 @@
 //! ```
 
 mod accept;
+mod addresses;
 mod advertised_addrs;
 mod attempt;
 mod backoff;
 #[cfg(feature = "testing")]
 mod bare;
 pub(crate) mod certificate;
+mod certificate_warning;
 mod certify;
 mod chain;
 mod codes;
 mod config;
 mod congestion;
 mod crossing;
+pub(crate) mod crypto;
 mod dial;
 mod drain;
 mod duplicate;
@@ -39,7 +42,7 @@ mod hello;
 mod inspect;
 mod interfaces;
 #[cfg(feature = "aws-lc-rs")]
-mod key_exchange;
+pub(crate) mod key_exchange;
 mod lane;
 #[cfg(feature = "testing")]
 mod line_faults;
@@ -50,6 +53,7 @@ mod maintenance;
 mod memory_udp;
 mod order;
 mod path;
+mod peer_events;
 mod peer_refusals;
 mod pool;
 mod random_loss;
@@ -66,9 +70,11 @@ mod warning;
 #[cfg(feature = "testing")]
 pub use bare::BareQuic;
 pub use certificate::certificate_key;
+pub use certificate_warning::CertificateWarning;
 pub use certify::{Applicant, Issuer, ask_issuer};
 pub use chain::{Certified, ChainChecker};
 pub use config::{BindError, QuicConfig};
+pub(crate) use crypto::provider;
 #[cfg(feature = "tunnel")]
 pub(crate) use handshake_limit::source;
 pub use inspect::CertificateSummary;
@@ -82,10 +88,9 @@ pub use path::{IndirectReason, NetworkStatus, PathKind, PeerPath, RelayConfig, T
 pub use stream::{QuicRx, QuicTx};
 #[cfg(feature = "tunnel")]
 pub(crate) use tls::certified;
-pub(crate) use tls::provider;
 pub use transport::QuicTransport;
 pub use trust::{Trust, TrustError};
-pub use warning::{CertificateWarning, dates_warning};
+pub use warning::dates_warning;
 
 #[cfg(test)]
 pub(crate) mod testing;

@@ -4,7 +4,7 @@ use macula_proto::{Domain, PublicKey, SecretKey, Signature, Signer};
 use rustls::SignatureScheme;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-use crate::quic::tls::provider;
+use crate::quic::crypto::provider;
 
 /// A key that the TLS provider has loaded. Ed25519 is deterministic, so its signatures equal those of the
 /// [`SecretKey`].

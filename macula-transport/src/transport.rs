@@ -9,7 +9,7 @@ use std::time::Duration;
 use macula_proto::{Capabilities, Contact, Frame, NodeId, Realm, Version};
 use tokio_util::sync::CancellationToken;
 
-use crate::metrics::close_label;
+use crate::codes::{CloseReason, ResetCode};
 use crate::{FrameBatch, LaneId, LaneSender, StreamError, TransportError};
 
 /// The peer to connect to.
@@ -62,35 +62,6 @@ pub struct PeerInfo {
     pub frames_received: u64,
 }
 
-/// The reason why a connection closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum CloseReason {
-    /// The connection carried no application frames for the idle timeout.
-    Idle,
-    /// The connection was evicted from a full pool, superseded by another, or replaced after a certificate
-    /// change.
-    Evicted,
-    /// One side shut down gracefully.
-    Shutdown,
-    /// The peer stopped answering.
-    TimedOut,
-    /// The peer violated the protocol.
-    Protocol,
-    /// The peer's certificate was revoked.
-    Revoked,
-    /// One side declared the other dead through [`HangUp`].
-    GivenUp,
-    /// The connection was reset or failed in the network.
-    Lost,
-}
-
-impl fmt::Display for CloseReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(close_label(*self))
-    }
-}
-
 /// A change in the set of connected peers.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -104,21 +75,6 @@ pub enum PeerEvent {
         /// The reason why the connection closed.
         reason: CloseReason,
     },
-}
-
-/// The error code sent to the peer when one half of a stream is aborted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct ResetCode(pub u32);
-
-impl ResetCode {
-    /// The operation was cancelled.
-    pub const CANCELLED: Self = Self(0);
-    /// The stream contained invalid data.
-    pub const PROTOCOL: Self = Self(1);
-    /// The receiver is overloaded.
-    pub const OVERLOADED: Self = Self(2);
-    /// The receiver has no handler for this kind of stream.
-    pub const UNKNOWN: Self = Self(3);
 }
 
 /// A node's endpoint for communicating with peers. Cheap to clone; all clones refer to the same endpoint.

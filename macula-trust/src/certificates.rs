@@ -38,6 +38,7 @@ use self::files::{Enrolled, Keys};
 use self::issuer::CertificateIssuer;
 use self::metrics::MeshMetrics;
 use self::renewal::{RenewalPlan, Validity};
+use crate::authority::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
 use crate::gossip::{Statement, TrustStore};
 use crate::policy::NodeGate;
@@ -53,10 +54,7 @@ pub use self::invite::Invite;
 pub use self::operations::check_mesh_name;
 pub use self::passphrase::{decrypt_backup, encrypt_backup, is_encrypted};
 pub use self::refused::Refused;
-pub(crate) use self::rotation::holds_key;
-
-/// The role of nodes that hold the authority's key.
-pub(crate) const AUTHORITY_ROLE: &str = "authority";
+pub(crate) use crate::authority::holds_key;
 
 /// Interval between maintenance checks while the node has not enrolled. Enrolment triggers a check at once.
 const IDLE_INTERVAL: Duration = Duration::from_secs(24 * 3_600);

@@ -12,6 +12,7 @@ mod denial_log;
 mod deployed;
 mod deployment;
 mod gate;
+mod grant;
 mod ineffective;
 mod loader;
 mod offers;
@@ -22,16 +23,17 @@ mod rule_set;
 mod source;
 mod template;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use macula_proto::{Key, Realm};
+use macula_proto::Realm;
 
 use self::cover::{Name, PLUS, Rule, uncovered};
 use self::parser::{Parsed, Parser};
 use self::rule_set::{Resolved, RuleSet};
 use self::template::{Effect, Template};
+use grant::{Digest, Grant, GrantNumber, Section, Subject, digest};
 
 pub use self::admin::{AdminRefusal, AdminRequest, Consent};
 pub use self::decision::{Decision, MatchedRule};
@@ -58,48 +60,6 @@ pub struct Policy {
     digest: Digest,
     warnings: Vec<String>,
     ineffective_rules: Vec<String>,
-}
-
-/// A truncated hash of a policy's rules.
-type Digest = [u8; 8];
-
-/// An index into [`Policy::grants`].
-type GrantNumber = usize;
-
-/// The rights granted and denied by one section of the policy file.
-#[derive(Clone, Debug)]
-struct Grant {
-    /// The section header, such as `[role.sensor]`.
-    section: String,
-    /// Whether the section can apply to nodes, and not only to users.
-    is_for_nodes: bool,
-    /// The realms in which the section applies, or `None` for all.
-    realms: Option<Vec<Realm>>,
-    /// The allow rules for each right, indexed by [`Right`].
-    rules: [Vec<Template>; Right::KNOWN.len()],
-    /// The deny rules for each right, indexed by [`Right`].
-    deny_rules: [Vec<Template>; Right::KNOWN.len()],
-    /// Whether a node with this section has the right to every name, indexed by [`Right`].
-    are_all: [bool; Right::KNOWN.len()],
-    /// The admin level and its line number.
-    admin: Option<(AdminLevel, usize)>,
-}
-
-/// The principals that a section applies to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Subject {
-    Everybody,
-    AllNodes,
-    AllUsers,
-    One(Principal),
-}
-
-/// A parsed section.
-struct Section {
-    subject: Subject,
-    grant: Grant,
-    /// Roles assigned to the section's principal. Each role must be defined by its own section.
-    roles: Vec<String>,
 }
 
 impl Policy {
@@ -396,70 +356,6 @@ impl Policy {
         let by_role = roles.iter().filter_map(move |role| self.roles.get(role)).flatten();
         let numbers = self.everybody.iter().chain(of_kind).chain(own.into_iter().flatten()).chain(by_role);
         numbers.map(move |number| &self.grants[*number])
-    }
-}
-
-fn digest(sections: &[Section]) -> Digest {
-    let mut entries = BTreeSet::new();
-    for Section { subject, grant, roles } in sections {
-        let subject = match subject {
-            Subject::Everybody => "everybody".into(),
-            Subject::AllNodes => "all_nodes".into(),
-            Subject::AllUsers => "all_users".into(),
-            Subject::One(one) => one.to_string(),
-        };
-        let mut realms: Vec<&str> = grant.realms.iter().flatten().map(Realm::as_str).collect();
-        realms.sort_unstable();
-        let realms = if grant.realms.is_some() { realms.join(",") } else { "*".into() };
-        for &right in Right::KNOWN {
-            for (effect, key) in [(Effect::Allow, right.key()), (Effect::Deny, right.deny_key())] {
-                let patterns = grant.rules_for(right, effect).iter().map(|template| &template.rule.pattern);
-                entries.extend(patterns.map(|pattern| format!("{subject} {realms} {key} {pattern}")));
-            }
-        }
-        entries.extend(roles.iter().map(|role| format!("{subject} has {role}")));
-        entries.extend(grant.admin.map(|(level, _)| format!("{subject} {ADMIN_KEY} {}", level.word())));
-    }
-    let entries: Vec<String> = entries.into_iter().collect();
-    let hash = Key::derive("policy", &Realm::default(), &entries.join("\n"));
-    std::array::from_fn(|at| hash.as_bytes()[at])
-}
-
-impl Grant {
-    /// Creates an empty grant.
-    fn new(section: String, is_for_nodes: bool) -> Self {
-        let (rules, deny_rules, are_all) = Default::default();
-        Self { section, is_for_nodes, realms: None, rules, deny_rules, are_all, admin: None }
-    }
-
-    fn rule_count(&self) -> usize {
-        self.templates().count() + usize::from(self.admin.is_some())
-    }
-
-    /// Returns the allow and deny rules of all rights.
-    fn templates(&self) -> impl Iterator<Item = &Template> {
-        self.rules.iter().chain(&self.deny_rules).flatten()
-    }
-
-    fn rules_for(&self, right: Right, effect: Effect) -> &[Template] {
-        match effect {
-            Effect::Allow => &self.rules[right as usize],
-            Effect::Deny => &self.deny_rules[right as usize],
-        }
-    }
-
-    /// Returns the rules that apply to all nodes alike, which are those without placeholders.
-    fn node_rules(&self, right: Right, effect: Effect) -> impl Iterator<Item = &Rule> {
-        let templates = self.rules_for(right, effect).iter();
-        templates.filter(|template| !template.has_placeholder).map(|template| &template.rule)
-    }
-
-    fn is_for(&self, realm: &Realm) -> bool {
-        self.realms.as_ref().is_none_or(|realms| realms.contains(realm))
-    }
-
-    fn has_some(&self, rights: &[Right]) -> bool {
-        rights.iter().flat_map(|right| self.rules_for(*right, Effect::Allow)).any(Template::is_for_nodes)
     }
 }
 

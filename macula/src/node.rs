@@ -7,6 +7,7 @@ pub(crate) mod core;
 #[cfg(feature = "coordination")]
 mod handover;
 pub(crate) mod lifetime;
+mod options;
 mod plugins;
 mod reconfigure;
 mod restart;
@@ -64,6 +65,7 @@ use crate::node::wiring::sites::SiteKeeper;
 use crate::plugin::PluginHost;
 use crate::supervisor::{Supervisor, TaskStatus};
 use crate::{Answer, Error, StartError};
+use options::StartOptions;
 
 /// A running node of a mesh.
 ///
@@ -168,7 +170,7 @@ impl Node {
     /// [`StartError`] if the data directory, the identity or the port cannot be used. Nothing is left
     /// running.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        startup::start(config, startup::StartOptions::persistent()).await
+        startup::start(config, StartOptions::persistent()).await
     }
 
     /// Returns the methods for monitoring and administering this node.

@@ -12,9 +12,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_config::TopicSpelling;
 use macula_diagnostics::spans;
-pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use macula_proto::spelling::Spelling;
 use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
+use macula_pubsub::{PubSub, SendContext, Sending};
+use macula_transport::AnyTransport;
+
+use crate::layers::AnyDirectory;
+use crate::node::Inner;
+use crate::node::wiring::durable::Mode;
+use crate::payload::IntoPayload;
+use crate::pubsub::message::typed;
+use crate::{Answer, Error, Node, Operator};
+use message::with_recorded;
+use send::wait_for_join;
+
+pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use macula_proto::{PublicationTime, UnixMillis, spelling};
 pub use macula_pubsub::tree::LinkInfo;
 pub use macula_pubsub::{
@@ -28,43 +40,8 @@ pub use macula_pubsub::{
     DeferredValue, PayloadError, RetainedEntries, RetainedEntry, RetainedLookup, Scope, ScopeRules,
     batch_wakeups,
 };
-use macula_pubsub::{PubSub, SendContext, Sending};
-use macula_transport::AnyTransport;
 
 pub use self::message::{Publish, Publisher};
-use crate::layers::AnyDirectory;
-use crate::node::Inner;
-use crate::node::wiring::durable::Mode;
-use crate::payload::IntoPayload;
-use crate::pubsub::message::typed;
-use crate::{Answer, Error, Node, Operator};
-
-/// Maximum time that operations on retained values wait for the node to join.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Time after startup at which a node stops waiting to join, if it can use its own copies or its outbox.
-const OFFLINE_AFTER: Duration = Duration::from_secs(2);
-
-/// Waits until the node can serve retained values. Reads ignore the error, and report a failed lookup.
-async fn wait_for_join(inner: &Inner) -> Result<(), Error> {
-    if inner.discovery.has_arrived() {
-        return Ok(());
-    }
-    if inner.groups.works_offline(serves_clients(inner)) {
-        wait_briefly_for_join(inner).await;
-        return Ok(());
-    }
-    inner.discovery.arrived_within(JOIN_TIMEOUT).await.map(drop)
-}
-
-/// Returns whether the node runs a gateway, whose clients must be served without an uplink.
-fn serves_clients(inner: &Inner) -> bool {
-    inner.gateway.get().is_some_and(|gateway| !gateway.open().is_empty())
-}
-
-async fn wait_briefly_for_join(inner: &Inner) {
-    inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
-}
 
 /// Publish and subscribe.
 impl Node {
@@ -270,7 +247,7 @@ impl Node {
                 Mode { time, ..Mode::default() },
                 exemption.as_ref(),
             )?;
-            Ok(send::include(pubsub.begin(&realm, &topic, payload, options)?, recorded))
+            Ok(with_recorded(pubsub.begin(&realm, &topic, payload, options)?, recorded))
         })
     }
 

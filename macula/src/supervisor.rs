@@ -18,12 +18,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use macula_proto::{Clock, Events, UnixMillis};
+use macula_proto::{Clock, Events};
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -32,25 +31,25 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use monitor::Monitor;
+use task::{Factory, Hook, Shared, Task};
+
 mod metrics;
 mod monitor;
 mod restart;
 mod shutdown;
+mod task;
 
 pub use metrics::{SupervisorMetrics, TaskLabel};
-use monitor::Monitor;
 pub use restart::RestartPolicy;
 pub use shutdown::{Shutdown, StageReport};
+pub use task::{Failure, TaskEvent, TaskEventKind, TaskState, TaskStatus};
 
 /// Capacity of each subscriber's event queue. The oldest events are dropped on overflow.
 const EVENTS_MAX: usize = 256;
 
 /// Time to wait for an aborted task, which stops at its next await point.
 const ABORT_GRACE: Duration = Duration::from_secs(1);
-
-type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
-type Factory = Arc<dyn Fn(CancellationToken) -> Work + Send + Sync>;
-type Hook = Arc<dyn Fn() -> Work + Send + Sync>;
 
 /// Runs tasks and restarts those that fail. Clones are cheap, and dropping the last one aborts all tasks.
 ///
@@ -75,85 +74,6 @@ pub struct Supervisor {
     shared: Arc<Shared>,
     /// Aborts the remaining tasks when the last clone is dropped.
     monitors: Arc<Mutex<JoinSet<()>>>,
-}
-
-/// The state of a supervised task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum TaskState {
-    /// The task is running.
-    Running,
-    /// The task failed, and will restart after a backoff.
-    Restarting,
-    /// The task exceeded its restart limit.
-    Failed,
-    /// The task was stopped on request.
-    Stopped,
-}
-
-impl fmt::Display for TaskState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Running => "running",
-            Self::Restarting => "restarting",
-            Self::Failed => "failed",
-            Self::Stopped => "stopped",
-        })
-    }
-}
-
-/// The cause of a task's failure.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Failure {
-    /// The task panicked with this message.
-    #[error("panicked: {0}")]
-    Panicked(String),
-    /// The task's [restart hook](TaskBuilder::on_restart) panicked with this message.
-    #[error("its restart hook panicked: {0}")]
-    HookPanicked(String),
-    /// The task returned without being asked to stop.
-    #[error("ended unexpectedly")]
-    Ended,
-    /// The task was aborted with [`Supervisor::kill`].
-    #[error("killed")]
-    Killed,
-}
-
-/// A snapshot of a supervised task.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TaskStatus {
-    /// The task's name.
-    pub name: Arc<str>,
-    /// The task's current state.
-    pub state: TaskState,
-    /// Total number of restarts.
-    pub restarts: u64,
-    /// The most recent failure, if any.
-    pub last_failure: Option<Failure>,
-    /// Time at which the task entered its current state.
-    pub since: UnixMillis,
-}
-
-/// A failure or restart of a task.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TaskEvent {
-    /// The task's name.
-    pub task: Arc<str>,
-    /// The kind of event.
-    pub kind: TaskEventKind,
-}
-
-/// The kind of a [`TaskEvent`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum TaskEventKind {
-    /// The task failed.
-    Failed(Failure),
-    /// The task was restarted.
-    Restarted,
-    /// The task exceeded its restart limit, which makes the node unhealthy.
-    GaveUp,
 }
 
 /// An error from spawning a task.
@@ -379,38 +299,6 @@ impl fmt::Debug for TaskBuilder<'_> {
             .field("name", &self.name)
             .field("policy", &self.policy)
             .finish_non_exhaustive()
-    }
-}
-
-/// State shared by the supervisor and its monitors.
-struct Shared {
-    policy: RestartPolicy,
-    clock: Arc<dyn Clock>,
-    metrics: SupervisorMetrics,
-    rng: Mutex<StdRng>,
-    stop: CancellationToken,
-    tasks: Mutex<BTreeMap<Arc<str>, Task>>,
-    failed: watch::Sender<Vec<Arc<str>>>,
-    events: broadcast::Sender<TaskEvent>,
-    reports: Events,
-}
-
-struct Task {
-    state: TaskState,
-    restarts: u64,
-    last_failure: Option<Failure>,
-    since: UnixMillis,
-    abort: Option<AbortHandle>,
-    /// Cancelled to ask the task to stop.
-    stop: CancellationToken,
-    /// Cancelled once the task has ended permanently.
-    ended: CancellationToken,
-}
-
-impl fmt::Debug for Shared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let tasks = self.tasks.lock();
-        f.debug_map().entries(tasks.iter().map(|(name, task)| (name, task.state))).finish()
     }
 }
 

@@ -1,7 +1,9 @@
 //! The definition of a configuration key.
 
-use crate::source::from_text;
-use crate::value::{Kind, Raw, Value};
+use toml::de::DeTable;
+
+use crate::source::raw;
+use crate::value::{Kind, Raw, Value, without_quotes};
 
 /// The definition of a configuration key.
 #[derive(Clone, Copy, Debug)]
@@ -77,5 +79,21 @@ impl Key {
     pub fn default_value(&self) -> Value {
         let Some(default) = self.default else { return Value::Unset };
         self.read(&Raw::Plain(default.into())).expect("every default is valid for its key")
+    }
+}
+
+/// Interprets untyped text, also accepting TOML syntax for quoted strings and lists.
+pub(crate) fn from_text(text: &str) -> Raw {
+    let bare = text.trim();
+    if !bare.starts_with(['"', '\'', '[']) {
+        return Raw::Plain(text.into());
+    }
+    let line = format!("value = {bare}");
+    let parsed = DeTable::parse(&line).ok().filter(|table| table.get_ref().len() == 1);
+    match parsed.and_then(|table| table.get_ref().get("value").map(|value| raw(value.get_ref()))) {
+        Some(Raw::List(items)) => Raw::List(items),
+        // Quotes left over from a shell or Compose file do not make the value a string.
+        Some(Raw::Text(text)) => Raw::Plain(text),
+        _ => Raw::Plain(without_quotes(bare).into()),
     }
 }

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::str::FromStr;
 
-use crate::GatewaySection;
 use crate::schema::field::{Field as _, ListenerKind};
 use crate::schema::rule::http_addr;
 use crate::value::Value;
@@ -34,23 +33,6 @@ pub struct AuthMethods {
     pub certificate: bool,
     /// Whether clients need a valid certificate in addition to one of the other methods.
     pub require_certificate: bool,
-}
-
-impl GatewaySection {
-    /// Returns the listeners of the keys `http` to `mqtt_ws`, followed by those in `listeners`.
-    pub fn all_listeners(&self) -> Vec<ListenerSetting> {
-        let single = [
-            ("gateway.http", ListenerKind::Http, self.http),
-            ("gateway.http_tls", ListenerKind::HttpTls, self.http_tls),
-            ("gateway.mqtt", ListenerKind::Mqtt, self.mqtt),
-            ("gateway.mqtt_tls", ListenerKind::MqttTls, self.mqtt_tls),
-            ("gateway.mqtt_ws", ListenerKind::MqttWebSocket, self.mqtt_ws),
-        ];
-        let single = single
-            .into_iter()
-            .filter_map(|(key, kind, addr)| Some(ListenerSetting { key, kind, addr: addr?, methods: None }));
-        single.chain(self.listeners.iter().copied()).collect()
-    }
 }
 
 impl ListenerKind {

@@ -2,18 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use crate::GatewaySection;
 use crate::schema::rule::is_host_name;
-
-impl GatewaySection {
-    /// Returns whether `gateway.origins` allows the page whose `Origin` header has this value.
-    pub fn allows_origin(&self, origin: &str) -> bool {
-        let origin = normalised(origin).ok();
-        self.origins
-            .iter()
-            .any(|allowed| allowed == "*" || (origin.is_some() && normalised(allowed).ok() == origin))
-    }
-}
 
 /// Normalizes an origin to the form that browsers send, or explains why it could never match.
 pub(crate) fn normalised(text: &str) -> Result<String, String> {

@@ -1,9 +1,11 @@
 //! Groups, elections, locks and logs.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CapturedMessage, ErrorInfo, Payload};
+use super::{ErrorInfo, Payload};
 
 /// One element of `GET /v1/groups`: a realm's consensus group and this node's role in it.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -315,4 +317,20 @@ pub struct LogEntry {
     /// The entry's content, or the payload of a captured message.
     #[serde(flatten)]
     pub entry: Payload,
+}
+
+/// The metadata of a captured message in a [`LogEntry`].
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CapturedMessage {
+    /// The topic on which the message was published.
+    pub topic: String,
+    /// Id of the publishing node.
+    pub publisher: String,
+    /// Media type of the payload. May be empty.
+    pub content_type: String,
+    /// Application-defined headers, as text.
+    pub headers: BTreeMap<String, String>,
+    /// The time of publication.
+    #[serde(flatten)]
+    pub time: super::MessageTime,
 }

@@ -1,7 +1,5 @@
 //! Captures and consumers of logs.
 
-use std::collections::BTreeMap;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -42,22 +40,6 @@ pub struct Capture {
     pub stored: u64,
     /// Number of matching messages that were lost before they reached the log.
     pub missed: u64,
-}
-
-/// The metadata of a captured message in a [`LogEntry`].
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct CapturedMessage {
-    /// The topic on which the message was published.
-    pub topic: String,
-    /// Id of the publishing node.
-    pub publisher: String,
-    /// Media type of the payload. May be empty.
-    pub content_type: String,
-    /// Application-defined headers, as text.
-    pub headers: BTreeMap<String, String>,
-    /// The time of publication.
-    #[serde(flatten)]
-    pub time: super::MessageTime,
 }
 
 /// Response to `GET /v1/logs/history`.

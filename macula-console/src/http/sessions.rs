@@ -12,7 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::secret;
 use super::tokens::read;
-use crate::request::{millis, now_ms};
+use crate::fields::now_ms;
+use crate::request::millis;
 
 /// Lifetime of a session.
 pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 3_600);

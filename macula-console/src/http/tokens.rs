@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::secret;
 use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
-use crate::request::{millis, now_ms};
+use crate::fields::now_ms;
+use crate::request::millis;
 
 const TOKENS_MAX: usize = 1_000;
 

@@ -17,7 +17,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use self::metrics::{Metrics, levels};
 use crate::api::{LiveHistory, LiveLine, LiveMetric};
-use crate::request::{millis, now_ms};
+use crate::fields::now_ms;
+use crate::request::millis;
 
 /// Sampling interval.
 const STEP: Duration = Duration::from_secs(5);

@@ -16,17 +16,15 @@ use super::history::{History, Range};
 use super::realm;
 use super::source::{Rows, Sources};
 use crate::api::{self, LiveBucket, LiveCertificate, LiveContact, LiveMember, LiveName};
-use crate::clients;
 use crate::durable::backlogs;
 use crate::failure::Failure;
+use crate::fields::{micros, now_ms, texts};
 use crate::groups::group;
 use crate::members::certificate;
-use crate::mesh_clients;
 use crate::network::{NodePaths, own_network};
 use crate::node::{node_status, subscriptions_of, visible_registrations};
-use crate::plugins;
-use crate::request::{micros, millis, now_ms, texts};
-use crate::sites;
+use crate::request::millis;
+use crate::{clients, mesh_clients, plugins, sites};
 
 /// Default polling interval of a view.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -2,9 +2,7 @@
 
 use clap::builder::Styles;
 use clap::error::{ContextKind, ContextValue};
-use clap::{Arg, Command, CommandFactory as _};
-
-use super::Cli;
+use clap::{Arg, Command};
 
 /// Headings and commands of the main help, in display order. The descriptions come from clap.
 const GROUPS: [(&str, &[&str]); 9] = [
@@ -122,28 +120,13 @@ pub(super) fn no_node() -> Arg {
     Arg::new("node").long("node").short('n').hide(true)
 }
 
-impl Cli {
-    /// Returns the command-line definition with its help layout.
-    pub(crate) fn definition() -> Command {
-        // All commands parse `--at`, so that those without support for it can explain the error.
-        let hidden = || Arg::new("at").long("at").value_name("HOST:PORT").global(true).hide(true);
-        let command = Self::command().mut_subcommands(|command| match command.get_name() {
-            "members" | "providers" => command,
-            _ => command.arg(hidden()),
-        });
-        let template = main_help_template(&command);
-        command.help_template(template)
-    }
-
-    /// Returns the definition for man pages, in which the main page includes all help topics.
-    pub(crate) fn manual() -> Command {
-        let topics: Vec<_> = TOPICS.iter().map(|topic| topic.text).collect();
-        Self::definition().after_help(topics.join("\n\n"))
-    }
+/// Returns the text of all help topics.
+pub(super) fn all_topics() -> String {
+    TOPICS.each_ref().map(|topic| topic.text).join("\n\n")
 }
 
 /// Builds the template of the main help, since clap can only list subcommands under a single heading.
-fn main_help_template(command: &Command) -> String {
+pub(super) fn main_help_template(command: &Command) -> String {
     let styles = command.get_styles();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (title, names) in GROUPS {
@@ -174,10 +157,11 @@ fn entry(styles: &Styles, name: &str, description: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::FromArgMatches as _;
     use clap::error::ErrorKind;
+    use clap::{CommandFactory as _, FromArgMatches as _};
 
     use super::*;
+    use crate::cli::Cli;
 
     #[test]
     fn every_command_is_in_exactly_one_group() {

@@ -5,9 +5,9 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use macula::mesh::Ticket;
 
 use super::help::{Topic, suggest_topics};
-use super::{Format, values};
+use super::values;
 use crate::error::CliError;
-use crate::output;
+use crate::output::{self, Format};
 
 /// Prints the requested help or a usage error, and exits. With `-o json`, the error is also printed as JSON.
 pub(super) fn refuse(mut error: clap::Error) -> ! {

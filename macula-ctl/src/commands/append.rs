@@ -10,12 +10,11 @@ use serde_json::json;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::groups::warn_of_other_group;
+use super::group_lookup::warn_of_other_group;
 use super::lines::{Lines, other_text};
-use crate::cli;
 use crate::client::Client;
 use crate::error::CliError;
-use crate::{output, signals};
+use crate::{cli, output, signals};
 
 /// Maximum number of entries per request.
 const BATCH_ENTRIES: usize = 1_000;

@@ -9,11 +9,12 @@ use macula_console::api::{
 use macula_gateway::{UsersError, UsersFile};
 use tokio::time::timeout;
 
+use super::client_cells::{session_cells, status_cells};
 use super::mesh_clients;
 use crate::cli::{Clients, ClientsCommand, Global, UserCommand};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
-use crate::output::{self, Cell, Row, count, seconds_since, size, span};
+use crate::output::{self, Cell, Row, count, span};
 use crate::{context, passphrase};
 
 /// Timeout for a node to reload its users file.
@@ -169,45 +170,4 @@ impl Row for GatewayClient {
     fn cells(&self) -> Vec<Cell> {
         [status_cells(self), session_cells(self)].concat()
     }
-}
-
-/// Returns a client's identity and counters.
-pub(super) fn status_cells(client: &GatewayClient) -> Vec<Cell> {
-    let waiting = match client.queued {
-        0 => "-".into(),
-        queued => {
-            format!("{queued} ({})", size(client.queued_bytes))
-        }
-    };
-    let paused = match client.paused_ms {
-        0 => "-".into(),
-        millis => span(millis.div_ceil(1_000)),
-    };
-    vec![
-        ("user", client.user.clone()),
-        ("client", client.client.clone()),
-        ("by", client.protocol.clone()),
-        ("from", client.from.clone().unwrap_or_else(|| "away".into())),
-        ("since", span(seconds_since(client.since_ms))),
-        ("published", client.received.to_string()),
-        ("refused", client.refused.to_string()),
-        ("held up", paused),
-        ("got", client.sent.to_string()),
-        ("waiting", waiting),
-        ("dropped", client.dropped.to_string()),
-    ]
-}
-
-/// Returns a client's keep-alive, session expiry and will topic.
-pub(super) fn session_cells(client: &GatewayClient) -> Vec<Cell> {
-    let keep_alive = match client.keep_alive_s {
-        None => "-".into(),
-        Some(0) => "off".into(),
-        Some(seconds) => span(seconds.into()),
-    };
-    vec![
-        ("keep-alive", keep_alive),
-        ("expiry", client.session_expiry_s.map_or_else(|| "-".into(), span)),
-        ("will", client.will.as_ref().map_or_else(|| "-".into(), |will| will.topic.clone())),
-    ]
 }

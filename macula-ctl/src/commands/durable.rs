@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 
 use super::messages::{millis, print_message, query, spelling_for};
 use super::{ids, names};
-use crate::cli::{self, DurableCommand, Format, OutboxArgs, OutboxCommand};
+use crate::cli::{self, DurableCommand, OutboxArgs, OutboxCommand};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
-use crate::output::{self, Cell, Row, count, size, span};
+use crate::output::{self, Cell, Format, Row, count, size, span};
 use crate::signals;
 
 /// Maximum number of messages per request, and therefore of messages that repeat if the command is killed.

@@ -7,11 +7,10 @@ use macula::NodeId;
 use macula_console::api::{EventLevel, NodeEvent};
 
 use super::names;
-use crate::cli;
 use crate::client::{Client, Lines};
 use crate::error::CliError;
-use crate::output::{self, Cell, Row};
-use crate::signals;
+use crate::output::{self, Cell, Format, Row};
+use crate::{cli, signals};
 
 /// Number of past events or lines that `--follow` prints by default.
 const LAST_FOLLOWED: usize = 10;
@@ -44,7 +43,7 @@ pub(crate) async fn logs(client: &Client, args: &cli::Logs) -> Result<(), CliErr
         let mut lines: Vec<String> = client.get("/v1/log").await?;
         lines.drain(..lines.len().saturating_sub(args.last.unwrap_or(usize::MAX)));
         return match output::format() {
-            cli::Format::Json => output::one(&lines, String::new),
+            Format::Json => output::one(&lines, String::new),
             _ => lines.iter().try_for_each(print),
         };
     }

@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use hyper::Method;
-use macula::Error;
 use macula::coordination::CoordinationError;
 use macula_console::api::{
     Abandoned, Election, ElectionEvent, ElectionView, Group, Lock, Manage, Recover, Recovered, Resigned,
@@ -12,15 +11,16 @@ use macula_console::api::{
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use super::group_lookup::{group_in, refused, warn_of_other_group};
 use super::inspect::pages;
 use super::messages::{query, short_input, shown};
 use super::names::{self, short};
 use super::{ids, lock_run};
 use crate::cli::{ElectionCommand, LockCommand, MemberArgs, RaftCommand, RealmArg};
-use crate::client::Client;
+use crate::client::{Client, await_with_notice};
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
-use crate::{group_wait, signals};
+use crate::signals;
 
 /// Maximum time to wait for the node to learn the new leader after a transfer.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -163,40 +163,6 @@ pub(super) fn confirm(question: &str) -> Result<(), CliError> {
     Err(CliError::usage("not confirmed: nothing was changed", "answer `yes`, or give --yes"))
 }
 
-/// Returns the node's group in the selected realm, which defaults to its first realm.
-async fn group_in(client: &Client, scope: &RealmArg) -> Result<Option<Group>, CliError> {
-    let groups: Vec<Group> = client.get("/v1/groups").await?;
-    let found =
-        groups.into_iter().find(|group| scope.realm.as_ref().is_none_or(|realm| group.realm == *realm));
-    match scope.realm.as_ref().filter(|_| found.is_none()) {
-        Some(realm) => Err(CliError::usage(
-            format!("this node is not in realm `{realm}`"),
-            "`macula_ctl raft status` lists its realms",
-        )),
-        None => Ok(found),
-    }
-}
-
-/// Warns if the realm has a second group, since the two grant locks and store logs independently.
-pub(super) async fn warn_of_other_group(client: &Client, scope: &RealmArg) -> Result<(), CliError> {
-    let foreign = group_in(client, scope).await?.and_then(|group| group.foreign);
-    if let Some(foreign) = foreign.filter(|foreign| foreign.kinship == "stranger") {
-        names::note(&foreign.node, names::all(client).await.get(&foreign.node).map(String::as_str));
-        output::say(&format!(
-            "warning: the realm has a second group, at {}, with its own elections, locks and logs: see \
-             `macula_ctl raft status`",
-            short(&foreign.node)
-        ));
-    }
-    Ok(())
-}
-
-/// Builds the error that the node would return, so that an impossible request fails before the confirmation
-/// prompt.
-pub(super) fn refused(cause: impl Into<CoordinationError>) -> CliError {
-    CliError::Node(Error::Coordination(cause.into()).into())
-}
-
 fn no_member(group: &Group) -> CliError {
     refused(CoordinationError::NoMember(group.realm.parse().unwrap_or_default()))
 }
@@ -326,7 +292,7 @@ async fn follow(
     let mut valid = Duration::MAX;
     loop {
         let event = tokio::select! {
-            event = timeout(valid, group_wait::await_with_notice(client, None, events.next::<ElectionEvent>())) => event,
+            event = timeout(valid, await_with_notice(client, None, events.next::<ElectionEvent>())) => event,
             outcome = &mut end => return outcome,
         };
         let is_silent = event.is_err();

@@ -11,6 +11,7 @@ mod bridges;
 mod certificate;
 mod conf;
 mod conversion;
+mod directive;
 mod directives;
 mod limits;
 mod listeners;

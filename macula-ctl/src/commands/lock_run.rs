@@ -8,15 +8,14 @@ use macula_console::api::LockEvent;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep_until};
 
-use super::groups::warn_of_other_group;
+use super::group_lookup::warn_of_other_group;
 use super::messages::query;
-use crate::cli;
-use crate::client::{Client, Lines};
+use crate::client::{Client, Lines, await_with_notice};
 use crate::error::{CliError, Kind};
 use crate::signals::Signals;
 use crate::sys::program::ProcessGroup;
 use crate::sys::{script, signal};
-use crate::{group_wait, output};
+use crate::{cli, output};
 
 /// Time the program has to exit after a terminating signal before it is killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +38,7 @@ pub(super) async fn run(client: &Client, args: cli::LockRun) -> Result<(), CliEr
     let mut events = client.lines(&path).await?;
     let others = format!("waiting for lock {name}: `macula_ctl lock list` shows who holds it");
     let first = tokio::select! {
-        event = group_wait::await_with_notice(client, Some(&others), events.next::<LockEvent>()) => event?.ok_or_else(CliError::stopped)?,
+        event = await_with_notice(client, Some(&others), events.next::<LockEvent>()) => event?.ok_or_else(CliError::stopped)?,
         _ = signals.next() => return Err(CliError::new(Kind::Other, "stopped before the lock was held")),
     };
     let (token, valid) = match first {

@@ -11,15 +11,16 @@ use macula_console::api::{Log, LogEntry, LogLimits, RetainLog, TailLine};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::groups::{confirm, refused, warn_of_other_group};
+use super::group_lookup::{refused, warn_of_other_group};
+use super::groups::confirm;
 use super::inspect::pages;
 use super::messages::{millis, shown};
 use super::{append, history, queues};
 use crate::cli::{LogCommand, Named, RealmArg};
-use crate::client::Client;
+use crate::client::{Client, await_with_notice};
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count};
-use crate::{group_wait, signals};
+use crate::signals;
 
 /// Number of deleted entries from which `log retain` asks for confirmation.
 const CONFIRM_ENTRIES: u64 = 100;
@@ -137,7 +138,7 @@ async fn tail(client: &Client, named: &Named, from: u64) -> Result<(), CliError>
     let mut next = Some(from);
     loop {
         let line = tokio::select! {
-            line = group_wait::await_with_notice(client, None, entries.next::<TailLine>()) => line?.ok_or_else(CliError::stopped)?,
+            line = await_with_notice(client, None, entries.next::<TailLine>()) => line?.ok_or_else(CliError::stopped)?,
             outcome = &mut stop_or_stdout_closed => return outcome,
         };
         let entry = match line {

@@ -4,13 +4,13 @@ use hyper::Method;
 use macula_console::api::{ClientPattern, Disconnect, DisconnectInMesh, MeshClient, MeshClients};
 use serde::Serialize;
 
-use super::clients::{session_cells, status_cells};
+use super::client_cells::{session_cells, status_cells};
 use super::ids;
 use super::names::{self, name_or_prefix};
-use crate::cli::{Format, GatewayScope};
+use crate::cli::GatewayScope;
 use crate::client::Client;
 use crate::error::CliError;
-use crate::output::{self, Cell, Row, count};
+use crate::output::{self, Cell, Format, Row, count};
 
 const ROUTE: &str = "/v1/gateways/clients";
 

@@ -11,10 +11,10 @@ use serde_json::Value;
 use super::groups::confirm;
 use super::messages::{in_a_line, query, spelling_for};
 use super::names::{self, short};
-use crate::cli::{self, Format};
+use crate::cli;
 use crate::client::Client;
 use crate::error::CliError;
-use crate::output::{self, Cell, Pages, Row};
+use crate::output::{self, Cell, Format, Pages, Row};
 
 pub(crate) async fn publish(client: &Client, message: &Publish) -> Result<(), CliError> {
     let sent: Sent<Retained> = client.send(Method::POST, "/v1/publish-retained", message).await?;

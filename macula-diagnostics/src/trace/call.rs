@@ -7,8 +7,9 @@ use macula_proto::NodeId;
 use macula_rpc::{CallError, CallRequest, Procedures as _};
 use macula_transport::Transport;
 
-use super::evaluate::{self, CallResult, Evidence};
+use super::evaluate::{self, CallResult};
 use super::query::{TargetKind, TraceTarget};
+use super::reasons::Evidence;
 use super::tracer::Tracer;
 use super::{MeshView, Trace, TraceOptions, TraceService, TraceStage, TracedAnswer, TracedEntry};
 use crate::text::count;

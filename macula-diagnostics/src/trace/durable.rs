@@ -4,7 +4,8 @@
 
 use macula_proto::NodeId;
 
-use super::evaluate::{Conclusion, Evidence};
+use super::evaluate::Conclusion;
+use super::reasons::Evidence;
 use super::{TraceCause, TraceFinding, TraceOutcome, TraceSubject};
 use crate::Finding;
 use crate::text::count;

@@ -1,38 +1,18 @@
 //! Evaluation of the facts that a trace collected. Performs no I/O.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use macula_proto::{NodeId, Realm};
 use macula_pubsub::{CopyOutcome, Filter, KnownSubscriber, MissReason, Pattern, Payload, TracedCopy};
 use macula_rpc::{Attempt, CallError, Cause, Reply};
 
 use super::query::TraceTarget;
-use super::{TraceCause, TraceFinding, TraceOutcome, TracedAnswer, TracedEntry, TracedNode, reasons};
+use super::reasons::{self, Evidence};
+use super::{TraceCause, TraceFinding, TraceOutcome, TracedAnswer, TracedEntry, TracedNode};
 use crate::text::count;
 
 /// Maximum number of explanations of each kind to report when the traced name has no match.
 const CANDIDATES_MAX: usize = 3;
-
-/// Context for evaluating a trace.
-pub(super) struct Evidence<'a> {
-    pub(super) target: &'a TraceTarget,
-    pub(super) mesh: &'a MeshSnapshot,
-    /// Formats a node for use in messages.
-    pub(super) describe: &'a dyn Fn(&NodeId) -> String,
-}
-
-/// The local node's view of the mesh at the end of a trace.
-pub(super) struct MeshSnapshot {
-    /// Dead members with the time since their death, most recent first.
-    pub(super) dead: Vec<(NodeId, Duration)>,
-    /// The reason this node is not in a mesh, if it is not.
-    pub(super) isolation: Option<String>,
-    /// Number of nodes queried, including this one.
-    pub(super) queried: usize,
-    /// The realms that this node is in.
-    pub(super) realms: Vec<Realm>,
-}
 
 #[derive(Debug)]
 pub(super) struct Conclusion {

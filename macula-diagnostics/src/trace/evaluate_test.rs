@@ -1,7 +1,10 @@
+use std::time::Duration;
+
 use macula_proto::Name;
 
 use super::*;
 use crate::trace::query::TargetKind;
+use crate::trace::reasons::MeshSnapshot;
 
 const LOCAL: u8 = 1;
 const OTHER: u8 = 2;

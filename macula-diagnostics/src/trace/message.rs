@@ -8,10 +8,12 @@ use macula_pubsub::{CopyOutcome, KnownSubscriber, Payload, PublishError, Publish
 use macula_transport::Transport;
 
 use super::durable::{self, TracedDurable};
-use super::evaluate::{self, Evidence};
 use super::query::{TargetKind, TraceTarget};
+use super::reasons::Evidence;
 use super::tracer::Tracer;
-use super::{MeshView, Trace, TraceOptions, TraceService, TraceStage, TracedAnswer, TracedEntry, TracedNode};
+use super::{
+    MeshView, Trace, TraceOptions, TraceService, TraceStage, TracedAnswer, TracedEntry, TracedNode, evaluate,
+};
 use crate::text::count;
 
 /// A message to trace.

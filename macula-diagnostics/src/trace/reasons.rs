@@ -5,7 +5,6 @@ use std::time::Duration;
 use macula_proto::{NodeId, Realm};
 use macula_pubsub::MissReason;
 
-use super::evaluate::Evidence;
 use super::query::{TargetKind, TraceTarget};
 use super::{TraceCause, TraceFinding, TraceSubject, TracedEntry};
 use crate::Finding;
@@ -288,4 +287,24 @@ pub(super) fn handler_timed_out(error: String) -> TraceFinding {
 
 pub(super) fn other(message: String) -> TraceFinding {
     failure(TraceCause::Other, message, RETRY)
+}
+
+/// Context for evaluating a trace.
+pub(super) struct Evidence<'a> {
+    pub(super) target: &'a TraceTarget,
+    pub(super) mesh: &'a MeshSnapshot,
+    /// Formats a node for use in messages.
+    pub(super) describe: &'a dyn Fn(&NodeId) -> String,
+}
+
+/// The local node's view of the mesh at the end of a trace.
+pub(super) struct MeshSnapshot {
+    /// Dead members with the time since their death, most recent first.
+    pub(super) dead: Vec<(NodeId, Duration)>,
+    /// The reason this node is not in a mesh, if it is not.
+    pub(super) isolation: Option<String>,
+    /// Number of nodes queried, including this one.
+    pub(super) queried: usize,
+    /// The realms that this node is in.
+    pub(super) realms: Vec<Realm>,
 }

@@ -11,8 +11,9 @@ use macula_rpc::{CallError, Reply};
 use macula_transport::Transport;
 use tokio::task::JoinSet;
 
-use super::evaluate::{Conclusion, MeshSnapshot};
+use super::evaluate::Conclusion;
 use super::query::{Query, TraceTarget};
+use super::reasons::MeshSnapshot;
 use super::service::SURVEY_ENTRIES_MAX;
 use super::{Trace, TraceService, TraceStage, TraceStep, TracedAnswer, TracedEntry, TracedNode};
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use macula_proto::Timestamp;
+use macula_proto::{Backoff, Timestamp};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -20,8 +20,7 @@ use rand::{RngExt, SeedableRng};
 const CANDIDATES_MAX: usize = 32;
 
 /// Initial beacon interval of an isolated node. Doubles after each beacon.
-const ALONE_INTERVAL_MIN: Duration = Duration::from_secs(1);
-const ALONE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const ALONE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// Maximum interval between beacons once the node has joined a mesh. The minimum is half of this.
 const JOINED_INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -75,7 +74,7 @@ impl BeaconSchedule {
             candidates: BTreeMap::new(),
             next_send: now,
             last_sent: None,
-            interval: ALONE_INTERVAL_MIN,
+            interval: ALONE_BACKOFF.min,
             was_alone: true,
             rng,
         }
@@ -130,8 +129,7 @@ impl BeaconSchedule {
         }
         self.last_sent = Some(now);
         self.next_send = now + if am_alone { self.interval } else { self.joined_interval() };
-        self.interval =
-            if am_alone { (self.interval * 2).min(ALONE_INTERVAL_MAX) } else { ALONE_INTERVAL_MIN };
+        self.interval = if am_alone { ALONE_BACKOFF.after(self.interval) } else { ALONE_BACKOFF.min };
         true
     }
 

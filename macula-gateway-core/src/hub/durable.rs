@@ -16,17 +16,13 @@ use crate::error::Forbidden;
 use crate::hub::Hub;
 use crate::users::{ANONYMOUS, Access};
 
-/// The names of subscriptions that are being created, which already count towards the quota.
-#[derive(Default)]
-pub(crate) struct Reservations(Mutex<Vec<Name>>);
-
 /// Permission to attach to a subscription. Hold it until the subscription exists.
 pub struct Admitted<'a> {
     /// The subscription's name on the node.
     pub name: Name,
     /// The subscription's backlog, or `None` if it does not exist yet.
     pub backlog: Option<Backlog>,
-    reservations: &'a Reservations,
+    reservations: &'a Mutex<Vec<Name>>,
 }
 
 impl Hub {
@@ -35,7 +31,7 @@ impl Hub {
         let name = scoped_name(client.user(), name)?;
         check_rights(client, pattern)?;
         let reservations = &self.durable_reservations;
-        let mut reserved = reservations.0.lock();
+        let mut reserved = reservations.lock();
         let backlog = self.node.operator().local_backlog(&self.node.realm(), name.as_str());
         if backlog.is_none() {
             let backlogs = self.local_backlogs();
@@ -108,7 +104,7 @@ impl Hub {
                 continue;
             }
             let deletion = self.node.operator().delete_durable(self.node.realm(), &name);
-            self.sessions.runtime().spawn(boxed(async move {
+            self.sessions.host().runtime().spawn(boxed(async move {
                 match deletion.await {
                     Ok(()) => tracing::info!(%name, messages, "deleted a durable subscription of a removed user"),
                     Err(error) => tracing::warn!(%name, %error, "could not delete a durable subscription of a removed user"),
@@ -128,7 +124,7 @@ impl Hub {
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         if self.backlog.is_none() {
-            let mut reserved = self.reservations.0.lock();
+            let mut reserved = self.reservations.lock();
             if let Some(index) = reserved.iter().position(|name| *name == self.name) {
                 reserved.swap_remove(index);
             }

@@ -25,7 +25,7 @@ impl Hub {
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
         admit(&self.node, client, &message).await.inspect_err(|_| client.count_refusal())?;
-        self.sessions.publish(client.rights(), message).await.inspect_err(|_| client.count_refusal())
+        self.sessions.host().publish(client.rights(), message).await.inspect_err(|_| client.count_refusal())
     }
 }
 

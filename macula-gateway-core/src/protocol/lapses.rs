@@ -5,9 +5,8 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use macula::{Name, NodeId};
-use serde::{Deserialize, Serialize};
 
-use super::ledger::{Ledger, Unreported};
+use super::ledger::{Excerpt, Ledger, Unreported};
 
 /// Upper bound on the time between a gateway becoming unreachable and this one noticing.
 const DETECTION_DELAY: Duration = Duration::from_secs(15);
@@ -67,14 +66,6 @@ struct Journal<K> {
     times: HashMap<K, Duration>,
     /// When the journal last overflowed and was cleared.
     overflowed: Option<Duration>,
-}
-
-/// Keys with their ages in milliseconds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Excerpt<K> {
-    pub keys: Vec<(K, u64)>,
-    /// If set, unlisted keys may also have occurred, as recently as this age.
-    pub any: Option<u64>,
 }
 
 /// A report that is due. Pass it to [`Lapses::reported`] afterwards.
@@ -358,33 +349,9 @@ impl<K: Clone + Eq + Hash> Journal<K> {
     }
 }
 
-impl<K> Excerpt<K> {
-    pub const fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.any.is_none()
-    }
-
-    fn merge(&mut self, other: Self) {
-        self.keys.extend(other.keys);
-        self.any = self.any.into_iter().chain(other.any).min();
-    }
-
-    /// Replaces the keys with [`any`](Self::any) if there are more than `keys_max`.
-    pub fn shorten(&mut self, keys_max: usize) {
-        if self.keys.len() > keys_max {
-            self.any = self.keys.drain(..).map(|(_, age)| age).chain(self.any).min();
-        }
-    }
-}
-
 impl<K> Default for Journal<K> {
     fn default() -> Self {
         Self { times: HashMap::new(), overflowed: None }
-    }
-}
-
-impl<K> Default for Excerpt<K> {
-    fn default() -> Self {
-        Self { keys: Vec::new(), any: None }
     }
 }
 

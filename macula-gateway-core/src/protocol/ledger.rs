@@ -10,8 +10,6 @@ use std::time::Duration;
 use macula::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::Excerpt;
-
 /// Maximum number of wills that are listed individually for one gateway.
 const WILLS_MAX: usize = 1_024;
 
@@ -184,5 +182,37 @@ impl<K: Clone + Ord, const MAX: usize> KeySet<K, MAX> {
         let age_ms = age.as_millis() as u64;
         let keys = self.keys.iter().map(|key| (key.clone(), age_ms)).collect();
         Excerpt { keys, any: self.any.then_some(age_ms) }
+    }
+}
+
+/// Keys with their ages in milliseconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Excerpt<K> {
+    pub keys: Vec<(K, u64)>,
+    /// If set, unlisted keys may also have occurred, as recently as this age.
+    pub any: Option<u64>,
+}
+
+impl<K> Excerpt<K> {
+    pub const fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.any.is_none()
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.keys.extend(other.keys);
+        self.any = self.any.into_iter().chain(other.any).min();
+    }
+
+    /// Replaces the keys with [`any`](Self::any) if there are more than `keys_max`.
+    pub fn shorten(&mut self, keys_max: usize) {
+        if self.keys.len() > keys_max {
+            self.any = self.keys.drain(..).map(|(_, age)| age).chain(self.any).min();
+        }
+    }
+}
+
+impl<K> Default for Excerpt<K> {
+    fn default() -> Self {
+        Self { keys: Vec::new(), any: None }
     }
 }

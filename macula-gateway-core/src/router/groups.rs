@@ -47,7 +47,7 @@ struct Registry {
 }
 
 #[derive(Default)]
-pub(super) struct Group {
+pub(crate) struct Group {
     /// Hash of the group's name and pattern.
     key: u64,
     members: Mutex<Members>,

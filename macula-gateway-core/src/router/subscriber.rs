@@ -2,14 +2,17 @@
 
 use std::any::Any;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use macula::pubsub::Pattern;
 use macula::{Message, Name};
+use macula_mqtt::QoS;
 use tokio::time::Instant;
 
-use super::{Arrival, Recipient};
+use super::Arrival;
 use crate::delivery::{Incoming, SessionId, Subscription};
+use crate::message::{Routed, has_retain_flag};
 
 /// A session to which the router passes messages.
 pub trait Subscriber: Any + Send + Sync {
@@ -54,4 +57,79 @@ pub trait Subscriber: Any + Send + Sync {
 
     /// Returns the time of the latest lookup of retained values for one of `patterns`, if it can be repeated.
     fn last_lookup(&self, patterns: &BTreeSet<Pattern>) -> Option<Instant>;
+}
+
+/// A session that receives a topic, with the merged options of its matching subscriptions.
+#[derive(Clone)]
+pub struct Recipient {
+    pub session: Arc<dyn Subscriber>,
+    /// Whether the session's own messages are skipped.
+    pub no_local: bool,
+    quality: QoS,
+    raises_quality: bool,
+    keeps_retain_flag: bool,
+    identifiers: Arc<[u32]>,
+}
+
+impl Recipient {
+    pub(super) fn new(session: Arc<dyn Subscriber>, wanted: &Subscription) -> Self {
+        Self {
+            session,
+            no_local: wanted.no_local,
+            quality: wanted.quality,
+            raises_quality: wanted.raises_quality,
+            keeps_retain_flag: wanted.keeps_retain_flag,
+            identifiers: wanted.identifier.into_iter().collect(),
+        }
+    }
+
+    /// Merges in another matching subscription of the same session.
+    pub(super) fn add(&mut self, wanted: &Subscription) {
+        self.no_local &= wanted.no_local;
+        self.quality = self.quality.max(wanted.quality);
+        self.raises_quality |= wanted.raises_quality;
+        self.keeps_retain_flag |= wanted.keeps_retain_flag;
+        let mut identifiers: Vec<u32> = self.identifiers.iter().copied().chain(wanted.identifier).collect();
+        identifiers.sort_unstable();
+        self.identifiers = identifiers.into();
+    }
+
+    /// Returns the QoS at which this session receives a message published at `published`.
+    pub(super) fn quality_of(&self, published: QoS) -> QoS {
+        if self.raises_quality { self.quality } else { self.quality.min(published) }
+    }
+
+    /// Returns whether the session receives the topic at QoS 1 or 2.
+    pub(crate) fn is_reliable(&self) -> bool {
+        self.quality > QoS::AtMostOnce
+    }
+
+    /// Returns whether the session must get the topic's messages from the gateway's durable subscription.
+    pub(super) fn is_durable(&self) -> bool {
+        self.is_reliable() && self.session.is_persistent()
+    }
+
+    pub(super) fn identifiers(&self) -> Arc<[u32]> {
+        self.identifiers.clone()
+    }
+
+    /// Prepares an empty message that stands in for a missed clearing message.
+    pub(super) fn clearing(&self, message: &Arc<Routed>) -> Incoming {
+        Incoming {
+            message: message.clone(),
+            quality: QoS::AtMostOnce,
+            retain: self.keeps_retain_flag,
+            identifiers: self.identifiers.clone(),
+        }
+    }
+
+    /// Prepares a message for this session's queue.
+    pub(super) fn incoming(&self, message: &Arc<Routed>, published: QoS, of: &Message) -> Incoming {
+        Incoming {
+            message: message.clone(),
+            quality: self.quality_of(published),
+            retain: self.keeps_retain_flag && has_retain_flag(of),
+            identifiers: self.identifiers.clone(),
+        }
+    }
 }

@@ -29,7 +29,7 @@ impl Sessions {
     /// Requests the backlogs for a gateway that has served the session's client unknown to this one.
     pub(super) fn adopt_predecessor(&self, session: &Arc<Session>, gateway: NodeId) {
         let mut state = session.state.lock();
-        state.age_subscriptions();
+        state.subscriptions.age();
         state.ownership.set_original(false);
         state.stored.changed();
         drop(state);

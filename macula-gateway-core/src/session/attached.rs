@@ -85,7 +85,7 @@ impl Attached {
             let name = std::slice::from_ref(&self.session.name);
             tokio::join!(
                 self.sessions.replication().flush_all(self.ending.as_ref()),
-                self.sessions.wills_published(name)
+                self.sessions.wills().wills_published(name)
             );
         }
     }
@@ -102,7 +102,7 @@ impl Attached {
 
     /// Reserves the next slot in the client's publish order.
     pub fn turn(&self, topic: &Name) -> Turn {
-        self.sessions.turn(&mut self.session.state.lock(), topic)
+        self.sessions.host().turn(&mut self.session.state.lock(), topic)
     }
 
     /// Subscribes, replacing any subscription with the same pattern and group.
@@ -125,7 +125,7 @@ impl Attached {
             if let Some(start) = start {
                 // On timeout, the lookup continues in the background.
                 let _ = tokio::time::timeout(RETAINED_TIMEOUT, start).await;
-                let is_unfinished = self.session.state.lock().is_unfinished(&wanted.place());
+                let is_unfinished = self.session.state.lock().subscriptions.is_unfinished(&wanted.place());
                 if is_unfinished {
                     self.persisted().await;
                 }
@@ -154,7 +154,7 @@ impl Attached {
         }
         // Messages arrive before the subscription is recorded.
         state.permissions.filter_unless_allowed(&place.0);
-        if state.subscriptions.contains_key(place) {
+        if state.subscriptions.get(place).is_some() {
             return Ok(());
         }
         if state.subscriptions.len() >= SUBSCRIPTIONS_MAX {
@@ -182,7 +182,7 @@ impl Attached {
             }
         };
         // The values that remain from a replaced subscription are still delivered.
-        let recorded = match state.is_unfinished(&wanted.place()) {
+        let recorded = match state.subscriptions.is_unfinished(&wanted.place()) {
             true => Arc::new(Subscription {
                 retained: RetainedWanted::Unfinished,
                 ..Subscription::clone(&wanted)
@@ -200,9 +200,9 @@ impl Attached {
         };
         if wants_retained && wanted.group.is_none() {
             let start = state.starts.begin(wanted.pattern.clone());
-            let starting = self.sessions.track_lookup(
+            let starting = self.sessions.lookups().track_lookup(
                 self.session.clone(),
-                self.sessions.clone().start(self.session.clone(), start, wanted),
+                self.sessions.lookups().clone().start(self.session.clone(), start, wanted),
             );
             return Ok(Some(tokio::spawn(boxed(starting))));
         }
@@ -275,7 +275,7 @@ impl Attached {
                 }
             }
         }
-        self.sessions.load_deferred(&self.session, &mut state);
+        self.sessions.lookups().load_deferred(&self.session, &mut state);
         Some(into.len() - before)
     }
 
@@ -402,7 +402,7 @@ impl Attached {
     /// Changes the session expiry interval.
     pub fn expire_after(&self, expires_after: Duration) {
         if let Some(mut state) = self.state() {
-            state.expires_after = self.sessions.allowed_expiry(expires_after);
+            state.expires_after = self.sessions.host().allowed_expiry(expires_after);
             state.changed();
         }
     }

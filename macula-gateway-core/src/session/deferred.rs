@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use macula::Name;
 use macula::pubsub::{DeferredValue, Pattern};
 
+use crate::delivery::Subscription;
 use crate::lazy_box::Empty;
 
 /// A session's retained values that remain to be loaded.
@@ -45,5 +46,10 @@ impl DeferredValues {
     /// Removes a value, and returns whether it was still pending.
     fn remove(&mut self, pattern: &Pattern, topic: &Name) -> bool {
         self.by_pattern.get_mut(pattern).is_some_and(|values| values.remove(topic).is_some())
+    }
+
+    /// Returns whether `wanted` is unfinished, and this gateway does not know which of its values remain.
+    pub(super) fn needs_lookup(&self, wanted: &Subscription) -> bool {
+        wanted.is_unfinished() && !self.by_pattern.contains_key(&wanted.pattern)
     }
 }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use macula::gateway::{ClientDetails, ClientSubscription, ClientWill};
 use macula_mqtt::topics;
 
-use super::{Promise, Sessions};
+use super::Promise;
+use super::host::Host;
 use crate::delivery::{SessionName, Subscription};
 use crate::metrics::Protocol;
 use crate::publish::Will;
 
-impl Sessions {
+impl Host {
     /// Adds a session's expiry, its will and up to `subscriptions_max` subscriptions to its client's details.
     pub(crate) fn describe(&self, name: &SessionName, subscriptions_max: usize, client: &mut ClientDetails) {
         let Some(session) = self.known(name) else { return };

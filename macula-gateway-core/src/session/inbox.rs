@@ -13,7 +13,8 @@
 mod driver;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use macula::NodeId;
@@ -22,11 +23,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::cover::includes;
+use super::host::Host;
+use super::lookups::Lookups;
 use super::state::Session;
 
 /// The patterns of the durable subscription.
-#[derive(Default)]
-pub(super) struct Inbox {
+pub struct Inbox {
+    host: Arc<Host>,
+    lookups: Arc<Lookups>,
     announced: watch::Sender<Announced>,
     is_outdated: Notify,
     /// The gateways from which sessions have come since the last update, and those with new subscriptions.
@@ -51,6 +55,17 @@ struct Announced {
 }
 
 impl Inbox {
+    pub(super) fn new(host: Arc<Host>, lookups: Arc<Lookups>) -> Self {
+        Self {
+            host,
+            lookups,
+            announced: watch::Sender::default(),
+            is_outdated: Notify::new(),
+            adopted: Mutex::default(),
+            deferred: AtomicU64::new(0),
+        }
+    }
+
     /// Schedules an update of the patterns.
     pub(super) fn update(&self) {
         self.is_outdated.notify_one();

@@ -12,13 +12,13 @@ use super::subscriptions::{Changes, Provenance};
 use super::unreleased::unreleased;
 use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, packet_of};
-use crate::protocol::{Holdings, SessionBacklog, Shortfall, merged};
+use crate::protocol::{SessionBacklog, Shortfall, merged};
 use crate::store::{SavedDelivery, SavedWill};
 
 impl SessionState {
     /// Returns a snapshot without subscriptions. Deliveries carry the numbers that the client may have seen.
     pub(super) fn snapshot(&mut self) -> Snapshot {
-        self.identify_queue();
+        self.stored.identify_queue(&mut self.queue);
         let saved = |(delivery, is_received): (&Delivery, bool)| {
             let mut saved = SavedDelivery { delivery: delivery.clone(), is_received };
             if let Some(replica) = &self.replica {
@@ -43,19 +43,6 @@ impl SessionState {
             completed: backlog.map(|backlog| backlog.completed().clone()).unwrap_or_default(),
             ..Snapshot::default()
         }
-    }
-
-    /// Gives each queued message a position, by which other gateways can refer to it.
-    pub(super) fn identify_queue(&mut self) {
-        let changed = self.queue.identify();
-        if let Some(writer) = &self.stored.writer {
-            changed.into_iter().for_each(|saved| writer.moved(saved));
-        }
-    }
-
-    /// Returns the spans that this gateway does not need from any other.
-    pub(super) fn accounted(&self) -> Holdings {
-        self.queue.backlog().map(|backlog| backlog.accounted(self.queue.messages())).unwrap_or_default()
     }
 
     /// Deletes the messages that another gateway knows to be completed.
@@ -86,7 +73,7 @@ impl SessionState {
     pub(super) fn clear(&mut self, changes: &mut Changes) {
         self.pending.transfers = None;
         self.unsubscribe_all(changes);
-        self.clear_spill();
+        self.spill.clear(&self.stored);
         self.queue.recall();
         self.remove_queued(|_, _| true);
         self.queue.remember().take_shortfall();
@@ -104,7 +91,7 @@ impl SessionState {
         has_dropped: bool,
         changes: &mut Changes,
     ) -> bool {
-        self.age_subscriptions();
+        self.subscriptions.age();
         found.iter().for_each(|snapshot| self.merge_completed(snapshot));
         found.push(Snapshot { is_own: true, ..self.snapshot() });
         sort(&mut found);
@@ -152,14 +139,14 @@ impl SessionState {
         if !is_own && !found[0].is_settled() && !self.spill.is_empty() {
             // The other gateway may have lost messages that precede its queue, and that are in this one's spill.
             self.spill_queue_after(&[]);
-            self.sort_spill(Vec::new());
+            self.stored.sort_spill(&mut self.queue, Vec::new());
         }
         is_at_home
     }
 
     /// Turns a replica's queue into an owner's.
     pub(super) fn take_over(&mut self) {
-        self.age_subscriptions();
+        self.subscriptions.age();
         self.exchanges.forget_reused();
         let own = self.snapshot();
         self.refill(&[own], false);
@@ -178,7 +165,7 @@ impl SessionState {
     /// is corrected if they arrive after all.
     pub(super) fn count_shortfall(&mut self, shortfall: &Shortfall) {
         if !shortfall.is_empty() && !self.ownership.is_copy() {
-            let accounted = self.accounted();
+            let accounted = self.queue.accounted();
             let lost = self.queue.remember().presume_lost(shortfall, &accounted);
             self.lose_acknowledged(u32::try_from(lost).unwrap_or(u32::MAX) as usize, DropReason::Full);
         }
@@ -193,7 +180,7 @@ impl SessionState {
         given.retain(|saved| saved.is_received || !is_completed(self.queue.remember(), &saved.delivery));
         if !is_from_owner {
             // The previous owner may still be running.
-            self.avoid_numbers_after(replica.last_number);
+            self.queue.avoid_numbers_after(replica.last_number);
             // The client may have received messages that are still on their way to this gateway.
             let present: BTreeSet<u64> = given.iter().map(|saved| saved.delivery.message.key()).collect();
             for (key, number) in replica.numbers.iter().filter(|(key, _)| !present.contains(key)) {
@@ -205,7 +192,7 @@ impl SessionState {
         }
         let kept: BTreeSet<u64> = given.iter().map(|saved| saved.delivery.number).collect();
         self.queue.restore(given);
-        if is_from_owner && self.has_exactly_once && snapshots[0].last_number > 0 {
+        if is_from_owner && self.subscriptions.has_exactly_once() && snapshots[0].last_number > 0 {
             // This gateway's own numbering may be close to the unreleased identifiers of a still earlier owner.
             self.queue.skip_to(snapshots[0].last_number);
         }
@@ -215,7 +202,7 @@ impl SessionState {
                 false => _ = self.queue.adopt(delivery.into()),
             }
         }
-        self.store_queue();
+        self.stored.store_queue(&self.queue);
         if let Some(writer) = &self.stored.writer {
             let numbers = old.iter().map(|saved| saved.delivery.number);
             numbers.filter(|number| !kept.contains(number)).for_each(|number| writer.superseded(number));

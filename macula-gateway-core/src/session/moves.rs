@@ -23,7 +23,7 @@ const CLIENTS_MAX: usize = 256;
 pub(super) struct Moves(Mutex<BTreeMap<SessionName, Series>>);
 
 #[derive(Clone, Copy)]
-pub(super) struct Series {
+pub(crate) struct Series {
     pub(super) moves: u32,
     pub(super) gateway: NodeId,
     last_at: Instant,

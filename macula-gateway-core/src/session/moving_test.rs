@@ -5,11 +5,13 @@ use std::cell::RefCell;
 use macula::NodeBuilder;
 use macula::testing::MemoryNetwork;
 use macula_testkit::wait_until;
+use tokio::time::timeout;
 
 use super::*;
-use crate::delivery::Incoming;
+use crate::delivery::{Incoming, Subscription};
 use crate::message::{Origin, Routed};
 use crate::protocol::Duty;
+use crate::store::Store;
 
 /// The nodes on one in-memory network.
 struct TestMesh {
@@ -195,7 +197,7 @@ async fn disk_and_replica_follow_each_change_of_a_subscription() {
 
     // Keep the connection open, because closing it would write the whole session.
     std::mem::forget(anna);
-    here.sessions.close().await;
+    here.sessions.host().close().await;
     let next_dir = tempfile::tempdir().unwrap();
     std::fs::copy(dir.path().join("gateway.redb"), next_dir.path().join("gateway.redb")).unwrap();
     let restarted = TestMesh::default().node(Node::builder().data_dir(next_dir.path())).await;

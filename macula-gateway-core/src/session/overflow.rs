@@ -1,17 +1,18 @@
 //! Notifies clients when the router has lost QoS 1 or 2 messages because its feed was full.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::sessions::Sessions;
+use super::host::Host;
 
 /// Minimum interval between two rounds of disconnects while the overload lasts.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Sessions {
+impl Host {
     /// Reports each overflow until the node stops.
-    pub(super) async fn report_overflows(self) {
+    pub(super) async fn report_overflows(self: Arc<Self>) {
         let closed = self.node().closed();
         let mut reported = 0;
         while closed.run_until_cancelled(self.router().overflowed.notified()).await.is_some() {
@@ -24,17 +25,6 @@ impl Sessions {
                 reported = lost;
                 self.disconnect_reliable_subscribers();
                 sleep(REPORT_INTERVAL).await;
-            }
-        }
-    }
-
-    /// Disconnects every client with an unshared QoS 1 or 2 subscription, since the topics of the lost messages are
-    /// unknown.
-    pub(super) fn disconnect_reliable_subscribers(&self) {
-        for session in self.all() {
-            let mut state = session.state.lock();
-            if state.subscriptions.values().any(|subscribed| subscribed.wanted.is_durable()) {
-                state.missed_message();
             }
         }
     }

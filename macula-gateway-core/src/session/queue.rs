@@ -9,6 +9,7 @@
 //! A new connection first gets the deliveries that were sent but not received, in their original order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use macula::pubsub::Pattern;
 use macula_mqtt::QoS;
@@ -17,8 +18,11 @@ use super::occupancy::Occupancy;
 use crate::delivery::{Delivery, Incoming, PACKETS};
 use crate::lazy_box::{Empty, LazyBox};
 use crate::message::Routed;
-use crate::protocol::{Done, SessionBacklog};
+use crate::protocol::{Done, Holdings, SessionBacklog};
 use crate::store::SavedDelivery;
+
+/// Range of the distance from the previous owner's last known delivery number.
+const DISTANCE: Range<u64> = 16_384..49_152;
 
 /// Limit on the delivery numbers from other gateways, which leaves room to keep counting.
 const NUMBER_MAX: u64 = u64::MAX / 2;
@@ -602,6 +606,16 @@ impl Queue {
             }
         }
         received
+    }
+
+    /// Returns the spans that this gateway does not need from any other.
+    pub(super) fn accounted(&self) -> Holdings {
+        self.backlog().map(|backlog| backlog.accounted(self.messages())).unwrap_or_default()
+    }
+
+    /// Moves the next delivery number away from those that the previous owner may have used after `last`.
+    pub(super) fn avoid_numbers_after(&mut self, last: u64) {
+        self.skip_to(last.saturating_add(rand::random_range(DISTANCE)));
     }
 }
 

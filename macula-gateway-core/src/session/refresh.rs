@@ -16,8 +16,9 @@ use macula::pubsub::{MESSAGE_ID, Pattern, RetainedEntry};
 use macula::{Member, NodeId};
 use tokio::time::{Instant, sleep};
 
+use super::Session;
+use super::host::Host;
 use super::state::SessionState;
-use super::{Session, Sessions};
 use crate::publish::Outgoing;
 
 /// Interval between checks of the members and subscriptions, and the first delay between refreshes.
@@ -35,9 +36,9 @@ const INCARNATION_STEP_MAX: u64 = 1_000;
 /// Time after this node has refuted a suspicion by which the wills that other gateways have published are in the store.
 const WILL_CHECK_DELAY: Duration = Duration::from_secs(60);
 
-impl Sessions {
+impl Host {
     /// Refreshes retained values after each outage. Never returns.
-    pub(super) async fn refresh_retained(self) {
+    pub(super) async fn refresh_retained(self: Arc<Self>) {
         let router = self.router();
         let mut members = Arc::<[Member]>::default();
         let mut due = None;
@@ -138,7 +139,7 @@ impl Sessions {
             self.router().read_entries(pattern.as_str()).await;
             let now = self.router().known_values.lock().now();
             for session in sessions {
-                session.state.lock().set_looked_up(&pattern, Some(now));
+                session.state.lock().subscriptions.set_looked_up(&pattern, Some(now));
             }
         }
     }
@@ -163,12 +164,6 @@ impl Session {
 }
 
 impl SessionState {
-    pub(super) fn set_looked_up(&mut self, pattern: &Pattern, at: Option<Instant>) {
-        if let Some(subscribed) = self.subscriptions.get_mut(&(pattern.clone(), None)) {
-            subscribed.looked_up_at = at;
-        }
-    }
-
     /// Returns the will of a connected MQTT client, if it is retained.
     fn status_will(&self) -> Option<&Outgoing> {
         self.will.as_ref().map(|will| &will.message).filter(|will| will.retain && self.has_mqtt_client())

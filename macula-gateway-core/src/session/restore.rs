@@ -81,20 +81,20 @@ impl Sessions {
         }
         let name = record.name();
         let rights = Arc::new(Rights::new(self.node(), &name.user).with_client(&name.id));
-        let session = self.make_with_id(id, &name, rights, self.limits(u16::MAX));
+        let session = self.host().make_with_id(id, &name, rights, self.host().limits(u16::MAX));
         let expires_after = Duration::from_secs(record.expires_after_secs);
         let away = time_offline(record.away_since, unix_millis(), expires_after);
         let mut state = session.state.lock();
         state.credential = record.credential;
         if !record.is_copy {
-            state.charges.session = Some(self.quotas().sessions.user(&name.user).charge(1));
-            state.charges.subscriptions = Some(self.quotas().subscriptions.user(&name.user).charge(0));
+            state.charges.session = Some(self.host().quotas().sessions.user(&name.user).charge(1));
+            state.charges.subscriptions = Some(self.host().quotas().subscriptions.user(&name.user).charge(0));
         }
         state.queue.remember();
         state.queue.restore(queue);
         let completed = match record.revisions {
             Some(_) => completed,
-            None => migrate(&completed, &state.queue, self.writer(id)),
+            None => migrate(&completed, &state.queue, self.host().writer(id)),
         };
         state.queue.remember().restore(completed, done);
         state.spill.restore(spill);
@@ -108,12 +108,12 @@ impl Sessions {
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         let provenance = if record.is_original { Provenance::Client } else { Provenance::Earlier };
         state.subscribe_as(&record, provenance, &mut Changes::default());
-        if state.has_exactly_once {
+        if state.subscriptions.has_exactly_once() {
             // The disk may have missed exchanges whose packet identifiers the client still holds.
             let last = state.queue.to_confirm().map(|(delivery, _)| delivery.number).max();
-            state.avoid_numbers_after(last.unwrap_or(0));
+            state.queue.avoid_numbers_after(last.unwrap_or(0));
         }
-        state.stored.writer = self.writer(id);
+        state.stored.writer = self.host().writer(id);
         if let Some(will) = &mut state.will {
             // Give another gateway time to report that it has already published the will.
             will.delay = will.delay.max(away + RESTORED_WILL_DELAY);
@@ -133,7 +133,7 @@ impl Sessions {
         // Add routes now, because the durable subscription delivers its backlog before live subscriptions are
         // announced.
         wanted.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
-        self.add(session)
+        self.host().add(session)
     }
 
     /// Restores the will of a session that ended with its connection.
@@ -143,7 +143,7 @@ impl Sessions {
     fn restore_will(&self, id: SessionId, record: &SavedSession) -> Arc<Session> {
         let name = record.name();
         let rights = Arc::new(Rights::new(self.node(), &name.user).with_client(&name.id));
-        let session = self.make(&name, rights, self.limits(u16::MAX));
+        let session = self.host().make(&name, rights, self.host().limits(u16::MAX));
         self.replication().observe_epoch(record.epoch());
         // Claim it as inherited, because it has no messages to forward to a later owner.
         let claim = Claim { inherited_from: record.inherited_from.or(Some(record.stamp)), ..record.claim() };
@@ -151,11 +151,11 @@ impl Sessions {
         state.credential = record.credential;
         state.ownership = Ownership::unconfirmed(claim, record.is_copy);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
-        state.stored.will_writer = self.writer(id);
+        state.stored.will_writer = self.host().writer(id);
         let waiting = self.clone().publish_restored_will(session.clone());
         state.timer = Some(AbortOnDropHandle::new(tokio::spawn(boxed(waiting))));
         drop(state);
-        self.add(session)
+        self.host().add(session)
     }
 
     /// Publishes a [restored will](Self::restore_will) after [`RESTORED_WILL_DELAY`], and ends its session.
@@ -175,7 +175,7 @@ impl Sessions {
     /// Reports the will of an earlier run once it is published. A gateway that has not answered may have the client,
     /// which then has to announce itself again.
     pub(super) async fn report_stored_will(&self, name: &SessionName) {
-        self.wills_published(std::slice::from_ref(name)).await;
+        self.wills().wills_published(std::slice::from_ref(name)).await;
         self.replication().will_was_late(name);
     }
 

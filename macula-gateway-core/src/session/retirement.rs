@@ -1,17 +1,14 @@
 //! Ends the sessions that this gateway has replicated or inherited from a site that is now retired.
 
-use std::sync::Arc;
-
 use macula::NodeId;
 
 use super::sessions::Sessions;
-use super::state::Session;
 use crate::protocol::Decision;
 
 impl Sessions {
     /// Returns the number of sessions whose clients last connected to `gateway`, and of the messages queued in them.
     pub fn count_of(&self, gateway: NodeId) -> (usize, u64) {
-        let sessions = self.with_home(|home| *home == gateway);
+        let sessions = self.host().with_home(|home| *home == gateway);
         (sessions.len(), sessions.iter().map(|session| session.state.lock().backlog()).sum())
     }
 
@@ -19,7 +16,7 @@ impl Sessions {
     /// await a takeover stay, so that their wills are published first.
     pub fn end_retired(&self, spares_replicas: bool) {
         let mesh = self.node().operator().mesh();
-        for session in self.with_home(|home| mesh.is_retired(home)) {
+        for session in self.host().with_home(|home| mesh.is_retired(home)) {
             let state = session.state.lock();
             if !state.ownership.is_copy() {
                 drop(state);
@@ -28,14 +25,5 @@ impl Sessions {
                 self.carry_out(&session, state, Decision::End);
             }
         }
-    }
-
-    pub(super) fn with_home(&self, is_meant: impl Fn(&NodeId) -> bool) -> Vec<Arc<Session>> {
-        let mut sessions = self.all();
-        sessions.retain(|session| {
-            let state = session.state.lock();
-            state.attachment.is_none() && state.ownership.claim().home.as_ref().is_some_and(&is_meant)
-        });
-        sessions
     }
 }

@@ -19,7 +19,7 @@ impl Sessions {
     /// Deletes the sessions of users that lost their access, and drops wills that were set with a password that has
     /// changed since.
     pub(crate) fn enforce_access(&self, access: &Access) {
-        let previous = self.set_access(access.clone());
+        let previous = self.host().set_access(access.clone());
         for session in self.all() {
             let user = &session.name.user;
             let mut state = session.state.lock();
@@ -69,7 +69,7 @@ impl Sessions {
         }
         if !unparked.is_empty() {
             // Subscriptions that were forbidden when the gateway started have not been announced.
-            self.runtime().spawn(boxed(self.clone().subscribe_all(unparked)));
+            self.host().runtime().spawn(boxed(self.clone().subscribe_all(unparked)));
         }
     }
 
@@ -79,7 +79,7 @@ impl Sessions {
     /// It gets no further messages on forbidden topics meanwhile.
     pub(super) fn enforce_policy(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
-        if state.attachment.is_none() && state.is_persistent() && !state.has_groups() {
+        if state.attachment.is_none() && state.is_persistent() && !state.subscriptions.has_groups() {
             let SessionState { permissions, subscriptions, .. } = &mut *state;
             permissions.park_if_forbidden(subscriptions.keys().map(|(pattern, _)| pattern));
             return;
@@ -97,7 +97,7 @@ impl Sessions {
             tracing::warn!(%user, messages = discarded.len(), "discarded queued messages that the policy forbids");
         }
         let undelivered = session.state.lock().undelivered(discarded.iter());
-        self.pass_on(undelivered);
+        self.host().pass_on(undelivered);
     }
 }
 

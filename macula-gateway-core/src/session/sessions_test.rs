@@ -6,13 +6,14 @@ use macula::Publish;
 use macula::authorization::Policy;
 use macula::pubsub::{Payload, Turn};
 use macula_mqtt::QoS;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::*;
-use crate::delivery::{Delivery, RetainedWanted};
+use crate::delivery::{Delivery, RetainedWanted, Subscription};
 use crate::exchanges::{Begun, Exchange};
 use crate::publish::{Outgoing, PublishFailure, Reached, Will, publish};
 use crate::session::{Attached, Next, Promise, Resumed, SessionOptions, SubscribeError};
+use crate::users::Rights;
 
 #[path = "moving_test.rs"]
 mod moving;
@@ -52,7 +53,7 @@ impl Gateway {
     }
 
     async fn stop(self) {
-        self.sessions.close().await;
+        self.sessions.host().close().await;
         self.node.shutdown().await;
     }
 }
@@ -135,7 +136,7 @@ async fn a_persistent_group_that_cannot_be_announced_is_refused() {
 
     assert!(first.unsubscribe(&shared(1).pattern, shared(1).group.as_ref()));
     first.subscribe(shared(fitting)).await.unwrap();
-    assert_eq!(gateway.sessions.inbox_warnings(), []);
+    assert_eq!(gateway.sessions.inbox().warnings(), []);
     gateway.stop().await;
 }
 
@@ -251,7 +252,7 @@ async fn a_subscription_is_not_acknowledged_after_the_store_has_closed() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(dir.path()).await;
     let (anna, _) = gateway.attach("a", persistent()).await;
-    gateway.sessions.close().await;
+    gateway.sessions.host().close().await;
     tokio::time::pause();
     let subscribing = anna.subscribe(wanted("home.#", QoS::AtLeastOnce));
     assert!(timeout(Duration::from_secs(60), subscribing).await.is_err());
@@ -266,7 +267,7 @@ async fn a_message_that_makes_room_for_another_is_not_acknowledged_before_a_writ
     anna.subscribe(wanted("home.#", QoS::AtLeastOnce)).await.unwrap();
     drop(anna);
     gateway.publish("home.door", "", QoS::AtLeastOnce).await;
-    let store = gateway.sessions.store().unwrap();
+    let store = gateway.sessions.host().store().unwrap();
     store.remove_headroom();
     tokio::time::pause();
     let started_at = Instant::now();
@@ -408,7 +409,7 @@ async fn a_retained_will_stays_in_the_record_until_it_is_published_once() {
         assert!(session.upgrade().unwrap().state.lock().record().will.is_some());
     }
     assert_eq!(texts(&next(&watcher, 2).await), ["first", "second"]);
-    gateway.sessions.wills_are_out().await;
+    gateway.sessions.wills().wills_are_out().await;
     assert_eq!(gateway.sessions.all().len(), 1);
 }
 
@@ -435,7 +436,7 @@ async fn forbidden_subscriptions_are_ended_and_refused() {
     );
     gateway.node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
     gateway.sessions.recheck();
-    assert_eq!(gateway.sessions.list()[0].subscriptions, 0);
+    assert_eq!(gateway.sessions.host().list()[0].subscriptions, 0);
     let subscribed = anna.subscribe(wanted("home.#", QoS::AtMostOnce)).await;
     assert!(matches!(subscribed, Err(SubscribeError::Forbidden(_))));
     anna.subscribe(wanted("garden.#", QoS::AtMostOnce)).await.unwrap();
@@ -456,7 +457,7 @@ async fn a_frozen_client_that_is_not_stored_neither_delays_nor_fails_publishers(
         for _ in 0..25 {
             assert_eq!(gateway.publish("home.door", "open", QoS::AtLeastOnce).await.missed, 0);
         }
-        assert_eq!(gateway.sessions.dropped(), 15);
+        assert_eq!(gateway.sessions.host().dropped(), 15);
     }
 }
 
@@ -493,7 +494,7 @@ async fn a_message_that_the_router_drops_is_refused_and_its_subscribers_are_disc
     affected.taken(first[0].number);
 
     let rights = gateway.rights();
-    let alarm = gateway.sessions.publish(&rights, outgoing("alarm", "lost", QoS::AtLeastOnce));
+    let alarm = gateway.sessions.host().publish(&rights, outgoing("alarm", "lost", QoS::AtLeastOnce));
     let flood = async {
         let payload = Payload::new(vec![0_u8; 1024 * 1024]);
         for _ in 0..300 {

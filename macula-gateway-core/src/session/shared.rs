@@ -9,18 +9,17 @@ use std::time::Duration;
 
 use macula::Publish;
 use macula::pubsub::Group;
-use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::Promise;
-use super::sessions::Sessions;
+use super::host::Host;
 use super::state::{Session, SessionState};
-use crate::delivery::{Delivery, SessionName, Subscription};
+use crate::delivery::{Delivery, SessionName};
 use crate::message::{CONNECTED_ONLY, QUALITY, Routed};
 use crate::namespace::Namespace;
-use crate::router::{group_key, redeliver};
+use crate::router::redeliver;
 
 /// Interval between offers that no member has taken.
 const OFFER_INTERVAL: Duration = Duration::from_secs(2);
@@ -58,9 +57,9 @@ pub(super) struct Undelivered {
     lost: usize,
 }
 
-impl Sessions {
+impl Host {
     /// Offers the messages of offline members to the connected ones until the node stops.
-    pub(super) async fn relieve_offline_members(self) {
+    pub(super) async fn relieve_offline_members(self: Arc<Self>) {
         let closed = self.node().closed();
         let mut round = 0_u32;
         while closed.run_until_cancelled(sleep(OFFER_INTERVAL)).await.is_some() {
@@ -79,7 +78,7 @@ impl Sessions {
         let mut members: BTreeMap<Group, Vec<Arc<Session>>> = BTreeMap::new();
         for session in self.all() {
             let state = session.state.lock();
-            if state.is_absent() && state.queue.len() > 0 && state.has_groups() {
+            if state.is_absent() && state.queue.len() > 0 && state.subscriptions.has_groups() {
                 for group in state.waiting_groups() {
                     members.entry(group).or_default().push(session.clone());
                 }
@@ -89,7 +88,7 @@ impl Sessions {
     }
 
     /// Offers the messages of `members` until none is taken. The first offer has `count` messages.
-    async fn relieve(self, group: Group, members: Vec<Arc<Session>>, mut count: usize) {
+    async fn relieve(self: Arc<Self>, group: Group, members: Vec<Arc<Session>>, mut count: usize) {
         for session in members {
             loop {
                 let batch = session.state.lock().waiting_for(&group, count);
@@ -109,7 +108,7 @@ impl Sessions {
     /// Passes messages to other members, preferring local ones. Counts and logs those that no member takes.
     ///
     /// No session may be locked, because a group locks its members.
-    pub(super) fn pass_on(&self, mut undelivered: Undelivered) {
+    pub(super) fn pass_on(self: &Arc<Self>, mut undelivered: Undelivered) {
         undelivered.by_group.retain(|_, deliveries| {
             deliveries.retain(|delivery| !redeliver(delivery));
             !deliveries.is_empty()
@@ -126,7 +125,13 @@ impl Sessions {
         }
     }
 
-    async fn pass_to_mesh(self, name: SessionName, group: Group, mut left: Vec<Delivery>, within: Duration) {
+    async fn pass_to_mesh(
+        self: Arc<Self>,
+        name: SessionName,
+        group: Group,
+        mut left: Vec<Delivery>,
+        within: Duration,
+    ) {
         let closed = self.node().closed();
         let mut deadline = Instant::now() + within;
         while !left.is_empty() {
@@ -219,9 +224,9 @@ impl SessionState {
         let mut lost = 0;
         let is_owner = self.ownership.follows().is_none();
         for delivery in deliveries.filter(|delivery| is_owner && delivery.number > 0) {
-            match self.group_to_pass_to(delivery) {
+            match self.subscriptions.group_to_pass_to(delivery) {
                 Some(group) => by_group.entry(group).or_default().push(delivery.clone()),
-                None => lost += usize::from(self.may_be_shared(&delivery.message)),
+                None => lost += usize::from(self.subscriptions.may_be_shared(&delivery.message)),
             }
         }
         Undelivered { name: self.name.clone(), promise: self.promise, by_group, lost }
@@ -239,7 +244,7 @@ impl SessionState {
     fn waiting_groups(&self) -> Vec<Group> {
         let deliveries = self.queue.to_confirm().map(|(delivery, _)| delivery);
         let waiting: BTreeSet<Group> =
-            deliveries.filter_map(|delivery| self.group_to_pass_to(delivery)).collect();
+            deliveries.filter_map(|delivery| self.subscriptions.group_to_pass_to(delivery)).collect();
         let groups = self.subscriptions.values().filter_map(|it| it.wanted.durable_group());
         groups.map(|(group, _)| group).filter(|group| waiting.contains(group)).collect()
     }
@@ -250,7 +255,8 @@ impl SessionState {
             return Vec::new();
         }
         let deliveries = self.queue.to_confirm().map(|(delivery, _)| delivery);
-        let waiting = deliveries.filter(|delivery| self.group_to_pass_to(delivery).as_ref() == Some(group));
+        let waiting = deliveries
+            .filter(|delivery| self.subscriptions.group_to_pass_to(delivery).as_ref() == Some(group));
         waiting.take(count).cloned().collect()
     }
 
@@ -265,35 +271,5 @@ impl SessionState {
             self.abandon(delivery);
         }
         removed.len()
-    }
-
-    /// Returns the group whose other members may get `delivery`.
-    fn group_to_pass_to(&self, delivery: &Delivery) -> Option<Group> {
-        let message = &delivery.message;
-        if delivery.quality != QoS::AtLeastOnce || !self.may_be_shared(message) {
-            return None;
-        }
-        if let Some(group) = message.mesh_group() {
-            return Some(group.clone());
-        }
-        // Neither the store nor a snapshot records the group. The key reveals it, unless the message had an id.
-        let difference = message.key() ^ message.origin_key();
-        let subscriptions = self.subscriptions.values().map(|subscribed| &*subscribed.wanted);
-        let matching: Vec<&Subscription> =
-            subscriptions.filter(|it| it.pattern.matches(&message.topic)).collect();
-        let wanted = matching.iter().find(|wanted| {
-            let has_key = |name: &str| group_key(name, &wanted.pattern) == difference;
-            matching.len() == 1 || wanted.group.as_deref().is_some_and(has_key)
-        })?;
-        wanted.durable_group().map(|(group, _)| group)
-    }
-
-    /// Returns whether `message` came through a shared subscription, or may have done so before a restart or a move.
-    fn may_be_shared(&self, message: &Routed) -> bool {
-        let mut shared = self.subscriptions.keys().filter(|(_, group)| group.is_some());
-        message.mesh_group().is_some()
-            || (message.outbox_position().is_none()
-                && shared.any(|(pattern, _)| pattern.matches(&message.topic))
-                && message.key() != message.origin_key())
     }
 }

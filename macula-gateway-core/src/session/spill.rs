@@ -19,6 +19,7 @@ mod driver;
 
 use std::ops::Range;
 
+use super::stored::Stored;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
 use crate::store::{SessionWriter, SpillOffset};
@@ -143,5 +144,12 @@ impl Spill {
         self.cursor.entries.start = up_to;
         self.charge.set(self.bytes());
         writer.consume_spill(up_to);
+    }
+
+    /// Deletes all spilled messages.
+    pub(super) fn clear(&mut self, stored: &Stored) {
+        if let Some(writer) = stored.writer.as_ref().filter(|_| !self.is_empty()) {
+            self.consume(self.cursor.entries.end, writer);
+        }
     }
 }

@@ -10,7 +10,6 @@ use macula::pubsub::durable::{DropReason, DurableCopy, OutboxPosition, Span};
 use macula::pubsub::spelling::Spelling;
 use macula::{Message, Name, NodeId};
 use macula_mqtt::QoS;
-use macula_proto::SmallMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,7 +21,7 @@ use super::replica::Replica;
 use super::spill::Spill;
 use super::start::{Held, StartId, Starts};
 use super::stored::Stored;
-use super::subscriptions::Subscribed;
+use super::subscriptions::{Subscribed, Subscriptions};
 use super::types::{Promise, SessionInfo, Withdrawn};
 use crate::clock::{Moment, unix_millis};
 use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
@@ -35,7 +34,7 @@ use crate::publish::Will;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
 use crate::session::replication::{Note, Of, Replication};
-use crate::store::{Receipt, SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
+use crate::store::{Receipt, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
 
 /// Maximum number of a session's own messages that are tracked in transit for `no_local`.
@@ -60,7 +59,7 @@ pub(super) struct SessionState {
     pub(super) spill: Spill,
     pub(super) promise: Promise,
     pub(super) stored: Stored,
-    pub(super) subscriptions: SmallMap<Place, Subscribed>,
+    pub(super) subscriptions: Subscriptions,
     pub(super) revisions: LazyBox<Revisions>,
     pub(super) starts: LazyBox<Starts>,
     pub(super) deferred: LazyBox<DeferredValues>,
@@ -69,12 +68,8 @@ pub(super) struct SessionState {
     pub(super) sequence: Option<Arc<Sequence>>,
     /// QoS 2 messages from the client.
     pub(super) exchanges: Exchanges,
-    /// Whether any subscription has set `no_local`.
-    pub(super) has_no_local: bool,
     /// The spelling of topics for an HTTP or WebSocket client.
     pub(super) spelling: Spelling,
-    /// Whether any subscription has had QoS 2.
-    pub(super) has_exactly_once: bool,
     pub(super) expires_after: Duration,
     pub(super) will: Option<Box<Will>>,
     /// The task that publishes the will and expires the session.
@@ -183,16 +178,14 @@ impl Session {
             spill,
             promise: Promise::Queued,
             stored: Stored::new(me.clone()),
-            subscriptions: SmallMap::new(),
+            subscriptions: Subscriptions::default(),
             revisions: LazyBox::new(),
             starts: LazyBox::new(),
             deferred: LazyBox::new(),
             pending: LazyBox::new(),
             sequence: None,
             exchanges: Exchanges::new(rand::random::<u64>().max(1)),
-            has_no_local: false,
             spelling: Spelling::Readable,
-            has_exactly_once: false,
             expires_after: Duration::ZERO,
             will: None,
             timer: None,
@@ -304,7 +297,7 @@ impl Session {
     pub(super) fn start(&self, start: StartId, wanted: &Subscription, found: &RetainedValues) {
         let mut state = self.state.lock();
         let (given, held) = state.end_lookup(start, &found.marks);
-        state.set_looked_up(&wanted.pattern, found.looked_up_at);
+        state.subscriptions.set_looked_up(&wanted.pattern, found.looked_up_at);
         // Drop the previous subscription's pending values, or a client could grow the queue by resubscribing
         // without acknowledging.
         for number in state.queue.drop_retained(&wanted.pattern) {
@@ -323,9 +316,7 @@ impl Session {
     /// Records a message that the session publishes, if a `no_local` subscription has to filter it out.
     pub fn publishes(&self, topic: &Name, payload: &Bytes) {
         let mut state = self.state.lock();
-        let is_unwanted =
-            |subscribed: &Subscribed| subscribed.wanted.no_local && subscribed.wanted.pattern.matches(topic);
-        if state.has_no_local && state.subscriptions.values().any(is_unwanted) {
+        if state.subscriptions.excludes_own(topic) {
             if state.pending.own.len() >= OWN_MAX {
                 state.pending.own.pop_front();
             }
@@ -613,19 +604,13 @@ impl SessionState {
         }
     }
 
-    /// Returns whether replicas need a delivery's number. Numbered deliveries are resent first, so a QoS 2 delivery would
-    /// overtake earlier ones without a number, and so would any that is numbered long before it is sent.
-    pub(super) fn replicates_number(&self, delivery: &Delivery, is_attached: bool) -> bool {
-        (self.has_exactly_once || delivery.quality == QoS::ExactlyOnce) && (is_attached || delivery.repeated)
-    }
-
     /// Sends a delivery's number to the replicas if they need it. An unsent QoS 2 delivery waits until they have it.
     fn replicate_number(&mut self, delivery: &Delivery) {
         let Delivery { number, quality, repeated, .. } = *delivery;
         // A restored session reports its numbers when it turns out to be the owner.
         if self.ownership.is_owner()
             && self.is_persistent()
-            && self.replicates_number(delivery, self.attachment.is_some())
+            && self.subscriptions.replicates_number(delivery, self.attachment.is_some())
             && self.replication.has_replicas()
         {
             if quality == QoS::ExactlyOnce && !repeated {
@@ -646,14 +631,7 @@ impl SessionState {
         self.stored.writer = writer;
         if self.stored.writer.is_some() {
             self.stored.changed();
-            self.store_queue();
-        }
-    }
-
-    pub(super) fn store_queue(&self) {
-        let Some(writer) = &self.stored.writer else { return };
-        for (delivery, is_received) in self.queue.to_confirm() {
-            writer.moved(SavedDelivery { delivery: delivery.clone(), is_received });
+            self.stored.store_queue(&self.queue);
         }
     }
 
@@ -690,7 +668,7 @@ impl SessionState {
     /// Releases the packet identifier of a QoS 2 message from the client.
     pub(super) fn end_exchange(&mut self, packet: u16) {
         let next = self.exchanges.end(packet);
-        self.persist_end(packet);
+        self.stored.persist_end(packet);
         self.notify(|of| Note::Seen { of, packet, may_come_again: false, next: Some(next) });
     }
 
@@ -708,14 +686,7 @@ impl SessionState {
             // Older releases do not send the release count.
             None => _ = self.exchanges.end(packet),
         }
-        self.persist_end(packet);
-    }
-
-    fn persist_end(&self, packet: u16) {
-        if let Some(writer) = &self.stored.writer {
-            writer.seen(packet, false);
-            self.stored.changed();
-        }
+        self.stored.persist_end(packet);
     }
 
     /// Marks a QoS 2 delivery as received. Returns whether it was in flight.

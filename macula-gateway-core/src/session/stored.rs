@@ -4,8 +4,9 @@ use std::sync::{OnceLock, Weak};
 
 use macula::Node;
 
-use crate::delivery::SessionId;
-use crate::store::{SessionWriter, Store, StoredSession};
+use super::queue::Queue;
+use crate::delivery::{Delivery, SessionId};
+use crate::store::{SavedDelivery, SessionWriter, Store, StoredSession};
 
 /// The store of all sessions, which is created when the first one has to be persisted.
 pub(super) struct LazyStore {
@@ -90,6 +91,42 @@ impl Stored {
         self.delete_will();
         if let Some(writer) = self.writer.take() {
             writer.end();
+        }
+    }
+
+    pub(super) fn supersede(&self, deliveries: &[Delivery]) {
+        if let Some(writer) = &self.writer {
+            deliveries.iter().for_each(|delivery| writer.superseded(delivery.number));
+        }
+    }
+
+    pub(super) fn persist_end(&self, packet: u16) {
+        if let Some(writer) = &self.writer {
+            writer.seen(packet, false);
+            self.changed();
+        }
+    }
+
+    pub(super) fn store_queue(&self, queue: &Queue) {
+        let Some(writer) = &self.writer else { return };
+        for (delivery, is_received) in queue.to_confirm() {
+            writer.moved(SavedDelivery { delivery: delivery.clone(), is_received });
+        }
+    }
+
+    /// Gives each queued message a position, by which other gateways can refer to it.
+    pub(super) fn identify_queue(&mut self, queue: &mut Queue) {
+        let changed = queue.identify();
+        if let Some(writer) = &self.writer {
+            changed.into_iter().for_each(|saved| writer.moved(saved));
+        }
+    }
+
+    /// Sorts the paused spill. See [`merge_order`](crate::protocol::merge_order) for `template`.
+    pub(super) fn sort_spill(&mut self, queue: &mut Queue, template: Vec<u64>) {
+        if let Some(writer) = &self.writer {
+            writer.sort_spill(template);
+            queue.remember().cancel_scan();
         }
     }
 }

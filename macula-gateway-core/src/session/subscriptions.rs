@@ -5,12 +5,30 @@ mod driver;
 
 use std::sync::Arc;
 
+use macula::Name;
+use macula::pubsub::{Group, Pattern};
+use macula_mqtt::QoS;
+use macula_proto::SmallMap;
 use tokio::time::Instant;
 
-use crate::delivery::Subscription;
+use super::replication::Numbered;
+use super::replication::Snapshot;
+use crate::delivery::{Delivery, Place, Subscription};
+use crate::message::Routed;
 use crate::protocol::Revision;
 use crate::router::Interest;
+use crate::router::group_key;
 use crate::store::SavedSubscription;
+
+/// The subscriptions of one session.
+#[derive(Default)]
+pub(super) struct Subscriptions {
+    by_place: SmallMap<Place, Subscribed>,
+    /// Whether any subscription has set `no_local`.
+    has_no_local: bool,
+    /// Whether any subscription has had QoS 2.
+    has_exactly_once: bool,
+}
 
 pub(super) struct Subscribed {
     pub(super) wanted: Arc<Subscription>,
@@ -60,4 +78,134 @@ pub(super) struct Changes {
     /// The subscriptions that are new, or whose options have changed.
     pub(super) other: Vec<Arc<Subscription>>,
     pub(super) gone: Vec<Subscribed>,
+}
+
+impl Subscriptions {
+    pub(super) fn len(&self) -> usize {
+        self.by_place.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_place.is_empty()
+    }
+
+    pub(super) fn get(&self, place: &Place) -> Option<&Subscribed> {
+        self.by_place.get(place)
+    }
+
+    pub(super) fn get_mut(&mut self, place: &Place) -> Option<&mut Subscribed> {
+        self.by_place.get_mut(place)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Place> {
+        self.by_place.keys()
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &Subscribed> {
+        self.by_place.values()
+    }
+
+    pub(super) fn into_values(self) -> impl Iterator<Item = Subscribed> {
+        self.by_place.into_values()
+    }
+
+    /// Adds a subscription, and returns the one that it replaces, whose provenance it keeps.
+    fn insert(&mut self, place: Place, mut subscribed: Subscribed) -> Option<Subscribed> {
+        self.has_no_local |= subscribed.wanted.no_local;
+        self.has_exactly_once |= subscribed.wanted.quality == QoS::ExactlyOnce;
+        subscribed.provenance =
+            self.get(&place).map_or(subscribed.provenance, |replaced| replaced.provenance);
+        self.by_place.insert(place, subscribed)
+    }
+
+    pub(super) const fn has_exactly_once(&self) -> bool {
+        self.has_exactly_once
+    }
+
+    /// Returns whether any subscription is unshared, and has QoS 1 or 2.
+    pub(super) fn has_durable(&self) -> bool {
+        self.values().any(|subscribed| subscribed.wanted.is_durable())
+    }
+
+    /// Returns whether a subscription excludes the client's own messages on `topic`.
+    pub(super) fn excludes_own(&self, topic: &Name) -> bool {
+        self.has_no_local && self.values().any(|it| it.wanted.no_local && it.wanted.pattern.matches(topic))
+    }
+
+    /// Returns the subscription to `pattern` that is not shared, if there is one.
+    pub(super) fn unshared(&self, pattern: &Pattern) -> Option<Arc<Subscription>> {
+        self.by_place.get(&(pattern.clone(), None)).map(|subscribed| subscribed.wanted.clone())
+    }
+
+    /// Returns whether the subscription at `place` is [unfinished](RetainedWanted::Unfinished).
+    pub(super) fn is_unfinished(&self, place: &Place) -> bool {
+        self.by_place.get(place).is_some_and(|subscribed| subscribed.wanted.is_unfinished())
+    }
+
+    pub(super) fn set_looked_up(&mut self, pattern: &Pattern, at: Option<Instant>) {
+        if let Some(subscribed) = self.by_place.get_mut(&(pattern.clone(), None)) {
+            subscribed.looked_up_at = at;
+        }
+    }
+
+    /// Marks all subscriptions as [earlier](Provenance::Earlier) ones.
+    pub(super) fn age(&mut self) {
+        self.by_place.values_mut().for_each(|subscribed| subscribed.provenance = Provenance::Earlier);
+    }
+
+    /// Returns whether the session has shared subscriptions.
+    pub(super) fn has_groups(&self) -> bool {
+        self.by_place.keys().any(|(_, group)| group.is_some())
+    }
+
+    /// Leaves all shared subscription groups, which only the owner joins. Drop the result only after unlocking the
+    /// session.
+    pub(super) fn leave_groups(&mut self) -> Vec<Interest> {
+        let groups = self.by_place.values_mut().filter(|subscribed| subscribed.wanted.group.is_some());
+        groups.filter_map(|subscribed| subscribed.interest.take()).collect()
+    }
+
+    /// Returns the group whose other members may get `delivery`.
+    pub(super) fn group_to_pass_to(&self, delivery: &Delivery) -> Option<Group> {
+        let message = &delivery.message;
+        if delivery.quality != QoS::AtLeastOnce || !self.may_be_shared(message) {
+            return None;
+        }
+        if let Some(group) = message.mesh_group() {
+            return Some(group.clone());
+        }
+        // Neither the store nor a snapshot records the group. The key reveals it, unless the message had an id.
+        let difference = message.key() ^ message.origin_key();
+        let subscriptions = self.by_place.values().map(|subscribed| &*subscribed.wanted);
+        let matching: Vec<&Subscription> =
+            subscriptions.filter(|it| it.pattern.matches(&message.topic)).collect();
+        let wanted = matching.iter().find(|wanted| {
+            let has_key = |name: &str| group_key(name, &wanted.pattern) == difference;
+            matching.len() == 1 || wanted.group.as_deref().is_some_and(has_key)
+        })?;
+        wanted.durable_group().map(|(group, _)| group)
+    }
+
+    /// Returns whether `message` came through a shared subscription, or may have done so before a restart or a move.
+    pub(super) fn may_be_shared(&self, message: &Routed) -> bool {
+        let mut shared = self.by_place.keys().filter(|(_, group)| group.is_some());
+        message.mesh_group().is_some()
+            || (message.outbox_position().is_none()
+                && shared.any(|(pattern, _)| pattern.matches(&message.topic))
+                && message.key() != message.origin_key())
+    }
+
+    /// Returns whether replicas need a delivery's number. Numbered deliveries are resent first, so a QoS 2 delivery would
+    /// overtake earlier ones without a number, and so would any that is numbered long before it is sent.
+    pub(super) fn replicates_number(&self, delivery: &Delivery, is_attached: bool) -> bool {
+        (self.has_exactly_once || delivery.quality == QoS::ExactlyOnce) && (is_attached || delivery.repeated)
+    }
+
+    /// Returns the numbers that replicas need among those in the owner's snapshot.
+    pub(super) fn replicated_numbers(&self, owner: &Snapshot) -> Vec<Numbered> {
+        let is_attached = owner.record.away_since.is_none();
+        let replicated =
+            owner.queue.iter().filter(|saved| self.replicates_number(&saved.delivery, is_attached));
+        replicated.map(|it| (it.delivery.message.key(), it.delivery.number, it.is_received)).collect()
+    }
 }

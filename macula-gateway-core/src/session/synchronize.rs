@@ -5,7 +5,6 @@
 //!
 //! A gateway deletes a copy that is no longer needed only after such a comparison, when the owner has all of it on disk.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -252,7 +251,7 @@ impl SessionState {
             self.exchanges.restore(owner.seen.iter().copied(), &owner.record.exchanges);
         }
         if !owner.is_self_sufficient() {
-            self.age_subscriptions();
+            self.subscriptions.age();
         }
         self.drop_unowed(owner);
     }
@@ -261,7 +260,7 @@ impl SessionState {
     fn may_overtake(&self, owner: &Snapshot) -> bool {
         let dropped = self.queue.backlog().map(SessionBacklog::shortfall).filter(|it| !it.is_empty());
         (self.losses.missed > 0 && owner.is_self_sufficient())
-            || dropped.is_some_and(|it| it.lost(&self.known_to(owner)) > 0)
+            || dropped.is_some_and(|it| it.lost(&owner.known_spans(&self.queue)) > 0)
     }
 
     /// Deletes the messages that a replica need not forward, and that its owner has left out.
@@ -269,7 +268,7 @@ impl SessionState {
         if !owner.lists_all() {
             return;
         }
-        let known = self.known_to(owner);
+        let known = owner.known_spans(&self.queue);
         let duties = self.duties();
         let removed = self.remove_queued(|backlog, delivery| {
             let message = &delivery.message;
@@ -282,20 +281,9 @@ impl SessionState {
         }
     }
 
-    /// Returns the spans of the messages that the owner has, or that are completed.
-    fn known_to(&self, owner: &Snapshot) -> Holdings {
-        let Some(backlog) = self.queue.backlog() else { return Holdings::default() };
-        let mut known = owner.summary.as_ref().map(|summary| summary.held.clone()).unwrap_or_default();
-        known.extend(backlog.completed().iter().chain(owner.completed.iter()));
-        let keys: BTreeSet<u64> = owner.keys().into_iter().collect();
-        let common = self.queue.messages().filter(|message| keys.contains(&message.key()));
-        known.extend(common.flat_map(|message| backlog.spans_of(message)));
-        known
-    }
-
     /// Returns the spans of the messages that a replica has to forward, unless the owner has them.
     fn surplus(&mut self) -> Vec<Span> {
-        self.identify_queue();
+        self.stored.identify_queue(&mut self.queue);
         let Some(backlog) = self.queue.backlog() else { return Vec::new() };
         let duties = self.duties();
         let mut spans = Holdings::default();
@@ -315,8 +303,8 @@ impl SessionState {
             surplus: self.surplus(),
             has_unseen: false,
         });
-        remove_covered(&mut difference.missing, &self.accounted());
-        remove_covered(&mut difference.surplus, &self.known_to(owner));
+        remove_covered(&mut difference.missing, &self.queue.accounted());
+        remove_covered(&mut difference.surplus, &owner.known_spans(&self.queue));
         if owner.summary.is_none() {
             difference.missing = owner.missing_without_summary(self.backlog(), self.queue.remember());
         }

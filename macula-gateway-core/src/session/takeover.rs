@@ -91,12 +91,12 @@ impl Sessions {
         if found.is_empty() && self.known(name).is_none() {
             return;
         }
-        let session = self.known_or_new(name);
+        let session = self.host().known_or_new(name);
         let mut changes = Changes::default();
         let Some(plan) = self.merge_found(&session, is_complete, found, &mut changes) else { return };
         let Acquisition { adopted, holders, has_spill, has_owner, shortfall } = plan;
         let are_new = changes.are_new;
-        self.subscriptions_changed(&session, changes);
+        self.host().subscriptions_changed(&session, changes);
         self.request_backlogs(&session, adopted, are_new);
         let subscribing = tokio::spawn(boxed(self.clone().subscribe_all(vec![session.clone()])));
         let _ = timeout(SUBSCRIBE_TIMEOUT, subscribing).await;
@@ -151,7 +151,7 @@ impl Sessions {
         let has_spill = sources.clone().any(|(_, snapshot)| snapshot.spilled > 0 || has_dropped);
         // Messages may overflow the queue before the client is attached.
         if state.stored.writer.is_none() {
-            state.persist_with(self.writer(session.id));
+            state.persist_with(self.host().writer(session.id));
         }
         state.await_backlogs();
         state.spill.pause();
@@ -368,7 +368,7 @@ impl Sessions {
 
 /// Leaves a replica's shared subscriptions, which only the owner joins.
 pub(super) fn leave_groups(mut state: MutexGuard<'_, SessionState>) {
-    let memberships = state.leave_groups();
+    let memberships = state.subscriptions.leave_groups();
     // A group locks its sessions while it selects a member.
     drop(state);
     drop(memberships);
@@ -408,7 +408,7 @@ impl SessionState {
         }
         if self.replica.is_none() {
             self.queue.recall();
-            self.age_subscriptions();
+            self.subscriptions.age();
         }
         let replica = self.replica();
         replica.is_former_owner |= before != Standing::Replica;

@@ -90,7 +90,7 @@ impl Sessions {
             state.count_shortfall(&shortfall);
         } else if is_complete && !shortfall.is_empty() && state.ownership.is_owner() {
             // Neither owner had room for them, so they are dropped for good, as without a move.
-            let lost = shortfall.missing(&state.accounted());
+            let lost = shortfall.missing(&state.queue.accounted());
             state.lose_acknowledged(lost.len(), DropReason::Full);
             state.complete(lost);
         }
@@ -170,7 +170,7 @@ impl<'a> Transfer<'a> {
             state.merge_completed(&summary);
             if let Some(Summary { held, .. }) = &summary.summary {
                 let mut missing = held.iter().collect();
-                remove_covered(&mut missing, &state.accounted());
+                remove_covered(&mut missing, &state.queue.accounted());
                 if missing.is_empty() {
                     return Some(());
                 }
@@ -196,7 +196,8 @@ impl<'a> Transfer<'a> {
         let mut state = self.session.state.lock();
         if (1..state.spill.messages()).contains(&self.inserted) {
             self.keys.reverse();
-            state.sort_spill(std::mem::take(&mut self.keys));
+            let state = &mut *state;
+            state.stored.sort_spill(&mut state.queue, std::mem::take(&mut self.keys));
         }
         state.resume_spill();
         copied
@@ -211,7 +212,7 @@ impl<'a> Transfer<'a> {
                 let Some(start) = page.page_start.filter(|start| *start < before) else { break };
                 before = start;
                 self.prepend(page.queue, Some(front))?;
-                self.sessions.is_stored().await.then_some(())?;
+                self.sessions.host().is_stored().await.then_some(())?;
             }
             // Messages may have moved from the holder's spill to its queue.
             snapshot = self.fetch(Part::Queue).await?;
@@ -252,7 +253,7 @@ impl<'a> Transfer<'a> {
         if state.ownership.is_owner() && state.merge_subscriptions(&holder.record, &mut changes) {
             state.changed();
             drop(state);
-            self.sessions.subscriptions_changed(self.session, changes);
+            self.sessions.host().subscriptions_changed(self.session, changes);
             self.sessions.adopt_predecessor(self.session, self.holder);
             tokio::spawn(boxed(self.sessions.clone().subscribe_all(vec![self.session.clone()])));
         }
@@ -361,7 +362,7 @@ impl SessionState {
                 self.store_newest(None);
             }
         }
-        self.supersede(&unsent);
+        self.stored.supersede(&unsent);
         self.wake();
     }
 
@@ -378,21 +379,7 @@ impl SessionState {
         for delivery in unsent.iter().rev() {
             self.prepend_to_spill(delivery.clone().into(), None);
         }
-        self.supersede(&unsent);
-    }
-
-    /// Sorts the paused spill. See [`merge_order`](crate::protocol::merge_order) for `template`.
-    pub(super) fn sort_spill(&mut self, template: Vec<u64>) {
-        if let Some(writer) = &self.stored.writer {
-            writer.sort_spill(template);
-            self.queue.remember().cancel_scan();
-        }
-    }
-
-    fn supersede(&self, deliveries: &[Delivery]) {
-        if let Some(writer) = &self.stored.writer {
-            deliveries.iter().for_each(|delivery| writer.superseded(delivery.number));
-        }
+        self.stored.supersede(&unsent);
     }
 }
 
@@ -442,13 +429,13 @@ impl Sessions {
             }
             let summary = Summary {
                 held: state.queue.backlog()?.holdings(state.queue.messages()),
-                numbers: state.replicated_numbers(&snapshot),
+                numbers: state.subscriptions.replicated_numbers(&snapshot),
                 is_self_sufficient: self.inbox().is_complete() && state.losses.missed == 0,
                 is_stored: false,
             };
             (Snapshot { queue: Vec::new(), ..snapshot }, summary)
         };
-        summary.is_stored = self.is_stored().await;
+        summary.is_stored = self.host().is_stored().await;
         snapshot.summary = Some(summary);
         Some(snapshot)
     }

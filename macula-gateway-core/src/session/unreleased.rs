@@ -4,17 +4,12 @@
 //! such an exchange unfinished on one side of a partition, its next gateway does not know the identifier. That
 //! gateway therefore continues with distant identifiers, and releases the old ones once it learns of them.
 
-use std::ops::Range;
-
 use macula::NodeId;
 use macula_mqtt::QoS;
 
 use super::sessions::Sessions;
 use super::state::SessionState;
 use crate::delivery::{Delivery, SessionName, packet_of};
-
-/// Range of the distance from the previous owner's last known delivery number.
-const DISTANCE: Range<u64> = 16_384..49_152;
 
 /// Maximum number of identifiers that are passed on. A client has few exchanges open at a time.
 const UNRELEASED_MAX: usize = 1_024;
@@ -29,11 +24,6 @@ impl Sessions {
 }
 
 impl SessionState {
-    /// Moves the next delivery number away from those that the previous owner may have used after `last`.
-    pub(super) fn avoid_numbers_after(&mut self, last: u64) {
-        self.queue.skip_to(last.saturating_add(rand::random_range(DISTANCE)));
-    }
-
     /// Returns the identifiers of the QoS 2 exchanges that may have begun with the client, unknown to the gateway `successor`.
     pub(super) fn unreleased(&self, successor: NodeId) -> Vec<u16> {
         let claim = self.ownership.claim();

@@ -1,19 +1,36 @@
-//! The wills that are being published, and those that newer connections have superseded.
-
-mod driver;
+//! Publishes wills in order with the messages of their clients, unless newer connections have superseded them.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
+use macula::plugin::Rejection;
+use macula::pubsub::Turn;
+use macula_mqtt::QoS;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::host::Host;
 use super::state::SessionState;
 use crate::delivery::SessionName;
 use crate::hash::hash;
-use crate::publish::Will;
+use crate::message::QUALITY;
+use crate::publish::{Outgoing, Will};
+use crate::users::Rights;
+
+/// Interval between attempts to publish a will while the disk or a backlog is full.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Limits the number of wills that wait for another attempt.
+static RETRIES: Semaphore = Semaphore::const_new(1_024);
+
+/// How long a session takeover waits for the previous connection's will message to be published.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// How long a connection supersedes inherited wills. Covers the time in which a gateway's failure is detected.
 const SUPERSEDES_FOR: Duration = Duration::from_secs(120);
@@ -22,8 +39,8 @@ const SUPERSEDES_FOR: Duration = Duration::from_secs(120);
 const REGISTRATIONS_MAX: usize = 10_000;
 
 /// The wills that are being published.
-#[derive(Default)]
-pub(super) struct Wills {
+pub struct Wills {
+    host: Arc<Host>,
     tasks: TaskTracker,
     /// Cancelled when the session's latest will is published.
     latest: Mutex<HashMap<SessionName, CancellationToken>>,
@@ -44,6 +61,10 @@ struct Registration {
 }
 
 impl Wills {
+    pub(super) fn new(host: Arc<Host>) -> Self {
+        Self { host, tasks: TaskTracker::new(), latest: Mutex::default(), registrations: Mutex::default() }
+    }
+
     /// Records the retained will of a client that has connected to this gateway or another one.
     pub(super) fn register(&self, state: &SessionState) {
         let Some(will) = state.will.as_ref().filter(|will| will.message.retain) else { return };
@@ -67,6 +88,111 @@ impl Wills {
         let registrations = self.registrations.lock();
         let latest = registrations.newer.get(&key).or_else(|| registrations.older.get(&key));
         latest.is_some_and(|latest| latest.session != name.digest() && latest.at.elapsed() < SUPERSEDES_FOR)
+    }
+
+    /// Publishes a will after the client's earlier messages, and before those of its next connection.
+    pub(super) fn publish_will(self: &Arc<Self>, will: Will, state: &mut SessionState) {
+        if self.is_superseded(&will, &state.name) {
+            let user = state.permissions.rights.user();
+            tracing::info!(%user, "discarded a will, because a newer connection has set the same one");
+            // Report it as published, so that the failed gateway discards its own copy when it returns.
+            self.host.replication().will_published(&state.name);
+            return;
+        }
+        let mut message = will.message.starting_now();
+        message.turn = self.host.turn(state, &message.topic);
+        if message.quality == QoS::AtMostOnce && !self.host.replication().has_older() {
+            // Publish with acknowledgement, so that the will queues behind the client's earlier messages in
+            // the outbox. The header preserves QoS 0 for subscribers.
+            message.payload = message.payload.header(QUALITY, "0");
+            message.quality = QoS::AtLeastOnce;
+        }
+        let rights = state.permissions.rights.clone();
+        let name = state.name.clone();
+        let published = CancellationToken::new();
+        self.latest.lock().insert(name.clone(), published.clone());
+        let wills = self.clone();
+        let begun = Instant::now();
+        let publish = async move {
+            wills.host.replication().will_published(&name);
+            // The will survives a crash, so the record that it was published is persisted as well.
+            wills.host.replication().save_lapses().await;
+            let validation = OptionFuture::from(message.validation(wills.host.node(), &rights));
+            let spare = Outgoing { turn: Turn::default(), ..message.clone() };
+            let result = match validation.await {
+                // Nobody could send the will again, so an overloaded plugin does not hold it back.
+                Some(Err(rejection @ Rejection::Invalid { .. })) => Err(rejection.into()),
+                _ => wills.host.publish(&rights, message).await,
+            };
+            if let Err(error) = result {
+                tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
+                // A retained status would otherwise stay wrong.
+                if spare.retain && (error.is_temporary() || error.is_storage_failure()) {
+                    let retrying = wills.clone().retry_will(name.clone(), rights, spare);
+                    tokio::spawn(boxed(wills.host.node().closed().run_until_cancelled_owned(retrying)));
+                }
+            }
+            if begun.elapsed() >= TAKEOVER_TIMEOUT {
+                // The client's next gateway may have stopped waiting, so the will may follow its announcement.
+                wills.host.replication().will_was_late(&name);
+                wills.host.replication().save_lapses().await;
+            }
+            published.cancel();
+            let mut latest = wills.latest.lock();
+            if latest.get(&name).is_some_and(CancellationToken::is_cancelled) {
+                latest.remove(&name);
+            }
+        };
+        self.spawn(publish);
+    }
+
+    /// Publishes a will that could not be stored, as soon as that is possible, unless its client is back by then.
+    async fn retry_will(self: Arc<Self>, name: SessionName, rights: Arc<Rights>, message: Outgoing) {
+        let Ok(_place) = RETRIES.try_acquire() else { return };
+        loop {
+            sleep(RETRY_DELAY).await;
+            if self.host.known(&name).is_some_and(|session| session.is_connected()) {
+                return;
+            }
+            match self.host.publish(&rights, message.clone()).await {
+                Ok(_) => return self.host.replication().will_was_late(&name),
+                Err(error) if error.is_temporary() || error.is_storage_failure() => {}
+                Err(_) => return,
+            }
+        }
+    }
+
+    /// Waits briefly until the wills of these sessions are published, so that they precede the messages that
+    /// their clients send through another gateway.
+    pub(super) async fn wills_published(&self, names: &[SessionName]) {
+        let all = async {
+            for name in names {
+                let published = self.latest.lock().get(name).cloned();
+                if let Some(published) = published {
+                    published.cancelled().await;
+                }
+            }
+        };
+        let _ = timeout(TAKEOVER_TIMEOUT, all).await;
+    }
+
+    /// Waits until the wills of all disconnected clients are published.
+    pub async fn wills_are_out(&self) {
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+
+    /// Runs a task for which [`wills_are_out`](Self::wills_are_out) waits.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn_on(boxed(task), self.host.runtime());
+    }
+
+    /// Waits until no will of a session is being published. Its client may connect again meanwhile, and leave another one.
+    pub(super) async fn all_published(&self, name: &SessionName) {
+        let latest = || self.latest.lock().get(name).cloned();
+        while let Some(published) = latest().filter(|it| !it.is_cancelled()) {
+            published.cancelled().await;
+        }
     }
 }
 

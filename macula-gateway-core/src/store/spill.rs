@@ -9,8 +9,8 @@ use redb::{Error, ReadableTable, ReadableTableMetadata as _, Table, TableDefinit
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::StoredSession;
-use super::tables::{LoadedSession, read_message, read_queued, write_message, write_queued};
+use super::codec::{read_message, read_queued, write_message, write_queued};
+use super::record::{SavedSession, SavedSubscription};
 use crate::delivery::{Delivery, Incoming, SessionId};
 use crate::legacy;
 use crate::protocol::{OrderKey, merge_order};
@@ -236,22 +236,40 @@ fn extend_page(page: &mut SpillPage, span: Range<SpillOffset>, entry: &[u8]) -> 
 }
 
 /// Finds the entries of each of the sorted `sessions` without reading them all, and deletes those of other sessions.
-pub(super) fn load(transaction: &WriteTransaction, sessions: &mut [LoadedSession]) -> Result<(), Error> {
+pub(super) fn load<'a>(
+    transaction: &WriteTransaction,
+    sessions: impl Iterator<Item = (u64, &'a mut Range<SpillOffset>)>,
+) -> Result<(), Error> {
     let mut table = transaction.open_table(SPILL)?;
     if table.is_empty()? {
         return Ok(());
     }
     let mut unknown = (0, 0, 0);
-    for loaded in sessions {
-        let own = (loaded.session, 0, 0)..SpillOffset::MAX.key(loaded.session);
+    for (session, spill) in sessions {
+        let own = (session, 0, 0)..SpillOffset::MAX.key(session);
         table.retain_in(unknown..own.start, |_, _| false)?;
         unknown = own.end;
         let first = table.range(own.clone())?.next().transpose()?;
         let last = table.range(own)?.next_back().transpose()?;
         if let Some(((first_key, first), (last_key, last))) = first.zip(last) {
             let start = SpillOffset::span(first_key.value(), first.value()).start;
-            loaded.spill = start..SpillOffset::span(last_key.value(), last.value()).end;
+            *spill = start..SpillOffset::span(last_key.value(), last.value()).end;
         }
     }
     Ok(table.retain_in(unknown.., |_, _| false)?)
+}
+
+/// A session as the store's writer sees it.
+pub(crate) trait StoredSession: Send + Sync {
+    /// Returns the record to store, or `None` if neither the session nor its will is persisted.
+    fn record(&self) -> Option<SavedSession>;
+
+    /// Returns the subscriptions to store.
+    fn subscriptions(&self) -> Vec<SavedSubscription>;
+
+    /// Releases a delivery that is now on disk.
+    fn written(&self, number: u64);
+
+    /// Takes a page that was read from the spill.
+    fn unspill(&self, page: SpillPage);
 }

@@ -2,30 +2,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use macula::Message;
 use macula::diagnostics::disk_writes;
-#[cfg(feature = "testing")]
-use macula_proto::erase::boxed;
 use macula_storage::{Compactor, SpareSpace};
 use parking_lot::{Condvar, Mutex};
 use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
 
-use super::StoredSession;
+use super::codec::{RECEIVED, message_of, write_message, write_queued};
 use super::record::SavedSubscription;
-use super::spill::{RequestedPage, SpillChanges, SpillOffset};
+use super::spill::{RequestedPage, SpillChanges, SpillOffset, StoredSession};
 use super::tables::{
-    COMPLETED, DONE, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
-    SUBSCRIPTIONS, guard_access, message_of, open as open_tables, put_subscription, write_message,
-    write_queued,
+    COMPLETED, DONE, LoadedSession, MESSAGES, OpenError, QUEUES, RefCounts, SEEN, SESSIONS, SUBSCRIPTIONS,
+    guard_access, open as open_tables, put_subscription,
 };
 use crate::delivery::{Delivery, Place, SessionId};
 use crate::protocol::Done;
+
+#[cfg(feature = "testing")]
+use macula_proto::erase::boxed;
 
 #[path = "full_disk.rs"]
 mod full_disk;

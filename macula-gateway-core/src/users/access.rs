@@ -5,9 +5,8 @@ use std::sync::Arc;
 use macula::config::Anonymous;
 use serde::{Deserialize, Serialize};
 
-use super::file::Table;
+use super::file::{ANONYMOUS, Table};
 use crate::error::Revocation;
-use crate::users::ANONYMOUS;
 
 /// How a session's client last authenticated. It is stored with the session but never sent to other gateways,
 /// which may have different users.

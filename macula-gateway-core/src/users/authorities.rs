@@ -14,7 +14,7 @@ use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::time::Instant;
 
-use super::FileStamp;
+use super::stamp::FileStamp;
 use crate::clock;
 use crate::error::CertificateRejection;
 

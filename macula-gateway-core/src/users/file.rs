@@ -11,7 +11,9 @@ use macula::config::decoded;
 use macula::data_dir::file::{lock_directory, replace};
 
 use super::password::PasswordHash;
-use crate::users::ANONYMOUS;
+
+/// User name of clients without credentials. Policies refer to it as `user:anonymous`.
+pub const ANONYMOUS: &str = "anonymous";
 
 /// Maximum length of a user name, which is the limit in policies.
 const NAME_BYTES_MAX: usize = 255;

@@ -22,10 +22,9 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-use super::message::as_event;
+use super::message::{TopicValue, as_event};
 use super::request::Request;
 use super::session::{self, ResumePoint, SESSION_EXPIRY, Session};
-use super::topics::TopicValue;
 
 /// Idle time after which a comment is sent, so that both sides detect a broken connection.
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);

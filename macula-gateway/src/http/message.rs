@@ -6,9 +6,10 @@ use bytes::Bytes;
 use macula::pubsub::spelling::{Spelling, readable};
 use macula_gateway_core::delivery::Delivery;
 use macula_gateway_core::message::{Form, Routed};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::content::JsonPayload;
-use super::topics::TopicValue;
 
 /// Returns the JSON fields of the topic and payload, without braces. With the readable topic, they are encoded
 /// once per message.
@@ -43,4 +44,16 @@ pub(super) fn as_event(delivery: &Delivery, spelling: Spelling) -> String {
 
 const fn retained(delivery: &Delivery) -> &'static str {
     if delivery.retain { r#","retained":true"# } else { "" }
+}
+
+/// The retained value of a topic.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Value")]
+pub(super) struct TopicValue {
+    pub(super) topic: String,
+    #[serde(flatten)]
+    pub(super) content: JsonPayload,
+    /// Whether `payload` is empty because no reachable node has it. Only set in a list of large values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) unavailable: bool,
 }

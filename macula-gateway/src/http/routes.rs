@@ -10,12 +10,13 @@ use macula_gateway_core::hub::Hub;
 use macula_http::answer::{Document, json as document};
 use macula_http::openapi::{About, description};
 use macula_http::route::{delete, get, post};
-use macula_http::{Failure, Operation, name_nodes, router as routed};
+use macula_http::{Failure, name_nodes, router as routed};
 use serde_json::{Value, json};
 
 use super::origin::guard;
 use super::request::{Request, Users};
-use super::{durable, logs, procedures, socket, state, topics};
+use super::socket::{self, UpgradeResponse};
+use super::{durable, logs, procedures, state, topics};
 
 type Section = macula_http::Section<Request, Users>;
 
@@ -162,17 +163,4 @@ async fn describe(_: Request) -> Document<&'static Value> {
         };
         description(&about, &sections())
     }))
-}
-
-/// A response that upgrades the connection to a WebSocket.
-pub(super) struct UpgradeResponse(pub(super) axum::response::Response);
-
-impl macula_http::answer::Answer for UpgradeResponse {
-    fn respond(self) -> axum::response::Response {
-        self.0
-    }
-
-    fn describe(operation: &mut Operation<'_>) {
-        operation.switches("The connection is upgraded to a WebSocket.");
-    }
 }

@@ -31,14 +31,13 @@ use macula_gateway_core::connection::Connection;
 use macula_gateway_core::metrics::Protocol;
 use macula_gateway_core::websocket::{Handshake, LINK_MESSAGE_BYTES_MAX, message_bytes_max};
 use macula_http::input::Query;
-use macula_http::{ConnectionInfo, ErrorCode, Failure};
+use macula_http::{ConnectionInfo, ErrorCode, Failure, Operation};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::byte_stream::ByteStream;
 use self::output::Framing;
 use super::request::{Credentials, Request, sign_in};
-use super::routes::UpgradeResponse;
 use super::upgraded::{Upgraded, Upgrades};
 use crate::mqtt;
 
@@ -136,4 +135,17 @@ fn upgrade(request: &mut Request) -> Result<(Handshake, Upgraded, ConnectionInfo
     let line = request.head.extensions.get::<ConnectionInfo>().cloned().ok_or(Error::Closed)?;
     let upgraded = request.head.extensions.get::<Upgrades>().ok_or(Error::Closed)?.begin();
     Ok((Handshake::read(&mut request.head)?, upgraded, line))
+}
+
+/// A response that upgrades the connection to a WebSocket.
+pub(super) struct UpgradeResponse(pub(super) axum::response::Response);
+
+impl macula_http::answer::Answer for UpgradeResponse {
+    fn respond(self) -> axum::response::Response {
+        self.0
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.switches("The connection is upgraded to a WebSocket.");
+    }
 }

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::content::{Content, JsonPayload};
 use super::events::{self, Subscribe};
+use super::message::TopicValue;
 use super::request::{Request, pattern};
 use crate::mqtt::is_reserved;
 
@@ -99,18 +100,6 @@ pub(super) async fn clear(request: Request, Path(topic): Path<String>) -> Docume
     let options = PublishOptions { retain: true, ..PublishOptions::default() };
     let message = options.message(&topic, Payload::default())?;
     json(request.hub.publish(request.client()?, message).await?.into())
-}
-
-/// The retained value of a topic.
-#[derive(Debug, Serialize, JsonSchema)]
-#[schemars(rename = "Value")]
-pub(super) struct TopicValue {
-    pub(super) topic: String,
-    #[serde(flatten)]
-    pub(super) content: JsonPayload,
-    /// Whether `payload` is empty because no reachable node has it. Only set in a list of large values.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) unavailable: bool,
 }
 
 /// The format of a list of [`TopicValue`]s, with topics in the given spelling.

@@ -6,7 +6,7 @@
 //!   client ◄── Outbox ◄── Machine::deliver ◄── Delivery
 //! ```
 
-mod aliases;
+pub(super) mod aliases;
 mod open;
 mod publish;
 mod subscribe;
@@ -39,9 +39,6 @@ use macula_mqtt::codec::{
 /// being published, and a message that only awaits PUBREL costs no more than its Packet Identifier. Reading must not
 /// wait for PUBRELs, which may be queued behind further messages.
 pub(crate) const RECEIVE_MAXIMUM: u16 = 20;
-
-/// Topic Alias Maximum announced to MQTT 5 clients. Matches mosquitto's default.
-pub(crate) const TOPIC_ALIAS_MAXIMUM: u16 = 10;
 
 /// The protocol state of one connection.
 #[derive(Debug)]

@@ -13,9 +13,9 @@ use macula_gateway_core::session::{AttachError, Promise, SessionOptions};
 use macula_mqtt::codec::{Accepted, Connect, Fault, Frame, Reason, Version};
 use tokio::time::Instant;
 
-use super::CloseReason;
-use super::machine::{ConnectOptions, Machine, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAXIMUM};
-use super::serve::ClientConnection;
+use super::machine::aliases::TOPIC_ALIAS_MAXIMUM;
+use super::machine::{ConnectOptions, Machine, RECEIVE_MAXIMUM};
+use super::serve::{ClientConnection, CloseReason};
 use super::transport::Transport;
 
 /// The packet type of CONNECT.

@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::future::{poll_fn, ready};
+use std::io;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::task::Poll;
@@ -28,7 +29,6 @@ use macula_mqtt::codec::{Fault, Frame, Reason, Version};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::CloseReason;
 use super::calls::{Calls, DirectMessage};
 use super::in_order::InOrder;
 use super::machine::{
@@ -627,5 +627,41 @@ async fn settle(exchange: &Exchange, reason: Reason, session: &Weak<Session>, at
     {
         // After a rejection, the client may reuse the Packet Identifier.
         attached.released(exchange.packet()).await;
+    }
+}
+
+/// The reason a connection was closed.
+#[derive(Debug)]
+pub(super) enum CloseReason {
+    /// The connection failed or was closed without DISCONNECT.
+    Io(io::Error),
+    /// The client violated the protocol or was refused.
+    Fault(Fault),
+    /// The gateway closed the connection.
+    Server(Reason),
+    /// The client sent DISCONNECT.
+    Left,
+}
+
+impl CloseReason {
+    /// Returns the Reason Code to send to the client, if any.
+    fn reason(&self) -> Option<Reason> {
+        match self {
+            Self::Fault(fault) => Some(fault.reason),
+            Self::Server(reason) => Some(*reason),
+            Self::Io(_) | Self::Left => None,
+        }
+    }
+}
+
+impl From<io::Error> for CloseReason {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+impl From<Fault> for CloseReason {
+    fn from(fault: Fault) -> Self {
+        Self::Fault(fault)
     }
 }

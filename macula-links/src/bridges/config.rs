@@ -15,13 +15,12 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::mapping::{Mapping, Mappings, mesh_name};
-use crate::accept::NAMES_MAX;
-use crate::endpoint::QueueLimits;
-use crate::file::{
+use crate::route::Addresses;
+use crate::scope::{NAMES_MAX, QueueLimits};
+use crate::settings::{
     BACKLOG_BYTES_MAX, Entry, ParseError, REALM, Values, WHEN_FULL, parse_authority, read_password,
     unit_warning,
 };
-use crate::route::Addresses;
 use crate::tls;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(60);

@@ -15,7 +15,7 @@ use super::config::Bridge;
 use super::connection::{Connection, violation};
 use super::convert;
 use super::mapping::{Mapping, Mappings};
-use crate::file::parse_authority;
+use crate::settings::parse_authority;
 
 /// Time allowed for the whole download.
 const TIMEOUT: Duration = Duration::from_secs(120);

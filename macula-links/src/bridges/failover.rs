@@ -11,7 +11,8 @@ use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::config::Bridge;
 use super::election::{Activity, Claim, Election, Role, Round};
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 use crate::progress::SharedProgress;
 
 /// Pause between rounds.

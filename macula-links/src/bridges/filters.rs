@@ -11,7 +11,7 @@ use super::features::RETRY_AFTER;
 use super::mapping::covers;
 use super::overdue::{ANSWER_TIMEOUT, Wait};
 use super::sender::PACKET_ID_MAX;
-use super::shown;
+use super::topic_text::shown;
 
 /// Number of connections that a subscription must end before it is changed.
 const CLOSES_MAX: u8 = 2;

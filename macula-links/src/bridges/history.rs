@@ -13,7 +13,7 @@ use macula::data_dir::file::replace_unsynced;
 use macula_gateway_core::clock;
 use macula_gateway_core::hash::hash;
 
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 
 /// Number of digests in one generation, and of foreign topics at which their table starts over.
 pub(super) const ENTRIES_MAX: usize = 65_536;

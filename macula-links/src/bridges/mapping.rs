@@ -12,8 +12,8 @@ use macula_proto::Misspelling;
 use toml::Spanned;
 use toml::de::DeValue;
 
-use crate::accept::NAMES_MAX;
-use crate::file::{ParseError, field, may_hold_password, unknown_key};
+use crate::scope::NAMES_MAX;
+use crate::settings::{ParseError, field, may_hold_password, unknown_key};
 
 const KEYS: [&str; 9] = [
     "filter",

@@ -19,12 +19,12 @@ use super::mapping::Mapping;
 use super::newest::{Held, Newest, Released};
 use super::publication::{Publication, topic_key};
 use super::sender::{Outcome, Sender};
-use super::shown;
 use super::state::UP;
+use super::topic_text::shown;
 use super::unqueued::Unqueued;
 use super::values::Values;
 use super::watermark::Watermark;
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 use crate::frame::LinkMessage;
 use crate::outbox::Outbox;
 

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::features::RETRY_AFTER;
 use super::publication::{Publication, topic_key};
-use super::shown;
+use super::topic_text::shown;
 
 /// Number of failures that a message's trials count as.
 const STRIKES_OF_TRIALS: u32 = 2;

@@ -10,7 +10,7 @@ use macula_gateway_core::publish::send;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 use crate::path::Stamp;
 
 /// The payloads of a state topic.

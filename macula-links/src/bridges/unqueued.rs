@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::config::Bridge;
-use crate::endpoint::LinkContext;
+use crate::context::LinkContext;
 use crate::frame::{Header, LinkMessage};
 use crate::path::Stamp;
 use crate::source::{BATCH, subscribe_live};

@@ -11,8 +11,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::catalog::{self, Fields, Report};
 use crate::deployment::ModuleHash;
-use crate::host::Shared;
 use crate::remote_logs;
+use crate::shared::Shared;
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 

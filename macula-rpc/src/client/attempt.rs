@@ -10,6 +10,7 @@ use macula_proto::{Forbidden, NodeId, Timestamp};
 use macula_transport::{StreamTx as _, Target, Transport, TransportError};
 use tokio::time::{sleep, timeout};
 
+use super::opened::Opened;
 use crate::client::limits::CallLimits;
 use crate::client::providers::Entry;
 use crate::client::responses::{
@@ -17,27 +18,16 @@ use crate::client::responses::{
 };
 use crate::client::stats::Penalty;
 use crate::client::tracker::AttemptTracker;
-use crate::message;
-use crate::mux;
 use crate::rpc::Inner;
 use crate::server::host::{Incoming, Shape};
 use crate::server::registry::Procedure;
-use crate::{Attempt, CallError, CallRequest, Candidate, Cause, PartSender, Strategy};
+use crate::{Attempt, CallError, CallRequest, Candidate, Cause, PartSender, Strategy, message, mux};
 
 /// Maximum number of providers tried for one call, including unreachable ones.
 const CHOICES_MAX: usize = 16;
 
 /// Interval at which a waiting idempotent call checks whether its provider is suspected or dead.
 const SUSPICION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A call that a provider has accepted.
-pub(crate) struct Opened {
-    pub(crate) responses: Box<dyn ResponseSource>,
-    /// The provider's first event. For a unary call, this is the reply.
-    pub(crate) first: Event,
-    pub(crate) tracker: AttemptTracker,
-    pub(crate) parts: Option<PartSender>,
-}
 
 /// The response source of a started call, and the sender for its request parts.
 type StartedCall = (Box<dyn ResponseSource>, Option<PartSender>);

@@ -9,26 +9,15 @@ use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{Name, NodeId, Realm};
 use tokio_util::sync::CancellationToken;
 
-use crate::{CallError, Strategy};
+use crate::header_limits::{
+    CONTENT_TYPE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADER_VALUE_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX,
+    HeadersError,
+};
+use crate::{Attempt, CallError, Cause, Strategy};
 
 /// Application headers of a call or a reply, limited to [`HEADERS_MAX`] entries and [`HEADERS_BYTES_MAX`]
 /// bytes.
 pub type Headers = BTreeMap<String, String>;
-
-/// Maximum number of headers in a call or a reply.
-pub const HEADERS_MAX: usize = 64;
-
-/// Maximum total size of the header names and values in a call or a reply, in bytes.
-pub const HEADERS_BYTES_MAX: usize = 16 * 1024;
-
-/// Maximum length of a header name, in bytes.
-pub const HEADER_NAME_BYTES_MAX: usize = 128;
-
-/// Maximum length of a header value, in bytes.
-pub const HEADER_VALUE_BYTES_MAX: usize = 4096;
-
-/// Maximum length of a content type, in bytes.
-pub const CONTENT_TYPE_BYTES_MAX: usize = 128;
 
 /// The parameters of a call. Start with [`CallRequest::new`] and chain the builder methods.
 ///
@@ -229,27 +218,6 @@ impl<P: Into<Bytes>> From<P> for Reply {
     }
 }
 
-/// An error for headers or a content type that exceed a limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum HeadersError {
-    /// There are too many headers.
-    #[error("{0} headers: at most {HEADERS_MAX} are allowed")]
-    Count(usize),
-    /// The total size of the headers is too large.
-    #[error("{0} bytes of headers: at most {HEADERS_BYTES_MAX} are allowed")]
-    Bytes(usize),
-    /// A name that is empty or too long.
-    #[error("invalid header name length: {0} bytes (expected 1 to {HEADER_NAME_BYTES_MAX})")]
-    Name(usize),
-    /// A value that is too long.
-    #[error("header value is too long: {0} bytes (maximum {HEADER_VALUE_BYTES_MAX})")]
-    Value(usize),
-    /// A content type that is too long.
-    #[error("content type is too long: {0} bytes (maximum {CONTENT_TYPE_BYTES_MAX})")]
-    ContentType(usize),
-}
-
 /// Checks headers and content type against their limits.
 pub(crate) fn check_headers(content_type: &str, headers: &Headers) -> Result<(), HeadersError> {
     if content_type.len() > CONTENT_TYPE_BYTES_MAX {
@@ -271,6 +239,28 @@ pub(crate) fn check_headers(content_type: &str, headers: &Headers) -> Result<(),
     if bytes > HEADERS_BYTES_MAX { Err(HeadersError::Bytes(bytes)) } else { Ok(()) }
 }
 
+impl CallError {
+    /// Builds the error for a call that no provider accepted. A refusal takes precedence over a connection
+    /// failure because it is more informative.
+    pub(crate) fn not_accepted(request: &CallRequest, causes: Vec<Attempt>) -> Self {
+        let procedure = request.procedure.clone();
+        if causes.iter().any(|attempt| matches!(attempt.cause, Cause::Overloaded)) {
+            return Self::Overloaded { procedure, causes };
+        }
+        if causes.iter().any(|attempt| attempt.cause.may_have_run()) {
+            return Self::NoProviderReachable { procedure, causes };
+        }
+        for attempt in &causes {
+            if let Cause::Forbidden(text) = &attempt.cause {
+                return Self::Forbidden { provider: attempt.provider, text: text.clone() };
+            }
+        }
+        if causes.iter().all(|attempt| matches!(attempt.cause, Cause::UnknownProcedure)) {
+            return Self::UnknownProcedure { realm: request.realm.clone(), procedure };
+        }
+        Self::NoProviderReachable { procedure, causes }
+    }
+}
 #[cfg(test)]
 mod tests {
     use super::*;

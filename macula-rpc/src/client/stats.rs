@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use macula_proto::{NodeId, Timestamp};
+use macula_proto::{Backoff, NodeId, Timestamp};
 
 /// How long a reported load remains valid.
 const LOAD_TTL: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ impl ProviderStats {
     pub(crate) fn failed(&mut self, id: NodeId, sequence: u64, now: Timestamp, penalty: Penalty) {
         let provider = self.providers.entry(id).or_default();
         let count = provider.failed.as_ref().map_or(0, |failed| failed.count).saturating_add(1);
-        let wait = penalty.base.saturating_mul(1 << (count - 1).min(16)).min(penalty.max);
+        let wait = Backoff::new(penalty.base, penalty.max).nth(count - 1);
         provider.failed = Some(Failed { count, until: now + wait, sequence });
     }
 

@@ -7,9 +7,10 @@ use macula_proto::NodeId;
 
 use super::{EXPIRY_GRACE, FOLLOWS_MAX, Following, IDLE_MAX, TOMBSTONE_RETENTION};
 use crate::anti_entropy::ShardSync;
+use crate::content::Kind;
 use crate::message::{FollowStatus, Message};
 use crate::now::Now;
-use crate::object::{Delta, Kind, Object, ObjectId};
+use crate::object::{Delta, Object, ObjectId};
 use crate::object_table::ObjectEntry;
 use crate::outbox::Outbox;
 use crate::placement::COPIES_MIN;

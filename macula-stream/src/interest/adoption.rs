@@ -16,7 +16,7 @@ use macula_proto::wire::{DurableAction, DurableOrder};
 use tokio::time::timeout;
 
 use super::orders::order;
-use super::table::Table;
+use super::table::{OwnAdoptions, Table};
 use crate::DropReason;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, node_key};
@@ -25,15 +25,6 @@ use crate::store::{Destination, Ledger, Reader, ReaderId, node_key};
 const ORDERS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of inherited backlogs per proxy. Further ones count as dropped.
 const INHERITED_MAX: usize = 256;
-
-/// The adoptions of this node's proxy.
-#[derive(Default)]
-pub(super) struct OwnAdoptions {
-    /// The proxies whose orders are issued with the next definition.
-    pending: BTreeSet<NodeId>,
-    /// The proxies whose orders were issued since the proxy last gained a pattern, and need no renewal.
-    current: BTreeSet<NodeId>,
-}
 
 impl Table {
     /// Returns the orders that must accompany a definition of this node's proxy.

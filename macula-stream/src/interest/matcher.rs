@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 
 use crate::access::{Scope, Subscriber};
 use crate::boundary::Boundary;
-use crate::groups::backlog_name;
+use crate::names::backlog_name;
 use crate::series::SERIES_MAX;
 use crate::store::{Ledger, Reader, ReaderId};
 use crate::{Outgoing, Series};

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use macula_proto::wire::{DurableAction, DurableOrder};
-use macula_proto::{Key, Name, NodeId, Realm, wire};
+use macula_proto::wire::{self, DurableAction, DurableOrder};
+use macula_proto::{Forbidden, Key, Name, NodeId, Realm};
 use prost::Message as _;
 
 use super::announcement::{Amendment, Announcement};
 use super::orders::{Orders, is_void, new_orders, order, own_orders};
 use super::table::Table;
-use crate::access::Subscriber;
+use crate::access::{Scope, Subscriber};
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, ReaderId, node_key};
 use crate::{DropReason, DurableError, GATEWAY_SUBSCRIPTION};
@@ -108,7 +108,7 @@ impl Shared {
         realm: &Realm,
         wanted: &Destination,
         existing: Option<&Destination>,
-    ) -> Result<(), macula_proto::Forbidden> {
+    ) -> Result<(), Forbidden> {
         let subscriber = Subscriber { user: "", ..self.subscriber(wanted, realm) };
         added_patterns(wanted, existing).try_for_each(|pattern| subscriber.may_add(pattern))?;
         self.check_subscription(wanted)
@@ -530,4 +530,33 @@ pub(crate) fn find_subscription(ledger: &Ledger, realm: &Realm, name: &str) -> O
             && destination.realm == realm
     });
     found.map(|(id, _)| id)
+}
+
+impl Shared {
+    /// Returns the party that receives a destination's messages.
+    pub(crate) fn subscriber<'a>(&'a self, destination: &'a Destination, realm: &'a Realm) -> Subscriber<'a> {
+        Subscriber {
+            gate: &*self.gate,
+            node: destination.target().map_or(self.me, |(node, _)| node),
+            realm,
+            is_proxy: destination.definition.is_proxy(),
+            user: &destination.user,
+        }
+    }
+
+    /// Fails if the policy allows no topic of a subscription.
+    pub(crate) fn check_subscription(&self, destination: &Destination) -> Result<(), Forbidden> {
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        let subscriber = self.subscriber(destination, &realm);
+        let mut patterns = destination.definition.patterns.iter();
+        match patterns.next() {
+            None if destination.is_local() => Ok(()),
+            // A proxy withdraws the patterns that its policy forbids, but their messages are still queued.
+            None => subscriber.may_read("#", Scope::Any),
+            Some(first) => subscriber.may_store(first, Scope::Any).or_else(|forbidden| {
+                let is_allowed = |pattern: &String| subscriber.may_store(pattern, Scope::Any).is_ok();
+                if patterns.any(is_allowed) { Ok(()) } else { Err(forbidden) }
+            }),
+        }
+    }
 }

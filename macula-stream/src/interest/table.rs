@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use macula_proto::{NodeId, decode, wire};
 
-use super::adoption::OwnAdoptions;
 use super::announcement::{Amendment, Announcement};
 use crate::store::{IDLE_SAVE_SECS, Ledger, ReaderId};
 
@@ -208,4 +207,13 @@ fn amendment_key(list: &Announcement) -> u64 {
 fn store_whole(list: &Announcement, encoded: Vec<u8>, ledger: &mut Ledger) {
     ledger.set_metadata(list.key(), encoded);
     ledger.set_metadata(amendment_key(list), Vec::new());
+}
+
+/// The adoptions of this node's proxy.
+#[derive(Default)]
+pub(super) struct OwnAdoptions {
+    /// The proxies whose orders are issued with the next definition.
+    pub(super) pending: BTreeSet<NodeId>,
+    /// The proxies whose orders were issued since the proxy last gained a pattern, and need no renewal.
+    pub(super) current: BTreeSet<NodeId>,
 }

@@ -17,7 +17,8 @@ use super::record::{
 };
 use super::space::{Refusal, Space};
 use crate::config::Limits;
-use crate::metrics::{DropReason, DurableMetrics};
+use crate::drop_reason::DropReason;
+use crate::metrics::DurableMetrics;
 
 /// Number of unwritten bytes at which backpressure is applied to publishers and peers.
 const UNWRITTEN_BYTES_HIGH: u64 = 4 * 1024 * 1024;

@@ -2,8 +2,8 @@
 
 use data_encoding::BASE64;
 
-use super::CredentialError;
 use super::asn1;
+use super::error::CredentialError;
 use super::kind::Kind;
 
 const BEGIN: &[u8] = b"-----BEGIN ";

@@ -14,8 +14,8 @@ use der::{Decode as _, Tag};
 use macula_proto::SecretKey;
 use yasna::DERWriter;
 
-use super::CredentialError;
 use super::asn1::{elements, split};
+use super::error::CredentialError;
 
 const PBES2: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.5.13");
 const PBKDF2: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.5.12");

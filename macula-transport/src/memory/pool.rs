@@ -12,7 +12,7 @@ use crate::{CloseReason, TransportError};
 
 /// The live connections of one node.
 #[derive(Default)]
-pub(super) struct Pool {
+pub(crate) struct Pool {
     entries: BTreeMap<NodeId, Entry>,
     dials: BTreeMap<DialKey, Arc<Dial>>,
 }

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use quinn::{Connecting, ConnectionError, Incoming};
 use tokio::time::timeout;
 
+use super::addresses::canonical;
 use super::codes::refusal_of;
-use super::endpoint::canonical;
 use super::handshake::{Handshake, Purpose};
 use super::handshake_limit::{HandshakeLimiter, source};
 use super::hello::{HelloError, PeerHello, accept_hello};
@@ -229,7 +229,7 @@ impl Inner {
     }
 
     fn is_exempt(&self, from: IpAddr) -> bool {
-        self.config.loopback_exempt && (from.is_loopback() || self.is_own_address(from))
+        self.config.loopback_exempt && (from.is_loopback() || self.paths.is_own_address(from))
     }
 
     /// Takes a connection slot for the source. Returns `None` if the source has reached its limit, and

@@ -75,7 +75,7 @@ impl Attempt {
 
     /// Returns the error for a dial to `addrs` that timed out after `waited`.
     pub(crate) fn timed_out(&self, addrs: Vec<SocketAddr>, waited: Duration) -> TransportError {
-        match self.expected.filter(|id| self.inner.is_private_member(*id)) {
+        match self.expected.filter(|id| self.inner.paths.is_private_member(*id)) {
             Some(id) => TransportError::NoRelay(id),
             None => self.refusal.lock().take().unwrap_or(TransportError::Unreachable { addrs, waited }),
         }
@@ -88,14 +88,15 @@ impl Attempt {
         relays: Option<RelaySearch>,
     ) -> Handshaken {
         let inner = self.inner.clone();
-        let is_private = self.expected.is_some_and(|id| inner.is_private_member(id));
-        let relayed = self.expected.zip(relays).filter(|(id, search)| inner.has_relays_for(*id, *search));
-        let is_udp_blocked = inner.is_udp_blocked();
+        let is_private = self.expected.is_some_and(|id| inner.paths.is_private_member(id));
+        let relayed =
+            self.expected.zip(relays).filter(|(id, search)| inner.paths.has_relays_for(*id, *search));
+        let is_udp_blocked = inner.paths.is_udp_blocked();
         let direct_failed = CancellationToken::new();
         let mut indirect = JoinSet::new();
-        let interfaces = inner.advertised_addrs.read().interfaces.clone();
+        let interfaces = inner.paths.advertised_addrs.read().interfaces.clone();
         if let Some((id, search)) = relayed {
-            addrs.retain(|addr| !is_private || inner.may_lead_to_private(*addr));
+            addrs.retain(|addr| !is_private || inner.paths.may_lead_to_private(*addr));
             let delay = if is_private || is_udp_blocked {
                 Duration::ZERO
             } else if addrs.iter().all(|addr| interfaces.is_on_link(addr.ip())) && !addrs.is_empty() {
@@ -184,7 +185,7 @@ impl Attempt {
         let inner = self.inner.clone();
         let connector = inner.config.connector().filter(|_| inner.paths.is_enabled)?;
         sleep(delay).await;
-        if inner.has_udp_as_far_as(addr) || !inner.may_tunnel(addr, self.expected) {
+        if inner.paths.has_udp_as_far_as(addr) || !inner.paths.may_tunnel(addr, self.expected) {
             return None;
         }
         let tunnel = inner.paths.socket.open_tunnel(addr);
@@ -225,11 +226,11 @@ impl Attempt {
     pub(crate) async fn at(self, to: SocketAddr) -> Handshaken {
         let Self { inner, expected, alpn, .. } = &self;
         let addr = inner.paths.next_hop(to);
-        if !is_virtual(to) && !inner.can_send_to(to) {
-            return Err(TransportError::Family { addr, listen: inner.bound });
+        if !is_virtual(to) && !inner.paths.can_send_to(to) {
+            return Err(TransportError::Family { addr, listen: inner.paths.bound });
         }
         if !is_virtual(to) {
-            inner.wait_until_dialable(to, *expected).await;
+            inner.paths.wait_until_dialable(to, *expected).await;
         }
         let verdict = Arc::new(Mutex::new(None));
         let begun = Instant::now();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use macula_proto::{NodeId, Timestamp};
+use macula_proto::{Backoff, NodeId, Timestamp};
 use rand::RngExt as _;
 
 /// Maximum number of tracked peers. At this limit, the entry that expires first is evicted.
@@ -15,9 +15,8 @@ const ADDRS_MAX: usize = 16;
 
 /// Per-peer exponential backoff with jitter. An address that has not failed yet may be tried immediately.
 #[derive(Debug)]
-pub(crate) struct Backoff {
-    min: Duration,
-    max: Duration,
+pub(crate) struct DialFailures {
+    backoff: Backoff,
     failures: BTreeMap<NodeId, Failure>,
 }
 
@@ -29,9 +28,9 @@ struct Failure {
     addrs: Vec<SocketAddr>,
 }
 
-impl Backoff {
+impl DialFailures {
     pub(crate) fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, failures: BTreeMap::new() }
+        Self { backoff: Backoff::new(min, max), failures: BTreeMap::new() }
     }
 
     /// Returns the remaining delay and the last error, or `None` if these addresses may be dialled now.
@@ -68,7 +67,7 @@ impl Backoff {
         failed.retain(|addr| !addrs.contains(addr));
         failed.extend(addrs);
         failed.drain(..failed.len().saturating_sub(ADDRS_MAX));
-        let full = self.min.saturating_mul(1 << (times - 1).min(20)).min(self.max);
+        let full = self.backoff.nth(times - 1);
         let pause = full.mul_f64(rng.random_range(0.5..=1.0));
         self.failures.insert(id, Failure { times, until: now + pause, cause, addrs: failed });
     }
@@ -104,7 +103,7 @@ mod tests {
     fn pauses_double_with_jitter_up_to_the_longest_and_a_success_clears_them() {
         let min = Duration::from_secs(1);
         let max = Duration::from_secs(8);
-        let mut backoff = Backoff::new(min, max);
+        let mut backoff = DialFailures::new(min, max);
         let mut rng = StdRng::seed_from_u64(1);
         let mut now = Timestamp::ZERO;
         for full in [1, 2, 4, 8, 8, 8] {
@@ -123,10 +122,11 @@ mod tests {
 
     #[test]
     fn a_new_address_is_tried_at_once_and_a_bounded_number_is_remembered() {
-        let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
+        let mut backoff = DialFailures::new(Duration::from_secs(1), Duration::from_secs(8));
         let mut rng = StdRng::seed_from_u64(1);
-        let waits =
-            |backoff: &Backoff, addrs: &[SocketAddr]| backoff.wait(&id(1), addrs, Timestamp::ZERO).is_some();
+        let waits = |backoff: &DialFailures, addrs: &[SocketAddr]| {
+            backoff.wait(&id(1), addrs, Timestamp::ZERO).is_some()
+        };
         backoff.failed(id(1), &[addr(1)], String::new(), Timestamp::ZERO, &mut rng);
         assert!(waits(&backoff, &[addr(1)]) && !waits(&backoff, &[addr(1), addr(2)]));
         backoff.failed(id(1), &[addr(2)], String::new(), Timestamp::ZERO, &mut rng);
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn failure_table_is_bounded() {
-        let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
+        let mut backoff = DialFailures::new(Duration::from_secs(1), Duration::from_secs(8));
         let mut rng = StdRng::seed_from_u64(1);
         for n in 0..PEERS_MAX as u32 + 10 {
             let now = Timestamp::from_start(Duration::from_secs(u64::from(n)));

@@ -7,7 +7,7 @@ use macula_proto::{NodeId, UnixMillis};
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::certificate::validity;
-use super::tls::provider;
+use super::crypto::provider;
 use super::trust::{Side, Trust, TrustError, TrustStore};
 use crate::credential::asn1::Date;
 use crate::{Claims, Refusal};

@@ -1,15 +1,15 @@
 //! Configuration of the QUIC transport.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use macula_proto::limits::{CONTACT_ADDRS_MAX, REALMS_MAX};
-use macula_proto::{ALPN, Capabilities, Clock, Events, Realm, SystemClock, VersionRange};
+use macula_proto::{ALPN, Capabilities, Clock, Events, RateLimit, Realm, SystemClock, VersionRange};
 
-use super::path::{RelayConfig, TunnelConnector};
+use super::path::TunnelConnector;
+use super::path::table::RelayRates;
 use super::trust::{Trust, TrustError};
 use crate::{Identity, TransportMetrics};
 
@@ -293,5 +293,43 @@ impl fmt::Debug for QuicConfig {
             .field("listen", &self.listen)
             .field("trust", &self.trust)
             .finish_non_exhaustive()
+    }
+}
+
+/// Settings for forwarding packets between other members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RelayConfig {
+    /// Whether this node relays. It can use other relays regardless. Defaults to `true`.
+    pub is_enabled: bool,
+    /// Maximum number of nodes that keep a connection open for relaying. These connections do not count
+    /// towards `connections_max`. Defaults to 2,000.
+    pub reservations_max: usize,
+    /// Maximum rate at which one node's packets are forwarded. Excess packets are dropped, which slows the
+    /// sender down. Defaults to 128 MiB/s, or to 1 MiB/s in an open mesh.
+    pub node_bytes_per_second: Option<u64>,
+    /// Maximum rate for all nodes together. Defaults to 256 MiB/s, or to 8 MiB/s in an open mesh.
+    pub total_bytes_per_second: Option<u64>,
+}
+
+impl Default for RelayConfig {
+    fn default() -> Self {
+        Self {
+            is_enabled: true,
+            reservations_max: 2_000,
+            node_bytes_per_second: None,
+            total_bytes_per_second: None,
+        }
+    }
+}
+
+impl RelayConfig {
+    pub(super) fn rates(&self, is_open: bool) -> RelayRates {
+        let (per_node, total) = if is_open { (1 << 20, 8 << 20) } else { (128 << 20, 256 << 20) };
+        let limit = |rate| RateLimit::new(rate, Duration::from_secs(1));
+        RelayRates {
+            per_node: limit(self.node_bytes_per_second.unwrap_or(per_node)),
+            total: limit(self.total_bytes_per_second.unwrap_or(total)),
+        }
     }
 }

@@ -100,7 +100,7 @@ impl Inner {
     pub(crate) fn may_connect(&self) -> Result<(), TransportError> {
         if self.config.is_isolated {
             let refusal = Refusal::Policy("this node is isolated".into());
-            return Err(TransportError::Refused { addr: self.bound, refusal });
+            return Err(TransportError::Refused { addr: self.paths.bound, refusal });
         }
         self.original().map_or(Ok(()), |at| Err(duplicate(at)))
     }
@@ -162,7 +162,7 @@ impl Inner {
     /// Probes a process that has this node's key. Returns a `Duplicate` refusal if the other process is
     /// older.
     pub(crate) async fn probe_duplicate(self: &Arc<Self>, mut addrs: Vec<SocketAddr>) -> TransportError {
-        addrs.retain(|addr| !self.is_own(addr));
+        addrs.retain(|addr| !self.paths.is_own(addr));
         if addrs.is_empty() {
             return TransportError::Myself;
         }

@@ -1,7 +1,7 @@
 //! The UDP socket and quinn's settings.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -308,20 +308,9 @@ fn enlarge_buffers(socket: &Socket, bytes: usize) {
     }
 }
 
-/// Converts an IPv4-mapped address to IPv4, and clears the scope id unless the address is link-local and
-/// needs it.
-pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
-    match addr {
-        SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => {
-            SocketAddrV6::new(*v6.ip(), v6.port(), 0, v6.scope_id()).into()
-        }
-        _ => SocketAddr::new(addr.ip().to_canonical(), addr.port()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::quic::addresses::canonical;
 
     #[test]
     fn only_link_local_addresses_keep_their_interface() {

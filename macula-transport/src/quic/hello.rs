@@ -26,9 +26,9 @@ use macula_proto::{
 use prost::Message as _;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError};
 
+use super::addresses::canonical;
 use super::certificate::peer_chain;
 use super::codes::refusal_of;
-use super::endpoint::canonical;
 use super::path::is_virtual;
 use super::stream::FrameReader;
 use crate::{Claims, Identity, Refusal, StreamError};

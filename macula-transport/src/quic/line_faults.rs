@@ -6,7 +6,8 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -168,7 +169,7 @@ impl AsyncUdpSocket for FaultySocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let Transmit { destination: to, segment_size, contents, .. } = *transmit;
         let mut lines = self.faults.0.lines.lock();
-        let Some(fault) = lines.get_mut(&super::endpoint::canonical(to)) else {
+        let Some(fault) = lines.get_mut(&super::addresses::canonical(to)) else {
             drop(lines);
             return self.inner.try_send(transmit);
         };

@@ -36,7 +36,7 @@ mod request;
 mod reservation;
 mod socket;
 mod status;
-mod table;
+pub(super) mod table;
 mod tunnel;
 mod upkeep;
 mod verdicts;
@@ -46,29 +46,34 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use macula_proto::{Capabilities, NetworkInfo, NodeId};
-use parking_lot::Mutex;
+use macula_proto::{Capabilities, Contact, NetworkInfo, NodeId};
+use parking_lot::{Mutex, RwLock};
 use quinn::{AsyncUdpSocket, TransportConfig};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 
-pub(super) use self::introduction::ALPN as INTRODUCTION_ALPN;
-pub(super) use self::link_state::LinkPath;
 use self::members::Members;
-pub(crate) use self::metrics::PathMetrics;
 use self::outage::Outage;
-pub use self::punch::IndirectReason;
 use self::punch::PunchHistory;
-pub use self::reservation::RelayConfig;
-pub(super) use self::reservation::RelaySearch;
 use self::socket::{PathSocket, Signal};
-pub use self::status::{NetworkStatus, PeerPath};
-pub use self::tunnel::{Tunnel, TunnelConnector};
 use self::upkeep::Job;
 use self::verdicts::Verdicts;
-pub use self::virtual_addr::PathKind;
-pub(super) use self::virtual_addr::is_virtual;
+use super::addresses::canonical;
+use super::advertised_addrs::AdvertisedAddrs;
 use super::config::{BindError, QuicConfig};
 use super::endpoint;
+use super::link::Link;
+use super::pool::Pool;
+
+pub(super) use self::introduction::ALPN as INTRODUCTION_ALPN;
+pub(super) use self::link_state::LinkPath;
+pub(crate) use self::metrics::PathMetrics;
+pub use self::punch::IndirectReason;
+pub(super) use self::reservation::RelaySearch;
+pub use self::status::{NetworkStatus, PeerPath};
+pub use self::tunnel::{Tunnel, TunnelConnector};
+pub use self::virtual_addr::PathKind;
+pub(super) use self::virtual_addr::is_virtual;
+pub use super::config::RelayConfig;
 
 /// Capacity of the queue of [`Signal`]s.
 const SIGNALS_MAX: usize = 256;
@@ -76,8 +81,14 @@ const SIGNALS_MAX: usize = 256;
 /// Capacity of the queue of unresponsive peers. The oldest are dropped, and reported again if they stay silent.
 const UNRESPONSIVE_MAX: usize = 256;
 
-/// An endpoint's state for reaching peers indirectly.
+/// An endpoint's addresses, and its knowledge of the ways to its peers. It opens no connections itself.
 pub(crate) struct Paths {
+    id: NodeId,
+    config: Arc<QuicConfig>,
+    pool: Arc<Mutex<Pool<Arc<Link>>>>,
+    pub(crate) bound: SocketAddr,
+    pub(crate) advertised_addrs: RwLock<AdvertisedAddrs>,
+
     pub(super) socket: Arc<PathSocket>,
     /// Whether this node announces [`Capabilities::PATHS`]. Otherwise, it only dials directly.
     pub(super) is_enabled: bool,
@@ -102,15 +113,26 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    pub(super) fn new(config: &QuicConfig, udp: Arc<dyn AsyncUdpSocket>) -> Result<Self, BindError> {
+    pub(super) fn new(
+        config: &Arc<QuicConfig>,
+        pool: Arc<Mutex<Pool<Arc<Link>>>>,
+        udp: Arc<dyn AsyncUdpSocket>,
+    ) -> Result<Self, BindError> {
         let (sender, signals) = mpsc::channel(SIGNALS_MAX);
         let me = config.identity.id().into();
         let udp = Arc::new(counted::Counted { socket: udp, metrics: config.metrics.clone() });
         let mut info = NetworkInfo::default();
         info.is_relay = config.is_relay();
         info.is_metered = config.is_metered;
+        let socket = Arc::new(PathSocket::new(udp, me, config.clock.clone(), config.metrics.clone(), sender));
+        let bound = socket.local_addr().map_err(|cause| BindError::Socket { addr: config.listen, cause })?;
         Ok(Self {
-            socket: Arc::new(PathSocket::new(udp, me, config.clock.clone(), config.metrics.clone(), sender)),
+            id: config.identity.id(),
+            config: config.clone(),
+            pool,
+            bound,
+            advertised_addrs: RwLock::new(AdvertisedAddrs::new(config, bound)),
+            socket,
             is_enabled: config.capabilities.contains(Capabilities::PATHS),
             transport_config: Arc::new(endpoint::indirect_transport(config)?),
             signals: signals.into(),
@@ -141,6 +163,27 @@ impl Paths {
     /// relay reported.
     pub(super) fn may_be_at(&self, id: NodeId, addr: SocketAddr) -> bool {
         PathKind::of(addr) != PathKind::Relayed || self.socket.table.lock().peer_at(addr) == Some(id.into())
+    }
+
+    /// Returns whether `addr` is this node's bound address or one of its advertised addresses.
+    pub(crate) fn is_own(&self, addr: &SocketAddr) -> bool {
+        *addr == self.bound || self.advertised_addrs.read().addrs().contains(addr)
+    }
+
+    /// Returns whether `ip` is an automatically detected address of this machine.
+    pub(crate) fn is_own_address(&self, ip: IpAddr) -> bool {
+        let own = self.advertised_addrs.read();
+        own.configured.is_empty() && own.interfaces.ips().any(|own| own == ip)
+    }
+
+    /// Returns whether the socket can send to the real address `addr`. An IPv6 wildcard socket is dual-stack.
+    pub(crate) fn can_send_to(&self, addr: SocketAddr) -> bool {
+        let is_dual_stack = self.bound.is_ipv6() && self.bound.ip().is_unspecified();
+        !is_virtual(canonical(addr)) && (self.bound.is_ipv4() == addr.is_ipv4() || is_dual_stack)
+    }
+
+    pub(super) fn contact(&self) -> Contact {
+        Contact { id: self.id, addrs: self.advertised_addrs.read().addrs() }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 use parking_lot::Mutex;
 
-use super::warning::CertificateWarning;
+use super::certificate_warning::CertificateWarning;
 use crate::Refusal;
 
 /// Maximum number of tracked peers.

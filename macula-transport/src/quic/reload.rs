@@ -11,11 +11,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::certificate::{is_self_signed, peer_chain};
+use super::certificate_warning::CertificateWarning;
 use super::codes::refusal_of;
 use super::link::Link;
 use super::transport::{Inner, QuicTransport};
 use super::trust::{Side, Trust, TrustError};
-use super::warning::CertificateWarning;
 use crate::{CloseReason, Identity, IdentityError, Refusal};
 
 impl QuicTransport {

@@ -11,19 +11,21 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::sign::{CertifiedKey, Signer, SigningKey};
+use rustls::version::TLS13;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureAlgorithm,
-    SignatureScheme, version::TLS13,
+    SignatureScheme,
 };
 use tokio::sync::watch;
 
 use super::certificate::{key_and_subject, validity};
+use super::certificate_warning::CertificateWarning;
 use super::certify::IssuerState;
 use super::codes::certificate_error;
 use super::config::QuicConfig;
+use super::crypto::provider;
 use super::refusal_log::RefusalLog;
 use super::trust::{Side, Trust, TrustError, TrustStore};
-use super::warning::CertificateWarning;
 use crate::{Identity, Refusal, TransportMetrics};
 
 /// A placeholder server name, which quinn requires for every dial. It is never sent, because SNI is disabled.
@@ -200,14 +202,6 @@ impl Credentials {
         }
         Error::InvalidCertificate(certificate_error(refusal))
     }
-}
-
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    #[cfg(feature = "aws-lc-rs")]
-    let provider = super::key_exchange::provider();
-    #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
-    let provider = rustls::crypto::ring::default_provider();
-    Arc::new(provider)
 }
 
 pub(super) fn no_initial_suite() -> Error {

@@ -1,37 +1,38 @@
 //! The QUIC implementation of [`Transport`], and the state shared by its components.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Contact, Frame, NodeId, Timestamp};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use quinn::{Connection, Endpoint, SendDatagramError, ServerConfig, TransportConfig};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rustls::pki_types::UnixTime;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::accept::{SourceSlot, Sources};
-use super::advertised_addrs::AdvertisedAddrs;
-use super::backoff::Backoff;
+use super::addresses::canonical;
+use super::backoff::DialFailures;
 use super::config::{BindError, QuicConfig};
 use super::crossing::Crossings;
 use super::dial::{DialTarget, Outcome, PendingDial};
 use super::duplicate::Duplicates;
-use super::endpoint::{self, NodeRuntime, NodeSocket, canonical};
+use super::endpoint::{self, NodeRuntime, NodeSocket};
 use super::hello::{LocalHello, PeerHello};
 use super::link::{Link, NewLink};
 use super::order::OlderLinks;
 use super::path::{LinkPath, Paths, RelaySearch, is_virtual};
+use super::peer_events::PeerEvents;
 use super::peer_refusals::PeerRefusals;
 use super::pool::{Pool, Room};
 use super::receive::{Handler, Receiver};
@@ -70,32 +71,26 @@ pub(crate) struct Inner {
     pub(crate) socket: NodeSocket,
     pub(crate) paths: Paths,
     pub(crate) server: ServerConfig,
-    pub(crate) config: QuicConfig,
+    pub(crate) config: Arc<QuicConfig>,
+    events: PeerEvents,
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) metrics: TransportMetrics,
-    pub(crate) pool: Mutex<Pool<Arc<Link>>>,
+    pub(crate) pool: Arc<Mutex<Pool<Arc<Link>>>>,
     pub(crate) dials: Mutex<BTreeMap<DialTarget, Vec<PendingDial>>>,
     pub(crate) crossings: Crossings,
     pub(crate) duplicates: Mutex<Duplicates>,
     pub(crate) sources: Arc<Sources>,
     pub(crate) peer_refusals: PeerRefusals,
-    pub(crate) backoff: Mutex<Backoff>,
+    pub(crate) backoff: Mutex<DialFailures>,
     pub(crate) runtime: Handle,
     /// Tracks all spawned tasks.
     pub(crate) tasks: TaskTracker,
     /// Cancelled when shutdown starts.
     pub(crate) stopping: CancellationToken,
     id: NodeId,
-    pub(crate) bound: SocketAddr,
-    pub(crate) advertised_addrs: RwLock<AdvertisedAddrs>,
     transport_config: Arc<TransportConfig>,
     pub(crate) book: Arc<AddressBook>,
     rng: Mutex<StdRng>,
-    receiver: watch::Sender<Option<Arc<dyn Receiver>>>,
-    /// Events awaiting delivery. They are queued under the pool's lock, so their order matches the pool's
-    /// changes.
-    events: Mutex<VecDeque<PeerEvent>>,
-    delivery_lock: Mutex<()>,
     /// Signalled when a link is added.
     added: Notify,
 }
@@ -112,17 +107,16 @@ impl QuicTransport {
         let transport_config = Arc::new(endpoint::transport_before_hello(&config)?);
         let server = endpoint::server(&config, &credentials, transport_config.clone())?;
         let socket = NodeSocket::default();
-        let paths = Paths::new(&config, endpoint::bind(&config, |bound| socket.wrap(bound))?)?;
+        let config = Arc::new(config);
+        let id = config.identity.id();
+        let pool = Arc::new(Mutex::new(Pool::new(id, config.connections_max)));
+        let paths = Paths::new(&config, pool.clone(), endpoint::bind(&config, |bound| socket.wrap(bound))?)?;
         let node_runtime = Arc::new(NodeRuntime::default());
         let endpoint = endpoint::open(&config, server.clone(), paths.socket.clone(), node_runtime)?;
-        let bound =
-            endpoint.local_addr().map_err(|cause| BindError::Socket { addr: config.listen, cause })?;
         #[cfg(feature = "testing")]
         if let Some(network) = &config.memory_udp {
-            socket.memory.get_or_init(|| (network.clone(), bound));
+            socket.memory.get_or_init(|| (network.clone(), paths.bound));
         }
-        let advertised_addrs = RwLock::new(AdvertisedAddrs::new(&config, bound));
-        let id = config.identity.id();
         let inner = Inner {
             endpoint,
             socket,
@@ -130,7 +124,7 @@ impl QuicTransport {
             server,
             credentials,
             metrics: config.metrics.clone(),
-            pool: Mutex::new(Pool::new(id, config.connections_max)),
+            pool,
             dials: Mutex::default(),
             crossings: Crossings::new(id),
             duplicates: Mutex::new(Duplicates::new(config.clock.now())),
@@ -140,15 +134,11 @@ impl QuicTransport {
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
             id,
-            bound,
-            advertised_addrs,
             transport_config,
             book,
-            backoff: Mutex::new(Backoff::new(config.backoff_min, config.backoff_max)),
+            backoff: Mutex::new(DialFailures::new(config.backoff_min, config.backoff_max)),
             rng: Mutex::new(StdRng::from_rng(&mut rand::rng())),
-            receiver: watch::Sender::new(None),
-            events: Mutex::default(),
-            delivery_lock: Mutex::default(),
+            events: PeerEvents::default(),
             added: Notify::new(),
             config,
         };
@@ -157,7 +147,7 @@ impl QuicTransport {
 
     /// Returns the address that the socket is bound to, including the assigned port.
     pub fn local_addr(&self) -> SocketAddr {
-        self.inner.bound
+        self.inner.paths.bound
     }
 
     /// Closes the UDP socket, so that its port can be bound again while clones of this transport still exist.
@@ -186,7 +176,7 @@ impl Transport for QuicTransport {
     type Rx = QuicRx;
 
     fn local(&self) -> Contact {
-        self.inner.contact()
+        self.inner.paths.contact()
     }
 
     async fn serve<H: Inbound<Self>>(&self, handler: H, stop: CancellationToken) {
@@ -286,7 +276,7 @@ impl Transport for QuicTransport {
 
 impl fmt::Debug for QuicTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "QuicTransport({} at {})", self.inner.id.short(), self.inner.bound)
+        write!(f, "QuicTransport({} at {})", self.inner.id.short(), self.inner.paths.bound)
     }
 }
 
@@ -301,7 +291,7 @@ impl Drop for Serving<'_> {
         if !self.ends_in_order {
             self.inner.lose_all();
         }
-        self.inner.receiver.send_replace(None);
+        self.inner.events.receiver.send_replace(None);
     }
 }
 
@@ -343,18 +333,10 @@ impl HangUp for QuicTransport {
 }
 
 impl Inner {
-    pub(crate) fn id(&self) -> NodeId {
-        self.id
-    }
-
-    fn contact(&self) -> Contact {
-        Contact { id: self.id, addrs: self.advertised_addrs.read().addrs() }
-    }
-
     pub(crate) fn local_hello(&self) -> LocalHello {
         let switched_off = if self.config.is_relay() { Capabilities::default() } else { Capabilities::RELAY };
         LocalHello {
-            contact: self.contact(),
+            contact: self.paths.contact(),
             realms: self.config.realms.clone(),
             capabilities: self.config.capabilities.without(switched_off),
             versions: self.config.versions,
@@ -367,17 +349,6 @@ impl Inner {
 
     pub(crate) fn addresses_of(&self, id: &NodeId) -> Vec<SocketAddr> {
         self.book.addrs(id)
-    }
-
-    /// Returns whether `addr` is this node's bound address or one of its advertised addresses.
-    pub(crate) fn is_own(&self, addr: &SocketAddr) -> bool {
-        *addr == self.bound || self.advertised_addrs.read().addrs().contains(addr)
-    }
-
-    /// Returns whether the socket can send to the real address `addr`. An IPv6 wildcard socket is dual-stack.
-    pub(crate) fn can_send_to(&self, addr: SocketAddr) -> bool {
-        let is_dual_stack = self.bound.is_ipv6() && self.bound.ip().is_unspecified();
-        !is_virtual(canonical(addr)) && (self.bound.is_ipv4() == addr.is_ipv4() || is_dual_stack)
     }
 
     pub(crate) fn transport_config_for(&self, remote: SocketAddr) -> Arc<TransportConfig> {
@@ -410,11 +381,12 @@ impl Inner {
         }
         // An IPv4 socket cannot reach IPv6 addresses, but a relay may.
         let is_known = !addrs.is_empty();
-        let is_usable =
-            |addr: &SocketAddr| !is_virtual(canonical(*addr)) && (self.bound.is_ipv6() || addr.is_ipv4());
+        let is_usable = |addr: &SocketAddr| {
+            !is_virtual(canonical(*addr)) && (self.paths.bound.is_ipv6() || addr.is_ipv4())
+        };
         let addrs: Vec<SocketAddr> = addrs.into_iter().filter(is_usable).collect();
         let target = target(id);
-        let is_relayable = || is_known && self.has_relays_for(id, RelaySearch::Any);
+        let is_relayable = || is_known && self.paths.has_relays_for(id, RelaySearch::Any);
         if addrs.is_empty() && !is_relayable() && !self.dials.lock().contains_key(&target) {
             return Err(TransportError::NoAddress(id));
         }
@@ -531,17 +503,17 @@ impl Inner {
             shown: self.credentials.identity(),
             older: OlderLinks::new(&older),
         });
-        self.await_reservation(&link);
+        self.paths.await_reservation(&link);
         reservation.taken = true;
         let added = {
             let mut pool = self.pool.lock();
             self.duplicates.lock().admit(id, instance);
             let added = pool.add(id, instance, link.clone());
             if added.restarted {
-                self.queue_event(PeerEvent::Down { id, reason: CloseReason::Lost });
+                self.events.queue(PeerEvent::Down { id, reason: CloseReason::Lost });
             }
             if added.is_new || added.restarted {
-                self.queue_event(PeerEvent::Up(link.info()));
+                self.events.queue(PeerEvent::Up(link.info()));
             }
             added
         };
@@ -561,7 +533,7 @@ impl Inner {
             link.close(CloseReason::Lost);
         }
         self.recheck_peer(&link, UnixTime::now());
-        self.deliver_events();
+        self.events.deliver();
         self.added.notify_waiters();
         link
     }
@@ -574,37 +546,10 @@ impl Inner {
 
     fn begin(&self, receiver: Arc<dyn Receiver>) {
         let pool = self.pool.lock();
-        self.receiver.send_replace(Some(receiver));
-        pool.all().iter().for_each(|link| self.queue_event(PeerEvent::Up(link.info())));
+        self.events.receiver.send_replace(Some(receiver));
+        pool.all().iter().for_each(|link| self.events.queue(PeerEvent::Up(link.info())));
         drop(pool);
-        self.deliver_events();
-    }
-
-    /// Queues an event. The caller must hold the pool's lock. Events are discarded unless `serve` is running.
-    fn queue_event(&self, event: PeerEvent) {
-        if self.receiver.borrow().is_some() {
-            self.events.lock().push_back(event);
-        }
-    }
-
-    /// Delivers all queued events in order. When this returns, the events have been delivered, either by this
-    /// task or by a concurrent one.
-    fn deliver_events(&self) {
-        let Some(receiver) = self.receiver.borrow().clone() else { return };
-        let _in_order = self.delivery_lock.lock();
-        loop {
-            let event = self.events.lock().pop_front();
-            match event {
-                Some(event) => receiver.on_peer(event),
-                None => return,
-            }
-        }
-    }
-
-    /// Returns whether `ip` is an automatically detected address of this machine.
-    pub(crate) fn is_own_address(&self, ip: IpAddr) -> bool {
-        let own = self.advertised_addrs.read();
-        own.configured.is_empty() && own.interfaces.ips().any(|own| own == ip)
+        self.events.deliver();
     }
 
     /// Closes all connections immediately and reports their peers as down.
@@ -614,11 +559,11 @@ impl Inner {
             for link in pool.every() {
                 link.close(CloseReason::Lost);
                 if pool.remove(&link.id, &link) {
-                    self.queue_event(PeerEvent::Down { id: link.id, reason: CloseReason::Lost });
+                    self.events.queue(PeerEvent::Down { id: link.id, reason: CloseReason::Lost });
                 }
             }
         }
-        self.deliver_events();
+        self.events.deliver();
     }
 
     /// Shuts down gracefully: refuses new connections, drains the existing ones and closes the endpoint.
@@ -642,21 +587,25 @@ impl Inner {
         let _ = timeout(Duration::from_millis(500), self.endpoint.wait_idle()).await;
         let _ = timeout(Duration::from_millis(500), self.tasks.wait()).await;
     }
+
+    pub(crate) const fn id(&self) -> NodeId {
+        self.id
+    }
 }
 
 /// Serves a link until it closes, then removes it from the pool.
 async fn run(inner: Arc<Inner>, link: Arc<Link>) {
-    let mut receiver = inner.receiver.subscribe();
+    let mut receiver = inner.events.receiver.subscribe();
     let receiver = tokio::select! {
         served = receiver.wait_for(Option::is_some) => served.ok().and_then(|receiver| receiver.clone()),
         _ = link.connection.closed() => None,
     };
     if let Some(receiver) = receiver {
         // Deliver the `Up` event before any of the peer's frames.
-        inner.deliver_events();
+        inner.events.deliver();
         receiver.run(inner.clone(), link.clone()).await;
     }
-    inner.on_path_closed(&link);
+    inner.paths.on_path_closed(&link);
     link.lanes_read.add_all();
     let reason = link.close_reason();
     inner.note_end(&link);
@@ -664,11 +613,11 @@ async fn run(inner: Arc<Inner>, link: Arc<Link>) {
     {
         let mut pool = inner.pool.lock();
         if pool.remove(&link.id, &link) {
-            inner.queue_event(PeerEvent::Down { id: link.id, reason });
+            inner.events.queue(PeerEvent::Down { id: link.id, reason });
         }
     }
     inner.metrics.closed(reason);
-    inner.deliver_events();
+    inner.events.deliver();
 }
 
 #[cfg(test)]

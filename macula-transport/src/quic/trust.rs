@@ -1,7 +1,8 @@
 //! Trust settings: accept any authenticated key, or only certificates from configured authorities.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use macula_proto::NodeId;
 use rustls::pki_types::{
@@ -10,11 +11,11 @@ use rustls::pki_types::{
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 use super::certificate::{flaw, key_and_subject};
+use super::certificate_warning::CertificateWarning;
+use super::crypto::provider;
 use super::revocation::{RevocationList, is_revoked, note_signers};
-use super::tls::provider;
-use super::warning::CertificateWarning;
-use crate::credential::{self, CredentialError};
-use crate::{Identity, Refusal};
+use crate::credential::error::CredentialError;
+use crate::{Identity, Refusal, credential};
 
 /// The policy for accepting a peer's certificate.
 ///
@@ -159,13 +160,6 @@ struct Authority {
     lists: Vec<RevocationList>,
 }
 
-/// The role of a certificate's owner in the connection.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Side {
-    Listener,
-    Dialler,
-}
-
 impl TrustStore {
     /// Parses `trust`. `own` is this node's chain, whose intermediates may have signed revocation lists.
     pub(crate) fn new(
@@ -300,6 +294,13 @@ fn refusal(cause: &webpki::Error) -> Refusal {
         webpki::Error::InvalidSignatureForPublicKey => Refusal::UnknownAuthority,
         other => bad(other),
     }
+}
+
+/// The role of a certificate's owner in the connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Side {
+    Listener,
+    Dialler,
 }
 
 #[cfg(test)]

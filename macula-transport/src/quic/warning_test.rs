@@ -1,8 +1,8 @@
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, date_time_ymd};
 
 use super::*;
+use crate::quic::crypto::provider;
 use crate::quic::testing::*;
-use crate::quic::tls::provider;
 use crate::{Identity, Trust};
 
 /// Returns the warnings for `own` as of 1 January 2026.

@@ -7,7 +7,8 @@ use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnc
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use super::{TlsFileError, parse_certificates, read, trust_anchors};
-use crate::credential::{self, CredentialError};
+use crate::credential;
+use crate::credential::error::CredentialError;
 use crate::quic::provider;
 use crate::quic::revocation::{
     Issuer, RevocationList, is_listed, is_revoked, note_signers, verify_signature,

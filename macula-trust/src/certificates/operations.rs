@@ -9,7 +9,8 @@ use macula_transport::{Authority, Claims, Identity, Transport as _, certificate_
 use super::files::{Enrolled, authority_pem};
 use super::invitations::Invitation;
 use super::issuer::validity_period;
-use super::{AUTHORITY_ROLE, CertificateManager, Invite, Refused, USES_MAX, enrolment, holds_key};
+use super::{CertificateManager, Invite, Refused, USES_MAX, enrolment, holds_key};
+use crate::authority::AUTHORITY_ROLE;
 use crate::gossip::Statement;
 use crate::realm_keys::IssuedKeys;
 use crate::{MeshError, NodeStatus, Ticket};
@@ -240,4 +241,28 @@ pub fn check_mesh_name(name: &str) -> Result<(), MeshError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     let is_name = (1..=63).contains(&name.len()) && name.chars().all(allowed);
     if is_name { Ok(()) } else { Err(MeshError::Name(Ticket::redact(name).chars().take(80).collect())) }
+}
+
+impl CertificateManager {
+    /// Rewrites the authority's key files encrypted with `passphrase`, or unencrypted if it is `None`.
+    pub async fn protect(&self, passphrase: Option<String>) -> Result<(), MeshError> {
+        let authority = self.authority()?;
+        if passphrase.as_ref().is_some_and(String::is_empty) {
+            return Err(MeshError::Passphrase);
+        }
+        let _guard = self.change_lock.lock().await;
+        self.on_disk(move |files| files.protect(&authority, passphrase.as_deref())).await
+    }
+
+    /// Decrypts the authority's key and starts issuing certificates.
+    pub async fn unlock(&self, passphrase: String) -> Result<(), MeshError> {
+        if self.authority().is_ok() {
+            return Ok(());
+        }
+        let _guard = self.change_lock.lock().await;
+        let unlocked = self.on_disk(move |files| files.unlock(&passphrase)).await?;
+        self.start_issuing(unlocked.ok_or_else(|| MeshError::NoKey(self.holders()))?);
+        self.wake.notify_one();
+        Ok(())
+    }
 }

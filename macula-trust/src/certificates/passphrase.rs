@@ -1,13 +1,11 @@
 //! Passphrase protection of the authority's key, in backups and on disk.
 
 use std::fmt;
-
 use std::sync::Arc;
 
 use macula_transport::Authority;
 use parking_lot::Mutex;
 
-use super::CertificateManager;
 use super::files::authority_pem;
 use crate::MeshError;
 
@@ -73,29 +71,5 @@ impl Passphrase {
 impl fmt::Debug for Passphrase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Passphrase({})", if self.0.lock().is_some() { "known" } else { "none" })
-    }
-}
-
-impl CertificateManager {
-    /// Rewrites the authority's key files encrypted with `passphrase`, or unencrypted if it is `None`.
-    pub async fn protect(&self, passphrase: Option<String>) -> Result<(), MeshError> {
-        let authority = self.authority()?;
-        if passphrase.as_ref().is_some_and(String::is_empty) {
-            return Err(MeshError::Passphrase);
-        }
-        let _guard = self.change_lock.lock().await;
-        self.on_disk(move |files| files.protect(&authority, passphrase.as_deref())).await
-    }
-
-    /// Decrypts the authority's key and starts issuing certificates.
-    pub async fn unlock(&self, passphrase: String) -> Result<(), MeshError> {
-        if self.authority().is_ok() {
-            return Ok(());
-        }
-        let _guard = self.change_lock.lock().await;
-        let unlocked = self.on_disk(move |files| files.unlock(&passphrase)).await?;
-        self.start_issuing(unlocked.ok_or_else(|| MeshError::NoKey(self.holders()))?);
-        self.wake.notify_one();
-        Ok(())
     }
 }

@@ -18,9 +18,10 @@ use macula_transport::{
     Authority, CertificateDer, Claims, Transport as _, certificate_key, certificate_name,
 };
 
+use super::CertificateManager;
 use super::files::Enrolled;
-use super::{AUTHORITY_ROLE, CertificateManager};
 use crate::MeshError;
+use crate::authority::holds_key;
 use crate::gossip::{Statement, fingerprint};
 
 /// Minimum time for which a replaced authority stays trusted, so that offline nodes have time to renew.
@@ -270,9 +271,4 @@ impl CertificateManager {
             |id: &NodeId| self.store.chain(id).is_some_and(|chain| current.check(&chain).is_err());
         self.hooks.members().into_iter().filter(is_outdated).take(max).collect()
     }
-}
-
-/// Returns whether `claims` include the authority role.
-pub(crate) fn holds_key(claims: &Claims) -> bool {
-    claims.roles.iter().any(|role| role == AUTHORITY_ROLE)
 }

@@ -18,7 +18,7 @@ use super::notice::{Content, Notice, NoticeHash};
 use super::rejection_cache::RejectionCache;
 use super::statement::{Fingerprint, SignedStatement, Statement, Subject};
 use crate::NodeStatus;
-use crate::certificates::AUTHORITY_ROLE;
+use crate::authority::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
 
 /// Number of changes that a returning peer can have missed without having to compare all hashes.

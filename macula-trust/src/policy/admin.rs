@@ -7,7 +7,7 @@
 use macula_proto::{NodeId, Realm};
 
 use super::{AdminLevel, Policy, Principal};
-use crate::certificates::AUTHORITY_ROLE;
+use crate::authority::AUTHORITY_ROLE;
 use crate::{NodeStatus, StatusSource};
 
 /// An administrative request from another node.

@@ -6,7 +6,7 @@ use macula_proto::{AllowAll, SecretKey};
 use macula_transport::{Claims, TokioClock};
 
 use super::*;
-use crate::certificates::AUTHORITY_ROLE;
+use crate::authority::AUTHORITY_ROLE;
 use crate::gossip::Fingerprint;
 use crate::policy::NodeGate;
 

@@ -2,8 +2,9 @@
 
 use macula_proto::patterns::intersection;
 
+use super::grant::{Section, Subject};
 use super::template::Template;
-use super::{Principal, Right, Section, Subject};
+use super::{Principal, Right};
 
 /// Maximum number of pairs of rules that are compared, which bounds the time to load a very large policy.
 const COMPARISONS_MAX: usize = 100_000;

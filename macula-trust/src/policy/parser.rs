@@ -21,17 +21,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use macula_proto::{Misspelling, NodeId, Realm};
-
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::grant::{Grant, Section, Subject};
 use super::ineffective::unneeded_deny_rules;
 use super::template::{Effect, Template};
 use super::{
-    ADMIN_KEY, AdminLevel, Grant, PolicyError, PolicyErrors, PolicyLoader, Principal, PrincipalError, Right,
-    Section, Subject,
+    ADMIN_KEY, AdminLevel, PolicyError, PolicyErrors, PolicyLoader, Principal, PrincipalError, Right,
 };
-use crate::certificates::AUTHORITY_ROLE;
+use crate::authority::AUTHORITY_ROLE;
 
 /// Maximum number of TOML syntax errors reported for one file.
 const SYNTAX_ERRORS_MAX: usize = 16;

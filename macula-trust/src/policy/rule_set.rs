@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use macula_proto::patterns::intersection;
 
-use super::Grant;
 use super::cover::{Rule, uncovered};
+use super::grant::Grant;
 use super::template::Template;
 
 /// A rule with its placeholders replaced, and its origin.

@@ -9,7 +9,8 @@ use macula_config::policy::Policy;
 use macula_proto::{AllowAll, Gate};
 use macula_trust::Ticket;
 
-use super::startup::{self, StartOptions};
+use super::options::StartOptions;
+use super::startup;
 use crate::config::{Raw, RawConfig};
 use crate::layers::{
     AnyDirectory, AnyMembership, AnyTransport, BoxError, CustomLayers, DirectoryLayer, HangUp, LayerContext,

@@ -24,16 +24,14 @@
 //! | `notices` | gossips certificates and revocations | compares tables with its peers again |
 //! | `renewal` | renews the node's certificate and maintains the mesh files | checks them again |
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use arc_swap::ArcSwap;
 use macula_config::credentials;
-use macula_config::policy::Policy;
 use macula_dht::KademliaConfig;
 use macula_dht::kademlia::SubnetLimits;
 use macula_diagnostics::events::{EventLog, Layer};
@@ -43,7 +41,7 @@ use macula_discovery::{Resolver, SavedFiles};
 use macula_membership::SwimConfig;
 use macula_proto::erase::boxed;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
-use macula_proto::{AllowAll, Capabilities, Clock, Contact, Gate, report};
+use macula_proto::{Capabilities, Clock, Contact, report};
 use macula_pubsub::PubSubConfig;
 use macula_rpc::RpcConfig;
 use macula_transport::{
@@ -58,10 +56,11 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use super::options::StartOptions;
 use crate::bootstrap::{PeersFile, SeedList, SeedOrigin, TableFile};
 use crate::config::{Config, ConfigLedger, Origin};
 use crate::data_dir::{BaseDirs, DataDir};
-use crate::layers::{self, CustomLayers, LayerError, TransportContext};
+use crate::layers::{self, LayerError, TransportContext};
 use crate::node::Inner;
 use crate::node::clock::DatedClock;
 use crate::node::core::{Core, CoreConfig, Environment, task};
@@ -73,11 +72,10 @@ use crate::node::wiring::certificates::Certificates;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
-use crate::node::wiring::network;
 use crate::node::wiring::restoration::{Restoration, detect_copy};
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
-use crate::node::wiring::{durable, enrolment, tags};
+use crate::node::wiring::{durable, enrolment, network, tags};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
 
@@ -92,39 +90,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time allowed for the tasks that remain on the runtime after the node has stopped.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// Startup options that are not part of the configuration.
-pub(crate) struct StartOptions {
-    /// Whether the node uses its data directory.
-    pub(crate) is_persistent: bool,
-    pub(crate) gate: Arc<dyn Gate>,
-    /// Overrides the configured policy.
-    pub(crate) policy: Option<Policy>,
-    /// Whether the node runs on the caller's runtime instead of its own thread.
-    pub(crate) on_caller_runtime: bool,
-    /// Whether to behave like version 0.1.0, which has no shared state and stores retained values in the
-    /// directory.
-    #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination uses it"))]
-    pub(crate) emulates_first_release: bool,
-    pub(crate) layers: CustomLayers,
-    #[cfg(feature = "testing")]
-    pub(crate) injected: crate::testing::Injected,
-}
-
-impl StartOptions {
-    pub(crate) fn persistent() -> Self {
-        Self {
-            is_persistent: true,
-            gate: Arc::new(AllowAll),
-            policy: None,
-            on_caller_runtime: false,
-            emulates_first_release: false,
-            layers: CustomLayers::default(),
-            #[cfg(feature = "testing")]
-            injected: Default::default(),
-        }
-    }
-}
 
 /// Starts a node and waits until it is running.
 pub(crate) async fn start(config: Config, start_options: StartOptions) -> Result<Node, StartError> {

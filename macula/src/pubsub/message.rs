@@ -8,14 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_diagnostics::spans;
 use macula_proto::{Name, PublicationTime, Realm};
-use macula_pubsub::{MissHandler, Payload, PublishOptions, Published, SendContext, Sending, Turn};
+use macula_pubsub::{
+    MissHandler, Payload, PublishError, PublishOptions, Published, SendContext, Sending, Turn,
+};
 use macula_stream::{Exemption, Recorded};
 use macula_transport::AnyTransport;
 
 use crate::layers::AnyDirectory;
 use crate::node::wiring::durable::{Mode, Recorder};
 use crate::payload::IntoPayload;
-use crate::pubsub::send;
 use crate::{BoxFuture, Error};
 
 /// A message with options, for [`Node::publish_with`](crate::Node::publish_with).
@@ -313,7 +314,7 @@ impl Publisher {
             } else {
                 None
             };
-            Ok(send::include(self.inner.begin(payload, self.options)?, recorded))
+            Ok(with_recorded(self.inner.begin(payload, self.options)?, recorded))
         })
     }
 
@@ -355,4 +356,33 @@ impl Publisher {
 pub(crate) fn typed(bytes: Bytes, content_type: &str) -> Payload {
     let payload = Payload::new(bytes);
     if content_type.is_empty() { payload } else { payload.content_type(content_type) }
+}
+
+/// Adds the durable subscriptions to the result of `sending`, and slows the publisher down to the disk's pace.
+pub(super) fn with_recorded(sending: Sending<'_>, recorded: Option<Recorded>) -> Sending<'_> {
+    let Some(recorded) = recorded else { return sending };
+    match sending {
+        Sending::Done(published) if !recorded.is_congested() => {
+            Sending::Done(add_recorded(published, &recorded))
+        }
+        sending => Sending::Waits(Box::pin(async move {
+            let published = match sending.end().await {
+                // An error would make the caller publish the message again, and it would be stored twice.
+                Err(PublishError::Unresolved { published, .. }) => Ok(published),
+                result => result,
+            };
+            recorded.uncongested().await;
+            Ok(add_recorded(published?, &recorded))
+        })),
+    }
+}
+
+pub(super) fn add_recorded(published: Published, recorded: &Recorded) -> Published {
+    Published {
+        // A node may have both kinds of subscription.
+        peers: published.peers.max(recorded.peers),
+        local: published.local + recorded.local,
+        dropped: published.dropped + recorded.dropped,
+        ..published
+    }
 }

@@ -7,16 +7,20 @@ use std::time::Duration;
 
 use macula_diagnostics::spans;
 use macula_proto::{Name, NodeId, PublicationTime, Realm};
-use macula_pubsub::{
-    Acknowledged, Group, MissReason, Missed, Payload, PublishError, Published, Retained, Sending,
-};
+use macula_pubsub::{Acknowledged, Group, MissReason, Missed, Payload, Retained};
 use macula_stream::{Outgoing, Placement, Recorded};
 use tokio::time::Instant;
 
-use super::{wait_briefly_for_join, wait_for_join};
+use super::message::add_recorded;
 use crate::node::Inner;
 use crate::node::wiring::durable::Mode;
 use crate::{Answer, Error, Node, Publish};
+
+/// Maximum time that operations on retained values wait for the node to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time after startup at which a node stops waiting to join, if it can use its own copies or its outbox.
+const OFFLINE_AFTER: Duration = Duration::from_secs(2);
 
 /// Retains and publishes a message, without waiting for acknowledgements.
 pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
@@ -38,7 +42,7 @@ pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
             };
             if let Some(recorded) = recorded {
                 recorded.uncongested().await;
-                retained.published = count(retained.published, &recorded);
+                retained.published = add_recorded(retained.published, &recorded);
             }
             Ok(retained)
         })
@@ -149,33 +153,6 @@ async fn send_acknowledged(
     }
 }
 
-/// Adds the durable subscriptions to the result of `sending`, and slows the publisher down to the disk's pace.
-pub(super) fn include(sending: Sending<'_>, recorded: Option<Recorded>) -> Sending<'_> {
-    let Some(recorded) = recorded else { return sending };
-    match sending {
-        Sending::Done(published) if !recorded.is_congested() => Sending::Done(count(published, &recorded)),
-        sending => Sending::Waits(Box::pin(async move {
-            let published = match sending.end().await {
-                // An error would make the caller publish the message again, and it would be stored twice.
-                Err(PublishError::Unresolved { published, .. }) => Ok(published),
-                result => result,
-            };
-            recorded.uncongested().await;
-            Ok(count(published?, &recorded))
-        })),
-    }
-}
-
-fn count(published: Published, recorded: &Recorded) -> Published {
-    Published {
-        // A node may have both kinds of subscription.
-        peers: published.peers.max(recorded.peers),
-        local: published.local + recorded.local,
-        dropped: published.dropped + recorded.dropped,
-        ..published
-    }
-}
-
 /// An acknowledged message that matches queue groups with persistent members.
 struct GroupFallback<'a> {
     inner: &'a Inner,
@@ -260,4 +237,25 @@ fn merge(mut acknowledged: Acknowledged, placements: BTreeMap<NodeId, Placement>
     acknowledged.taken.sort_unstable();
     acknowledged.missed.sort_unstable_by_key(|missed| missed.node);
     acknowledged
+}
+
+async fn wait_briefly_for_join(inner: &Inner) {
+    inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
+}
+
+/// Waits until the node can serve retained values. Reads ignore the error, and report a failed lookup.
+pub(super) async fn wait_for_join(inner: &Inner) -> Result<(), Error> {
+    if inner.discovery.has_arrived() {
+        return Ok(());
+    }
+    if inner.groups.works_offline(serves_clients(inner)) {
+        wait_briefly_for_join(inner).await;
+        return Ok(());
+    }
+    inner.discovery.arrived_within(JOIN_TIMEOUT).await.map(drop)
+}
+
+/// Returns whether the node runs a gateway, whose clients must be served without an uplink.
+fn serves_clients(inner: &Inner) -> bool {
+    inner.gateway.get().is_some_and(|gateway| !gateway.open().is_empty())
 }

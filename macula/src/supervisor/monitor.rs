@@ -10,9 +10,10 @@ use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::RestartPolicy;
 use super::metrics::TaskLabel;
 use super::restart::{RestartHistory, Verdict};
-use super::{Factory, Failure, Hook, RestartPolicy, Shared, TaskEvent, TaskEventKind, TaskState};
+use super::task::{Factory, Failure, Hook, Shared, TaskEvent, TaskEventKind, TaskState};
 
 /// Maximum length of a recorded panic message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 512;

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use macula_proto::UnixMillis;
 use macula_transport::TokioClock;
 use tokio::sync::mpsc;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use macula_proto::{NodeId, Timestamp, report};
+use macula_proto::{Backoff, NodeId, Timestamp, report};
 use macula_transport::Transport;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -29,11 +29,8 @@ use crate::group::wire::server::Responder;
 use crate::raft::{Group, GroupStatus};
 use crate::{GroupId, LogStore, VoterId};
 
-/// Initial delay between discovery rounds.
-const SEARCH_PAUSE: Duration = Duration::from_millis(100);
-
-/// Maximum delay between discovery rounds.
-const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Delay between discovery rounds.
+const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Interval between a node's offers to become a voter.
 const OFFER_PAUSE: Duration = Duration::from_secs(2);
@@ -118,7 +115,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
     /// leadership so that the group does not have to wait for an election timeout.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut running: Option<Running<S>> = None;
-        let mut pause = SEARCH_PAUSE;
+        let mut pause = SEARCH_BACKOFF.min;
         let mut rival_groups = RivalScan::at(self.agent.env.clock.now());
         let mut refresh = Refresh::default();
         let mut warned = None;
@@ -145,7 +142,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
                 Some(running) if self.is_new(running) => STARTUP_CHECK_INTERVAL,
                 Some(_) => OFFER_PAUSE,
                 None if self.is_served() => RIVAL_SCAN_INTERVAL,
-                None => (pause * 2).min(SEARCH_PAUSE_MAX),
+                None => SEARCH_BACKOFF.after(pause),
             };
             let is_spare = running.is_none()
                 && self.is_served()

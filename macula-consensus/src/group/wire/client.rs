@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::NodeId;
+use macula_proto::{Backoff, NodeId};
 use macula_transport::Transport;
 use tokio::time::Instant;
 
@@ -26,11 +26,8 @@ const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(25);
 /// Number of fast probes before falling back to [`PROBE_DELAY`].
 const FAST_PROBES: usize = 20;
 
-/// Initial retry delay, roughly the duration of a leadership transfer. Doubles on each retry.
-const PAUSE: Duration = Duration::from_millis(5);
-
-/// Maximum retry delay.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Delay between retries. The first is roughly the duration of a leadership transfer.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 
 /// Gets this node's requests to the leader, wherever that is.
 pub(crate) struct Requester<T: Transport, S: LogStore> {
@@ -66,7 +63,7 @@ impl<T: Transport, S: LogStore> Requester<T, S> {
 
     /// Retries until there is a definitive reply. Stores the latest failure in `last`.
     async fn call_with_retries(&self, body: RequestBody, last: &mut Option<String>) -> Result<Reply> {
-        let mut pause = PAUSE;
+        let mut pause = BACKOFF.min;
         let mut tried = Vec::new();
         // Set once an attempt at a membership change has an unknown outcome. Later replies cannot prove that
         // the attempt had no effect.
@@ -105,7 +102,7 @@ impl<T: Transport, S: LogStore> Requester<T, S> {
             }
             *last = Some(open.clone().unwrap_or(why));
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            pause = BACKOFF.after(pause);
         }
     }
 

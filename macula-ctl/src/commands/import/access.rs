@@ -7,10 +7,10 @@ use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
 use super::authorities::Authorities;
-use super::conf::{Directive, LineError, Section};
+use super::conf::Section;
 use super::conversion::Conversion;
+use super::directive::{Directive, LineError, StockPlugin};
 use super::directives;
-use super::plugins::StockPlugin;
 use crate::error::CliError;
 use crate::sys::file::shell_word;
 

@@ -11,8 +11,9 @@ use macula::authorization::Right;
 use macula::pubsub::spelling::push_level;
 
 use super::access::{Rules, SharedAccess};
-use super::conf::{Directive, LineError, PathLookup, read_directives};
+use super::conf::{PathLookup, read_directives};
 use super::conversion::{Conversion, Table, quoted};
+use super::directive::{Directive, LineError};
 use super::passwords::{ANONYMOUS, is_valid_name};
 use crate::error::CliError;
 

@@ -5,8 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::conf::{Directive, Section};
+use super::conf::Section;
 use super::conversion::Conversion;
+use super::directive::Directive;
 use super::directives::{is_plugin, plugin_option};
 
 const PLUGIN: &str = "/usr/share/mosquitto/go-auth.so";

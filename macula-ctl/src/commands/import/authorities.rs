@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::conf::{self, LineError, Section};
+use super::conf::{self, Section};
 use super::conversion::Conversion;
+use super::directive::LineError;
 use crate::error::CliError;
 
 /// The certificate authorities that a listener or bridge trusts.

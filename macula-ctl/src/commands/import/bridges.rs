@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::authorities::Authorities;
-use super::conf::{Directive, LineError, Section};
-use super::conversion::{Conversion, GeneratedFile, Table};
+use super::conf::Section;
+use super::conversion::{BridgeTable, Conversion, GeneratedFile, Table};
+use super::directive::{Directive, LineError};
 use super::limits::QUEUE_MESSAGES;
 use super::mappings::{self, Direction, Mapping};
 use super::transaction::Transaction;
@@ -19,13 +20,6 @@ const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs";
 
 /// The rate above which AWS IoT Core discards the messages of a connection.
 const AWS_MESSAGES_PER_SECOND: u32 = 100;
-
-/// A converted bridge.
-#[derive(Debug)]
-pub(super) struct BridgeTable {
-    connection: Directive,
-    text: String,
-}
 
 /// The broker's settings for queues, which apply to its bridges too.
 struct Queues {

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use macula::config::tls_files;
 
 use super::authorities::Authorities;
-use super::conf::{Directive, LineError};
 use super::conversion::Conversion;
+use super::directive::{Directive, LineError};
 use crate::error::CliError;
 
 /// The names under which certbot and acme.sh store a certificate together with its intermediate CAs.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::bridges::BridgeTable;
-use super::conf::{Directive, LineError, Section};
+use super::conf::Section;
+use super::directive::{Directive, LineError};
 use super::directives;
 use crate::sys::file::shell_word;
 
@@ -153,4 +153,11 @@ impl Display for Table {
 /// Formats a TOML string, which differs from a JSON string only in that DEL must be escaped.
 pub(super) fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string().replace('\u{7f}', "\\u007f")
+}
+
+/// A converted bridge.
+#[derive(Debug)]
+pub(super) struct BridgeTable {
+    pub(super) connection: Directive,
+    pub(super) text: String,
 }

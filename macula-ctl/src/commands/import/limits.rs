@@ -2,8 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use super::conf::{Directive, LineError, Section};
+use super::conf::Section;
 use super::conversion::Conversion;
+use super::directive::{Directive, LineError};
 
 /// The valid values of `pubsub.payload_bytes_max`.
 const MESSAGE_BYTES: RangeInclusive<u64> = (1 << 20)..=(16 << 20);

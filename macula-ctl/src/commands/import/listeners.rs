@@ -8,8 +8,9 @@ use super::access::{Access, Issuers, Passwords, SharedAccess};
 use super::add_on;
 use super::authorities::Authorities;
 use super::certificate::Certificate;
-use super::conf::{Directive, LineError, MosquittoConfig, Section};
+use super::conf::{MosquittoConfig, Section};
 use super::conversion::{Conversion, quoted};
+use super::directive::{Directive, LineError};
 use super::directives::is_opaque_restriction;
 use crate::error::CliError;
 

@@ -7,8 +7,8 @@
 use std::cmp::Reverse;
 use std::fmt::{self, Display};
 
-use super::conf::{Directive, LineError};
 use super::conversion::quoted;
+use super::directive::{Directive, LineError};
 
 /// A `topic` line, or an entry of `topics` in the links file.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,16 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::conf::{Directive, LineError};
+use super::directive::{Directive, LineError, StockPlugin};
 use super::directives::{is_plugin, plugin_option};
-
-/// A plugin whose effect on access is known.
-#[derive(Clone, Debug)]
-pub(super) enum StockPlugin {
-    PasswordFile(PathBuf),
-    AclFile(PathBuf),
-    Persistence,
-}
 
 /// The stock plugins that `plugin_load` has named so far.
 #[derive(Debug, Default)]

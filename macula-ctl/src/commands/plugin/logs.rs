@@ -4,11 +4,10 @@ use macula::plugin::{LogLevel, LogLine};
 use macula_console::api::ErrorCode;
 
 use super::route;
-use crate::cli::Format;
 use crate::client::Client;
 use crate::commands::ids;
 use crate::error::CliError;
-use crate::output;
+use crate::output::{self, Format};
 
 pub(super) async fn logs(client: &Client, name: &str, from: Option<&str>) -> Result<(), CliError> {
     let mut path = format!("{}/logs", route(name));

@@ -18,11 +18,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::filter;
-use crate::cli::{Cli, Format, SitesRun};
+use crate::cli::{Cli, SitesRun};
 use crate::client::Client;
 use crate::commands::names;
 use crate::error::{CliError, Kind};
-use crate::output::{self, Cell, Row, count};
+use crate::output::{self, Cell, Format, Row, count};
 use crate::signals;
 
 /// The result of the command on one site.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Contact, Key, NodeId, Timestamp, wire};
+use macula_proto::{Backoff, Contact, Key, NodeId, Timestamp, wire};
 
 use super::super::lookup::{LookupParams, Outcome};
 use super::super::record::SignedRecord;
@@ -443,7 +443,7 @@ std::thread_local! {
 
 /// Returns the delay before the next lookup after consecutive `failures`.
 fn retry_after(failures: u32, max: Duration) -> Duration {
-    (RETRY_INTERVAL_MIN * (1 << failures.min(10))).min(max)
+    Backoff::new(RETRY_INTERVAL_MIN, max).nth(failures.min(10))
 }
 
 /// Applies `change` to every watch and returns the keys whose results must be published again.

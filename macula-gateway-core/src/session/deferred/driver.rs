@@ -7,10 +7,10 @@ use macula::Name;
 use macula::pubsub::{DeferredValue, Pattern};
 use macula_proto::erase::boxed;
 
-use crate::delivery::{Place, RetainedWanted, Subscription};
+use crate::delivery::{RetainedWanted, Subscription};
 use crate::message::Routed;
 use crate::router::RetainedValues;
-use crate::session::sessions::Sessions;
+use crate::session::lookups::Lookups;
 use crate::session::start::{Held, StartId};
 use crate::session::state::{Session, SessionState};
 
@@ -20,7 +20,7 @@ const UNACKNOWLEDGED_BYTES_MAX: usize = 4 << 20;
 impl SessionState {
     /// Sets the values of the subscription to `pattern`, in place of those of an earlier one.
     pub(in crate::session) fn defer(&mut self, pattern: &Pattern, values: &[DeferredValue]) {
-        let Some(wanted) = self.wanted(pattern) else { return };
+        let Some(wanted) = self.subscriptions.unshared(pattern) else { return };
         let readable = values.iter().filter(|value| self.permissions.may_read(value.topic()));
         let values: BTreeMap<_, _> = readable.map(|value| (value.topic().clone(), value.clone())).collect();
         if values.is_empty() && !wanted.is_unfinished() {
@@ -33,11 +33,6 @@ impl SessionState {
         if wanted.is_durable() && self.is_persistent() {
             self.set_unfinished(pattern, true);
         }
-    }
-
-    /// Returns whether the subscription at `place` is [unfinished](RetainedWanted::Unfinished).
-    pub(in crate::session) fn is_unfinished(&self, place: &Place) -> bool {
-        self.subscriptions.get(place).is_some_and(|subscribed| subscribed.wanted.is_unfinished())
     }
 
     /// Persists and replicates whether the subscription to `pattern` is [unfinished](RetainedWanted::Unfinished).
@@ -55,15 +50,10 @@ impl SessionState {
         self.notify_subscription(&wanted, false);
     }
 
-    /// Returns the subscription to `pattern` that is not shared, if there is one.
-    fn wanted(&self, pattern: &Pattern) -> Option<Arc<Subscription>> {
-        self.subscriptions.get(&(pattern.clone(), None)).map(|subscribed| subscribed.wanted.clone())
-    }
-
     /// Returns the next value to load, skipping those of ended subscriptions.
     fn next_deferred(&self) -> Option<(Pattern, DeferredValue)> {
         self.deferred.by_pattern.iter().find_map(|(pattern, values)| {
-            let value = values.values().next().filter(|_| self.wanted(pattern).is_some())?;
+            let value = values.values().next().filter(|_| self.subscriptions.unshared(pattern).is_some())?;
             Some((pattern.clone(), value.clone()))
         })
     }
@@ -83,17 +73,16 @@ impl SessionState {
         }
         self.defer(&wanted.pattern, &deferred);
     }
-
-    /// Returns whether `wanted` is unfinished, and this gateway does not know which of its values remain.
-    fn needs_lookup(&self, wanted: &Subscription) -> bool {
-        wanted.is_unfinished() && !self.deferred.by_pattern.contains_key(&wanted.pattern)
-    }
 }
 
-impl Sessions {
+impl Lookups {
     /// Starts loading a session's next deferred value, if it has one and its client is ready. Finishes the
     /// subscriptions once the client has acknowledged all values.
-    pub(in crate::session) fn load_deferred(&self, session: &Arc<Session>, state: &mut SessionState) {
+    pub(in crate::session) fn load_deferred(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        state: &mut SessionState,
+    ) {
         if state.deferred.by_pattern.is_empty()
             || state.deferred.is_loading
             || !state.queue.is_ready_for_retained(UNACKNOWLEDGED_BYTES_MAX)
@@ -111,10 +100,16 @@ impl Sessions {
     }
 
     /// Repeats the lookups of the subscriptions that another gateway or an earlier run has left unfinished.
-    pub(in crate::session) fn resume_deferred(&self, session: &Arc<Session>, state: &mut SessionState) {
+    pub(in crate::session) fn resume_deferred(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        state: &mut SessionState,
+    ) {
         let all = state.subscriptions.values().map(|subscribed| &*subscribed.wanted);
-        let patterns: Vec<Pattern> =
-            all.filter(|wanted| state.needs_lookup(wanted)).map(|wanted| wanted.pattern.clone()).collect();
+        let patterns: Vec<Pattern> = all
+            .filter(|wanted| state.deferred.needs_lookup(wanted))
+            .map(|wanted| wanted.pattern.clone())
+            .collect();
         for pattern in patterns {
             let start = state.starts.begin(pattern.clone());
             tokio::spawn(boxed(
@@ -126,13 +121,13 @@ impl Sessions {
         }
     }
 
-    async fn repeat_lookup(self, session: Arc<Session>, start: StartId, pattern: Pattern) {
+    async fn repeat_lookup(self: Arc<Self>, session: Arc<Session>, start: StartId, pattern: Pattern) {
         let found = self.look_up_retained(&pattern).await;
         let mut state = session.state.lock();
         // The values must not suppress earlier messages, which publishers may still be forwarding to this session.
         let (_, held) = state.end_lookup(start, &Arc::default());
-        if let Some(wanted) = state.wanted(&pattern)
-            && state.needs_lookup(&wanted)
+        if let Some(wanted) = state.subscriptions.unshared(&pattern)
+            && state.deferred.needs_lookup(&wanted)
             && state.ownership.follows().is_none()
         {
             state.queue_missing(&wanted, &found);
@@ -143,12 +138,17 @@ impl Sessions {
         state.wake();
     }
 
-    async fn deliver_deferred(self, session: Arc<Session>, pattern: Pattern, value: DeferredValue) {
-        let loaded = self.node().load_retained(&value).await;
+    async fn deliver_deferred(
+        self: Arc<Self>,
+        session: Arc<Session>,
+        pattern: Pattern,
+        value: DeferredValue,
+    ) {
+        let loaded = self.host.node().load_retained(&value).await;
         let mut state = session.state.lock();
         state.deferred.is_loading = false;
         if state.deferred.remove(&pattern, value.topic())
-            && let Some(wanted) = state.wanted(&pattern)
+            && let Some(wanted) = state.subscriptions.unshared(&pattern)
         {
             match loaded {
                 Ok(Some(message)) => {

@@ -1,8 +1,8 @@
 //! Announces the sessions' patterns, and routes the messages that publishers have stored for them.
 
 use std::collections::BTreeSet;
-use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -14,9 +14,9 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 
+use super::Inbox;
 use crate::delivery::Subscription;
 use crate::session::cover::{PATTERNS_MAX, cover, fit_groups, group_bytes, includes};
-use crate::session::sessions::Sessions;
 use crate::session::state::{Session, SessionState};
 use crate::store::Store;
 
@@ -78,29 +78,28 @@ struct Unwritten {
     lookups: TaskTracker,
 }
 
-impl Sessions {
+impl Inbox {
     /// Maintains and consumes the durable subscription until the node stops.
-    pub(in crate::session) async fn run_inbox(self) {
-        let closed = self.node().closed();
+    pub(in crate::session) async fn run(self: Arc<Self>, restoring: TaskTracker) {
+        let closed = self.host.node().closed();
         let exists = Notify::new();
         let consume = async {
-            self.restored().await;
-            self.node().operator().proxy().set_restored();
+            restoring.wait().await;
+            self.host.node().operator().proxy().set_restored();
             self.consume(&exists).await;
         };
         closed.run_until_cancelled(async { tokio::join!(self.announce(&exists), consume) }).await;
-        self.inbox().announced.send_modify(|announced| announced.ended = u64::MAX);
+        self.announced.send_modify(|announced| announced.ended = u64::MAX);
     }
 
     async fn announce(&self, exists: &Notify) {
-        let operator = self.node().operator();
-        let inbox = self.inbox();
+        let operator = self.host.node().operator();
         let mut was_created = operator.proxy().subscription().is_some();
         let mut last_problem = None;
         let mut progress_due = Instant::now();
         loop {
-            inbox.announced.send_modify(|announced| announced.begun += 1);
-            let adopted = std::mem::take(&mut *inbox.adopted.lock());
+            self.announced.send_modify(|announced| announced.begun += 1);
+            let adopted = std::mem::take(&mut *self.adopted.lock());
             for (gateway, sessions) in adopted {
                 if sessions.is_empty() {
                     let _ = operator.proxy().adopt_clients(gateway).await;
@@ -110,11 +109,11 @@ impl Sessions {
             }
             // Disable the subscription while older gateways are present. They identify messages by the live
             // copy and cannot replicate durable ones.
-            let is_disabled = !operator.is_outbox_persistent() || self.replication().has_older();
+            let is_disabled = !operator.is_outbox_persistent() || self.host.replication().has_older();
             let (mut patterns, mut problem) =
                 if is_disabled { Default::default() } else { self.durable_patterns() };
             let DurableGroups { all: mut groups, owned, problem: mut group_problem } = self.durable_groups();
-            let mut lacks_groups = !fit_groups(&mut groups, &owned, &inbox.announced.borrow().groups);
+            let mut lacks_groups = !fit_groups(&mut groups, &owned, &self.announced.borrow().groups);
             if lacks_groups {
                 group_problem =
                     Some("too many persistent shared subscriptions; spread them over more gateways".into());
@@ -147,12 +146,12 @@ impl Sessions {
             }
             if may_miss_plain {
                 // Sessions can no longer assume that they have every message, since some may reach only the replicas.
-                self.all().iter().for_each(|session| session.state.lock().ownership.set_original(false));
+                self.host.all().iter().for_each(|session| session.state.lock().ownership.set_original(false));
             }
             last_problem = problem;
-            inbox.announced.send_modify(|announced| {
+            self.announced.send_modify(|announced| {
                 if !announced.patterns.is_subset(&patterns) {
-                    self.router().interrupt_series();
+                    self.host.router().interrupt_series();
                 }
                 announced.patterns = patterns;
                 announced.groups = groups;
@@ -162,11 +161,11 @@ impl Sessions {
                 announced.ended = announced.begun;
             });
             tokio::select! {
-                () = inbox.is_outdated.notified() => {}
+                () = self.is_outdated.notified() => {}
                 // Withdraw a group promptly, or its next member would get messages from before it subscribed.
-                () = self.router().group_left.notified(), if has_groups => {}
+                () = self.host.router().group_left.notified(), if has_groups => {}
                 () = sleep(MAINTENANCE_INTERVAL) => {
-                    if progress_due <= Instant::now() && self.store().is_some_and(Store::write_progress) {
+                    if progress_due <= Instant::now() && self.host.store().is_some_and(Store::write_progress) {
                         progress_due = Instant::now() + PROGRESS_INTERVAL;
                     }
                 }
@@ -175,8 +174,8 @@ impl Sessions {
     }
 
     /// Returns a message and a fix for each reason why publishers do not store all messages for this gateway's sessions.
-    pub fn inbox_warnings(&self) -> Vec<(String, String)> {
-        let announced = self.inbox().announced.borrow();
+    pub fn warnings(&self) -> Vec<(String, String)> {
+        let announced = self.announced.borrow();
         let patterns = announced.problem.iter().map(|cause| {
             let message =
                 format!("persistent sessions miss messages while this gateway is unreachable: {cause}");
@@ -189,13 +188,13 @@ impl Sessions {
     }
 
     fn durable_groups(&self) -> DurableGroups {
-        if !self.node().operator().is_outbox_persistent() {
+        if !self.host.node().operator().is_outbox_persistent() {
             return DurableGroups::default();
         }
         let mut all = BTreeSet::new();
         let mut owned = BTreeSet::new();
         let mut problem = None;
-        for session in self.all() {
+        for session in self.host.all() {
             let state = session.state.lock();
             let groups = if state.ownership.is_owner() { &mut owned } else { &mut all };
             problem = state.add_durable_groups(groups).or(problem);
@@ -211,7 +210,7 @@ impl Sessions {
     /// Returns the patterns that the sessions need, and the reason if some had to be left out.
     fn durable_patterns(&self) -> (BTreeSet<Pattern>, Option<String>) {
         let mut patterns = BTreeSet::new();
-        for session in self.all() {
+        for session in self.host.all() {
             let state = session.state.lock();
             let wanted = state.subscriptions.values().map(|subscribed| &subscribed.wanted);
             let durable = wanted.filter(|wanted| wanted.is_durable());
@@ -229,7 +228,7 @@ impl Sessions {
         // Keep wider patterns while they are used, so that the list changes rarely. While there is room, each wildcard
         // pattern is listed as well, because its series makes the completed spans of its sessions compact.
         let has_room = patterns.iter().filter(|pattern| !pattern.is_exact()).count() <= PATTERNS_MAX / 2;
-        let announced = self.inbox().announced.borrow().patterns.clone();
+        let announced = self.announced.borrow().patterns.clone();
         for wider in announced.into_iter().filter(|pattern| !pattern.is_exact() && is_allowed(pattern)) {
             let is_replaced = |it: &Pattern| (it.is_exact() || !has_room) && includes(&wider, it);
             if patterns.extract_if(.., is_replaced).count() > 0 {
@@ -242,7 +241,7 @@ impl Sessions {
     fn mesh_groups(&self, groups: &BTreeSet<(Group, Pattern)>) -> Vec<(Group, Pattern)> {
         let mut all = Vec::new();
         for (group, pattern) in groups {
-            let group = self.router().namespace.mesh_group(group);
+            let group = self.host.router().namespace.mesh_group(group);
             all.extend(self.stored_parts(pattern).into_iter().map(|part| (group.clone(), part)));
         }
         all
@@ -250,7 +249,7 @@ impl Sessions {
 
     /// Returns the mesh patterns of a client's pattern for which any message may be stored.
     fn stored_parts(&self, pattern: &Pattern) -> Vec<Pattern> {
-        let mut parts = self.router().namespace.mesh_patterns(pattern).unwrap_or_default();
+        let mut parts = self.host.router().namespace.mesh_patterns(pattern).unwrap_or_default();
         // The caller has checked the pattern as a whole.
         if parts.len() > 1 {
             parts.retain(|part| self.stored_mesh_topics(part) != StoredTopics::Nothing);
@@ -259,7 +258,7 @@ impl Sessions {
     }
 
     fn stored_topics(&self, pattern: &Pattern) -> StoredTopics {
-        let parts = self.router().namespace.mesh_patterns(pattern).unwrap_or_default();
+        let parts = self.host.router().namespace.mesh_patterns(pattern).unwrap_or_default();
         let combine = |one: StoredTopics, other| {
             if one == other { one } else { one.max(other).min(StoredTopics::Partial) }
         };
@@ -272,15 +271,17 @@ impl Sessions {
 
     fn stored_mesh_topics(&self, pattern: &Pattern) -> StoredTopics {
         let pattern = pattern.as_str();
-        let me = Principal::Node(self.node().node_id());
-        let realm = self.node().realm();
+        let me = Principal::Node(self.host.node().node_id());
+        let realm = self.host.node().realm();
         // A policy that was written before the right `durable` existed does not have to grant it to gateways.
-        let needs_durable = self.node().operator().policy().policy.is_none_or(|policy| policy.uses_durable());
+        let needs_durable =
+            self.host.node().operator().policy().policy.is_none_or(|policy| policy.uses_durable());
         let effective = |right: Right| if needs_durable { right } else { Right::Subscribe };
-        let allows =
-            |right: Right, names: &str| self.node().operator().allows(&me, &realm, effective(right), names);
+        let allows = |right: Right, names: &str| {
+            self.host.node().operator().allows(&me, &realm, effective(right), names)
+        };
         let allowed_parts =
-            |right: Right| self.node().operator().allowed_parts(&me, &realm, effective(right), pattern);
+            |right: Right| self.host.node().operator().allowed_parts(&me, &realm, effective(right), pattern);
         if allows(Right::Subscribe, pattern) && allows(Right::Durable, pattern) {
             return StoredTopics::All;
         }
@@ -297,8 +298,8 @@ impl Sessions {
     async fn consume(&self, exists: &Notify) {
         loop {
             exists.notified().await;
-            let Some(subscription) = self.node().operator().proxy().subscription() else { continue };
-            self.router().reset_cursors();
+            let Some(subscription) = self.host.node().operator().proxy().subscription() else { continue };
+            self.host.router().reset_cursors();
             let (routed, unwritten) = mpsc::channel(UNWRITTEN_BATCHES_MAX);
             let (error, ()) =
                 tokio::join!(self.route_durable(subscription, routed), self.acknowledge(unwritten));
@@ -307,7 +308,7 @@ impl Sessions {
             }
             tracing::warn!(%error, "cannot read the messages for persistent sessions; retrying");
             sleep(RETRY_DELAY).await;
-            self.inbox().update();
+            self.update();
         }
     }
 
@@ -327,16 +328,16 @@ impl Sessions {
                         // Acknowledge the copy up front, so that a full session cannot decline it. The batch
                         // decides the outcome.
                         copy.acknowledge();
-                        self.router().namespace.localize(&mut copy);
+                        self.host.router().namespace.localize(&mut copy);
                         batch.messages.push(message);
-                        self.router().route_durable(&copy).await;
+                        self.host.router().route_durable(&copy).await;
                     }
                     Ok(Delivery::Gap(gap)) => {
                         let is_due = last_disconnect.is_none_or(|at| at.elapsed() >= GAP_DISCONNECT_INTERVAL);
                         if is_due {
                             last_disconnect = Some(Instant::now());
                         }
-                        self.report_gap(gap.messages, is_due);
+                        self.host.report_gap(gap.messages, is_due);
                     }
                     Err(error) => return error,
                 }
@@ -344,7 +345,7 @@ impl Sessions {
                     next = subscription.recv().now_or_never();
                 }
             }
-            batch.lookups = self.lookups_so_far();
+            batch.lookups = self.lookups.lookups_so_far();
             let _ = routed.send(batch).await;
         }
     }
@@ -358,10 +359,10 @@ impl Sessions {
             for batch in &batches {
                 batch.lookups.wait().await;
             }
-            while !self.is_stored().await {
+            while !self.host.is_stored().await {
                 sleep(RETRY_DELAY).await;
             }
-            self.inbox().deferred.store(0, Relaxed);
+            self.deferred.store(0, Relaxed);
             batches.iter_mut().for_each(|batch| batch.messages.clear());
         }
     }
@@ -373,8 +374,8 @@ impl Sessions {
         unwritten: &mut mpsc::Receiver<Unwritten>,
         next_pause_write: &mut Instant,
     ) {
-        let Some(store) = self.store() else { return };
-        let me = self.node().node_id();
+        let Some(store) = self.host.store() else { return };
+        let me = self.host.node().node_id();
         let mut written = std::pin::pin!(store.written_eventually());
         let mut messages = 0;
         let mut bytes = 0;
@@ -387,7 +388,7 @@ impl Sessions {
             if is_awaited || is_full || !newest.lookups.is_empty() {
                 return;
             }
-            self.inbox().deferred.store(messages as u64, Relaxed);
+            self.deferred.store(messages as u64, Relaxed);
             tokio::select! {
                 biased;
                 () = &mut written => return,

@@ -9,17 +9,15 @@ use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
 use super::{Replica, STUCK_AFTER};
-use crate::delivery::SessionName;
 use crate::legacy;
-use crate::protocol::{Decision, Epoch, Leftover, Ownership};
+use crate::protocol::{Decision, Epoch, Leftover};
 use crate::session::Promise;
-use crate::session::replication::{Note, Numbered, Of, Snapshot};
+use crate::session::replication::{Note, Of, Snapshot};
 use crate::session::sessions::Sessions;
 use crate::session::state::{Session, SessionState};
-use crate::session::subscriptions::{Changes, Provenance, Subscribed};
+use crate::session::subscriptions::{Changes, Provenance};
 use crate::session::takeover::leave_groups;
 use crate::store::{SavedSession, SavedSubscription, SavedWill};
-use crate::users::Rights;
 
 /// Number of times that [`STUCK_AFTER`] doubles while the oldest message stays the same.
 const STUCK_DOUBLINGS_MAX: u32 = 3;
@@ -81,7 +79,7 @@ impl Sessions {
         if let Some(epoch) = ended.filter(|_| self.known(&name).is_none()) {
             return self.replication().notify_one(&from, Note::ended(&name, epoch));
         }
-        let session = self.known_or_new(&name);
+        let session = self.host().known_or_new(&name);
         let mut state = session.state.lock();
         let has_moved = state.ownership.follows() != Some(from);
         let unreleased = state.unreleased(from);
@@ -106,7 +104,7 @@ impl Sessions {
             state.replica = Some(Box::default());
         }
         if has_moved || record.is_first {
-            state.age_subscriptions();
+            state.subscriptions.age();
         }
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         state.losses.total = record.dropped;
@@ -118,7 +116,7 @@ impl Sessions {
         state.queue.remember();
         state.exchanges.merge_ends(&record.exchanges);
         if state.stored.writer.is_none() && !state.expires_after.is_zero() {
-            state.persist_with(self.writer(session.id));
+            state.persist_with(self.host().writer(session.id));
         }
         // A session that ends with its connection is only replicated for its will.
         let is_persistent = state.is_persistent();
@@ -143,7 +141,7 @@ impl Sessions {
         }
         state.changed();
         leave_groups(state);
-        self.subscriptions_changed(&session, changes);
+        self.host().subscriptions_changed(&session, changes);
         if has_moved && is_persistent {
             self.request_backlogs(&session, [from].into(), are_new);
         }
@@ -180,7 +178,7 @@ impl Sessions {
             state.replica().has_new_subscription = true;
         }
         drop(state);
-        self.subscriptions_changed(&session, changes);
+        self.host().subscriptions_changed(&session, changes);
         if must_fetch {
             self.resynchronize(session);
         }
@@ -217,24 +215,6 @@ impl Sessions {
             state.wake();
         }
     }
-
-    /// Updates the router after a session has [adopted](SessionState::subscribe_as) another gateway's subscriptions.
-    pub(in crate::session) fn subscriptions_changed(&self, session: &Arc<Session>, changes: Changes) {
-        for Subscribed { wanted, interest, .. } in changes.gone {
-            self.router().unsubscribe(session.id, &wanted, interest);
-        }
-        changes.other.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
-    }
-
-    /// Returns the named session, or creates an unconfirmed one.
-    pub(in crate::session) fn known_or_new(&self, name: &SessionName) -> Arc<Session> {
-        self.known(name).unwrap_or_else(|| {
-            let rights = Arc::new(Rights::new(self.node(), &name.user).with_client(&name.id));
-            let session = self.make(name, rights, self.limits(u16::MAX));
-            session.state.lock().ownership = Ownership::unconfirmed(Default::default(), false);
-            self.add(session)
-        })
-    }
 }
 
 impl SessionState {
@@ -242,18 +222,10 @@ impl SessionState {
         self.replica.get_or_insert_default()
     }
 
-    /// Returns the numbers that replicas need among those in the owner's snapshot.
-    pub(in crate::session) fn replicated_numbers(&self, owner: &Snapshot) -> Vec<Numbered> {
-        let is_attached = owner.record.away_since.is_none();
-        let replicated =
-            owner.queue.iter().filter(|saved| self.replicates_number(&saved.delivery, is_attached));
-        replicated.map(|it| (it.delivery.message.key(), it.delivery.number, it.is_received)).collect()
-    }
-
     /// Records the delivery numbers in the owner's snapshot, so that the client sees the same ones here.
     pub(in crate::session) fn adopt_numbers(&mut self, owner: &Snapshot) {
         let listed = owner.summary.iter().flat_map(|summary| summary.numbers.iter().copied());
-        for (message, number, is_received) in listed.chain(self.replicated_numbers(owner)) {
+        for (message, number, is_received) in listed.chain(self.subscriptions.replicated_numbers(owner)) {
             self.replica().number(message, number);
             self.replica().received.extend(is_received.then_some(number));
         }

@@ -51,7 +51,7 @@ pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result
                 }
                 sessions.apply_note(call.caller, note);
             }
-            sessions.wills_published(&ended).await;
+            sessions.wills().wills_published(&ended).await;
         }
         Request::Report(report) => {
             let took_wills = sessions.replication().on_report(&sessions, &gateway, report);
@@ -66,7 +66,7 @@ pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result
             sessions.prune_if_unknown(call.caller, &name);
             let is_allowed = gateway.may_take(&sessions, &name);
             let mut snapshot = is_allowed.then(|| sessions.hand_over(call.caller, &name)).flatten();
-            sessions.wills_published(&[name]).await;
+            sessions.wills().wills_published(&[name]).await;
             if let Some(snapshot) = snapshot.as_mut().filter(|snapshot| !snapshot.record.is_copy) {
                 let marks = replication.node.operator().proxy().outbox_marks(call.caller);
                 snapshot.outbox_marks = marks.await.unwrap_or_default();
@@ -87,7 +87,7 @@ pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result
                 false => *messages,
             };
             let mut missing: Vec<u64> = backlogs.iter().map(missing).collect();
-            if !sessions.is_stored().await {
+            if !sessions.host().is_stored().await {
                 missing = backlogs.iter().map(|(_, messages)| *messages).collect();
             }
             return Ok(Reply::new(serde_json::to_vec(&missing).unwrap_or_default()));

@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::find::request_to;
 use super::note::{Of, Request};
 use super::{PEER_TIMEOUT, SAVE_TIMEOUT};
-use crate::session::{Session, Sessions};
+use crate::session::Session;
+use crate::session::host::Host;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without progress after which the remaining messages are reported.
@@ -31,7 +32,7 @@ struct Pending {
     missing: u64,
 }
 
-impl Sessions {
+impl Host {
     /// Waits up to `within` until another gateway has each persistent session's backlog on disk. Returns the sessions
     /// for which none has, with the number of missing messages.
     pub async fn depart(&self, within: Duration) -> Vec<(String, u64)> {

@@ -202,7 +202,8 @@ async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
         latest_will.is_some_and(|age| !has_caught_up(sessions, false, Duration::from_millis(age)));
     let wills = if holds_wills_back { Excerpt::default() } else { due.wills.clone() };
     // Only request a report if there are sessions, so that an idle gateway need not connect to all the others.
-    let request_ms = due.request.filter(|_| !sessions.is_empty()).map(|period| period.as_millis() as u64);
+    let request_ms =
+        due.request.filter(|_| !sessions.host().is_empty()).map(|period| period.as_millis() as u64);
     let mut took_wills = true;
     if !topics.is_empty() || !wills.is_empty() || request_ms.is_some() {
         match call(node, due.gateway, Report { claims: Vec::new(), wills, topics, request_ms }).await {
@@ -241,7 +242,7 @@ fn has_caught_up(sessions: &Sessions, is_local: bool, age: Duration) -> bool {
 fn on_missed_messages(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<String>) {
     sessions.router().has_missed.fetch_or(!topics.is_empty(), Relaxed);
     let namespace = &sessions.router().namespace;
-    let is_durable = sessions.receives_durably();
+    let is_durable = sessions.inbox().is_in_use();
     let disconnect = |session: &Session, age_ms: u64| {
         let mut state = session.state.lock();
         if state.since.elapsed() > Duration::from_millis(age_ms) && !(is_durable && state.is_persistent()) {
@@ -261,8 +262,7 @@ fn on_missed_messages(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<St
     }
     let Some(age_ms) = topics.any else { return };
     for session in sessions.all() {
-        let is_reliable =
-            session.state.lock().subscriptions.values().any(|subscribed| subscribed.wanted.is_durable());
+        let is_reliable = session.state.lock().subscriptions.has_durable();
         if is_reliable && sender.may_change(sessions, &session.name) {
             disconnect(&session, age_ms);
         }

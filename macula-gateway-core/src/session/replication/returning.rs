@@ -33,7 +33,7 @@ impl Sessions {
         let mut offers: BTreeMap<SessionName, (Instant, Instant)> = BTreeMap::new();
         while reviews.changed().await.is_ok() {
             let mut earlier = std::mem::take(&mut offers);
-            for session in self.with_home(|home| inner.foreign.lock().is_gateway(home)) {
+            for session in self.host().with_home(|home| inner.foreign.lock().is_gateway(home)) {
                 let ownership = session.state.lock().ownership.clone();
                 let Some(home) = ownership.claim().home else { continue };
                 let is_replica = ownership.follows() == Some(home);
@@ -91,12 +91,13 @@ impl Sessions {
         let needs_nothing = {
             let state = own.state.lock();
             // Publishers have stored the messages for a restored session while this gateway was away.
-            let is_independent = self.was_restored(&own) || state.ownership.claim().clean_start.is_some();
+            let is_independent =
+                self.host().was_restored(&own) || state.ownership.claim().clean_start.is_some();
             !state.is_persistent() || (is_independent && !is_replica)
         };
         // Spawn a task, because a transfer must not be cancelled.
         let (sessions, holder) = (self.clone(), holder.id);
         let fetching = async move { needs_nothing || sessions.transfer(&own, holder).await };
-        tokio::spawn(boxed(fetching)).await.unwrap_or(false) && self.is_stored().await
+        tokio::spawn(boxed(fetching)).await.unwrap_or(false) && self.host().is_stored().await
     }
 }

@@ -1,11 +1,14 @@
 //! The format in which sessions are transferred between gateways.
 
+use std::collections::BTreeSet;
+
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::legacy::{self, LegacyShortfall};
 use crate::protocol::{Completed, Holdings, SessionBacklog, Shortfall};
+use crate::session::queue::Queue;
 use crate::store::{
     SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
 };
@@ -149,5 +152,16 @@ impl Snapshot {
             snapshot.dropped.merge(std::mem::take(&mut snapshot.shortfall).into());
         }
         Some(snapshot)
+    }
+
+    /// Returns the spans of the messages that this snapshot's gateway has, or that it or a replica's `queue` has completed.
+    pub(crate) fn known_spans(&self, queue: &Queue) -> Holdings {
+        let Some(backlog) = queue.backlog() else { return Holdings::default() };
+        let mut known = self.summary.as_ref().map(|summary| summary.held.clone()).unwrap_or_default();
+        known.extend(backlog.completed().iter().chain(self.completed.iter()));
+        let keys: BTreeSet<u64> = self.keys().into_iter().collect();
+        let common = queue.messages().filter(|message| keys.contains(&message.key()));
+        known.extend(common.flat_map(|message| backlog.spans_of(message)));
+        known
     }
 }

@@ -12,7 +12,6 @@ use crate::delivery::SessionName;
 use crate::protocol::{Epoch, Revisions};
 use crate::quota::Charge;
 use crate::session::attached::Attached;
-use crate::session::queue::Limits;
 use crate::session::state::{Attachment, Session, SessionState};
 use crate::session::types::{AttachError, Promise, Resumed, SessionOptions};
 use crate::users::Rights;
@@ -37,7 +36,7 @@ impl Sessions {
 
     /// Charges a persistent session to the quota. A session that is already charged can always be resumed or replaced.
     fn charge_session(&self, client: &Client, name: &SessionName) -> Result<Charge, AttachError> {
-        let account = self.quotas().sessions.address(client.user(), client.from);
+        let account = self.host().quotas().sessions.address(client.user(), client.from);
         if self.known(name).is_some_and(|session| session.state.lock().charges.session.is_some()) {
             return Ok(account.charge(1));
         }
@@ -50,7 +49,7 @@ impl Sessions {
         name: SessionName,
         options: SessionOptions,
     ) -> (Attached, Resumed) {
-        let limits = self.limits(options.in_flight_max.max(1));
+        let limits = self.host().limits(options.in_flight_max.max(1));
         // A session that ends with its connection cannot be resumed.
         let is_over = |session: Arc<Session>| session.state.lock().expires_after.is_zero();
         let begun = self.replication().uptime();
@@ -65,7 +64,7 @@ impl Sessions {
             // An MQTT 5 client can resume a persistent session for one last connection.
             has_asked_all = self.acquire(&name).await;
         }
-        let (session, was_there) = self.find_or_make(name, rights, limits);
+        let (session, was_there) = self.host().find_or_make(name, rights, limits);
         if !was_there {
             self.replication().session_added(&session.name);
         }
@@ -78,9 +77,9 @@ impl Sessions {
         }
         state.permissions.replace(rights.clone());
         // Force a policy check, since subscriptions and messages may have come from a gateway with a different policy.
-        let subscriptions = self.quotas().subscriptions.user(rights.user());
+        let subscriptions = self.host().quotas().subscriptions.user(rights.user());
         state.charges.subscriptions = Some(subscriptions.charge(state.subscriptions.len() as u64));
-        state.expires_after = self.allowed_expiry(options.expires_after);
+        state.expires_after = self.host().allowed_expiry(options.expires_after);
         state.promise = options.promise;
         state.will = options.will.map(|will| Box::new(will.named()));
         state.stored.is_will_under_way = false;
@@ -105,14 +104,14 @@ impl Sessions {
             *state.revisions = Revisions::since(epoch.stamp);
             if !has_asked_all {
                 // The client may return to a session that has begun with the same packet identifiers.
-                state.avoid_numbers_after(0);
+                state.queue.avoid_numbers_after(0);
             }
         }
         let received = state.queue.attach(limits);
         self.update_persistence(&session, &mut state);
         state.replicate_numbers();
         state.refill_from_spill();
-        self.resume_deferred(&session, &mut state);
+        self.lookups().resume_deferred(&session, &mut state);
         drop(state);
         if !has_asked_all {
             self.replication().connected_late(begun);
@@ -124,7 +123,7 @@ impl Sessions {
     /// Ends the named session on all gateways. Returns the epoch up to which earlier sessions are invalidated, and
     /// the token of [`Replication::end_elsewhere`].
     async fn start_clean(&self, name: &SessionName) -> (Epoch, CancellationToken) {
-        let old = self.0.by_name.lock().remove(name);
+        let old = self.host().remove_if(name, |_| true);
         let previous = old.as_ref().map_or(0, |old| old.state.lock().ownership.claim().epoch.stamp);
         let epoch = self.replication().next_epoch(previous);
         let queued = self.replication().end_elsewhere(name, epoch);
@@ -138,17 +137,6 @@ impl Sessions {
             writer.written().await;
         }
         (epoch, queued)
-    }
-
-    /// Returns the named session, creating it if necessary, and whether it existed.
-    fn find_or_make(&self, name: SessionName, rights: &Arc<Rights>, limits: Limits) -> (Arc<Session>, bool) {
-        let mut by_name = self.0.by_name.lock();
-        if let Some(known) = by_name.get(&name) {
-            return (known.clone(), true);
-        }
-        let session = self.make(&name, rights.clone(), limits);
-        by_name.insert(name, session.clone());
-        (session, false)
     }
 
     /// Starts or stops persisting a session, depending on its [`Promise`].
@@ -166,13 +154,13 @@ impl Sessions {
             }
             if state.expires_after.is_zero() && state.will.as_ref().is_some_and(|will| will.message.retain) {
                 // Use a new id, because reusing the session's would cancel the deletion above.
-                state.stored.will_writer = self.writer(self.next_id());
+                state.stored.will_writer = self.host().writer(self.host().next_id());
             }
             return state.changed();
         }
         state.queue.remember();
         if state.stored.writer.is_none() {
-            state.persist_with(self.writer(session.id));
+            state.persist_with(self.host().writer(session.id));
             if state.stored.writer.is_none() && !self.0.has_warned.swap(true, Relaxed) {
                 tracing::warn!(
                     "persistent sessions will be lost when this node stops, because it has no data directory"

@@ -190,13 +190,6 @@ impl SessionState {
         }
     }
 
-    /// Deletes all spilled messages.
-    pub(in crate::session) fn clear_spill(&mut self) {
-        if let Some(writer) = self.stored.writer.as_ref().filter(|_| !self.spill.is_empty()) {
-            self.spill.consume(self.spill.cursor.entries.end, writer);
-        }
-    }
-
     /// Queues a message from the spill, and returns `false` if there is no room.
     fn queue_spilled(&mut self, incoming: Incoming) -> bool {
         if self.queue.has_had(&incoming.message) {

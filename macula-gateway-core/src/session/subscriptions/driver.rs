@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use macula::authorization::{Principal, Right};
 use macula::pubsub::durable::Series;
-use macula_mqtt::QoS;
 
 use super::{Changes, Provenance, Subscribed};
 use crate::delivery::{Place, Subscription};
@@ -19,17 +18,12 @@ use crate::store::{SavedSession, SavedSubscription};
 
 impl SessionState {
     /// Adds and persists a subscription. Returns the one that it replaces.
-    pub(in crate::session) fn subscribe(&mut self, mut subscribed: Subscribed) -> Option<Subscribed> {
+    pub(in crate::session) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
         self.permissions.filter_unless_allowed(&subscribed.wanted.pattern);
-        self.has_no_local |= subscribed.wanted.no_local;
-        self.has_exactly_once |= subscribed.wanted.quality == QoS::ExactlyOnce;
         self.update_series(&subscribed.wanted, true);
         let place = subscribed.wanted.place();
         if let Some(writer) = &self.stored.writer {
             writer.subscribed(place.clone(), subscribed.saved());
-        }
-        if let Some(replaced) = self.subscriptions.get(&place) {
-            subscribed.provenance = replaced.provenance;
         }
         if let Some(pending) = self.pending.allocated() {
             pending.withdrawn.remove(&place);
@@ -41,7 +35,7 @@ impl SessionState {
 
     /// Removes a subscription from memory and from disk.
     pub(in crate::session) fn unsubscribe(&mut self, place: &Place) -> Option<Subscribed> {
-        let removed = self.subscriptions.remove(place)?;
+        let removed = self.subscriptions.by_place.remove(place)?;
         self.update_series(&removed.wanted, false);
         if let Some(writer) = &self.stored.writer {
             writer.unsubscribed(place);
@@ -105,7 +99,11 @@ impl SessionState {
         let is_unseen = |it: &Subscribed| {
             record.revisions.as_ref().is_some_and(|revisions| revisions.lacks(it.revision, &self.revisions))
         };
-        let ended = self.subscriptions.iter().filter(|(place, it)| !listed.contains(place) && !is_unseen(it));
+        let ended = self
+            .subscriptions
+            .by_place
+            .iter()
+            .filter(|(place, it)| !listed.contains(place) && !is_unseen(it));
         for place in ended.map(|(place, _)| place.clone()).collect::<Vec<_>>() {
             changes.gone.extend(self.unsubscribe(&place));
         }
@@ -132,7 +130,7 @@ impl SessionState {
         for saved in &record.subscriptions {
             has_unseen |= saved.revision.is_some_and(|revision| !self.revisions.has_seen(revision));
             let is_absent =
-                saved.read().is_some_and(|wanted| !self.subscriptions.contains_key(&wanted.place()));
+                saved.read().is_some_and(|wanted| self.subscriptions.get(&wanted.place()).is_none());
             if is_absent && self.revisions.lacks(saved.revision, revisions) {
                 self.subscribe_too(saved, Provenance::Earlier, changes);
             }
@@ -143,11 +141,6 @@ impl SessionState {
                 .merge(revisions, own.chain(record.subscriptions.iter().filter_map(|it| it.revision)));
         }
         has_unseen
-    }
-
-    /// Marks all subscriptions as [earlier](Provenance::Earlier) ones.
-    pub(in crate::session) fn age_subscriptions(&mut self) {
-        self.subscriptions.values_mut().for_each(|subscribed| subscribed.provenance = Provenance::Earlier);
     }
 
     /// Tells the backlog whether the session receives all messages that match a subscription.
@@ -194,7 +187,7 @@ impl SessionState {
             return;
         }
         let provenance = self.subscriptions.get(&place).map_or(provenance, |known| known.provenance);
-        let interest = match self.subscriptions.remove(&place) {
+        let interest = match self.subscriptions.by_place.remove(&place) {
             Some(Subscribed { interest: Some(interest @ Interest::Plain { .. }), .. }) => Some(interest),
             known => {
                 changes.gone.extend(known);
@@ -204,17 +197,5 @@ impl SessionState {
         };
         changes.other.push(wanted.clone());
         self.subscribe(Subscribed { interest, ..Subscribed::new(wanted, saved.revision, provenance) });
-    }
-
-    /// Returns whether the session has shared subscriptions.
-    pub(in crate::session) fn has_groups(&self) -> bool {
-        self.subscriptions.keys().any(|(_, group)| group.is_some())
-    }
-
-    /// Leaves all shared subscription groups, which only the owner joins. Drop the result only after unlocking the
-    /// session.
-    pub(in crate::session) fn leave_groups(&mut self) -> Vec<Interest> {
-        let groups = self.subscriptions.values_mut().filter(|subscribed| subscribed.wanted.group.is_some());
-        groups.filter_map(|subscribed| subscribed.interest.take()).collect()
     }
 }

@@ -1,6 +1,5 @@
 //! Lifecycle of a WebSocket connection, from `hello` to the close frame.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,6 @@ use futures_util::stream::SplitStream;
 use futures_util::{SinkExt as _, StreamExt as _};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::client::throttle::Throttle;
-use macula_gateway_core::error::Revocation;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::metrics::Protocol;
 use macula_gateway_core::offers::IncomingCall;
@@ -23,14 +21,13 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout};
-use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message, Utf8Bytes};
 
 use super::command::Command;
 use super::output::{Framing, Output, Sink};
 use super::requests::Requests;
-use super::writer::{Responses, answer, write};
+use super::writer::{CloseReason, Responses, answer, write};
 use crate::http::request::{Credentials, sign_in};
 use crate::http::session::{self, ResumePoint, SESSION_EXPIRY, Session};
 use crate::http::upgraded::Allowance;
@@ -47,64 +44,6 @@ const IN_FLIGHT_MAX: u16 = 1_000;
 
 /// Maximum number of incoming calls queued for one client.
 const CALLS_MAX: usize = 64;
-
-/// The reason a connection is closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CloseReason {
-    /// The client disconnected or is unreachable.
-    Gone,
-    /// The client sent no valid `hello` or failed to authenticate.
-    Refused,
-    /// The gateway is overloaded.
-    Full,
-    /// An operator disconnected the client.
-    SignedOut,
-    /// The client's credential is no longer accepted.
-    Revoked(Revocation),
-    /// The client sent a binary message.
-    NoText,
-    /// The client sent a frame that violates RFC 6455.
-    InvalidFrame,
-    /// The client sent text that is not UTF-8.
-    InvalidUtf8,
-    /// The client exceeded the message size limit.
-    TooLong,
-    /// Another connection took over the session.
-    Displaced,
-    /// The node is shutting down.
-    Closing,
-}
-
-impl CloseReason {
-    fn of_read_error(error: &SocketError) -> Self {
-        match error {
-            SocketError::Capacity(_) => Self::TooLong,
-            // The client has used up its `Allowance`.
-            SocketError::Io(error) if error.kind() == ErrorKind::QuotaExceeded => Self::TooLong,
-            SocketError::Utf8(_) => Self::InvalidUtf8,
-            SocketError::Protocol(ProtocolError::ResetWithoutClosingHandshake) => Self::Gone,
-            SocketError::Protocol(_) => Self::InvalidFrame,
-            _ => Self::Gone,
-        }
-    }
-
-    /// Returns the status code and reason of the close frame (RFC 6455, section 7.4).
-    pub(super) const fn close_frame(self) -> Option<(u16, &'static str)> {
-        Some(match self {
-            Self::Gone => return None,
-            Self::Refused => (1008, "not signed in"),
-            Self::Full => (1013, "the gateway is overloaded: try again later"),
-            Self::SignedOut => (1008, "signed out"),
-            Self::Revoked(revocation) => (1008, revocation.reason()),
-            Self::NoText => (1003, "messages must be JSON text"),
-            Self::InvalidFrame => (1002, "invalid WebSocket frame"),
-            Self::InvalidUtf8 => (1007, "text must be valid UTF-8"),
-            Self::TooLong => (1009, "message too large: the limit is 8 MiB, or 64 KiB for the first message"),
-            Self::Displaced => (4001, "session taken over by another connection"),
-            Self::Closing => (1001, "the node is shutting down"),
-        })
-    }
-}
 
 /// The first command of a connection.
 #[derive(Debug, Default, Deserialize)]

@@ -25,8 +25,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use self::operations::Operations;
 use self::outbox::{Outbox, Queued};
-use super::connection::{CloseReason, Reader, close};
+use super::connection::{Reader, close};
 use super::output::{Framing, Output};
+use super::writer::CloseReason;
 use crate::http::graphql::{Caller, Errors, Operation, Params};
 use crate::http::request::{Credentials, sign_in};
 use crate::http::upgraded::Allowance;

@@ -1,17 +1,20 @@
 //! The write loop of a WebSocket, which sends responses and session messages.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use macula::pubsub::spelling::Spelling;
 use macula_gateway_core::client::Client;
+use macula_gateway_core::error::Revocation;
 use macula_gateway_core::session::{Attached, Withdrawn};
 use macula_http::{ErrorCode, ErrorInfo, Failure};
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio_tungstenite::tungstenite::Error as SocketError;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 
-use super::connection::CloseReason;
 use super::output::Output;
 use crate::http::message::on_socket;
 
@@ -159,4 +162,62 @@ fn written_withdrawn(withdrawn: Withdrawn, spelling: Spelling) -> String {
     let error = Failure::from(error).into_info();
     let pattern = spelling.apply(pattern.as_str());
     written(&json!({ "unsubscribed": { "subscription": identifier, "pattern": pattern, "error": error } }))
+}
+
+/// The reason a connection is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CloseReason {
+    /// The client disconnected or is unreachable.
+    Gone,
+    /// The client sent no valid `hello` or failed to authenticate.
+    Refused,
+    /// The gateway is overloaded.
+    Full,
+    /// An operator disconnected the client.
+    SignedOut,
+    /// The client's credential is no longer accepted.
+    Revoked(Revocation),
+    /// The client sent a binary message.
+    NoText,
+    /// The client sent a frame that violates RFC 6455.
+    InvalidFrame,
+    /// The client sent text that is not UTF-8.
+    InvalidUtf8,
+    /// The client exceeded the message size limit.
+    TooLong,
+    /// Another connection took over the session.
+    Displaced,
+    /// The node is shutting down.
+    Closing,
+}
+
+impl CloseReason {
+    pub(super) fn of_read_error(error: &SocketError) -> Self {
+        match error {
+            SocketError::Capacity(_) => Self::TooLong,
+            // The client has used up its `Allowance`.
+            SocketError::Io(error) if error.kind() == ErrorKind::QuotaExceeded => Self::TooLong,
+            SocketError::Utf8(_) => Self::InvalidUtf8,
+            SocketError::Protocol(ProtocolError::ResetWithoutClosingHandshake) => Self::Gone,
+            SocketError::Protocol(_) => Self::InvalidFrame,
+            _ => Self::Gone,
+        }
+    }
+
+    /// Returns the status code and reason of the close frame (RFC 6455, section 7.4).
+    pub(super) const fn close_frame(self) -> Option<(u16, &'static str)> {
+        Some(match self {
+            Self::Gone => return None,
+            Self::Refused => (1008, "not signed in"),
+            Self::Full => (1013, "the gateway is overloaded: try again later"),
+            Self::SignedOut => (1008, "signed out"),
+            Self::Revoked(revocation) => (1008, revocation.reason()),
+            Self::NoText => (1003, "messages must be JSON text"),
+            Self::InvalidFrame => (1002, "invalid WebSocket frame"),
+            Self::InvalidUtf8 => (1007, "text must be valid UTF-8"),
+            Self::TooLong => (1009, "message too large: the limit is 8 MiB, or 64 KiB for the first message"),
+            Self::Displaced => (4001, "session taken over by another connection"),
+            Self::Closing => (1001, "the node is shutting down"),
+        })
+    }
 }

@@ -6,7 +6,8 @@ use macula::Name;
 use macula_gateway_core::lazy_box::LazyBox;
 use macula_mqtt::codec::{Fault, Reason};
 
-use super::TOPIC_ALIAS_MAXIMUM;
+/// Topic Alias Maximum announced to MQTT 5 clients. Matches mosquitto's default.
+pub(crate) const TOPIC_ALIAS_MAXIMUM: u16 = 10;
 
 /// Maximum number of aliases that the gateway assigns, regardless of the client's Topic Alias Maximum.
 const OUTBOUND_MAX: u16 = 64;

@@ -11,13 +11,13 @@ use std::time::Duration;
 use macula_proto::{Frame, FrameKind, RateLimit, decode_addrs, encode_addrs, wire};
 use tokio::time::{sleep, timeout};
 
-use super::PathKind;
 use super::link_state::hop_to;
 use super::packet::Header;
 use super::probe::Prober;
 use super::request::{self, ask};
 use super::upkeep::Job;
 use super::verdicts::{Distance, Verdict};
+use super::{PathKind, Paths};
 use crate::quic::advertised_addrs::first_distinct;
 use crate::quic::endpoint::send_from_new_port;
 use crate::quic::interfaces::is_global;
@@ -41,39 +41,16 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Per-peer rate limit for address change reports, each of which triggers new tests and dials.
 const REPORTED_MOVES: RateLimit = RateLimit::per(3, Duration::from_secs(60));
 
-impl Inner {
+impl Paths {
     pub(super) fn distance_to(&self, link: &Link) -> Distance {
         Distance::to(link.real_remote().ip(), &self.advertised_addrs.read().interfaces)
-    }
-
-    /// Starts a test with the most distant peer in `legs` whose result is still needed.
-    pub(super) fn test_reachability(self: &Arc<Self>, legs: &[Arc<Link>]) {
-        let now = self.config.clock.now();
-        // A peer that had to tunnel to this node cannot send it UDP packets.
-        let can_test = |link: &&Arc<Link>| link.path.kind == PathKind::Direct || link.dialled.is_some();
-        let useful = legs.iter().filter(can_test).filter_map(|link| {
-            let ip = link.real_remote().ip();
-            let distance = self.distance_to(link);
-            let is_wanted = !ip.is_loopback() && self.paths.verdicts.lock().wants(ip, distance, now);
-            (is_wanted && link.silent_for().is_none()).then_some((distance, link))
-        });
-        if let Some((distance, link)) = useful.max_by_key(|(distance, _)| *distance) {
-            let link = link.clone();
-            self.spawn_job(Job::DialBack, move |inner| async move {
-                match inner.dial_back(&link, distance).await {
-                    Some(verdict) => inner.paths.verdicts.lock().record(verdict, inner.config.clock.now()),
-                    None => sleep(RETRY_DELAY).await,
-                }
-                inner.paths.changed.notify_one();
-            });
-        }
     }
 
     async fn dial_back(&self, link: &Arc<Link>, distance: Distance) -> Option<Verdict> {
         let is_direct = link.path.kind == PathKind::Direct;
         let mut ports = if is_direct { self.advertised_addrs.read().ports() } else { Vec::new() };
         ports.truncate(PORTS_MAX);
-        let mut prober = Prober::new(&self.paths.socket, link.id.into(), rand::random());
+        let mut prober = Prober::new(&self.socket, link.id.into(), rand::random());
         let request = wire::PathDialBack {
             nonce: prober.nonce,
             ports: ports.iter().map(|port| (*port).into()).collect(),
@@ -104,7 +81,7 @@ impl Inner {
     pub(super) async fn on_dial_back(&self, link: &Link, request: &Frame) -> Result<(), Refusal> {
         let request: wire::PathDialBack =
             request.header().map_err(|error| Refusal::Policy(error.to_string()))?;
-        let hop = link.path.leg().and_then(|leg| self.paths.socket.table.lock().leg_hop(leg));
+        let hop = link.path.leg().and_then(|leg| self.socket.table.lock().leg_hop(leg));
         let Some(hop) = hop.filter(|_| link.path.kind == PathKind::Direct) else { return Ok(()) };
         let ports = request.ports.iter().take(PORTS_MAX).filter_map(|port| u16::try_from(*port).ok());
         let packet =
@@ -121,6 +98,31 @@ impl Inner {
             }
         }
         Ok(())
+    }
+}
+
+impl Inner {
+    /// Starts a test with the most distant peer in `legs` whose result is still needed.
+    pub(super) fn test_reachability(self: &Arc<Self>, legs: &[Arc<Link>]) {
+        let now = self.config.clock.now();
+        // A peer that had to tunnel to this node cannot send it UDP packets.
+        let can_test = |link: &&Arc<Link>| link.path.kind == PathKind::Direct || link.dialled.is_some();
+        let useful = legs.iter().filter(can_test).filter_map(|link| {
+            let ip = link.real_remote().ip();
+            let distance = self.paths.distance_to(link);
+            let is_wanted = !ip.is_loopback() && self.paths.verdicts.lock().wants(ip, distance, now);
+            (is_wanted && link.silent_for().is_none()).then_some((distance, link))
+        });
+        if let Some((distance, link)) = useful.max_by_key(|(distance, _)| *distance) {
+            let link = link.clone();
+            self.spawn_job(Job::DialBack, move |inner| async move {
+                match inner.paths.dial_back(&link, distance).await {
+                    Some(verdict) => inner.paths.verdicts.lock().record(verdict, inner.config.clock.now()),
+                    None => sleep(RETRY_DELAY).await,
+                }
+                inner.paths.changed.notify_one();
+            });
+        }
     }
 
     /// Updates a leg's address after connection migration, and reports the new address to the peer.

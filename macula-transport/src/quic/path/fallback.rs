@@ -9,10 +9,10 @@ use std::time::Duration;
 use macula_proto::report;
 use tokio::time::{sleep, timeout};
 
-use super::PathKind;
 use super::probe::Prober;
 use super::upkeep::Job;
 use super::verdicts::Distance;
+use super::{PathKind, Paths};
 use crate::quic::dial::DialTarget;
 use crate::quic::link::Link;
 use crate::quic::transport::Inner;
@@ -42,9 +42,12 @@ impl Inner {
     async fn fall_back(self: &Arc<Self>, link: &Arc<Link>) -> Option<()> {
         let failed = link.remote();
         let mut direct = self.addresses_of(&link.id);
-        direct.retain(|addr| *addr != failed && self.can_send_to(*addr) && self.may_lead_to_private(*addr));
+        direct.retain(|addr| {
+            *addr != failed && self.paths.can_send_to(*addr) && self.paths.may_lead_to_private(*addr)
+        });
         let targets = || {
-            let relayed = (link.path.kind != PathKind::Relayed).then(|| self.search_route(link.id)).flatten();
+            let relayed =
+                (link.path.kind != PathKind::Relayed).then(|| self.paths.search_route(link.id)).flatten();
             direct.iter().copied().chain(relayed).collect()
         };
         let mut prober = Prober::new(&self.paths.socket, link.id.into(), rand::random());
@@ -53,7 +56,7 @@ impl Inner {
         let (target, addr) = match (answered, link.path.kind) {
             (Some(addr), _) => (DialTarget::replacing(link), addr),
             (None, PathKind::Tunnelled) => (DialTarget::replacing(link), link.dialled?),
-            (None, PathKind::Direct) if self.may_need_tunnel(link) => {
+            (None, PathKind::Direct) if self.paths.may_need_tunnel(link) => {
                 (DialTarget::Tunnel(link.id, link.connection.stable_id()), failed)
             }
             (None, _) => return None,
@@ -74,7 +77,9 @@ impl Inner {
         );
         Some(())
     }
+}
 
+impl Paths {
     fn may_need_tunnel(&self, link: &Link) -> bool {
         self.distance_to(link) > Distance::OnLink
             && !self.is_private_member(link.id)

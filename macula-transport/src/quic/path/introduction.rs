@@ -26,11 +26,11 @@ use super::PathKind;
 use super::link_state::{hop_to, token_of};
 use super::request::{self, Answer, ask};
 use crate::quic::accept::SourceSlot;
+use crate::quic::addresses::canonical;
 use crate::quic::attempt::Attempt;
 use crate::quic::certificate::peer_chain;
 use crate::quic::certify;
 use crate::quic::dial::DialTarget;
-use crate::quic::endpoint::canonical;
 use crate::quic::transport::Inner;
 use crate::{CloseReason, Refusal, TransportError};
 

@@ -136,12 +136,14 @@ impl Inner {
         }
         self.paths.changed.notify_one();
     }
+}
 
+impl Paths {
     /// Unregisters a link that has closed.
     pub(crate) fn on_path_closed(&self, link: &Link) {
         let Some(token) = link.path.leg() else { return };
-        self.paths.socket.table.lock().remove_leg(token);
-        self.paths.socket.change_detours(|detours| detours.remove_link(token));
-        self.paths.changed.notify_one();
+        self.socket.table.lock().remove_leg(token);
+        self.socket.change_detours(|detours| detours.remove_link(token));
+        self.changed.notify_one();
     }
 }

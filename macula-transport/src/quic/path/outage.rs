@@ -12,13 +12,12 @@ use std::time::Duration;
 use macula_proto::{Capabilities, NodeId, Timestamp};
 use tokio::time::sleep;
 
-use super::PathKind;
 use super::packet::ANY_NODE;
 use super::probe::Prober;
 use super::verdicts::Distance;
+use super::{PathKind, Paths};
 use crate::quic::interfaces::is_global;
 use crate::quic::link::Link;
-use crate::quic::transport::Inner;
 
 /// Time without an uplink after which all dials are limited. Those to a lost relay are limited at once.
 const GRACE: Duration = Duration::from_secs(20);
@@ -223,12 +222,12 @@ fn take_turn(last: &mut Option<Timestamp>, interval: Duration, now: Timestamp) -
     is_due
 }
 
-impl Inner {
+impl Paths {
     /// Records whether any of `links` leads to a peer outside the LAN that is not private.
     pub(super) fn review_uplink(&self, links: &[Arc<Link>], is_private: bool, now: Timestamp) {
-        let is_cut_off = self.paths.outage.lock().is_cut_off;
+        let is_cut_off = self.outage.lock().is_cut_off;
         if !is_private && !is_cut_off && !self.config.is_metered {
-            return self.paths.outage.lock().end();
+            return self.outage.lock().end();
         }
         let is_uplink = |link: &&Arc<Link>| {
             link.path.kind != PathKind::Relayed
@@ -236,7 +235,7 @@ impl Inner {
                 && !self.is_private_member(link.id)
         };
         let uplinks: Vec<_> = links.iter().filter(is_uplink).collect();
-        let mut outage = self.paths.outage.lock();
+        let mut outage = self.outage.lock();
         if uplinks.is_empty() {
             outage.since.get_or_insert(now);
             return;
@@ -251,7 +250,7 @@ impl Inner {
     /// Waits until a handshake with `addr` is worth its cost. The caller must apply a timeout.
     pub(crate) async fn wait_until_dialable(&self, addr: SocketAddr, expected: Option<NodeId>) {
         self.wait_for_answer(addr, expected).await;
-        if expected.is_none() && self.paths.outage.lock().is_lost_relay(addr, None) {
+        if expected.is_none() && self.outage.lock().is_lost_relay(addr, None) {
             sleep(ADDRESS_DIAL_DELAY).await;
         }
     }
@@ -260,7 +259,7 @@ impl Inner {
         let is_in_lan = self.advertised_addrs.read().interfaces.is_on_link(addr.ip());
         let next_step = if is_in_lan { Outage::next_lan_step } else { Outage::next_step };
         let probe = |to| {
-            let prober = Prober::new(&self.paths.socket, to, rand::random());
+            let prober = Prober::new(&self.socket, to, rand::random());
             prober.send(addr);
             Some(prober)
         };
@@ -268,10 +267,8 @@ impl Inner {
             |prober: &mut Option<Prober<'_>>| prober.as_mut().is_some_and(|it| it.answers.try_recv().is_ok());
         let mut prober = None;
         let mut any_prober = None;
-        while !self.is_always_dialable(addr, expected)
-            || self.paths.outage.lock().is_lost_relay(addr, expected)
-        {
-            let step = next_step(&mut self.paths.outage.lock(), addr, expected, self.config.clock.now());
+        while !self.is_always_dialable(addr, expected) || self.outage.lock().is_lost_relay(addr, expected) {
+            let step = next_step(&mut self.outage.lock(), addr, expected, self.config.clock.now());
             match step {
                 Step::Handshake => return,
                 Step::Probe(node) => prober = probe(node.into()),
@@ -281,11 +278,11 @@ impl Inner {
             sleep(POLL_INTERVAL).await;
             let now = self.config.clock.now();
             if is_answered(&mut prober) {
-                self.paths.outage.lock().attempts(addr, expected).answered_at = Some(now);
+                self.outage.lock().attempts(addr, expected).answered_at = Some(now);
                 return;
             }
             if is_answered(&mut any_prober) {
-                self.paths.outage.lock().attempts(addr, expected).any_answered_at = Some(now);
+                self.outage.lock().attempts(addr, expected).any_answered_at = Some(now);
                 return;
             }
         }
@@ -294,11 +291,11 @@ impl Inner {
     /// Returns whether a tunnel to `addr` may be opened now, and counts it if so.
     pub(crate) fn may_tunnel(&self, addr: SocketAddr, expected: Option<NodeId>) -> bool {
         self.is_always_dialable(addr, expected)
-            || self.paths.outage.lock().may_tunnel(addr, expected, self.config.clock.now())
+            || self.outage.lock().may_tunnel(addr, expected, self.config.clock.now())
     }
 
     fn is_always_dialable(&self, addr: SocketAddr, expected: Option<NodeId>) -> bool {
-        let is_member = expected.is_some_and(|id| self.paths.members.lock().resolve(id.into()).is_some());
+        let is_member = expected.is_some_and(|id| self.members.lock().resolve(id.into()).is_some());
         is_member || addr.ip().is_loopback()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use macula_proto::IdPrefix;
+use macula_proto::{Backoff, IdPrefix};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -13,9 +13,8 @@ use super::packet::Header;
 use super::socket::PathSocket;
 use super::table::Hop;
 
-/// Initial probe retransmission interval. Doubles up to [`INTERVAL_MAX`].
-const INTERVAL_MIN: Duration = Duration::from_millis(50);
-const INTERVAL_MAX: Duration = Duration::from_millis(400);
+/// Interval between retransmissions of a probe.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(400));
 
 /// Maximum number of unread answers per nonce. Further ones are dropped.
 const ANSWERS_MAX: usize = 16;
@@ -62,14 +61,14 @@ impl<'a> Prober<'a> {
         &mut self,
         mut targets: impl FnMut() -> Vec<H>,
     ) -> SocketAddr {
-        let mut interval = INTERVAL_MIN;
+        let mut interval = BACKOFF.min;
         loop {
             targets().into_iter().for_each(|target| self.send(target));
             match timeout(interval, self.answers.recv()).await {
                 Ok(Some(addr)) => return addr,
                 // Another prober has taken over the nonce, so no answer can arrive.
                 Ok(None) => std::future::pending().await,
-                Err(_elapsed) => interval = (interval * 2).min(INTERVAL_MAX),
+                Err(_elapsed) => interval = BACKOFF.after(interval),
             }
         }
     }

@@ -20,13 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{
-    Frame, FrameKind, NodeId, Reachability, Timestamp, decode_addrs, encode_addrs, report, wire,
+    Backoff, Frame, FrameKind, NodeId, Reachability, Timestamp, decode_addrs, encode_addrs, report, wire,
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use super::probe::Prober;
 use super::upkeep::Job;
-use super::{PathKind, is_virtual, request};
+use super::{PathKind, Paths, is_virtual, request};
 use crate::quic::advertised_addrs::first_distinct;
 use crate::quic::dial::DialTarget;
 use crate::quic::link::Link;
@@ -41,10 +41,9 @@ const PROBE_TIME: Duration = Duration::from_secs(2);
 const PREPARE_TIME_MAX: Duration = Duration::from_secs(3);
 const PREPARE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Initial retry delay, doubled up to [`RETRY_MAX`]. Must exceed the lifetime of the NAT entries created by
+/// Delay between retries. The first must exceed the lifetime of the NAT entries created by
 /// the failed probes, because an earlier retry would refresh them.
-const RETRY_MIN: Duration = Duration::from_secs(65);
-const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(65), Duration::from_secs(15 * 60));
 
 /// Time after which a new connection's first attempt must have ended. If none has by then, the dialler is
 /// waiting to retry an attempt that this node has forgotten in a restart.
@@ -91,7 +90,7 @@ pub(super) struct PunchHistory {
 impl PunchHistory {
     /// Returns whether the entry can be dropped once the peer is no longer connected.
     pub(super) fn is_obsolete(&self, now: Timestamp) -> bool {
-        now.since(self.retry_at) > RETRY_MAX
+        now.since(self.retry_at) > BACKOFF.max
     }
 }
 
@@ -159,31 +158,16 @@ impl Inner {
             let link = link.clone();
             self.spawn_job(Job::Punch(link.id), move |inner| async move {
                 if inner.punch(&link, hop_limit).await.is_none() {
-                    inner.note_punch(&link, false, None);
+                    inner.paths.note_punch(&link, false, None);
                 }
             });
         }
     }
 
-    /// Returns why `link` is not direct. This node's own NAT is evaluated on each call, because it may have
-    /// changed since the last attempt.
-    pub(super) fn indirect_reason(&self, link: &Link) -> IndirectReason {
-        if link.path.kind == PathKind::Tunnelled {
-            return IndirectReason::UdpBlocked;
-        }
-        let history = self.paths.punches.lock().get(&link.id).copied();
-        if history.is_none() && self.config.clock.now().since(link.path.opened_at) < PENDING_TIME_MAX {
-            return IndirectReason::Pending;
-        }
-        let assumed = if self.is_private_member(link.id) { Nat::PortPreserved } else { Nat::None };
-        let peer = history.and_then(|history| history.peer_nat).unwrap_or(assumed);
-        explain(self.own_nat(&self.observed_addrs()), peer)
-    }
-
     /// Runs the initiator's side. Returns `None` if the peer did not take part.
     async fn punch(self: &Arc<Self>, link: &Arc<Link>, hop_limit: u32) -> Option<()> {
-        self.prepare_punch(link.id).await;
-        let own = self.offer();
+        self.paths.prepare_punch(link.id).await;
+        let own = self.paths.offer();
         let prober = Prober::new(&self.paths.socket, link.id.into(), rand::random());
         let exchange = async {
             let request = own.to_wire(prober.nonce, hop_limit);
@@ -191,11 +175,11 @@ impl Inner {
             Some((tx, Offer::from_wire(&rx.recv().await.ok()??.header().ok()?)?))
         };
         let (mut tx, peer) = timeout(request::TIMEOUT, exchange).await.ok()??;
-        let targets = self.punch_targets(&peer);
+        let targets = self.paths.punch_targets(&peer);
         targets.iter().for_each(|target| prober.send(*target));
         let _ = tx.finish();
         let outcome = self.connect_directly(link, prober, targets, own.nat >= peer.nat).await;
-        self.note_punch(link, outcome.is_some(), Some(peer.nat));
+        self.paths.note_punch(link, outcome.is_some(), Some(peer.nat));
         Some(())
     }
 
@@ -211,9 +195,9 @@ impl Inner {
         let Some(peer) = Offer::from_wire(&request).filter(|_| link.path.kind != PathKind::Direct) else {
             return;
         };
-        self.prepare_punch(link.id).await;
-        let own = self.offer();
-        let targets = self.punch_targets(&peer);
+        self.paths.prepare_punch(link.id).await;
+        let own = self.paths.offer();
+        let targets = self.paths.punch_targets(&peer);
         let opener = Prober::new(&self.paths.socket, link.id.into(), request.nonce);
         let hop_limit = request.hop_limit.clamp(HOP_LIMITS[0], HOP_LIMITS[2]);
         for target in &targets {
@@ -233,7 +217,7 @@ impl Inner {
         self.spawn_job(Job::PunchResponse(link.id), move |inner| async move {
             let prober = Prober::new(&inner.paths.socket, link.id.into(), request.nonce);
             let outcome = inner.connect_directly(&link, prober, targets, own.nat > peer.nat).await;
-            inner.note_punch(&link, outcome.is_some(), Some(peer.nat));
+            inner.paths.note_punch(&link, outcome.is_some(), Some(peer.nat));
         });
     }
 
@@ -257,15 +241,32 @@ impl Inner {
         };
         (new.path.kind == PathKind::Direct).then_some(())
     }
+}
+
+impl Paths {
+    /// Returns why `link` is not direct. This node's own NAT is evaluated on each call, because it may have
+    /// changed since the last attempt.
+    pub(super) fn indirect_reason(&self, link: &Link) -> IndirectReason {
+        if link.path.kind == PathKind::Tunnelled {
+            return IndirectReason::UdpBlocked;
+        }
+        let history = self.punches.lock().get(&link.id).copied();
+        if history.is_none() && self.config.clock.now().since(link.path.opened_at) < PENDING_TIME_MAX {
+            return IndirectReason::Pending;
+        }
+        let assumed = if self.is_private_member(link.id) { Nat::PortPreserved } else { Nat::None };
+        let peer = history.and_then(|history| history.peer_nat).unwrap_or(assumed);
+        explain(self.own_nat(&self.observed_addrs()), peer)
+    }
 
     /// Waits until this node's external address is known, and until the detours to `peer` can distinguish old
     /// connections from a new connection to the same address.
     async fn prepare_punch(&self, peer: NodeId) {
         let is_ready = || {
             let links = self.pool.lock().with(&peer);
-            let is_shared = |addr| self.paths.socket.change_detours(|detours| detours.share(addr));
+            let is_shared = |addr| self.socket.change_detours(|detours| detours.share(addr));
             links.iter().map(|link| link.remote()).all(is_shared)
-                && !self.paths.jobs.lock().contains(&Job::DialBack)
+                && !self.jobs.lock().contains(&Job::DialBack)
         };
         let deadline = Instant::now() + PREPARE_TIME_MAX;
         while !is_ready() && Instant::now() < deadline {
@@ -275,7 +276,7 @@ impl Inner {
 
     /// Classifies this node's NAT from the addresses at which peers have `seen` it.
     fn own_nat(&self, seen: &[SocketAddr]) -> Nat {
-        let is_private = self.paths.verdicts.lock().conclusion().reachability == Reachability::Private;
+        let is_private = self.verdicts.lock().conclusion().reachability == Reachability::Private;
         match is_private {
             _ if self.is_udp_blocked() => Nat::UdpBlocked,
             true if seen.iter().any(|addr| addr.port() != self.bound.port()) => Nat::PortChanged,
@@ -302,17 +303,17 @@ impl Inner {
 
     /// Records the result of an attempt. `peer_nat` is `None` if the peer did not take part.
     fn note_punch(&self, link: &Link, is_direct: bool, peer_nat: Option<Nat>) {
-        self.metrics.paths.punched(is_direct);
+        self.config.metrics.paths.punched(is_direct);
         let events = &self.config.events;
         let peer = link.id;
         if is_direct {
-            self.paths.punches.lock().remove(&peer);
+            self.punches.lock().remove(&peer);
             return report!(events, Debug, "path_direct", "found a direct path", peer = peer);
         }
         {
-            let mut punches = self.paths.punches.lock();
+            let mut punches = self.punches.lock();
             let history = punches.entry(peer).or_default();
-            let pause = RETRY_MIN.saturating_mul(1 << history.failures.min(8)).min(RETRY_MAX);
+            let pause = BACKOFF.nth(history.failures);
             *history = PunchHistory {
                 failures: history.failures + 1,
                 retry_at: self.config.clock.now() + pause,

@@ -97,7 +97,7 @@ impl Inner {
                 return self.on_punch(link, &first, tx, rx).await;
             }
             FrameKind::PATH_OBSERVED if is_leg => return self.on_observed(link, &first),
-            FrameKind::PATH_DIAL_BACK if is_leg => self.on_dial_back(link, &first).await,
+            FrameKind::PATH_DIAL_BACK if is_leg => self.paths.on_dial_back(link, &first).await,
             FrameKind::PATH_RESERVE if is_leg => self.on_reserve(link),
             FrameKind::PATH_INTRODUCE if is_leg => self.on_introduce(&first),
             _ => {

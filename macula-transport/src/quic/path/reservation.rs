@@ -9,17 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use macula_proto::{Capabilities, FrameKind, IdPrefix, NodeId, RateLimit, Timestamp, wire};
+use macula_proto::{Capabilities, FrameKind, IdPrefix, NodeId, Timestamp, wire};
 use rand::seq::IteratorRandom as _;
 use tokio::time::{Instant, sleep};
 
-use super::PathKind;
 use super::link_state::Reservation;
 use super::probe::Prober;
 use super::request::ask;
-use super::table::RelayRates;
 use super::upkeep::Job;
 use super::verdicts::Distance;
+use super::{PathKind, Paths};
 use crate::quic::advertised_addrs::first_distinct;
 use crate::quic::dial::DialTarget;
 use crate::quic::handshake_limit::source;
@@ -50,44 +49,6 @@ const RESERVATION_WAIT: Duration = Duration::from_secs(5);
 /// Retry delays after a relay times out and after it refuses.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REFUSED_DELAY: Duration = Duration::from_secs(30);
-
-/// Settings for forwarding packets between other members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RelayConfig {
-    /// Whether this node relays. It can use other relays regardless. Defaults to `true`.
-    pub is_enabled: bool,
-    /// Maximum number of nodes that keep a connection open for relaying. These connections do not count
-    /// towards `connections_max`. Defaults to 2,000.
-    pub reservations_max: usize,
-    /// Maximum rate at which one node's packets are forwarded. Excess packets are dropped, which slows the
-    /// sender down. Defaults to 128 MiB/s, or to 1 MiB/s in an open mesh.
-    pub node_bytes_per_second: Option<u64>,
-    /// Maximum rate for all nodes together. Defaults to 256 MiB/s, or to 8 MiB/s in an open mesh.
-    pub total_bytes_per_second: Option<u64>,
-}
-
-impl Default for RelayConfig {
-    fn default() -> Self {
-        Self {
-            is_enabled: true,
-            reservations_max: 2_000,
-            node_bytes_per_second: None,
-            total_bytes_per_second: None,
-        }
-    }
-}
-
-impl RelayConfig {
-    pub(super) fn rates(&self, is_open: bool) -> RelayRates {
-        let (per_node, total) = if is_open { (1 << 20, 8 << 20) } else { (128 << 20, 256 << 20) };
-        let limit = |rate| RateLimit::new(rate, Duration::from_secs(1));
-        RelayRates {
-            per_node: limit(self.node_bytes_per_second.unwrap_or(per_node)),
-            total: limit(self.total_bytes_per_second.unwrap_or(total)),
-        }
-    }
-}
 
 /// The relays that a dial may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,8 +96,8 @@ impl Inner {
         let usable = legs.iter().filter(|link| {
             offers_relay(link)
                 && !members.is_private(link.id)
-                && !self.is_refused_by(link)
-                && self.distance_to(link) >= distance
+                && !self.paths.is_refused_by(link)
+                && self.paths.distance_to(link) >= distance
         });
         let candidate = |link: &Arc<Link>| Candidate {
             id: link.id,
@@ -168,11 +129,11 @@ impl Inner {
         for link in links.iter().filter(|link| link.path.kind == PathKind::Relayed) {
             relays.extend(self.paths.members.lock().relays_of(link.id));
             if link.is_silent() {
-                self.search_route(link.id);
+                self.paths.search_route(link.id);
             } else {
                 // The peer may fail over to one of this node's relays.
                 let own = self.paths.relays.lock().clone();
-                self.set_route(link.id, own, false);
+                self.paths.set_route(link.id, own, false);
             }
         }
         let legacy_max = if needs_relays { LEGACY_PEERS_MAX } else { 0 };
@@ -182,9 +143,11 @@ impl Inner {
             let is_relay = link.path.kind != PathKind::Relayed && relays.remove(&link.id);
             link.path.is_held.store(legacy.remove(&link.id) || is_relay, Relaxed);
             let is_granted = link.path.state.lock().reservation == Reservation::Granted;
-            if is_relay && offers_relay(link) && !is_granted && !self.is_refused_by(link) {
+            if is_relay && offers_relay(link) && !is_granted && !self.paths.is_refused_by(link) {
                 let link = link.clone();
-                self.spawn_job(Job::Reserve(link.id), move |inner| inner.reserve_at(link));
+                self.spawn_job(Job::Reserve(link.id), move |inner| async move {
+                    inner.paths.reserve_at(link).await
+                });
             }
         }
         relays.into_iter().for_each(|id| self.connect_in_background(DialTarget::Leg(id), id));
@@ -205,36 +168,6 @@ impl Inner {
             }
             Err(_) => sleep(RETRY_DELAY).await,
         }
-    }
-
-    fn is_refused_by(&self, link: &Link) -> bool {
-        let reservation = link.path.state.lock().reservation;
-        matches!(reservation, Reservation::Refused { until } if until > self.config.clock.now())
-    }
-
-    async fn reserve_at(self: Arc<Self>, link: Arc<Link>) {
-        let Some(answer) = ask(&link, FrameKind::PATH_RESERVE, &wire::PathReserve {}).await else {
-            return sleep(RETRY_DELAY).await;
-        };
-        let mut state = link.path.state.lock();
-        state.observed = Some(answer.observed);
-        state.reservation = match answer.result {
-            Ok(()) => Reservation::Granted,
-            Err(refusal) => {
-                tracing::info!(relay = %link.id.short(), %refusal, "a relay refused a reservation");
-                Reservation::Refused { until: self.config.clock.now() + REFUSED_DELAY }
-            }
-        };
-    }
-
-    /// Exempts a new link from the pool's limit for a short time, if its peer has dialled from behind a NAT. All sites return
-    /// to a restarted relay at once, and would otherwise evict each other before they have their reservations.
-    pub(crate) fn await_reservation(&self, link: &Link) {
-        let from = link.path.first_hop.ip();
-        let is_translated = is_global(from) && link.peer.contact.addrs.iter().all(|addr| addr.ip() != from);
-        let is_private = is_translated || self.is_private_member(link.id);
-        let may_reserve = self.config.is_relay() && link.dialled.is_none() && link.path.leg().is_some();
-        link.path.awaits_reservation.store(may_reserve && is_private, Relaxed);
     }
 
     /// Ends the exemptions that have expired.
@@ -265,24 +198,55 @@ impl Inner {
         Ok(())
     }
 
-    /// Returns whether a dial to `id` has any relay to try.
-    pub(crate) fn has_relays_for(&self, id: NodeId, search: RelaySearch) -> bool {
-        let is_advertised = self.paths.members.lock().relays_of(id).iter().any(|relay| *relay != self.id());
-        self.paths.is_enabled
-            && (is_advertised || search == RelaySearch::Any && !self.guess_relays(id).is_empty())
-    }
-
     /// Waits until `id` answers through a relay, and returns its virtual address.
     pub(crate) async fn find_route(self: &Arc<Self>, id: NodeId, search: RelaySearch) -> SocketAddr {
         let advertised = self.paths.members.lock().relays_of(id);
         advertised.iter().for_each(|relay| self.connect_in_background(DialTarget::Leg(*relay), *relay));
         let guess_at = Instant::now() + if advertised.is_empty() { Duration::ZERO } else { GUESS_AFTER };
         let route = || match search {
-            RelaySearch::Any if Instant::now() >= guess_at => self.search_route(id),
-            _ => self.set_route(id, Vec::new(), false),
+            RelaySearch::Any if Instant::now() >= guess_at => self.paths.search_route(id),
+            _ => self.paths.set_route(id, Vec::new(), false),
         };
         let mut prober = Prober::new(&self.paths.socket, id.into(), rand::random());
         prober.first_answer(|| route().into_iter().collect()).await
+    }
+}
+
+impl Paths {
+    fn is_refused_by(&self, link: &Link) -> bool {
+        let reservation = link.path.state.lock().reservation;
+        matches!(reservation, Reservation::Refused { until } if until > self.config.clock.now())
+    }
+
+    async fn reserve_at(&self, link: Arc<Link>) {
+        let Some(answer) = ask(&link, FrameKind::PATH_RESERVE, &wire::PathReserve {}).await else {
+            return sleep(RETRY_DELAY).await;
+        };
+        let mut state = link.path.state.lock();
+        state.observed = Some(answer.observed);
+        state.reservation = match answer.result {
+            Ok(()) => Reservation::Granted,
+            Err(refusal) => {
+                tracing::info!(relay = %link.id.short(), %refusal, "a relay refused a reservation");
+                Reservation::Refused { until: self.config.clock.now() + REFUSED_DELAY }
+            }
+        };
+    }
+
+    /// Exempts a new link from the pool's limit for a short time, if its peer has dialled from behind a NAT. All sites return
+    /// to a restarted relay at once, and would otherwise evict each other before they have their reservations.
+    pub(crate) fn await_reservation(&self, link: &Link) {
+        let from = link.path.first_hop.ip();
+        let is_translated = is_global(from) && link.peer.contact.addrs.iter().all(|addr| addr.ip() != from);
+        let is_private = is_translated || self.is_private_member(link.id);
+        let may_reserve = self.config.is_relay() && link.dialled.is_none() && link.path.leg().is_some();
+        link.path.awaits_reservation.store(may_reserve && is_private, Relaxed);
+    }
+
+    /// Returns whether a dial to `id` has any relay to try.
+    pub(crate) fn has_relays_for(&self, id: NodeId, search: RelaySearch) -> bool {
+        let is_advertised = self.members.lock().relays_of(id).iter().any(|relay| *relay != self.id);
+        self.is_enabled && (is_advertised || search == RelaySearch::Any && !self.guess_relays(id).is_empty())
     }
 
     /// Sends the packets for `id` through every relay that might reach it, and returns its virtual address.
@@ -292,26 +256,21 @@ impl Inner {
 
     /// Sets the route's candidates to `others` and the relays that `id` advertises.
     fn set_route(&self, id: NodeId, others: Vec<NodeId>, is_searching: bool) -> Option<SocketAddr> {
-        let advertised = self.paths.members.lock().relays_of(id);
+        let advertised = self.members.lock().relays_of(id);
         let relays = advertised.into_iter().chain(others).filter(|relay| *relay != id);
         let relays = first_distinct(relays.map(IdPrefix::from));
-        self.paths.socket.table.lock().set_candidates(
-            id.into(),
-            relays,
-            is_searching,
-            self.config.clock.now(),
-        )
+        self.socket.table.lock().set_candidates(id.into(), relays, is_searching, self.config.clock.now())
     }
 
     /// Returns this node's relays and a random choice of other peers that might reach `id`. Private peers
     /// qualify only within their LAN, so that their uplinks carry no traffic for others.
     fn guess_relays(&self, id: NodeId) -> Vec<NodeId> {
-        let own = self.paths.relays.lock().clone();
+        let own = self.relays.lock().clone();
         let links = self.pool.lock().all();
         let others =
             links.iter().filter(|link| offers_relay(link) && !own.contains(&link.id) && link.id != id);
         let suitable = others.filter(|link| {
-            let is_private = self.paths.members.lock().is_private(link.id);
+            let is_private = self.members.lock().is_private(link.id);
             let ip = link.path.first_hop.ip();
             !is_private || self.advertised_addrs.read().interfaces.is_nearby(ip) && !is_global(ip)
         });

@@ -7,7 +7,8 @@ use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use super::tunnel::Tunnels;
 use super::virtual_addr::{PathKind, is_virtual};
 use crate::TransportMetrics;
 use crate::metrics::Dropped;
-use crate::quic::endpoint::canonical;
+use crate::quic::addresses::canonical;
 
 /// Maximum number of decapsulated batches queued for quinn. Further batches are dropped and counted.
 const INBOX_MAX: usize = 2_048;

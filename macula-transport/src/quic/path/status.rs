@@ -7,11 +7,11 @@ use macula_proto::{NetworkInfo, NodeId, Reachability};
 use tokio::sync::watch;
 
 use super::verdicts::Distance;
-use super::{IndirectReason, PathKind, Tunnel, is_virtual};
+use super::{IndirectReason, PathKind, Paths, Tunnel, is_virtual};
+use crate::quic::addresses::canonical;
 use crate::quic::advertised_addrs::first_distinct;
-use crate::quic::endpoint::canonical;
 use crate::quic::interfaces::{default_sources, is_global};
-use crate::quic::transport::{Inner, QuicTransport};
+use crate::quic::transport::QuicTransport;
 
 /// How long [`NetworkStatus::is_relay_throttled`] stays set after a packet is dropped.
 const THROTTLED_FOR: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ impl QuicTransport {
             kind: link.path.kind,
             relay: via.and_then(|(relay, _)| inner.pool.lock().with_prefix(relay)),
             rtt: link.connection.rtt(),
-            reason: (link.path.kind != PathKind::Direct).then(|| inner.indirect_reason(&link)),
+            reason: (link.path.kind != PathKind::Direct).then(|| inner.paths.indirect_reason(&link)),
         })
     }
 
@@ -83,8 +83,8 @@ impl QuicTransport {
         NetworkStatus {
             info,
             relays,
-            observed: inner.observed_addrs(),
-            is_udp_blocked: inner.is_udp_blocked(),
+            observed: inner.paths.observed_addrs(),
+            is_udp_blocked: inner.paths.is_udp_blocked(),
             reservations,
             reservations_max: inner.config.relay.reservations_max,
             is_relay_throttled: throttled_at.is_some_and(|at| now.since(at) < THROTTLED_FOR),
@@ -152,7 +152,8 @@ impl QuicTransport {
     /// ignored.
     pub fn set_advertised(&self, addrs: Vec<SocketAddr>) {
         let addrs = first_distinct(addrs);
-        let before = std::mem::replace(&mut self.inner.advertised_addrs.write().configured, addrs.clone());
+        let before =
+            std::mem::replace(&mut self.inner.paths.advertised_addrs.write().configured, addrs.clone());
         if before != addrs {
             self.inner.on_network_change();
         }
@@ -167,7 +168,7 @@ impl QuicTransport {
     pub fn set_mapped_port(&self, port: Option<u16>, external_ip: Option<IpAddr>) {
         let inner = &self.inner;
         let has_changed = {
-            let mut own = inner.advertised_addrs.write();
+            let mut own = inner.paths.advertised_addrs.write();
             let before = (own.mapped_port, own.mapped_ip);
             own.mapped_port = port;
             own.mapped_ip = external_ip;
@@ -187,7 +188,7 @@ impl QuicTransport {
     pub fn issuer_addrs(&self, issuer: NodeId) -> Vec<SocketAddr> {
         let inner = &self.inner;
         let own = if issuer == inner.id() {
-            inner.advertised_addrs.read().addrs()
+            inner.paths.advertised_addrs.read().addrs()
         } else {
             inner.addresses_of(&issuer)
         };
@@ -210,7 +211,7 @@ impl QuicTransport {
     }
 }
 
-impl Inner {
+impl Paths {
     pub(super) fn observed_addrs(&self) -> Vec<SocketAddr> {
         let links = self.pool.lock().all();
         let working = links.iter().filter(|link| link.path.kind == PathKind::Direct && !link.is_silent());
@@ -234,13 +235,13 @@ impl Inner {
     }
 
     pub(crate) fn is_private_member(&self, id: NodeId) -> bool {
-        self.paths.members.lock().is_private(id)
+        self.members.lock().is_private(id)
     }
 
     /// Returns whether to try an address of a possibly private peer. A public node skips private ranges
     /// outside its own network, because hosting providers treat such packets as port scans.
     pub(crate) fn may_lead_to_private(&self, addr: SocketAddr) -> bool {
-        let is_public = self.paths.info.borrow().reachability == Reachability::Public;
+        let is_public = self.info.borrow().reachability == Reachability::Public;
         let own = self.advertised_addrs.read();
         !own.local().contains(&addr)
             && (!is_public || is_global(addr.ip()) || own.interfaces.is_nearby(addr.ip()))

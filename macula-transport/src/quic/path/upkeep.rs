@@ -10,9 +10,9 @@ use macula_proto::erase::boxed;
 use macula_proto::{NetworkInfo, NodeId, Reachability, Timestamp, report};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::PathKind;
 use super::socket::Signal;
 use super::verdicts::Conclusion;
+use super::{PathKind, Paths};
 use crate::CloseReason;
 use crate::quic::dial::DialTarget;
 use crate::quic::interfaces::{Interfaces, default_sources};
@@ -90,8 +90,8 @@ impl Inner {
             let now = self.config.clock.now();
             if now.since(interfaces_at) >= INTERFACES_INTERVAL {
                 interfaces_at = now;
-                self.refresh_routes();
-                if self.bound.ip().is_unspecified() {
+                self.paths.refresh_routes();
+                if self.paths.bound.ip().is_unspecified() {
                     self.refresh_interfaces();
                 }
             }
@@ -128,18 +128,10 @@ impl Inner {
         is_dialling && 2 * self.pool.lock().len() >= self.config.connections_max
     }
 
-    /// Checks the routes of all address families, since a watcher's sockets need not be bound like this one.
-    fn refresh_routes(&self) {
-        if !self.paths.routes.is_closed() {
-            let found = default_sources();
-            self.paths.routes.send_if_modified(|known| std::mem::replace(known, found) != *known);
-        }
-    }
-
     fn refresh_interfaces(&self) {
-        let found = Interfaces::of(self.bound);
-        if self.advertised_addrs.write().set_interfaces(found) {
-            let addrs = self.advertised_addrs.read().local();
+        let found = Interfaces::of(self.paths.bound);
+        if self.paths.advertised_addrs.write().set_interfaces(found) {
+            let addrs = self.paths.advertised_addrs.read().local();
             tracing::info!(?addrs, "this machine's addresses changed");
             self.on_network_change();
         }
@@ -161,7 +153,7 @@ impl Inner {
         let links = self.pool.lock().all();
         let legs: Vec<_> = links.iter().filter(|link| link.path.leg().is_some()).cloned().collect();
         let conclusion = self.paths.verdicts.lock().conclusion();
-        self.review_uplink(&links, conclusion.reachability == Reachability::Private, now);
+        self.paths.review_uplink(&links, conclusion.reachability == Reachability::Private, now);
         self.test_reachability(&legs);
         self.choose_relays(&legs, conclusion.relays_at);
         self.hold_legs(&links, conclusion.relays_at.is_some());
@@ -178,7 +170,7 @@ impl Inner {
             links.iter().for_each(|link| keep_mapping_alive(link, now));
         }
         self.expire_paths(now);
-        self.publish_network(conclusion, &links);
+        self.paths.publish_network(conclusion, &links);
     }
 
     fn expire_paths(&self, now: Timestamp) {
@@ -202,13 +194,23 @@ impl Inner {
         // An open mesh can become a closed mesh at runtime.
         table.rates = self.config.is_relay().then(|| self.config.relay.rates(is_open));
     }
+}
+
+impl Paths {
+    /// Checks the routes of all address families, since a watcher's sockets need not be bound like this one.
+    fn refresh_routes(&self) {
+        if !self.routes.is_closed() {
+            let found = default_sources();
+            self.routes.send_if_modified(|known| std::mem::replace(known, found) != *known);
+        }
+    }
 
     /// Returns whether hole punching is unlikely to work from behind `site`. The result is kept during an outage.
     fn needs_relay(&self, site: Option<std::net::IpAddr>) -> bool {
         let mut seen = self.observed_addrs();
         seen.retain(|addr| Some(addr.ip()) == site);
         if seen.is_empty() {
-            return self.is_udp_blocked() || (site.is_some() && self.paths.info.borrow().is_relayed);
+            return self.is_udp_blocked() || (site.is_some() && self.info.borrow().is_relayed);
         }
         seen.iter().all(|addr| addr.port() != self.bound.port())
     }
@@ -220,10 +222,10 @@ impl Inner {
         info.is_metered = self.config.is_metered;
         info.site = conclusion.site;
         info.is_relayed = info.is_private() && self.needs_relay(info.site);
-        info.relays = self.paths.relays.lock().iter().map(|id| (*id).into()).collect();
+        info.relays = self.relays.lock().iter().map(|id| (*id).into()).collect();
         self.advertised_addrs.write().confirmed = conclusion.confirmed;
 
-        let metrics = &self.metrics.paths;
+        let metrics = &self.config.metrics.paths;
         for kind in [PathKind::Direct, PathKind::Relayed, PathKind::Tunnelled] {
             metrics.set_peers(kind, links.iter().filter(|link| link.path.kind == kind).count());
         }
@@ -233,7 +235,7 @@ impl Inner {
             .reservations
             .set(links.iter().filter(|link| link.path.is_reserved.load(Relaxed)).count() as i64);
 
-        let before = self.paths.info.borrow().clone();
+        let before = self.info.borrow().clone();
         if info.reachability != before.reachability {
             let events = &self.config.events;
             report!(
@@ -245,7 +247,7 @@ impl Inner {
             );
         }
         if info != before {
-            self.paths.info.send_replace(info);
+            self.info.send_replace(info);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::StartError;
 use crate::config::{Config, ConfigErrors, Origin, RemoteAdmin};
 use crate::data_dir::DataDir;
 use crate::gateway::SESSIONS_PROCEDURE;
-use crate::node::startup::StartOptions;
+use crate::node::options::StartOptions;
 
 /// A node's gate and the source of its policy.
 pub(crate) struct Authorization {

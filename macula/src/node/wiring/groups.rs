@@ -23,12 +23,12 @@ use crate::config::{Config, GroupTiming};
 use crate::data_dir::DataDir;
 use crate::node::clock::{BootClock, DatedClock};
 use crate::node::core::{Core, PeerView, Platform, Streams, task};
-use crate::node::startup::StartOptions;
+use crate::node::options::StartOptions;
 use crate::node::wiring::capture::Captures;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::restoration::Restoration;
-use crate::node::wiring::state::ReplicaRole;
-use crate::node::wiring::{retained, state};
+use crate::node::wiring::retained;
+use crate::node::wiring::state::{self, ReplicaRole};
 use crate::supervisor::{SpawnError, Supervisor};
 
 /// A node's consensus and shared state layers.

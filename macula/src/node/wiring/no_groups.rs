@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::{Core, Platform};
-use crate::node::startup::StartOptions;
+use crate::node::options::StartOptions;
 use crate::node::wiring::discovery::Discovery;
 use crate::supervisor::{SpawnError, Supervisor};
 use crate::{Node, StartError};

@@ -13,13 +13,14 @@ use macula_platform::{ReplicaNode, StateConfig, StateEnvironment, StatePeers, St
 use macula_proto::{Frame, Key, NodeId, Realm};
 use macula_transport::{PeerEvent, TokioClock, Transport as _};
 
-pub(crate) use self::role::ReplicaRole;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::clock::DatedClock;
 use crate::node::core::{Core, PeerView, StateFrames};
-use crate::node::startup::StartOptions;
+use crate::node::options::StartOptions;
 use crate::node::wiring::scope;
+
+pub(crate) use self::role::ReplicaRole;
 
 /// The tag that lists the realms whose shared state a node stores. Nodes of version 0.1.0 forward and display
 /// it as an ordinary tag.

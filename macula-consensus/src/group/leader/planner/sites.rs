@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use macula_proto::{NetworkInfo, NodeId, Timestamp};
+use macula_proto::{Backoff, NetworkInfo, NodeId, Timestamp};
 
 use super::{CAUGHT_UP_ENTRIES, LEARNERS_MAX, Planner, Presence};
 use crate::group::leader::location::{Location, Locations, SETTLE_TIME};
@@ -23,8 +23,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before prompting a node again if it has not offered to join. It doubles with each unanswered prompt,
 /// since the node is probably not eligible.
-const PROMPT_INTERVAL: Duration = Duration::from_secs(60);
-const PROMPT_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
+const PROMPT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3_600));
 
 /// The planner's knowledge of sites and of the stability of nodes.
 #[derive(Debug, Default)]
@@ -59,7 +58,7 @@ struct Prompt {
 impl Sites {
     pub(super) fn on_offer(&mut self, node: &NodeId) {
         if let Some(prompt) = self.prompted.get_mut(node) {
-            prompt.interval = PROMPT_INTERVAL;
+            prompt.interval = PROMPT_BACKOFF.min;
         }
     }
 }
@@ -112,9 +111,8 @@ impl Planner {
         let goal = placement.goal().into_iter().map(|voter| voter.node);
         let nodes: Vec<_> = goal.filter(|node| unasked.contains(node)).collect();
         for node in &nodes {
-            let doubled =
-                sites.prompted.get(node).map(|prompt| (prompt.interval * 2).min(PROMPT_INTERVAL_MAX));
-            sites.prompted.insert(*node, Prompt { at: now, interval: doubled.unwrap_or(PROMPT_INTERVAL) });
+            let doubled = sites.prompted.get(node).map(|prompt| PROMPT_BACKOFF.after(prompt.interval));
+            sites.prompted.insert(*node, Prompt { at: now, interval: doubled.unwrap_or(PROMPT_BACKOFF.min) });
         }
         nodes
     }

@@ -1,0 +1,75 @@
+//! Looks up retained values for the subscriptions of clients.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::pubsub::Pattern;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tokio_util::task::TaskTracker;
+
+use super::host::Host;
+use super::start::StartId;
+use super::state::Session;
+use crate::delivery::Subscription;
+use crate::router::RetainedValues;
+
+/// How long live messages wait for a lookup of retained values, which may need the uplink.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Lookups {
+    pub(super) host: Arc<Host>,
+    /// The lookups that began since the last call to [`lookups_so_far`](Self::lookups_so_far).
+    recent: Mutex<TaskTracker>,
+}
+
+impl Lookups {
+    pub(super) fn new(host: Arc<Host>) -> Self {
+        Self { host, recent: Mutex::default() }
+    }
+
+    /// Includes a lookup of retained values in [`lookups_so_far`](Self::lookups_so_far) for as long as it may hold the
+    /// session's messages.
+    pub(super) fn track_lookup<F: Future>(
+        &self,
+        session: Arc<Session>,
+        lookup: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let token = self.recent.lock().token();
+        async move {
+            let mut lookup = std::pin::pin!(lookup);
+            if let Ok(output) = timeout(HOLD_TIMEOUT, &mut lookup).await {
+                return output;
+            }
+            session.state.lock().release_held();
+            drop(token);
+            lookup.await
+        }
+    }
+
+    /// Returns a tracker for the lookups that began since the previous call.
+    pub(super) fn lookups_so_far(&self) -> TaskTracker {
+        let lookups = std::mem::take(&mut *self.recent.lock());
+        lookups.close();
+        lookups
+    }
+
+    /// Looks up the retained values for an established subscription, and queues them.
+    pub(super) async fn start(
+        self: Arc<Self>,
+        session: Arc<Session>,
+        start: StartId,
+        wanted: Arc<Subscription>,
+    ) {
+        let found = self.look_up_retained(&wanted.pattern).await;
+        session.start(start, &wanted, &found);
+    }
+
+    /// Returns the retained values that match `pattern`. Logs a failure, and then returns none.
+    pub(super) async fn look_up_retained(&self, pattern: &Pattern) -> Arc<RetainedValues> {
+        self.host.router().retained(pattern).await.unwrap_or_else(|error| {
+            tracing::warn!(%pattern, %error, "could not look up retained values for a client");
+            Arc::default()
+        })
+    }
+}
