@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{Contact, Frame, FrameKind, Key, NodeId};
+use macula_proto::{Backoff, Contact, Frame, FrameKind, Key, NodeId};
 use macula_transport::{StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -27,9 +27,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a follower that has not applied a round has to start again.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bounds of the delay before a failed stream is opened again, which doubles each time.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+/// Delays before a failed stream is opened again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// Maximum number of records of one other node. Its stream is ended beyond that.
 const RECORDS_MAX: usize = 1_000_000;
@@ -86,15 +85,11 @@ impl MirroredDirectory {
         let _following = Following { directory: &self.0, peer: peer.id };
         let mirror = self.0.all.directory_of(peer);
         let mut keys = BTreeSet::new();
-        let mut delay = RETRY_DELAY_MIN;
+        let mut delay = BACKOFF.min;
         loop {
             let begun = Instant::now();
             self.receive(transport, &mirror, greeting.clone(), &mut keys).await;
-            delay = if begun.elapsed() > RETRY_DELAY_MAX {
-                RETRY_DELAY_MIN
-            } else {
-                RETRY_DELAY_MAX.min(2 * delay)
-            };
+            delay = if begun.elapsed() > BACKOFF.max { BACKOFF.min } else { BACKOFF.after(delay) };
             sleep(delay).await;
         }
     }

@@ -57,9 +57,9 @@ pub struct Subscription {
     /// The shared subscription group. Each message goes to one subscriber of this pattern and group in the mesh.
     pub group: Option<Arc<str>>,
     /// Maximum QoS of deliveries.
-    pub quality: QoS,
-    /// Whether messages published with a lower QoS are upgraded to `quality`.
-    pub raises_quality: bool,
+    pub qos: QoS,
+    /// Whether messages published with a lower QoS are upgraded to `qos`.
+    pub raises_qos: bool,
     /// Whether to skip the session's own messages.
     pub no_local: bool,
     pub retained: RetainedWanted,
@@ -79,12 +79,12 @@ impl Subscription {
 
     /// Returns whether a persistent session gets these messages through the gateway's durable subscription.
     pub fn is_durable(&self) -> bool {
-        self.group.is_none() && self.quality > QoS::AtMostOnce
+        self.group.is_none() && self.qos > QoS::AtMostOnce
     }
 
     /// Returns the queue group for which publishers have to store messages if the session is persistent.
     pub(crate) fn durable_group(&self) -> Option<(Group, Pattern)> {
-        let name = self.group.as_deref().filter(|_| self.quality > QoS::AtMostOnce)?;
+        let name = self.group.as_deref().filter(|_| self.qos > QoS::AtMostOnce)?;
         Some((mesh_group(name, &self.pattern).parse().ok()?, self.pattern.clone()))
     }
 
@@ -94,8 +94,8 @@ impl Subscription {
     }
 
     /// Returns the QoS with which this subscription delivers a message that was published with `published`.
-    pub(crate) fn quality_of(&self, published: QoS) -> QoS {
-        if self.raises_quality { self.quality } else { self.quality.min(published) }
+    pub(crate) fn qos_of(&self, published: QoS) -> QoS {
+        if self.raises_qos { self.qos } else { self.qos.min(published) }
     }
 
     pub(crate) fn is_unfinished(&self) -> bool {
@@ -117,7 +117,7 @@ pub struct Delivery {
     /// Deliveries in flight never share a [`packet`](Self::packet).
     pub number: u64,
     pub message: Arc<Routed>,
-    pub quality: QoS,
+    pub qos: QoS,
     /// Whether it is a retained value, or was published as one and the subscription [keeps the
     /// flag](Subscription::keeps_retain_flag).
     pub retain: bool,
@@ -151,13 +151,13 @@ pub(crate) const PACKETS: u64 = 65_535;
 #[derive(Debug, Clone)]
 pub struct Incoming {
     pub message: Arc<Routed>,
-    pub quality: QoS,
+    pub qos: QoS,
     pub retain: bool,
     pub identifiers: Arc<[u32]>,
 }
 
 impl From<Delivery> for Incoming {
-    fn from(Delivery { message, quality, retain, identifiers, .. }: Delivery) -> Self {
-        Self { message, quality, retain, identifiers }
+    fn from(Delivery { message, qos, retain, identifiers, .. }: Delivery) -> Self {
+        Self { message, qos, retain, identifiers }
     }
 }

@@ -22,9 +22,9 @@ pub const LINK_HEADER: &str = "macula-link";
 pub const PLUGIN_PATH: &str = "plugin-path";
 
 /// Internal header that records the publish QoS where it cannot be inferred.
-pub const QUALITY: &str = QUALITY_HEADER;
+pub const QOS_HEADER: &str = QUALITY_HEADER;
 
-/// Value of [`QUALITY`] for a QoS 1 message that only a connected member of a shared subscription may take. Older
+/// Value of [`QOS_HEADER`] for a QoS 1 message that only a connected member of a shared subscription may take. Older
 /// releases hide the header and ignore this value.
 pub(crate) const CONNECTED_ONLY: &str = "1-connected";
 
@@ -148,7 +148,7 @@ impl Routed {
             // Derive the key from the id, since another gateway may have published the same message.
             routed.key = OnceLock::from(hash(&[topic.as_str().as_bytes(), &[0], id]));
         }
-        (routed, quality_header(headers).unwrap_or(published))
+        (routed, qos_header(headers).unwrap_or(published))
     }
 
     /// Identifies the message by its position, which its live and durable copies have in common.
@@ -227,12 +227,12 @@ impl Routed {
 
 /// Returns whether a header is visible to clients.
 pub fn is_shown(header: &str) -> bool {
-    ![QUALITY, MESSAGE_ID, LINK_HEADER].contains(&header)
+    ![QOS_HEADER, MESSAGE_ID, LINK_HEADER].contains(&header)
 }
 
 /// Returns whether `message` is marked as [`CONNECTED_ONLY`].
 pub(crate) fn is_for_connected(message: &Message) -> bool {
-    message.headers.get(QUALITY).is_some_and(|value| value[..] == *CONNECTED_ONLY.as_bytes())
+    message.headers.get(QOS_HEADER).is_some_and(|value| value[..] == *CONNECTED_ONLY.as_bytes())
 }
 
 /// Returns whether `message` was published with the retain flag, either to set a value or to clear it.
@@ -240,8 +240,8 @@ pub(crate) fn has_retain_flag(message: &Message) -> bool {
     message.is_last_value() || is_clearing(message)
 }
 
-pub(crate) fn quality_header(headers: &Headers) -> Option<QoS> {
-    match headers.get(QUALITY)?.as_ref() {
+pub(crate) fn qos_header(headers: &Headers) -> Option<QoS> {
+    match headers.get(QOS_HEADER)?.as_ref() {
         b"0" => Some(QoS::AtMostOnce),
         b"1" => Some(QoS::AtLeastOnce),
         b"2" => Some(QoS::ExactlyOnce),

@@ -18,7 +18,7 @@ use macula_mqtt::QoS;
 
 use crate::clock;
 use crate::error::Forbidden;
-use crate::message::QUALITY;
+use crate::message::QOS_HEADER;
 use crate::namespace::Namespace;
 use crate::users::Rights;
 
@@ -44,7 +44,7 @@ pub struct Outgoing {
     /// Lifetime of the retained value; `None` keeps it until it is replaced.
     pub lifetime: Option<Duration>,
     /// Above QoS 0, publishing waits up to [`ACK_TIMEOUT`] for all subscribers to acknowledge.
-    pub quality: QoS,
+    pub qos: QoS,
     /// The publishing session, whose `no_local` subscriptions skip the message.
     pub session: Option<Weak<dyn Publisher>>,
     /// The message's slot in its client's publish order.
@@ -189,7 +189,7 @@ pub async fn publish(
     message: Outgoing,
     on_miss: Option<MissHandler>,
 ) -> Result<Reached, PublishFailure> {
-    let Outgoing { topic, mut payload, retain, lifetime, quality, session, turn } = message;
+    let Outgoing { topic, mut payload, retain, lifetime, qos, session, turn } = message;
     rights.check(Right::Publish, topic.as_str())?;
     if let Some(session) = session.and_then(|session| session.upgrade()) {
         session.publishes(&topic, &payload.bytes);
@@ -203,14 +203,14 @@ pub async fn publish(
     let is_retained = retain && !is_cleared;
     // Record the QoS in a header where it would be lost: retained values do not store it, and the mesh has no
     // QoS 2.
-    match quality {
-        QoS::AtLeastOnce if is_retained => payload = payload.header(QUALITY, "1"),
-        QoS::ExactlyOnce => payload = payload.header(QUALITY, "2"),
+    match qos {
+        QoS::AtLeastOnce if is_retained => payload = payload.header(QOS_HEADER, "1"),
+        QoS::ExactlyOnce => payload = payload.header(QOS_HEADER, "2"),
         QoS::AtMostOnce | QoS::AtLeastOnce => {}
     }
     if is_cleared {
         // The value is already gone, so a message whose headers are full must still be published.
-        let marked = payload.clone().header(QUALITY, CLEARED);
+        let marked = payload.clone().header(QOS_HEADER, CLEARED);
         if marked.check().is_ok() {
             payload = marked;
         }
@@ -219,7 +219,7 @@ pub async fn publish(
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {
         publish = publish.retain_for(lifetime);
     }
-    let is_awaited = quality != QoS::AtMostOnce;
+    let is_awaited = qos != QoS::AtMostOnce;
     match on_miss.filter(|_| is_awaited) {
         None => send(node, publish, is_awaited).await,
         Some(on_miss) => {

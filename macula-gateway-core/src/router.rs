@@ -273,22 +273,22 @@ impl Router {
     pub(crate) async fn subscribe(
         &self,
         session: Arc<dyn Subscriber>,
-        wanted: &Arc<Subscription>,
+        subscription: &Arc<Subscription>,
     ) -> Result<Interest, Error> {
-        if let Some(group) = &wanted.group {
-            let membership = self.groups.join(group, &session, wanted).await?;
+        if let Some(group) = &subscription.group {
+            let membership = self.groups.join(group, &session, subscription).await?;
             return Ok(Interest::Group { _membership: membership });
         }
-        let wider = self.similar.lock().wider(&wanted.pattern);
+        let wider = self.similar.lock().wider(&subscription.pattern);
         let interest = match wider.filter(|wider| self.check_whole(wider).is_ok()) {
             // Fall back to the exact pattern if this fails.
             Some(wider) => match self.subscribe_feed(&wider).await {
                 Ok(interest) => interest,
-                Err(_) => self.subscribe_feed(&wanted.pattern).await?,
+                Err(_) => self.subscribe_feed(&subscription.pattern).await?,
             },
-            None => self.subscribe_feed(&wanted.pattern).await?,
+            None => self.subscribe_feed(&subscription.pattern).await?,
         };
-        self.put(session, wanted);
+        self.put(session, subscription);
         Ok(interest)
     }
 
@@ -325,9 +325,9 @@ impl Router {
     }
 
     /// Routes the feed's matching messages to a session, without subscribing in the mesh.
-    pub(crate) fn put(&self, session: Arc<dyn Subscriber>, wanted: &Arc<Subscription>) {
-        if wanted.group.is_none() {
-            self.audiences.lock().add(&session, wanted);
+    pub(crate) fn put(&self, session: Arc<dyn Subscriber>, subscription: &Arc<Subscription>) {
+        if subscription.group.is_none() {
+            self.audiences.lock().add(&session, subscription);
         }
     }
 
@@ -347,12 +347,17 @@ impl Router {
     }
 
     /// Removes a session's subscription.
-    pub(crate) fn unsubscribe(&self, session: SessionId, wanted: &Subscription, interest: Option<Interest>) {
-        if wanted.group.is_some() {
+    pub(crate) fn unsubscribe(
+        &self,
+        session: SessionId,
+        subscription: &Subscription,
+        interest: Option<Interest>,
+    ) {
+        if subscription.group.is_some() {
             self.group_left.notify_one();
             return;
         }
-        self.audiences.lock().remove(session, &wanted.pattern);
+        self.audiences.lock().remove(session, &subscription.pattern);
         if let Some(Interest::Plain { pattern, cell }) = interest {
             drop(cell);
             self.forget(&pattern);
@@ -380,13 +385,13 @@ fn queue<'a>(message: &Message, position: Option<Position>, recipients: impl Ite
     if recipients.peek().is_none() {
         return;
     }
-    let (routed, quality) = Routed::of(message);
+    let (routed, qos) = Routed::of(message);
     let routed = Arc::new(match position {
         Some(position) => routed.at(position),
         None => routed,
     });
     for recipient in recipients {
-        recipient.session.push(recipient, recipient.incoming(&routed, quality, message), message);
+        recipient.session.push(recipient, recipient.incoming(&routed, qos, message), message);
     }
 }
 

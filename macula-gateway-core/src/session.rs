@@ -63,6 +63,7 @@ mod moves;
 mod occupancy;
 mod overflow;
 mod permissions;
+mod presence;
 mod queue;
 mod refresh;
 mod replica;

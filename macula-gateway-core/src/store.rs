@@ -143,8 +143,8 @@ impl SessionWriter {
     }
 
     /// Stores a new or changed subscription.
-    pub(crate) fn subscribed(&self, place: Place, wanted: SavedSubscription) {
-        self.subscription(place, Some(wanted));
+    pub(crate) fn subscribed(&self, place: Place, subscription: SavedSubscription) {
+        self.subscription(place, Some(subscription));
     }
 
     /// Deletes a subscription.
@@ -152,9 +152,10 @@ impl SessionWriter {
         self.subscription(place.clone(), None);
     }
 
-    fn subscription(&self, place: Place, wanted: Option<SavedSubscription>) {
-        self.shared
-            .change(|pending| pending.subscriptions.entry(self.session).or_default().insert(place, wanted));
+    fn subscription(&self, place: Place, subscription: Option<SavedSubscription>) {
+        self.shared.change(|pending| {
+            pending.subscriptions.entry(self.session).or_default().insert(place, subscription)
+        });
     }
 
     /// Stores a queued delivery. Once it is on disk, the session `then` is notified.
@@ -236,11 +237,11 @@ impl SessionWriter {
     }
 
     /// Deletes a delivery that the client has completed.
-    pub(crate) fn taken(&self, number: u64) {
+    pub(crate) fn dequeued(&self, number: u64) {
         self.shared.change_with(Urgency::None, |pending| pending.take((self.session, number)));
     }
 
-    /// Like [`taken`](Self::taken), and remembers the message so that it is not delivered again after a
+    /// Like [`acknowledge`](Self::acknowledge), and remembers the message so that it is not delivered again after a
     /// restart.
     pub(crate) fn done(&self, number: u64, done: Done) {
         self.shared.change(|pending| {

@@ -8,7 +8,7 @@
 //!
 //! A bridge has the queues, permissions and status of a dialled link. `session` drives the parts above, `mapping`
 //! selects and renames topics, and `values` orders the exchange of retained values. `comparison` selects those that the
-//! broker needs, from the results of `lookups` and from the `ledger` with its `history`. If several nodes have the
+//! broker needs, from the results of `lookups` and from the `broker_view` with its `history`. If several nodes have the
 //! bridge, `failover` decides which of them connects.
 //!
 //! Brokers differ, and MQTT 3.1.1 does not let them say how. These parts find out:
@@ -22,6 +22,7 @@
 //! | `pace` | its rate limit |
 //! | `repeats` | messages that it echoes or sends twice |
 
+mod broker_view;
 mod comparison;
 mod config;
 mod connection;
@@ -35,7 +36,6 @@ mod filters;
 #[cfg(feature = "testing")]
 mod fuzzing;
 mod history;
-mod ledger;
 mod lookups;
 mod mapping;
 mod newest;

@@ -29,8 +29,8 @@ mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
 mod inbox;
+mod legacy;
 mod metrics;
-mod older;
 mod outbox;
 mod path;
 mod permit;

@@ -19,7 +19,7 @@ use crate::context::LinkContext;
 use crate::path::Stamp;
 use crate::progress::spans_of;
 use crate::status::SubscriptionRef;
-use crate::{older, subscriptions};
+use crate::{legacy, subscriptions};
 
 /// Maximum number of messages fetched at a time.
 pub(crate) const BATCH: usize = 256;
@@ -119,7 +119,7 @@ impl Source {
         let is_durable = durable.is_some();
         let subscription = match durable {
             Some(subscription) => {
-                let live = older::messages(link).map(Item::Live);
+                let live = legacy::messages(link).map(Item::Live);
                 Subscription::Durable(stream::select(deliveries(subscription), live).boxed())
             }
             None => {

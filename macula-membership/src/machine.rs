@@ -297,7 +297,7 @@ impl Machine {
                 if let Some(target) = packet.target {
                     self.check_dependant(now, target, out);
                     self.with_prober(now, out, |prober, cx| {
-                        prober.on_ping_req(from, packet.sequence, target, cx)
+                        prober.on_ping_req(from, packet.sequence, target, cx);
                     });
                 }
             }

@@ -554,8 +554,8 @@ impl Prober {
         self.health.scale(self.config.probe_timeout.mul_f64(INDIRECT_TIMEOUTS).max(rtt * 4)).max(min)
     }
 
-    /// Fails a probe, and returns its target if that is to be accused. Missing nacks suggest a local problem and raise the local health
-    /// score (Lifeguard §IV-A).
+    /// Fails a probe, and returns its target if that is to be accused. Missing nacks suggest a local problem and raise
+    /// the local health score (Lifeguard §IV-A).
     fn fail_probe(&mut self, topology: &Topology, sequence: u64) -> Option<NodeId> {
         let probe = self.probes.remove(&sequence)?;
         let asked = probe.helpers.len() as u32;

@@ -130,7 +130,7 @@ impl Machine {
                 Difference::None => {}
                 Difference::RemoteNewer => wants.push(entry.id),
                 Difference::LocalNewer => {
-                    mine.iter().for_each(|it| updates_about(&self.topology, it, &mut lacking))
+                    mine.iter().for_each(|it| updates_about(&self.topology, it, &mut lacking));
                 }
                 Difference::RemoteSuspects => self.on_unconfirmed_suspicion(now, entry.id, entry.incarnation),
                 Difference::RemoteVouches => self.revive(now, entry.id, out),

@@ -31,20 +31,22 @@ use macula::Node;
 use macula::authorization::{Principal, Right};
 use macula::plugin::{OBJECT_PREFIX, PluginSpec};
 use macula::pubsub::spelling::readable;
+use macula_proto::Backoff;
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub(crate) use self::validator::Validator;
 use self::worker::Worker;
 use crate::monitor::Monitor;
 use crate::sandbox::{Environment, Fault, Limits};
 use crate::storage::{Storage, Version};
 
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+pub(crate) use self::validator::Validator;
+
+/// Delays before a failed plugin starts again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// Time that a stopping plugin gets to finish its queued messages, and again to save its state.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -159,7 +161,7 @@ impl Runner {
                 plan,
                 worker: None,
                 retry_at: None,
-                retry_delay: RETRY_DELAY_MIN,
+                retry_delay: BACKOFF.min,
             };
             LocalSet::new().block_on(&runtime, supervisor.run(attempted, stop));
         })?;
@@ -254,7 +256,7 @@ impl Supervisor {
         let event = tokio::select! {
             () = stop.cancelled() => return,
             Ok(()) = self.plan.changed() => {
-                self.retry_delay = RETRY_DELAY_MIN;
+                self.retry_delay = BACKOFF.min;
                 return self.follow_plan().await;
             }
             () = sleep_until_some(self.retry_at) => return self.follow_plan().await,
@@ -262,8 +264,8 @@ impl Supervisor {
         };
         let Some(worker) = &mut self.worker else { return };
         if let Err(failure) = worker.handle(event).await {
-            if worker.uptime() > RETRY_DELAY_MAX {
-                self.retry_delay = RETRY_DELAY_MIN;
+            if worker.uptime() > BACKOFF.max {
+                self.retry_delay = BACKOFF.min;
             }
             self.fail(failure.to_string());
             self.close_worker().await;
@@ -310,7 +312,7 @@ impl Supervisor {
     fn fail(&mut self, failure: String) {
         self.plugin.monitor.set_failure(Some(failure));
         self.retry_at = Some(Instant::now() + self.retry_delay);
-        self.retry_delay = RETRY_DELAY_MAX.min(self.retry_delay * 2);
+        self.retry_delay = BACKOFF.after(self.retry_delay);
     }
 
     async fn close_worker(&mut self) {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use macula_proto::{Realm, report};
+use macula_proto::{Backoff, Realm, report};
 use macula_storage::Compactor;
 use macula_transport::{Transport, disk_writes};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -34,9 +34,8 @@ use crate::error::StateError;
 use crate::outbox::Durability;
 use crate::saved::{SaveNumber, Saved};
 
-/// Initial delay before retrying a failed write. It doubles after each failure, up to `RETRY_DELAY_MAX`.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+/// Delays before a failed write is retried.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// Time after which a write is synced although nothing waits for it.
 const SYNC_DELAY: Duration = Duration::from_secs(15);
@@ -169,10 +168,10 @@ impl<T: Transport> SharedState<T> {
     pub(super) async fn save(&self) {
         loop {
             self.inner.to_save.notified().await;
-            let mut pause = RETRY_DELAY;
+            let mut pause = BACKOFF.min;
             while !self.save_all().await {
                 sleep(pause).await;
-                pause = RETRY_DELAY_MAX.min(2 * pause);
+                pause = BACKOFF.after(pause);
             }
         }
     }

@@ -296,7 +296,7 @@ impl Replica {
             Message::Keep { id, change } => self.on_keep(now, from, &id, &change),
             Message::SkipSync => self.peers.peer(from).skips_sync = true,
             Message::Save(number) => {
-                self.saves.on_save(&mut self.peers, &self.table, from, number, skips_sync)
+                self.saves.on_save(&mut self.peers, &self.table, from, number, skips_sync);
             }
             Message::Saved(number) => self.on_saved(from, number),
             Message::Follow(objects) => self.on_follow(now, from, objects),
@@ -316,7 +316,7 @@ impl Replica {
             Message::Leaving => self.on_leaving(now, from),
             Message::Parts { .. } if self.handover.is_some() => {}
             Message::Parts { shard, sums } => {
-                self.anti_entropy.on_parts(&mut self.peers, &self.table, from, shard, &sums)
+                self.anti_entropy.on_parts(&mut self.peers, &self.table, from, shard, &sums);
             }
             Message::List { shard, parts, tags, objects } => {
                 self.anti_entropy.on_list(

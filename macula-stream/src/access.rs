@@ -1,8 +1,13 @@
 //! The policy checks for a subscription, and for each of its messages when it is stored and when it is read.
 
-use macula_proto::{Access, Action, Forbidden, Gate, Name, NodeId, Realm};
+use std::sync::Arc;
+
+use macula_proto::wire::DurableAction;
+use macula_proto::{Access, Action, Forbidden, Gate, Name, NodeId, Object, Realm};
 use macula_pubsub::Pattern;
 
+use crate::interest::registry::added_patterns;
+use crate::names::CAPTURE_PREFIX;
 use crate::service::Shared;
 use crate::store::{Destination, ReaderId};
 
@@ -99,7 +104,8 @@ impl ReadRights {
             let destination = shared.store.ledger().reader(reader).map(|reader| reader.destination.clone());
             // A proxy's sessions and the members of a group are checked when they get a message.
             let destination = destination.filter(|it| !(it.is_local() && it.definition.is_proxy()));
-            self.forbidden = destination.as_ref().and_then(|it| shared.check_subscription(it).err());
+            self.forbidden =
+                destination.as_ref().and_then(|it| shared.authorizer.check_subscription(it).err());
             self.restriction = destination.and_then(|destination| Restriction::of(shared, destination));
         }
         self.forbidden.clone().map_or(Ok(()), Err)
@@ -112,7 +118,7 @@ impl ReadRights {
     /// Returns whether a stored message on `topic` may be read.
     pub(crate) fn allows(&self, shared: &Shared, topic: &Name) -> bool {
         self.restriction.as_ref().is_none_or(|Restriction { destination, realm, allowed }| {
-            shared.subscriber(destination, realm).may_read(topic.as_str(), Scope::All).is_ok()
+            shared.authorizer.subscriber(destination, realm).may_read(topic.as_str(), Scope::All).is_ok()
                 || allowed.iter().any(|pattern| pattern.matches(topic))
         })
     }
@@ -121,7 +127,7 @@ impl ReadRights {
 impl Restriction {
     fn of(shared: &Shared, destination: Destination) -> Option<Self> {
         let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
-        let subscriber = shared.subscriber(&destination, &realm);
+        let subscriber = shared.authorizer.subscriber(&destination, &realm);
         let is_allowed = |pattern: &str| subscriber.may_read(pattern, Scope::All).is_ok();
         if is_allowed("#") {
             return None;
@@ -129,5 +135,85 @@ impl Restriction {
         let patterns = destination.definition.patterns.iter().chain(&destination.former_patterns);
         let allowed = patterns.filter(|it| is_allowed(it)).filter_map(|it| it.parse().ok()).collect();
         Some(Self { destination, realm, allowed })
+    }
+}
+
+/// Applies the policy to subscriptions and directives.
+pub(crate) struct Authorizer {
+    me: NodeId,
+    gate: Arc<dyn Gate>,
+}
+
+impl Authorizer {
+    pub(crate) fn new(me: NodeId, gate: Arc<dyn Gate>) -> Self {
+        Self { me, gate }
+    }
+
+    /// Checks that `issuer` may give a directive about another node's subscription.
+    pub(crate) fn check_issuer(
+        &self,
+        issuer: NodeId,
+        action: DurableAction,
+        destination: &Destination,
+    ) -> Result<(), Forbidden> {
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        if action == DurableAction::Stop
+            && let Some(log) = destination.definition.name.strip_prefix(CAPTURE_PREFIX)
+            && self.may_capture(issuer, destination)
+        {
+            let action = Action::ManageCapture(log);
+            return self.gate.check_further(Access { peer: issuer, realm: &realm, action });
+        }
+        self.check_operator(issuer, &realm)
+    }
+
+    pub(crate) fn check_operator(&self, node: NodeId, realm: &Realm) -> Result<(), Forbidden> {
+        self.gate.check_further(Access { peer: node, realm, action: Action::Operate })
+    }
+
+    /// Returns whether `destination` is a capture into a log that `node` may use.
+    pub(crate) fn may_capture(&self, node: NodeId, destination: &Destination) -> bool {
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        let log = destination.definition.name.strip_prefix(CAPTURE_PREFIX);
+        log.is_some_and(|log| self.gate.check_object(node, &realm, Object::Log(log)).is_ok())
+    }
+
+    /// Checks the patterns that a subscription is to have. It keeps its existing ones while any topic is allowed.
+    pub(crate) fn check_patterns(
+        &self,
+        realm: &Realm,
+        wanted: &Destination,
+        existing: Option<&Destination>,
+    ) -> Result<(), Forbidden> {
+        let subscriber = Subscriber { user: "", ..self.subscriber(wanted, realm) };
+        added_patterns(wanted, existing).try_for_each(|pattern| subscriber.may_add(pattern))?;
+        self.check_subscription(wanted)
+    }
+
+    /// Returns the party that receives a destination's messages.
+    pub(crate) fn subscriber<'a>(&'a self, destination: &'a Destination, realm: &'a Realm) -> Subscriber<'a> {
+        Subscriber {
+            gate: &*self.gate,
+            node: destination.target().map_or(self.me, |(node, _)| node),
+            realm,
+            is_proxy: destination.definition.is_proxy(),
+            user: &destination.user,
+        }
+    }
+
+    /// Fails if the policy allows no topic of a subscription.
+    pub(crate) fn check_subscription(&self, destination: &Destination) -> Result<(), Forbidden> {
+        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+        let subscriber = self.subscriber(destination, &realm);
+        let mut patterns = destination.definition.patterns.iter();
+        match patterns.next() {
+            None if destination.is_local() => Ok(()),
+            // A proxy withdraws the patterns that its policy forbids, but their messages are still queued.
+            None => subscriber.may_read("#", Scope::Any),
+            Some(first) => subscriber.may_store(first, Scope::Any).or_else(|forbidden| {
+                let is_allowed = |pattern: &String| subscriber.may_store(pattern, Scope::Any).is_ok();
+                if patterns.any(is_allowed) { Ok(()) } else { Err(forbidden) }
+            }),
+        }
     }
 }

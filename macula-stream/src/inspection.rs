@@ -74,7 +74,7 @@ impl Shared {
         if destination.is_closed && destination.successor.is_none() {
             return Some(if destination.is_stopped { Parked::Stopped } else { Parked::Unknown });
         }
-        self.check_subscription(destination).err().map(|_| Parked::Forbidden)
+        self.authorizer.check_subscription(destination).err().map(|_| Parked::Forbidden)
     }
 
     pub(crate) fn is_active(&self, id: ReaderId, reader: &Reader) -> bool {

@@ -13,13 +13,13 @@
 mod adoption;
 mod announcement;
 mod assignment;
+mod directives;
 mod discard;
 mod gossip;
 mod matcher;
 mod namesakes;
-mod orders;
 mod reconcile;
-mod registry;
+pub(crate) mod registry;
 mod table;
 
 pub(crate) use self::adoption::adoption_sums;

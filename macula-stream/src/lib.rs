@@ -19,7 +19,7 @@
 //!
 //! Four rules hold for every kind of destination:
 //! 1. Each backlog has its own limit and [policy](WhenFull), so a consumer stops publishers only if it asks for that.
-//! 2. A message is deleted only by delivery, a limit, expiry or an explicit order. Other backlogs are [`Parked`].
+//! 2. A message is deleted only by delivery, a limit, expiry or an explicit directive. Other backlogs are [`Parked`].
 //! 3. Each [`Loss`] is counted, and stays on record until an operator clears it.
 //! 4. A backlog [follows](Durable::take_over) its subscription to another node.
 //!

@@ -72,9 +72,9 @@ impl OutboxPosition {
         Series::decode(split_series(&message.outbox_position).1)
     }
 
-    /// Returns the number of the order for which the publisher has sent an [adopted](DurableCopy::is_adopted) copy.
+    /// Returns the number of the directive for which the publisher has sent an [adopted](DurableCopy::is_adopted) copy.
     ///
-    /// The copies of one order include all messages for the patterns that the proxy had when it issued that order.
+    /// The copies of one directive include all messages for the patterns that the proxy had when it issued that directive.
     pub fn adoption_of(message: &Message) -> u64 {
         let (position, _) = split_series(&message.outbox_position);
         position.get(RECEIVED_BYTES..).and_then(|mut it| it.try_get_u64().ok()).unwrap_or(0)

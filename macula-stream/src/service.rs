@@ -7,10 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use std::{fmt, io};
 
-use macula_proto::wire::DurableAction;
+use macula_proto::wire::{self, DurableAction};
 use macula_proto::{
     Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, PublicationTime, Realm, Signer, Verifier,
-    wire,
 };
 use macula_pubsub::{DurableOptions, Group, LiveCopy, Pattern, SubscribeOptions, WhenFull};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
@@ -19,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::access::Authorizer;
 use crate::boundary::Boundary;
 use crate::clock::MessageClock;
 use crate::forward::{self, MarkTimeouts, SessionError};
@@ -70,10 +70,11 @@ pub(crate) struct Shared {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) message_clock: MessageClock,
     pub(crate) gate: Arc<dyn Gate>,
+    pub(crate) authorizer: Authorizer,
     pub(crate) liveness: Arc<dyn Liveness>,
     /// Must be locked before the ledger.
     pub(crate) table: Mutex<Table>,
-    /// The [`adoption_sums`] of the orders that have been applied.
+    /// The [`adoption_sums`] of the directives that have been applied.
     pub(crate) adoption_sums: watch::Sender<BTreeMap<u64, u64>>,
     pub(crate) store: Arc<Store>,
     pub(crate) matcher: Matcher,
@@ -134,6 +135,7 @@ impl<T: Transport> Durable<T> {
             signer,
             verifier,
             clock,
+            authorizer: Authorizer::new(transport.local().id, gate.clone()),
             gate,
             liveness,
             adoption_sums: watch::Sender::new(adoption_sums(&table)),
@@ -424,15 +426,15 @@ impl<T: Transport> Durable<T> {
     /// Like [`adopt_clients`](Self::adopt_clients), for sessions that may also lack messages which this node's proxy
     /// has already received. Publishers send their backlogs again, even if the proxy has gained no pattern.
     ///
-    /// Returns the lowest [number](crate::OutboxPosition::adoption_of) that the renewed order can have.
+    /// Returns the lowest [number](crate::OutboxPosition::adoption_of) that the renewed directive can have.
     pub fn renew_adoption(&self, proxy: NodeId) -> u64 {
         self.shared.renew_adoption(proxy);
         self.shared.next_adoption()
     }
 
-    /// Returns whether the gate makes other nodes follow this node's orders about their subscriptions and backlogs.
+    /// Returns whether the gate makes other nodes follow this node's directives about their subscriptions and backlogs.
     pub fn is_operator(&self, realm: &Realm) -> bool {
-        self.shared.check_operator(self.shared.me, realm).is_ok()
+        self.shared.authorizer.check_operator(self.shared.me, realm).is_ok()
     }
 
     /// Persists and announces a change. Both start on the first poll, and complete even if this is cancelled.
@@ -473,7 +475,7 @@ impl<T: Transport> Durable<T> {
         owner: NodeId,
         name: Option<&Name>,
     ) -> Result<u64, DurableError> {
-        self.shared.check_operator(self.shared.me, realm)?;
+        self.shared.authorizer.check_operator(self.shared.me, realm)?;
         self.give_up(owner, name.map(|name| (realm, name)), Reach::Everywhere).await
     }
 

@@ -14,7 +14,7 @@
 //!   │ platform         │ elections, locks, logs, shared state    │
 //!   │ pubsub, rpc      │ topics and procedures                   │
 //!   │ membership, dht  │ failure detection and the directory     │
-//!   │ transport        │ QUIC, mutual TLS 1.3, one UDP port      │
+//!   │ transport        │ QUIC, mutual TLS 1.3, fallback to TCP   │
 //!   └──────────────────┴─────────────────────────────────────────┘
 //! ```
 //!

@@ -75,11 +75,13 @@ use options::StartOptions;
 ///
 /// | task | methods |
 /// |---|---|
-/// | start and stop | [`builder`](Self::builder), [`shutdown`](Self::shutdown) |
-/// | join and list members | [`arrived`](Self::arrived), [`members`](Self::members) |
-/// | send messages | [`publish`](Self::publish), [`subscribe`](Self::subscribe) |
-/// | retain a topic's last value | [`publish_retained`](Self::publish_retained) |
-/// | call procedures | [`register`](Self::register), [`call`](Self::call) |
+/// | start and stop | [`builder`](Self::builder), [`shutdown`](Self::shutdown), [`closed`](Self::closed) |
+/// | identify the node | [`node_id`](Self::node_id), [`name`](Self::name), [`listen_addrs`](Self::listen_addrs) |
+/// | join and list members | [`join`](Self::join), [`arrived`](Self::arrived), [`members`](Self::members), [`member_events`](Self::member_events) |
+/// | publish | [`publish`](Self::publish), [`publish_with`](Self::publish_with), [`publish_acknowledged`](Self::publish_acknowledged) |
+/// | subscribe | [`subscribe`](Self::subscribe), [`durable_subscription`](Self::durable_subscription) |
+/// | retain a topic's last value | [`publish_retained`](Self::publish_retained), [`retained`](Self::retained), [`clear_retained`](Self::clear_retained) |
+/// | call procedures | [`register`](Self::register), [`call`](Self::call), [`call_with`](Self::call_with), [`call_stream`](Self::call_stream) |
 /// | share values | [`state`](Self::state) |
 /// | coordinate | [`election`](Self::election), [`lock`](Self::lock), [`log`](Self::log) |
 /// | monitor and administer | [`operator`](Self::operator) |

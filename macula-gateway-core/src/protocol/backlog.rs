@@ -326,7 +326,8 @@ impl SessionBacklog {
 /// A gateway completes a message only if it has delivered it, or has counted it itself. Retracting each presumed loss that
 /// is completed therefore makes the sum of all gateways' counts exact.
 impl SessionBacklog {
-    /// Presumes the messages of `shortfall` lost that are not `accounted` for, and returns how many were not presumed lost before.
+    /// Presumes the messages of `shortfall` lost that are not `accounted` for, and returns how many were not presumed
+    /// lost before.
     pub(crate) fn presume_lost(&mut self, shortfall: &Shortfall, accounted: &Holdings) -> u64 {
         let before = self.presumed_lost.len();
         self.presumed_lost.extend(shortfall.missing(accounted).iter().map(|span| (span.source, span.last)));

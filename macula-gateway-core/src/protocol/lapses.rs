@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use macula::{Name, NodeId};
 
-use super::ledger::{Excerpt, Ledger, Unreported};
+use super::report_log::{Excerpt, ReportLog, Unreported};
 
 /// Upper bound on the time between a gateway becoming unreachable and this one noticing.
 const DETECTION_DELAY: Duration = Duration::from_secs(15);
@@ -30,7 +30,7 @@ pub struct Lapses {
     /// Hashed names of the sessions whose wills were published.
     wills: Journal<u64>,
     /// The events that have to survive a restart, unlike the journals.
-    ledger: Ledger,
+    report_log: ReportLog,
 }
 
 #[derive(Debug, Default)]
@@ -93,15 +93,15 @@ pub enum Processed {
 impl Lapses {
     /// Creates a tracker that also reports the events that the previous run left unreported.
     pub(crate) fn restore(unreported: BTreeMap<NodeId, Unreported>) -> Self {
-        Self { ledger: Ledger::restore(unreported), ..Self::default() }
+        Self { report_log: ReportLog::restore(unreported), ..Self::default() }
     }
 
-    pub(crate) const fn ledger(&self) -> &Ledger {
-        &self.ledger
+    pub(crate) const fn report_log(&self) -> &ReportLog {
+        &self.report_log
     }
 
     pub fn published(&mut self, topic: &Name, now: Duration) {
-        self.ledger.add_topic(topic.as_str(), false);
+        self.report_log.add_topic(topic.as_str(), false);
         if !self.gateways.is_empty() {
             self.published.record(topic, now);
         }
@@ -109,13 +109,13 @@ impl Lapses {
 
     pub fn will_published(&mut self, session: u64, now: Duration) {
         self.wills.record(&session, now);
-        self.ledger.add_will(session, false);
+        self.report_log.add_will(session, false);
     }
 
     /// Records a will that may have been overtaken by the messages of its client's next connection.
     pub fn will_was_late(&mut self, session: u64, now: Duration) {
         self.will_published(session, now);
-        self.ledger.add_will(session, true);
+        self.report_log.add_will(session, true);
         let lapse = Lapse { wills: Some(now.saturating_sub(Duration::from_nanos(1))), ..Lapse::default() };
         self.gateways.values_mut().for_each(|gateway| gateway.lapse.extend(lapse));
     }
@@ -123,7 +123,7 @@ impl Lapses {
     /// Records that `node`, or any node if it is `None`, may have missed a message.
     pub fn missed(&mut self, topic: &Name, node: Option<NodeId>, now: Duration) {
         let Some(node) = node else {
-            self.ledger.add_topic(topic.as_str(), true);
+            self.report_log.add_topic(topic.as_str(), true);
             return self.unresolved.record(topic, now);
         };
         let messages = Some(now.saturating_sub(DETECTION_DELAY));
@@ -176,15 +176,15 @@ impl Lapses {
         }
     }
 
-    /// Starts recording events in the ledger for a gateway that may be unreachable, including those that occurred
+    /// Starts recording events in the report log for a gateway that may be unreachable, including those that occurred
     /// before this was noticed.
     fn begin_lapse(&mut self, id: &NodeId, now: Duration) {
         let Some(gateway) = self.gateways.get(id) else { return };
-        if self.ledger.begin_lapse(id) {
+        if self.report_log.begin_lapse(id) {
             let since = now.saturating_sub(DETECTION_DELAY);
             let wills = self.wills.since(Some(since.max(gateway.wills_reported)), now, |session| *session);
             let topics = self.published.since(Some(since), now, Name::to_string);
-            self.ledger.add(id, &wills, &topics);
+            self.report_log.add(id, &wills, &topics);
         }
     }
 
@@ -227,9 +227,9 @@ impl Lapses {
                 });
             }
         }
-        self.ledger.include(live.keys());
+        self.report_log.include(live.keys());
         // A gateway that only the previous run has seen counts as absent since the start.
-        self.ledger.retain(|id| self.gateways.contains_key(id) || now < ABSENCE_MAX);
+        self.report_log.retain(|id| self.gateways.contains_key(id) || now < ABSENCE_MAX);
         let absent: Vec<NodeId> = self.gateways.keys().copied().filter(|id| !live.contains_key(id)).collect();
         for id in &absent {
             self.begin_lapse(id, now);
@@ -251,11 +251,11 @@ impl Lapses {
             }
             let lapse = std::mem::take(&mut gateway.lapse);
             let has_doubt_ended = gateway.doubted_until.take_if(|until| *until <= now).is_some();
-            let (mut wills, mut topics) = self.ledger.restored(id, now);
+            let (mut wills, mut topics) = self.report_log.restored(id, now);
             topics.merge(self.unresolved.since(Some(gateway.unresolved_reported), now, Name::to_string));
             if lapse == Lapse::default() && topics.is_empty() && wills.is_empty() {
                 if has_doubt_ended {
-                    self.ledger.end_lapse(id);
+                    self.report_log.end_lapse(id);
                 }
                 continue;
             }
@@ -290,13 +290,13 @@ impl Lapses {
         let Some(gateway) = self.gateways.get_mut(&report.gateway) else { return };
         gateway.is_reporting = false;
         if processed == Processed::Nothing {
-            self.ledger.add(&report.gateway, &report.wills, &report.topics);
+            self.report_log.add(&report.gateway, &report.wills, &report.topics);
             return gateway.lapse.extend(report.lapse);
         }
-        self.ledger.restored_were_reported(&report.gateway, processed == Processed::All);
+        self.report_log.restored_were_reported(&report.gateway, processed == Processed::All);
         gateway.unresolved_reported = report.at;
         if processed == Processed::AllButWills {
-            self.ledger.add(&report.gateway, &report.wills, &Excerpt::default());
+            self.report_log.add(&report.gateway, &report.wills, &Excerpt::default());
             return gateway.lapse.extend(Lapse { wills: report.lapse.wills, ..Lapse::default() });
         }
         if report.lapse.wills.is_some() {
@@ -306,7 +306,7 @@ impl Lapses {
             && gateway.doubted_until.is_none()
             && gateway.lapse == Lapse::default()
         {
-            self.ledger.end_lapse(&report.gateway);
+            self.report_log.end_lapse(&report.gateway);
         }
     }
 }
@@ -385,7 +385,7 @@ mod tests {
     #[test]
     fn an_unconfirmed_message_is_reported_only_after_an_early_restart() {
         let topics_after_restart = |lapses: &Lapses| {
-            let mut lapses = Lapses::restore(lapses.ledger().unreported().clone());
+            let mut lapses = Lapses::restore(lapses.report_log().unreported().clone());
             lapses.update(&[(other(), 1)].into(), at(1));
             lapses.due(at(1))[0].topics.keys.len()
         };
@@ -488,7 +488,7 @@ mod tests {
         lapses.update(&BTreeMap::new(), at(100));
         lapses.published(&topic("during"), at(110));
 
-        let mut lapses = Lapses::restore(lapses.ledger().unreported().clone());
+        let mut lapses = Lapses::restore(lapses.report_log().unreported().clone());
         lapses.update(&[(other(), 1)].into(), at(3));
         let first = lapses.due(at(3)).remove(0);
         assert_eq!(first.topics.keys, [("during".to_owned(), 3_000)]);
@@ -499,25 +499,25 @@ mod tests {
         lapses.reported(&second, Processed::All);
         assert!(lapses.due(at(5)).is_empty());
 
-        let mut lapses = Lapses::restore(lapses.ledger().unreported().clone());
+        let mut lapses = Lapses::restore(lapses.report_log().unreported().clone());
         lapses.update(&[(other(), 1)].into(), at(3));
         let report = lapses.due(at(3)).remove(0);
         assert!(report.topics.is_empty() && report.wills.is_empty());
     }
 
     #[test]
-    fn the_ledger_changes_only_for_new_events_during_a_lapse() {
+    fn the_report_log_changes_only_for_new_events_during_a_lapse() {
         let mut lapses = met();
-        let version = lapses.ledger().version();
+        let version = lapses.report_log().version();
         lapses.published(&topic("before"), at(50));
         lapses.will_published(7, at(50));
         lapses.update(&BTreeMap::new(), at(100));
-        assert_eq!(lapses.ledger().version(), version);
+        assert_eq!(lapses.report_log().version(), version);
 
         (101..200).for_each(|secs| lapses.published(&topic("during"), at(secs)));
-        assert_eq!(lapses.ledger().version(), version + 1);
+        assert_eq!(lapses.report_log().version(), version + 1);
         (0..10_000).for_each(|n| lapses.published(&topic(&format!("t{n}")), at(200)));
-        assert!(lapses.ledger().version() < version + 300);
+        assert!(lapses.report_log().version() < version + 300);
     }
 
     #[test]

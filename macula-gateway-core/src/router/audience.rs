@@ -25,8 +25,8 @@ pub(super) struct Audiences {
 }
 
 impl Audiences {
-    pub(super) fn add(&mut self, session: &Arc<dyn Subscriber>, wanted: &Arc<Subscription>) {
-        self.trie.insert(&wanted.pattern, session.id(), (session.clone(), wanted.clone()));
+    pub(super) fn add(&mut self, session: &Arc<dyn Subscriber>, subscription: &Arc<Subscription>) {
+        self.trie.insert(&subscription.pattern, session.id(), (session.clone(), subscription.clone()));
         self.known.clear();
     }
 
@@ -38,7 +38,7 @@ impl Audiences {
     /// Returns the subscribed patterns that match `topic`.
     pub(super) fn patterns(&self, topic: &Name) -> BTreeSet<Pattern> {
         let mut patterns = BTreeSet::new();
-        self.trie.matching(topic, |_, (_, wanted)| _ = patterns.insert(wanted.pattern.clone()));
+        self.trie.matching(topic, |_, (_, subscription)| _ = patterns.insert(subscription.pattern.clone()));
         patterns.retain(|pattern| !is_hidden(topic, pattern));
         patterns
     }
@@ -49,13 +49,13 @@ impl Audiences {
             return known.clone();
         }
         let mut recipients: BTreeMap<SessionId, Recipient> = BTreeMap::new();
-        self.trie.matching(topic, |id, (session, wanted)| {
-            if is_hidden(topic, &wanted.pattern) {
+        self.trie.matching(topic, |id, (session, subscription)| {
+            if is_hidden(topic, &subscription.pattern) {
                 return;
             }
             match recipients.get_mut(id) {
-                Some(recipient) => recipient.add(wanted),
-                None => _ = recipients.insert(*id, Recipient::new(session.clone(), wanted)),
+                Some(recipient) => recipient.add(subscription),
+                None => _ = recipients.insert(*id, Recipient::new(session.clone(), subscription)),
             }
         });
         let recipients: Arc<[Recipient]> = recipients.into_values().collect();

@@ -89,15 +89,15 @@ impl Groups {
         &self,
         name: &Arc<str>,
         session: &Arc<dyn Subscriber>,
-        wanted: &Subscription,
+        subscription: &Subscription,
     ) -> Result<Membership, macula::Error> {
-        let group = self.group((name.clone(), wanted.pattern.clone()));
-        let reservation = self.reserve(&group, &**session, wanted)?;
-        let number = group.members.lock().add(Recipient::new(session.clone(), wanted));
+        let group = self.group((name.clone(), subscription.pattern.clone()));
+        let reservation = self.reserve(&group, &**session, subscription)?;
+        let number = group.members.lock().add(Recipient::new(session.clone(), subscription));
         let membership =
             Membership { group: group.clone(), session: session.id(), number, _reservation: reservation };
         let begin = || async {
-            let mesh_group: pubsub::Group = mesh_group(name, &wanted.pattern).parse()?;
+            let mesh_group: pubsub::Group = mesh_group(name, &subscription.pattern).parse()?;
             let namespace = Namespace::of(&self.node);
             let options = SubscribeOptions {
                 group: Some(namespace.mesh_group(&mesh_group)),
@@ -106,10 +106,10 @@ impl Groups {
             let subscribe = |pattern: Pattern| {
                 self.node.operator().subscribe_partly(self.node.realm(), pattern.as_str(), options.clone())
             };
-            let subscriptions = namespace.for_each_pattern(&wanted.pattern, subscribe).await?;
+            let subscriptions = namespace.for_each_pattern(&subscription.pattern, subscribe).await?;
             let share = Arc::new(Share { mesh_group, local: Arc::<Group>::downgrade(&group) });
-            let spawn = |subscription| {
-                let serving = serve(self.node.clone(), share.clone(), wanted.pattern.clone(), subscription);
+            let spawn = |messages| {
+                let serving = serve(self.node.clone(), share.clone(), subscription.pattern.clone(), messages);
                 AbortOnDropHandle::new(tokio::spawn(boxed(serving)))
             };
             Ok::<_, macula::Error>(subscriptions.into_iter().map(spawn).collect())
@@ -124,11 +124,13 @@ impl Groups {
         &self,
         group: &Group,
         session: &dyn Subscriber,
-        wanted: &Subscription,
+        subscription: &Subscription,
     ) -> Result<Option<Arc<Reservation>>, DurableError> {
         let is_stored = self.node.operator().is_outbox_persistent();
-        let Some(bytes) = session.announced_bytes(wanted).filter(|_| is_stored) else { return Ok(None) };
-        let was_granted = session.has_durable_group(wanted);
+        let Some(bytes) = session.announced_bytes(subscription).filter(|_| is_stored) else {
+            return Ok(None);
+        };
+        let was_granted = session.has_durable_group(subscription);
         let mut shared = group.reservation.lock();
         if let Some(reservation) = shared.upgrade() {
             return Ok(Some(reservation));
@@ -199,7 +201,7 @@ pub(crate) fn redeliver(delivery: &Delivery) -> bool {
     };
     recipient.session.inherit(Incoming {
         message: message.clone(),
-        quality: recipient.quality_of(delivery.quality),
+        qos: recipient.qos_of(delivery.qos),
         retain: *retain,
         identifiers: recipient.identifiers(),
     });
@@ -238,10 +240,10 @@ impl Members {
             // Let another node take the message.
             return message.clone().decline();
         };
-        let (routed, quality) = Routed::of(message);
+        let (routed, qos) = Routed::of(message);
         let mut routed = routed.shared(key);
         routed.share = Some(share.clone());
-        recipient.session.push(recipient, recipient.incoming(&Arc::new(routed), quality, message), message);
+        recipient.session.push(recipient, recipient.incoming(&Arc::new(routed), qos, message), message);
     }
 }
 

@@ -14,7 +14,7 @@ use macula_mqtt::QoS;
 use macula_proto::UnixMillis;
 use tokio::time::Instant;
 
-use crate::message::quality_header;
+use crate::message::qos_header;
 
 /// Maximum number of topics. Further ones are not tracked until the next [reset](KnownValues::reset_if_full).
 const TOPICS_MAX: usize = 200_000;
@@ -263,7 +263,7 @@ impl KnownValues {
         // and so may a refresh from a replica that has not been repaired yet.
         let is_overwritten =
             path == DeliveryPath::Correction || path == DeliveryPath::Backlog && from_publisher.is_none();
-        if is_durable && quality_header(&value.headers) > Some(QoS::AtMostOnce) && !is_overwritten {
+        if is_durable && qos_header(&value.headers) > Some(QoS::AtMostOnce) && !is_overwritten {
             return false;
         }
         if since_lookup.is_none() {

@@ -73,8 +73,8 @@ impl LookUps {
 impl RetainedValues {
     fn of(mut messages: Vec<Message>, deferred: Vec<DeferredValue>, looked_up_at: Instant) -> Self {
         let routed = |message: &Message| {
-            let (routed, quality) = Routed::of(message);
-            (Arc::new(routed), quality)
+            let (routed, qos) = Routed::of(message);
+            (Arc::new(routed), qos)
         };
         let values = messages.iter().map(routed).collect();
         messages.iter_mut().for_each(|message| message.payload = Bytes::new());

@@ -22,7 +22,8 @@ pub trait Subscriber: Any + Send + Sync {
     /// Returns whether the session outlives its connection and its gateway.
     fn is_persistent(&self) -> bool;
 
-    /// Returns whether the session takes a copy from an adopted backlog, which was sent for the order `adoption`.
+    /// Returns whether the session wants a message that a publisher had stored for another gateway. `adoption` is the
+    /// number of the ADOPT directive with which this gateway asked for that backlog.
     fn takes_adopted(&self, topic: &Name, arrival: Arrival, adoption: u64) -> bool;
 
     /// Returns whether a client is attached.
@@ -50,10 +51,10 @@ pub trait Subscriber: Any + Send + Sync {
     fn load(&self) -> (bool, bool, usize);
 
     /// Returns the space that a shared subscription needs in the announcement, if it has to be announced.
-    fn announced_bytes(&self, wanted: &Subscription) -> Option<usize>;
+    fn announced_bytes(&self, subscription: &Subscription) -> Option<usize>;
 
     /// Returns whether the session already has this shared subscription at QoS 1 or 2.
-    fn has_durable_group(&self, wanted: &Subscription) -> bool;
+    fn has_durable_group(&self, subscription: &Subscription) -> bool;
 
     /// Returns the time of the latest lookup of retained values for one of `patterns`, if it can be repeated.
     fn last_lookup(&self, patterns: &BTreeSet<Pattern>) -> Option<Instant>;
@@ -65,43 +66,44 @@ pub struct Recipient {
     pub session: Arc<dyn Subscriber>,
     /// Whether the session's own messages are skipped.
     pub no_local: bool,
-    quality: QoS,
-    raises_quality: bool,
+    qos: QoS,
+    raises_qos: bool,
     keeps_retain_flag: bool,
     identifiers: Arc<[u32]>,
 }
 
 impl Recipient {
-    pub(super) fn new(session: Arc<dyn Subscriber>, wanted: &Subscription) -> Self {
+    pub(super) fn new(session: Arc<dyn Subscriber>, subscription: &Subscription) -> Self {
         Self {
             session,
-            no_local: wanted.no_local,
-            quality: wanted.quality,
-            raises_quality: wanted.raises_quality,
-            keeps_retain_flag: wanted.keeps_retain_flag,
-            identifiers: wanted.identifier.into_iter().collect(),
+            no_local: subscription.no_local,
+            qos: subscription.qos,
+            raises_qos: subscription.raises_qos,
+            keeps_retain_flag: subscription.keeps_retain_flag,
+            identifiers: subscription.identifier.into_iter().collect(),
         }
     }
 
     /// Merges in another matching subscription of the same session.
-    pub(super) fn add(&mut self, wanted: &Subscription) {
-        self.no_local &= wanted.no_local;
-        self.quality = self.quality.max(wanted.quality);
-        self.raises_quality |= wanted.raises_quality;
-        self.keeps_retain_flag |= wanted.keeps_retain_flag;
-        let mut identifiers: Vec<u32> = self.identifiers.iter().copied().chain(wanted.identifier).collect();
+    pub(super) fn add(&mut self, subscription: &Subscription) {
+        self.no_local &= subscription.no_local;
+        self.qos = self.qos.max(subscription.qos);
+        self.raises_qos |= subscription.raises_qos;
+        self.keeps_retain_flag |= subscription.keeps_retain_flag;
+        let mut identifiers: Vec<u32> =
+            self.identifiers.iter().copied().chain(subscription.identifier).collect();
         identifiers.sort_unstable();
         self.identifiers = identifiers.into();
     }
 
     /// Returns the QoS at which this session receives a message published at `published`.
-    pub(super) fn quality_of(&self, published: QoS) -> QoS {
-        if self.raises_quality { self.quality } else { self.quality.min(published) }
+    pub(super) fn qos_of(&self, published: QoS) -> QoS {
+        if self.raises_qos { self.qos } else { self.qos.min(published) }
     }
 
     /// Returns whether the session receives the topic at QoS 1 or 2.
     pub(crate) fn is_reliable(&self) -> bool {
-        self.quality > QoS::AtMostOnce
+        self.qos > QoS::AtMostOnce
     }
 
     /// Returns whether the session must get the topic's messages from the gateway's durable subscription.
@@ -117,7 +119,7 @@ impl Recipient {
     pub(super) fn clearing(&self, message: &Arc<Routed>) -> Incoming {
         Incoming {
             message: message.clone(),
-            quality: QoS::AtMostOnce,
+            qos: QoS::AtMostOnce,
             retain: self.keeps_retain_flag,
             identifiers: self.identifiers.clone(),
         }
@@ -127,7 +129,7 @@ impl Recipient {
     pub(super) fn incoming(&self, message: &Arc<Routed>, published: QoS, of: &Message) -> Incoming {
         Incoming {
             message: message.clone(),
-            quality: self.quality_of(published),
+            qos: self.qos_of(published),
             retain: self.keeps_retain_flag && has_retain_flag(of),
             identifiers: self.identifiers.clone(),
         }

@@ -8,7 +8,7 @@ use macula::{Message, Node, Publish};
 use macula_proto::erase::boxed;
 use tokio::sync::Semaphore;
 
-use crate::message::{QUALITY, Routed};
+use crate::message::{QOS_HEADER, Routed};
 use crate::namespace::Namespace;
 
 /// Maximum number of one group's messages that are offered concurrently.
@@ -45,7 +45,7 @@ impl Offers {
             return;
         };
         let (routed, _) = Routed::of(&message);
-        let mut payload = routed.payload.header(QUALITY, "0");
+        let mut payload = routed.payload.header(QOS_HEADER, "0");
         let namespace = Namespace::of(&self.node);
         let Ok(topic) = namespace.export(routed.topic, &mut payload) else { return };
         let publish = Publish::to(topic, payload);

@@ -46,10 +46,10 @@ impl Session {
         let mut moved = state.subscriptions.values().filter(|it| it.provenance != Provenance::Client);
         // A rebuilt gateway inherits messages for the new sessions of its former clients.
         adoption >= state.pending.first_adoption
-            && (arrival == Arrival::Inherited || moved.any(|it| it.wanted.pattern.matches(topic)))
+            && (arrival == Arrival::Inherited || moved.any(|it| it.subscription.pattern.matches(topic)))
     }
 
-    /// Records that the orders from the number `adoption` on include the session's patterns.
+    /// Records that the ADOPT directives from the number `adoption` on include the session's patterns.
     pub(super) fn announced(&self, adoption: u64) {
         let mut state = self.state.lock();
         if state.pending.first_adoption == UNANNOUNCED {
@@ -59,8 +59,8 @@ impl Session {
 }
 
 impl SessionState {
-    /// Prepares a session for the subscriptions of another gateway, until the backlogs are
-    /// [requested](Sessions::request_backlogs).
+    /// Makes a session that is about to get its first subscriptions from another gateway ignore adopted backlogs, until
+    /// it has [requested](Sessions::request_backlogs) its own. Earlier ones may lack some of its topics.
     pub(super) fn await_backlogs(&mut self) {
         if self.subscriptions.is_empty() {
             self.pending.first_adoption = UNANNOUNCED;

@@ -12,8 +12,9 @@ use parking_lot::MutexGuard;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::presence::Attachment;
 use super::sessions::Sessions;
-use super::state::{Attachment, Session, SessionState};
+use super::state::{Session, SessionState};
 use super::subscriptions::{Provenance, Subscribed};
 use super::types::{Promise, SubscribeError, Withdrawn};
 use crate::delivery::{Delivery, Place, RetainedWanted, Subscription};
@@ -55,7 +56,7 @@ impl Attached {
     /// published by mistake.
     pub fn reconnect_on_loss(&self) {
         if let Some(mut state) = self.state() {
-            state.reconnects_on_loss = true;
+            state.presence.reconnect_on_loss();
         }
     }
 
@@ -109,36 +110,38 @@ impl Attached {
     ///
     /// Messages published after this returns are not missed. Retained values are delivered as soon as they are found,
     /// ahead of other matching messages.
-    pub async fn subscribe(&self, wanted: Subscription) -> Result<(), SubscribeError> {
-        let wanted = Arc::new(wanted);
-        self.may_subscribe(&wanted.place())?;
-        let interest = self.sessions.router().subscribe(self.session.clone(), &wanted).await?;
+    pub async fn subscribe(&self, subscription: Subscription) -> Result<(), SubscribeError> {
+        let subscription = Arc::new(subscription);
+        self.may_subscribe(&subscription.place())?;
+        let interest = self.sessions.router().subscribe(self.session.clone(), &subscription).await?;
         let is_new = self
             .session
             .state
             .lock()
             .subscriptions
-            .get(&wanted.place())
-            .is_none_or(|it| !it.wanted.is_durable());
-        let start = self.subscribed(wanted.clone(), interest)?;
+            .get(&subscription.place())
+            .is_none_or(|it| !it.subscription.is_durable());
+        let start = self.subscribed(subscription.clone(), interest)?;
         let retained = async {
             if let Some(start) = start {
                 // On timeout, the lookup continues in the background.
                 let _ = tokio::time::timeout(RETAINED_TIMEOUT, start).await;
-                let is_unfinished = self.session.state.lock().subscriptions.is_unfinished(&wanted.place());
+                let is_unfinished =
+                    self.session.state.lock().subscriptions.is_unfinished(&subscription.place());
                 if is_unfinished {
                     self.persisted().await;
                 }
             }
         };
         let durable = async {
-            if wanted.is_durable() && self.session.is_persistent() {
-                self.sessions.inbox().include(std::slice::from_ref(&wanted.pattern)).await;
+            if subscription.is_durable() && self.session.is_persistent() {
+                self.sessions.inbox().include(std::slice::from_ref(&subscription.pattern)).await;
                 if !self.session.state.lock().has_started_clean {
-                    let patterns = self.sessions.router().namespace.mesh_patterns(&wanted.pattern);
+                    let patterns = self.sessions.router().namespace.mesh_patterns(&subscription.pattern);
                     self.sessions.node().operator().proxy().claim(&patterns.unwrap_or_default(), is_new);
                 }
-            } else if let Some(group) = wanted.durable_group().filter(|_| self.session.is_persistent()) {
+            } else if let Some(group) = subscription.durable_group().filter(|_| self.session.is_persistent())
+            {
                 self.sessions.inbox().include_group(&group).await;
             }
         };
@@ -169,40 +172,40 @@ impl Attached {
     /// Records a subscription that the mesh has accepted. Returns the task that looks up its retained values, if any.
     fn subscribed(
         &self,
-        wanted: Arc<Subscription>,
+        subscription: Arc<Subscription>,
         interest: Interest,
     ) -> Result<Option<JoinHandle<()>>, SubscribeError> {
         // Check again: the policy may have changed or the quota run out while the mesh request was in flight.
-        let allowed = self.may_subscribe(&wanted.place());
+        let allowed = self.may_subscribe(&subscription.place());
         let mut state = match allowed.and_then(|()| self.state().ok_or(SubscribeError::Displaced)) {
             Ok(state) => state,
             Err(error) => {
-                self.sessions.router().unsubscribe(self.session.id, &wanted, Some(interest));
+                self.sessions.router().unsubscribe(self.session.id, &subscription, Some(interest));
                 return Err(error);
             }
         };
         // The values that remain from a replaced subscription are still delivered.
-        let recorded = match state.subscriptions.is_unfinished(&wanted.place()) {
+        let recorded = match state.subscriptions.is_unfinished(&subscription.place()) {
             true => Arc::new(Subscription {
                 retained: RetainedWanted::Unfinished,
-                ..Subscription::clone(&wanted)
+                ..Subscription::clone(&subscription)
             }),
-            false => wanted.clone(),
+            false => subscription.clone(),
         };
         let revision = state.issue_revision();
         let subscribed = Subscribed::new(recorded.clone(), revision, Provenance::Client);
         let is_new = state.subscribe(Subscribed { interest: Some(interest), ..subscribed }).is_none();
         state.notify_subscription(&recorded, false);
-        let wants_retained = match wanted.retained {
+        let wants_retained = match subscription.retained {
             RetainedWanted::No | RetainedWanted::Unfinished => false,
             RetainedWanted::IfNew => is_new,
             RetainedWanted::Always => true,
         };
-        if wants_retained && wanted.group.is_none() {
-            let start = state.starts.begin(wanted.pattern.clone());
+        if wants_retained && subscription.group.is_none() {
+            let start = state.starts.begin(subscription.pattern.clone());
             let starting = self.sessions.lookups().track_lookup(
                 self.session.clone(),
-                self.sessions.lookups().clone().start(self.session.clone(), start, wanted),
+                self.sessions.lookups().clone().start(self.session.clone(), start, subscription),
             );
             return Ok(Some(tokio::spawn(boxed(starting))));
         }
@@ -212,8 +215,8 @@ impl Attached {
     /// Returns the subscriptions that satisfy `condition`.
     pub fn subscriptions(&self, condition: impl Fn(&Subscription) -> bool) -> Vec<Arc<Subscription>> {
         let Some(state) = self.checked_state() else { return Vec::new() };
-        let matching = state.subscriptions.values().filter(|subscribed| condition(&subscribed.wanted));
-        matching.map(|subscribed| subscribed.wanted.clone()).collect()
+        let matching = state.subscriptions.values().filter(|subscribed| condition(&subscribed.subscription));
+        matching.map(|subscribed| subscribed.subscription.clone()).collect()
     }
 
     /// Removes a subscription, and returns whether it existed. Wait for [`persisted`](Self::persisted) before
@@ -221,13 +224,13 @@ impl Attached {
     pub fn unsubscribe(&self, pattern: &Pattern, group: Option<&Arc<str>>) -> bool {
         let place = (pattern.clone(), group.cloned());
         let Some(mut state) = self.state() else { return false };
-        let Some(Subscribed { wanted, interest, .. }) = state.unsubscribe(&place) else { return false };
+        let Some(Subscribed { subscription, interest, .. }) = state.unsubscribe(&place) else { return false };
         if state.is_persistent() {
             state.revisions.record_unsubscribe();
         }
-        state.notify_subscription(&wanted, true);
+        state.notify_subscription(&subscription, true);
         drop(state);
-        self.sessions.router().unsubscribe(self.session.id, &wanted, interest);
+        self.sessions.router().unsubscribe(self.session.id, &subscription, interest);
         true
     }
 
@@ -270,7 +273,7 @@ impl Attached {
             };
             let forbidden: Vec<Delivery> = into.extract_if(before.., is_forbidden).collect();
             for delivery in forbidden {
-                if let Some(delivery) = state.queue.taken(delivery.number) {
+                if let Some(delivery) = state.queue.acknowledge(delivery.number) {
                     state.abandon(&delivery);
                 }
             }
@@ -292,14 +295,14 @@ impl Attached {
     }
 
     /// Completes a delivery. Returns whether it had been sent to the client.
-    pub fn taken(&self, number: u64) -> bool {
+    pub fn acknowledge(&self, number: u64) -> bool {
         self.confirm(|state| state.confirm(number))
     }
 
     /// Completes all sent deliveries up to and including `number`.
-    pub fn taken_up_to(&self, number: u64) {
+    pub fn acknowledge_up_to(&self, number: u64) {
         self.confirm(|state| {
-            let numbers = state.queue.given_up_to(number);
+            let numbers = state.queue.unacknowledged_up_to(number);
             numbers.into_iter().fold(false, |_, number| state.confirm(number))
         });
     }
@@ -395,8 +398,8 @@ impl Attached {
     }
 
     /// Returns the highest delivery number that is considered acknowledged and so cannot be resent.
-    pub fn last_taken(&self) -> u64 {
-        self.session.state.lock().last_taken
+    pub fn last_acknowledged(&self) -> u64 {
+        self.session.state.lock().last_acknowledged
     }
 
     /// Changes the session expiry interval.
@@ -419,7 +422,7 @@ impl Attached {
         let Some(mut state) = self.state() else { return false };
         let is_known = confirm(&mut state);
         // The in-flight window may have room again.
-        state.wake();
+        state.presence.wake();
         is_known
     }
 
@@ -436,7 +439,7 @@ impl Attached {
 
     /// Locks the session. Returns `None` if it has ended or was taken over.
     fn state(&self) -> Option<MutexGuard<'_, SessionState>> {
-        Some(self.session.state.lock()).filter(|state| state.is_of(&self.attachment))
+        Some(self.session.state.lock()).filter(|state| state.presence.is_current(&self.attachment))
     }
 }
 

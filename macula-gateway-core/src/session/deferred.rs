@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use macula::Name;
 use macula::pubsub::{DeferredValue, Pattern};
 
+use super::subscriptions::Subscriptions;
 use crate::delivery::Subscription;
 use crate::lazy_box::Empty;
 
@@ -48,8 +49,16 @@ impl DeferredValues {
         self.by_pattern.get_mut(pattern).is_some_and(|values| values.remove(topic).is_some())
     }
 
-    /// Returns whether `wanted` is unfinished, and this gateway does not know which of its values remain.
-    pub(super) fn needs_lookup(&self, wanted: &Subscription) -> bool {
-        wanted.is_unfinished() && !self.by_pattern.contains_key(&wanted.pattern)
+    /// Returns whether `subscription` is unfinished, and this gateway does not know which of its values remain.
+    pub(super) fn needs_lookup(&self, subscription: &Subscription) -> bool {
+        subscription.is_unfinished() && !self.by_pattern.contains_key(&subscription.pattern)
+    }
+
+    /// Returns the next value to load, skipping those of ended subscriptions.
+    pub(super) fn next(&self, subscriptions: &Subscriptions) -> Option<(Pattern, DeferredValue)> {
+        self.by_pattern.iter().find_map(|(pattern, values)| {
+            let value = values.values().next().filter(|_| subscriptions.unshared(pattern).is_some())?;
+            Some((pattern.clone(), value.clone()))
+        })
     }
 }

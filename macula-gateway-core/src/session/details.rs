@@ -19,17 +19,18 @@ impl Host {
         // A disconnected client has no protocol, but only MQTT sessions are stored.
         let is_mqtt = client.protocol == Protocol::Mqtt.label() || state.promise == Promise::Written;
         let listed = state.subscriptions.values().take(subscriptions_max);
-        client.subscriptions.extend(listed.map(|known| describe_subscription(&known.wanted, is_mqtt)));
+        client.subscriptions.extend(listed.map(|known| describe_subscription(&known.subscription, is_mqtt)));
         client.session_expiry_secs = Some(state.expires_after.as_secs());
         client.will = state.will.as_ref().map(|will| describe_will(will, state.expires_after));
     }
 }
 
-fn describe_subscription(wanted: &Subscription, is_mqtt: bool) -> ClientSubscription {
-    let pattern = wanted.pattern.as_str();
-    let mut described = ClientSubscription::new(pattern, wanted.group.as_deref(), wanted.quality.number());
+fn describe_subscription(subscription: &Subscription, is_mqtt: bool) -> ClientSubscription {
+    let pattern = subscription.pattern.as_str();
+    let mut described =
+        ClientSubscription::new(pattern, subscription.group.as_deref(), subscription.qos.number());
     // Each filter has its own pattern, so the conversion restores the client's text.
-    described.filter = is_mqtt.then(|| match &wanted.group {
+    described.filter = is_mqtt.then(|| match &subscription.group {
         Some(group) => format!("$share/{group}/{}", topics::topic(pattern)),
         None => topics::topic(pattern),
     });
@@ -40,7 +41,7 @@ fn describe_will(will: &Will, expires_after: Duration) -> ClientWill {
     let mut described = ClientWill::default();
     described.topic = topics::topic(will.message.topic.as_str());
     described.payload_bytes = will.message.payload.bytes.len();
-    described.qos = will.message.quality.number();
+    described.qos = will.message.qos.number();
     described.retain = will.message.retain;
     described.delay_secs = will.delay.min(expires_after).as_secs();
     described

@@ -217,7 +217,7 @@ impl Host {
     /// Publishes an MQTT client's message. Success means that it is stored for all persistent sessions and durable
     /// subscriptions. Other clients that miss it are disconnected once their gateway can be reached.
     pub async fn publish(&self, rights: &Rights, message: Outgoing) -> Result<Reached, PublishFailure> {
-        if message.quality == QoS::AtMostOnce {
+        if message.qos == QoS::AtMostOnce {
             return publish::publish(self.node(), rights, message, None).await;
         }
         let on_miss = self.replication().publishing(&self.router().namespace.key(&message.topic));
@@ -315,16 +315,16 @@ impl Host {
         let mut sessions = self.all();
         sessions.retain(|session| {
             let state = session.state.lock();
-            state.attachment.is_none() && state.ownership.claim().home.as_ref().is_some_and(&is_meant)
+            state.presence.is_offline() && state.ownership.claim().home.as_ref().is_some_and(&is_meant)
         });
         sessions
     }
 
     /// Updates the router after a session has [adopted](SessionState::subscribe_as) another gateway's subscriptions.
     pub(super) fn subscriptions_changed(&self, session: &Arc<Session>, changes: Changes) {
-        for Subscribed { wanted, interest, .. } in changes.gone {
-            self.router().unsubscribe(session.id, &wanted, interest);
+        for Subscribed { subscription, interest, .. } in changes.gone {
+            self.router().unsubscribe(session.id, &subscription, interest);
         }
-        changes.other.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
+        changes.other.iter().for_each(|subscription| self.router().put(session.clone(), subscription));
     }
 }

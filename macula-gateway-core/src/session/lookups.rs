@@ -59,10 +59,10 @@ impl Lookups {
         self: Arc<Self>,
         session: Arc<Session>,
         start: StartId,
-        wanted: Arc<Subscription>,
+        subscription: Arc<Subscription>,
     ) {
-        let found = self.look_up_retained(&wanted.pattern).await;
-        session.start(start, &wanted, &found);
+        let found = self.look_up_retained(&subscription.pattern).await;
+        session.start(start, &subscription, &found);
     }
 
     /// Returns the retained values that match `pattern`. Logs a failure, and then returns none.

@@ -63,7 +63,7 @@ impl SessionState {
         let numbers: BTreeSet<u64> = unwanted.map(|(delivery, _)| delivery.number).collect();
         let removed = self.queue.discard(|delivery| numbers.contains(&delivery.number));
         if let Some(writer) = &self.stored.writer {
-            removed.iter().for_each(|delivery| writer.taken(delivery.number));
+            removed.iter().for_each(|delivery| writer.dequeued(delivery.number));
         }
         self.refill_from_spill();
         removed
@@ -176,13 +176,15 @@ impl SessionState {
     fn refill(&mut self, snapshots: &[Snapshot], is_from_owner: bool) {
         let replica = self.replica.take().unwrap_or_default();
         let old = self.queue.take_all();
-        let (mut given, waiting) = combine(snapshots);
-        given.retain(|saved| saved.is_received || !is_completed(self.queue.remember(), &saved.delivery));
+        let (mut unacknowledged, waiting) = combine(snapshots);
+        unacknowledged
+            .retain(|saved| saved.is_received || !is_completed(self.queue.remember(), &saved.delivery));
         if !is_from_owner {
             // The previous owner may still be running.
             self.queue.avoid_numbers_after(replica.last_number);
             // The client may have received messages that are still on their way to this gateway.
-            let present: BTreeSet<u64> = given.iter().map(|saved| saved.delivery.message.key()).collect();
+            let present: BTreeSet<u64> =
+                unacknowledged.iter().map(|saved| saved.delivery.message.key()).collect();
             for (key, number) in replica.numbers.iter().filter(|(key, _)| !present.contains(key)) {
                 if replica.received.contains(number) {
                     self.queue.note_done(*key);
@@ -190,8 +192,8 @@ impl SessionState {
                 }
             }
         }
-        let kept: BTreeSet<u64> = given.iter().map(|saved| saved.delivery.number).collect();
-        self.queue.restore(given);
+        let kept: BTreeSet<u64> = unacknowledged.iter().map(|saved| saved.delivery.number).collect();
+        self.queue.restore(unacknowledged);
         if is_from_owner && self.subscriptions.has_exactly_once() && snapshots[0].last_number > 0 {
             // This gateway's own numbering may be close to the unreleased identifiers of a still earlier owner.
             self.queue.skip_to(snapshots[0].last_number);
@@ -251,13 +253,13 @@ fn combine(snapshots: &[Snapshot]) -> (Vec<SavedDelivery>, Vec<SavedDelivery>) {
     let unsent: BTreeSet<_> =
         unsent.map(|saved| (saved.delivery.number, saved.delivery.message.key())).collect();
     let mut keys = BTreeSet::new();
-    let mut given = BTreeMap::new();
+    let mut unacknowledged = BTreeMap::new();
     // One replica may know a delivery's number before the other.
     for saved in snapshots.iter().filter(has_numbers).flat_map(|it| &it.queue) {
         let Delivery { number, message, repeated, .. } = &saved.delivery;
         let may_be_known = saved.is_received || (*repeated && !unsent.contains(&(*number, message.key())));
-        if may_be_known && !given.contains_key(number) && keys.insert(message.key()) {
-            given.insert(*number, updated(saved));
+        if may_be_known && !unacknowledged.contains_key(number) && keys.insert(message.key()) {
+            unacknowledged.insert(*number, updated(saved));
         }
     }
     let mut waiting = Vec::new();
@@ -272,7 +274,7 @@ fn combine(snapshots: &[Snapshot]) -> (Vec<SavedDelivery>, Vec<SavedDelivery>) {
             waiting = merged(&all, |saved| &saved.delivery.message, &template);
         }
     }
-    (given.into_values().collect(), waiting)
+    (unacknowledged.into_values().collect(), waiting)
 }
 
 #[cfg(test)]
@@ -292,11 +294,11 @@ mod tests {
         let saved = |&(sequence, number): &(u64, u64)| {
             let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence };
             let message = Arc::new(Routed::new("a".parse().unwrap(), Payload::new(""), origin));
-            let quality = QoS::ExactlyOnce;
+            let qos = QoS::ExactlyOnce;
             let delivery = Delivery {
                 number,
                 message,
-                quality,
+                qos,
                 retain: false,
                 repeated: number > 0,
                 identifiers: Arc::default(),
@@ -316,9 +318,9 @@ mod tests {
         let mut all =
             [snapshot(3, &[(6, 5), (7, 0)]), snapshot(7, &[(4, 0), (5, 6)]), snapshot(7, &[(2, 5), (3, 0)])];
         sort(&mut all);
-        let (given, waiting) = combine(&all);
-        let numbers: Vec<u64> = given.iter().map(|saved| saved.delivery.number).collect();
-        assert_eq!((sequences(&given), numbers), (vec![2, 5], vec![5, 6]));
+        let (unacknowledged, waiting) = combine(&all);
+        let numbers: Vec<u64> = unacknowledged.iter().map(|saved| saved.delivery.number).collect();
+        assert_eq!((sequences(&unacknowledged), numbers), (vec![2, 5], vec![5, 6]));
         assert_eq!(sequences(&waiting), [3, 4, 6, 7]);
     }
 
@@ -328,13 +330,13 @@ mod tests {
         owner.record.is_copy = false;
         owner.record.inherited_from = Some(6);
         owner.queue[0].delivery.repeated = false;
-        let (given, waiting) = combine(&[owner, snapshot(7, &[(1, 0), (2, 5)])]);
-        assert_eq!((given.len(), sequences(&waiting)), (0, vec![1, 2]));
+        let (unacknowledged, waiting) = combine(&[owner, snapshot(7, &[(1, 0), (2, 5)])]);
+        assert_eq!((unacknowledged.len(), sequences(&waiting)), (0, vec![1, 2]));
     }
 
     #[test]
     fn delivery_numbers_of_a_restored_replica_are_ignored() {
-        let (given, waiting) = combine(&[Snapshot { may_be_stale: true, ..snapshot(7, &[(1, 4)]) }]);
-        assert_eq!((given.len(), sequences(&waiting)), (0, vec![1]));
+        let (unacknowledged, waiting) = combine(&[Snapshot { may_be_stale: true, ..snapshot(7, &[(1, 4)]) }]);
+        assert_eq!((unacknowledged.len(), sequences(&waiting)), (0, vec![1]));
     }
 }

@@ -116,7 +116,7 @@ async fn a_client_resumes_at_gateways_without_a_replica() {
         let deliveries = next(&anna, expected.len()).await;
         assert_eq!(texts(&deliveries), expected, "round {round}");
         let last = deliveries.len() - 1;
-        deliveries[..last].iter().for_each(|delivery| assert!(anna.taken(delivery.number)));
+        deliveries[..last].iter().for_each(|delivery| assert!(anna.acknowledge(delivery.number)));
     }
 }
 
@@ -230,12 +230,7 @@ async fn a_message_that_only_a_replica_has_reaches_the_client() {
     let origin = Origin { publisher: there.node.node_id(), epoch: 1, sequence: 1 };
     let message = Arc::new(Routed::new("home.door".parse().unwrap(), Payload::new("open"), origin));
     let replica = there.sessions.known(&SessionName { user: "anna".into(), id: "a".into() }).unwrap();
-    replica.inherit(Incoming {
-        message,
-        quality: QoS::ExactlyOnce,
-        retain: false,
-        identifiers: Arc::default(),
-    });
+    replica.inherit(Incoming { message, qos: QoS::ExactlyOnce, retain: false, identifiers: Arc::default() });
     there.sessions.resynchronize(replica);
     wait_until("the message to be queued", || anna.session.state.lock().queue.len() == 1).await;
     assert_eq!(texts(&next(&anna, 1).await), ["open"]);
@@ -253,14 +248,14 @@ async fn a_client_resumes_at_another_gateway() {
         here.publish("home.door", &n.to_string(), QoS::ExactlyOnce).await;
     }
     let deliveries = next(&anna, 4).await;
-    assert!(anna.received(deliveries[0].number).await && anna.taken(deliveries[0].number));
+    assert!(anna.received(deliveries[0].number).await && anna.acknowledge(deliveries[0].number));
     assert!(anna.received(deliveries[1].number).await);
     let (again, resumed) = there.attach("a", persistent()).await;
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[1].number] });
     let rest = next(&again, 2).await;
     assert_eq!((texts(&rest), rest[0].packet()), (vec!["2", "3"], deliveries[2].packet()));
     assert!(!anna.is_current(), "it has one connection in the whole mesh");
-    rest.iter().for_each(|delivery| assert!(again.taken(delivery.number)));
+    rest.iter().for_each(|delivery| assert!(again.acknowledge(delivery.number)));
     here.publish("home.door", "4", QoS::AtLeastOnce).await;
     assert_eq!(texts(&next(&again, 1).await), ["4"]);
 }
@@ -336,7 +331,7 @@ async fn packet_identifiers_continue_at_a_gateway_without_a_replica() {
     anna.subscribe(wanted("home.#", QoS::ExactlyOnce)).await.unwrap();
     gateways[0].publish("home.door", "open", QoS::ExactlyOnce).await;
     let first = next(&anna, 1).await.remove(0);
-    assert!(anna.taken(first.number));
+    assert!(anna.acknowledge(first.number));
     let stranger = gateways.iter().find(|gateway| !gateway.knows("a")).unwrap();
     let (anna, _) = stranger.attach("a", persistent()).await;
     gateways[0].publish("home.door", "closed", QoS::ExactlyOnce).await;

@@ -35,7 +35,7 @@ pub(crate) struct Queue {
     plain: VecDeque<(u64, Delivery)>,
     /// Pending QoS 1 and 2 deliveries, with their arrival order.
     reliable: VecDeque<(u64, Delivery)>,
-    given: BTreeMap<u64, Given>,
+    unacknowledged: BTreeMap<u64, Unacknowledged>,
     out_of_turn: LazyBox<OutOfTurn>,
     /// Number of unacknowledged deliveries on this connection.
     in_flight: usize,
@@ -82,7 +82,7 @@ pub(crate) struct Limits {
 }
 
 #[derive(Debug)]
-struct Given {
+struct Unacknowledged {
     delivery: Delivery,
     /// Whether the client has received it, but not yet completed it.
     is_received: bool,
@@ -122,7 +122,7 @@ impl Queue {
             limits,
             plain: VecDeque::new(),
             reliable: VecDeque::new(),
-            given: BTreeMap::new(),
+            unacknowledged: BTreeMap::new(),
             out_of_turn: LazyBox::new(),
             in_flight: 0,
             last_number: 0,
@@ -159,12 +159,13 @@ impl Queue {
     /// [Identifies](SessionBacklog::identify) all QoS 1 and 2 messages, and returns the deliveries that have changed.
     pub(crate) fn identify(&mut self) -> Vec<SavedDelivery> {
         let Some(backlog) = &mut self.backlog else { return Vec::new() };
-        let given = self.given.values_mut().map(|it| (&mut it.delivery, it.is_received, it.is_counted));
+        let unacknowledged =
+            self.unacknowledged.values_mut().map(|it| (&mut it.delivery, it.is_received, it.is_counted));
         let first = self.out_of_turn.allocated().into_iter().flat_map(|it| &mut it.first);
         let first = first.map(|(_, delivery)| (delivery, false, false));
         let reliable = self.reliable.iter_mut().map(|(_, delivery)| (delivery, false, true));
         let mut changed = Vec::new();
-        for (delivery, is_received, is_counted) in given.chain(first).chain(reliable) {
+        for (delivery, is_received, is_counted) in unacknowledged.chain(first).chain(reliable) {
             if delivery.number > 0 && backlog.identify(&mut delivery.message) {
                 if is_counted {
                     // The copy has yet to be charged to the quota.
@@ -179,7 +180,7 @@ impl Queue {
 
     /// Returns the number of pending and unacknowledged messages, excluding pending retained values.
     pub(crate) fn len(&self) -> usize {
-        self.plain.len() + self.reliable.len() + self.given.len()
+        self.plain.len() + self.reliable.len() + self.unacknowledged.len()
     }
 
     /// Returns the number of unacknowledged deliveries on this connection.
@@ -231,7 +232,7 @@ impl Queue {
 
     /// Like [`push`](Self::push), with the given limits.
     pub(crate) fn offer(&mut self, incoming: Incoming, admission: Admission) -> Pushed {
-        let is_confirmed = incoming.quality != QoS::AtMostOnce;
+        let is_confirmed = incoming.qos != QoS::AtMostOnce;
         if is_confirmed && self.has_had(&incoming.message) {
             return Pushed::Known;
         }
@@ -266,9 +267,12 @@ impl Queue {
 
     /// Returns whether all retained values have been sent, and the unacknowledged ones take less than `bytes_max`.
     pub(crate) fn is_ready_for_retained(&self, bytes_max: usize) -> bool {
-        let retained = self.given.values().filter(|given| !given.is_counted);
+        let retained = self.unacknowledged.values().filter(|unacknowledged| !unacknowledged.is_counted);
         self.out_of_turn.first.is_empty()
-            && retained.map(|given| given.delivery.message.payload.bytes.len()).sum::<usize>() < bytes_max
+            && retained
+                .map(|unacknowledged| unacknowledged.delivery.message.payload.bytes.len())
+                .sum::<usize>()
+                < bytes_max
     }
 
     /// Removes the pending retained values of a subscription that is being replaced, and returns their numbers.
@@ -282,14 +286,14 @@ impl Queue {
     }
 
     fn number(&mut self, incoming: Incoming) -> Delivery {
-        let Incoming { message, quality, retain, identifiers } = incoming;
-        let is_confirmed = quality != QoS::AtMostOnce;
+        let Incoming { message, qos, retain, identifiers } = incoming;
+        let is_confirmed = qos != QoS::AtMostOnce;
         if let Some(backlog) = self.backlog.as_mut().filter(|_| is_confirmed) {
             backlog.entered_queue(message.key());
         }
         self.last_number += u64::from(is_confirmed);
         let number = if is_confirmed { self.last_number } else { 0 };
-        Delivery { number, message, quality, retain, repeated: false, identifiers }
+        Delivery { number, message, qos, retain, repeated: false, identifiers }
     }
 
     /// Appends up to `max` deliveries to `into`, in order, and returns their number. QoS 1 and 2 deliveries wait while
@@ -343,9 +347,9 @@ impl Queue {
     /// Returns whether the delivery with this number may be sent now.
     fn may_give(&self, number: u64) -> bool {
         // Deliveries in flight must not share a packet identifier.
-        let is_near = |(other, _): (&u64, &Given)| number.abs_diff(*other) < PACKETS;
-        let has_packet = self.given.first_key_value().is_none_or(is_near)
-            && self.given.last_key_value().is_none_or(is_near);
+        let is_near = |(other, _): (&u64, &Unacknowledged)| number.abs_diff(*other) < PACKETS;
+        let has_packet = self.unacknowledged.first_key_value().is_none_or(is_near)
+            && self.unacknowledged.last_key_value().is_none_or(is_near);
         let has_room = self.in_flight < usize::from(self.limits.in_flight)
             && self.last_before_gap.is_none_or(|last| number <= last);
         number == 0
@@ -359,8 +363,9 @@ impl Queue {
         if delivery.number > 0 {
             // Any later transmission is a duplicate.
             let again = Delivery { repeated: true, ..delivery.clone() };
-            let given = Given { delivery: again, is_received: false, is_current: true, is_counted };
-            self.given.insert(delivery.number, given);
+            let unacknowledged =
+                Unacknowledged { delivery: again, is_received: false, is_current: true, is_counted };
+            self.unacknowledged.insert(delivery.number, unacknowledged);
             self.in_flight += 1;
         }
         delivery
@@ -368,17 +373,20 @@ impl Queue {
 
     fn give_again(&mut self, number: u64) -> Option<Delivery> {
         self.out_of_turn.again.pop_front();
-        let given = self.given.get_mut(&number)?;
-        given.is_current = true;
+        let unacknowledged = self.unacknowledged.get_mut(&number)?;
+        unacknowledged.is_current = true;
         self.in_flight += 1;
-        let delivery = given.delivery.clone();
-        given.delivery.repeated = true;
+        let delivery = unacknowledged.delivery.clone();
+        unacknowledged.delivery.repeated = true;
         Some(delivery)
     }
 
     /// Returns the highest number among the queued deliveries that the client may have seen, or 0.
     pub(crate) fn sent_up_to(&self) -> u64 {
-        let mut sent = self.given.iter().filter(|(_, given)| given.delivery.repeated || given.is_received);
+        let mut sent = self
+            .unacknowledged
+            .iter()
+            .filter(|(_, unacknowledged)| unacknowledged.delivery.repeated || unacknowledged.is_received);
         sent.next_back().map_or(0, |(number, _)| *number)
     }
 
@@ -433,8 +441,13 @@ impl Queue {
             if let Some(backlog) = &mut self.backlog {
                 backlog.entered_queue(delivery.message.key());
             }
-            let given = Given { delivery, is_received, is_current: false, is_counted: true };
-            if let Some(replaced) = self.given.insert(number, given).filter(|given| given.is_counted) {
+            let unacknowledged =
+                Unacknowledged { delivery, is_received, is_current: false, is_counted: true };
+            if let Some(replaced) = self
+                .unacknowledged
+                .insert(number, unacknowledged)
+                .filter(|unacknowledged| unacknowledged.is_counted)
+            {
                 self.occupancy.remove(&replaced.delivery);
             }
             self.last_number = self.last_number.max(number.min(NUMBER_MAX));
@@ -443,17 +456,22 @@ impl Queue {
 
     /// Removes and returns all QoS 1 and 2 deliveries, sorted by delivery number.
     pub(crate) fn take_all(&mut self) -> Vec<SavedDelivery> {
-        let counted = self.given.values().filter(|given| given.is_counted).map(|given| &given.delivery);
+        let counted = self
+            .unacknowledged
+            .values()
+            .filter(|unacknowledged| unacknowledged.is_counted)
+            .map(|unacknowledged| &unacknowledged.delivery);
         for delivery in counted.chain(self.reliable.iter().map(|(_, delivery)| delivery)) {
             self.occupancy.remove(delivery);
         }
-        let given = std::mem::take(&mut self.given).into_values();
-        let given = given.map(|Given { delivery, is_received, .. }| SavedDelivery { delivery, is_received });
+        let unacknowledged = std::mem::take(&mut self.unacknowledged).into_values();
+        let unacknowledged = unacknowledged
+            .map(|Unacknowledged { delivery, is_received, .. }| SavedDelivery { delivery, is_received });
         let first = std::mem::take(&mut self.out_of_turn.first).into_iter().map(|(_, delivery)| delivery);
         let reliable = std::mem::take(&mut self.reliable).into_iter().map(|(_, delivery)| delivery);
         let waiting = first.chain(reliable).filter(|delivery| delivery.number > 0);
         let waiting = waiting.map(|delivery| SavedDelivery { delivery, is_received: false });
-        let mut all: Vec<SavedDelivery> = given.chain(waiting).collect();
+        let mut all: Vec<SavedDelivery> = unacknowledged.chain(waiting).collect();
         all.sort_by_key(|saved| saved.delivery.number);
         self.out_of_turn = LazyBox::new();
         all.iter().for_each(|saved| self.forget(&saved.delivery));
@@ -483,15 +501,16 @@ impl Queue {
                 stays
             });
         }
-        self.given.retain(|_, given| {
-            let stays = given.is_current || given.is_received || keep(&given.delivery);
-            if !stays && given.is_counted {
-                self.occupancy.remove(&given.delivery);
+        self.unacknowledged.retain(|_, unacknowledged| {
+            let stays =
+                unacknowledged.is_current || unacknowledged.is_received || keep(&unacknowledged.delivery);
+            if !stays && unacknowledged.is_counted {
+                self.occupancy.remove(&unacknowledged.delivery);
             }
             stays
         });
         if let Some(out_of_turn) = self.out_of_turn.allocated() {
-            out_of_turn.again.retain(|number| self.given.contains_key(number));
+            out_of_turn.again.retain(|number| self.unacknowledged.contains_key(number));
         }
         for delivery in discarded.iter().filter(|delivery| delivery.number > 0) {
             self.out_of_turn.unwritten.remove(&delivery.number);
@@ -509,17 +528,23 @@ impl Queue {
             self.occupancy.remove(&delivery);
             return Some(delivery);
         }
-        let given = self.given.iter().find(|(_, given)| given.delivery.message.key() == key);
-        let number = given.map(|(number, _)| *number)?;
-        self.taken(number)
+        let unacknowledged = self
+            .unacknowledged
+            .iter()
+            .find(|(_, unacknowledged)| unacknowledged.delivery.message.key() == key);
+        let number = unacknowledged.map(|(number, _)| *number)?;
+        self.acknowledge(number)
     }
 
     /// Returns all QoS 1 and 2 deliveries, each paired with a flag that is set if the client has received it.
     pub(crate) fn to_confirm(&self) -> impl Iterator<Item = (&Delivery, bool)> {
-        let given = self.given.values().map(|given| (&given.delivery, given.is_received));
+        let unacknowledged = self
+            .unacknowledged
+            .values()
+            .map(|unacknowledged| (&unacknowledged.delivery, unacknowledged.is_received));
         let first = self.out_of_turn.first.iter().map(|(_, delivery)| delivery);
         let waiting = first.chain(self.reliable.iter().map(|(_, delivery)| delivery));
-        given.chain(waiting.filter(|delivery| delivery.number > 0).map(|delivery| (delivery, false)))
+        unacknowledged.chain(waiting.filter(|delivery| delivery.number > 0).map(|delivery| (delivery, false)))
     }
 
     /// Returns the messages of all QoS 1 and 2 deliveries.
@@ -529,36 +554,36 @@ impl Queue {
 
     /// Marks all deliveries as unsent, because another gateway serves the client.
     pub(crate) fn recall(&mut self) {
-        for given in self.given.values_mut() {
-            given.is_received = false;
-            given.is_current = false;
-            given.delivery.repeated = false;
+        for unacknowledged in self.unacknowledged.values_mut() {
+            unacknowledged.is_received = false;
+            unacknowledged.is_current = false;
+            unacknowledged.delivery.repeated = false;
         }
         self.in_flight = 0;
     }
 
     /// Marks a delivery as received, so that it is not resent. Returns `false` if it is not in flight.
     pub(crate) fn received(&mut self, number: u64) -> bool {
-        let Some(given) = self.given.get_mut(&number) else { return false };
-        given.is_received = true;
-        if !given.is_current {
+        let Some(unacknowledged) = self.unacknowledged.get_mut(&number) else { return false };
+        unacknowledged.is_received = true;
+        if !unacknowledged.is_current {
             self.out_of_turn.again.retain(|again| *again != number);
         }
         true
     }
 
     /// Completes and returns a delivery, or returns `None` if it is not in flight.
-    pub(crate) fn taken(&mut self, number: u64) -> Option<Delivery> {
-        let given = self.given.remove(&number)?;
-        if given.is_counted {
-            self.occupancy.remove(&given.delivery);
+    pub(crate) fn acknowledge(&mut self, number: u64) -> Option<Delivery> {
+        let unacknowledged = self.unacknowledged.remove(&number)?;
+        if unacknowledged.is_counted {
+            self.occupancy.remove(&unacknowledged.delivery);
         }
-        self.in_flight -= usize::from(given.is_current);
-        if !given.is_current {
+        self.in_flight -= usize::from(unacknowledged.is_current);
+        if !unacknowledged.is_current {
             self.out_of_turn.again.retain(|again| *again != number);
         }
-        self.forget(&given.delivery);
-        Some(given.delivery)
+        self.forget(&unacknowledged.delivery);
+        Some(unacknowledged.delivery)
     }
 
     /// Records that a message has left the queue.
@@ -570,12 +595,12 @@ impl Queue {
 
     /// Returns the packet identifiers of the deliveries that were sent and are not completed.
     pub(crate) fn packets_in_use(&self) -> BTreeSet<u16> {
-        self.given.values().map(|given| given.delivery.packet()).collect()
+        self.unacknowledged.values().map(|unacknowledged| unacknowledged.delivery.packet()).collect()
     }
 
     /// Returns the numbers of the unacknowledged deliveries up to and including `number`.
-    pub(crate) fn given_up_to(&self, number: u64) -> Vec<u64> {
-        self.given.range(..=number).map(|(number, _)| *number).collect()
+    pub(crate) fn unacknowledged_up_to(&self, number: u64) -> Vec<u64> {
+        self.unacknowledged.range(..=number).map(|(number, _)| *number).collect()
     }
 
     /// Drops the QoS 0 deliveries, because the connection has ended.
@@ -598,9 +623,9 @@ impl Queue {
             out_of_turn.again.clear();
         }
         let mut received = Vec::new();
-        for (number, given) in &mut self.given {
-            given.is_current = false;
-            match given.is_received {
+        for (number, unacknowledged) in &mut self.unacknowledged {
+            unacknowledged.is_current = false;
+            match unacknowledged.is_received {
                 false => self.out_of_turn.again.push_back(*number),
                 true => received.push(*number),
             }

@@ -14,10 +14,10 @@ use crate::quota::{Quota, Resource};
 
 const LIMITS: Limits = Limits { messages: 1_000, bytes: 1_000_000, in_flight: 3 };
 
-fn incoming(n: usize, quality: QoS) -> Incoming {
+fn incoming(n: usize, qos: QoS) -> Incoming {
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence: n as u64 };
     let message = Arc::new(Routed::new("a".parse().unwrap(), Payload::new(n.to_string()), origin));
-    Incoming { message, quality, retain: false, identifiers: Arc::default() }
+    Incoming { message, qos, retain: false, identifiers: Arc::default() }
 }
 
 fn content(delivery: &Delivery) -> usize {
@@ -32,7 +32,7 @@ fn ordinary_deliveries_allocate_nothing_out_of_turn() {
     queue.push(incoming(1, QoS::AtLeastOnce));
     queue.discard(|_| false);
     assert_eq!(queue.next(&mut Vec::new(), 2), 1);
-    assert!(queue.taken(1).is_some());
+    assert!(queue.acknowledge(1).is_some());
     assert!(queue.out_of_turn.allocated().is_none());
 }
 
@@ -49,9 +49,9 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let quality = prop_oneof![Just(QoS::AtMostOnce), Just(QoS::AtLeastOnce), Just(QoS::ExactlyOnce)];
+    let qos = prop_oneof![Just(QoS::AtMostOnce), Just(QoS::AtLeastOnce), Just(QoS::ExactlyOnce)];
     let step = prop_oneof![
-        4 => quality.prop_map(Step::Push),
+        4 => qos.prop_map(Step::Push),
         3 => (1..5_usize).prop_map(Step::Give),
         3 => (0..5_usize).prop_map(Step::Confirm),
         1 => Just(Step::Attach),
@@ -70,24 +70,24 @@ struct Client {
 
 impl Client {
     fn take(&mut self, delivery: &Delivery) {
-        let is_new = delivery.quality != QoS::ExactlyOnce || self.packets.insert(delivery.packet());
+        let is_new = delivery.qos != QoS::ExactlyOnce || self.packets.insert(delivery.packet());
         if is_new {
-            self.taken.push((delivery.quality, content(delivery)));
+            self.taken.push((delivery.qos, content(delivery)));
         }
         if delivery.number > 0 {
-            self.open.push((delivery.number, delivery.quality, false));
+            self.open.push((delivery.number, delivery.qos, false));
         }
     }
 
     fn confirm(&mut self, at: usize, queue: &mut Queue) {
-        let Some((number, quality, is_received)) = self.open.get_mut(at) else { return };
-        if *quality == QoS::ExactlyOnce && !*is_received {
+        let Some((number, qos, is_received)) = self.open.get_mut(at) else { return };
+        if *qos == QoS::ExactlyOnce && !*is_received {
             assert!(queue.received(*number));
             *is_received = true;
             return;
         }
         self.packets.remove(&crate::delivery::packet_of(*number));
-        assert!(queue.taken(*number).is_some());
+        assert!(queue.acknowledge(*number).is_some());
         self.open.remove(at);
     }
 
@@ -103,8 +103,8 @@ impl Client {
         count
     }
 
-    fn of(&self, quality: QoS) -> Vec<usize> {
-        self.taken.iter().filter(|(taken, _)| *taken == quality).map(|(_, n)| *n).collect()
+    fn of(&self, qos: QoS) -> Vec<usize> {
+        self.taken.iter().filter(|(taken, _)| *taken == qos).map(|(_, n)| *n).collect()
     }
 }
 
@@ -116,10 +116,10 @@ proptest! {
         let mut pushed = Vec::new();
         for step in steps {
             match step {
-                Step::Push(quality) => {
-                    let is_queued = matches!(queue.push(incoming(pushed.len(), quality)), Pushed::Queued { .. });
+                Step::Push(qos) => {
+                    let is_queued = matches!(queue.push(incoming(pushed.len(), qos)), Pushed::Queued { .. });
                     prop_assert!(is_queued);
-                    pushed.push(quality);
+                    pushed.push(qos);
                 }
                 Step::Give(max) => _ = client.give(&mut queue, max),
                 Step::Confirm(at) => client.confirm(at, &mut queue),
@@ -146,8 +146,8 @@ proptest! {
 #[test]
 fn only_qos_0_messages_are_evicted() {
     let mut queue = Queue::new(Limits { messages: 3, ..LIMITS }, Occupancy::default());
-    for (n, quality) in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::AtMostOnce].into_iter().enumerate() {
-        assert!(matches!(queue.push(incoming(n, quality)), Pushed::Queued { evicted: 0, .. }));
+    for (n, qos) in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::AtMostOnce].into_iter().enumerate() {
+        assert!(matches!(queue.push(incoming(n, qos)), Pushed::Queued { evicted: 0, .. }));
     }
     assert_eq!(queue.push(incoming(3, QoS::AtLeastOnce)), Pushed::Queued { number: 2, evicted: 1 });
     assert_eq!(queue.push(incoming(4, QoS::AtLeastOnce)), Pushed::Queued { number: 3, evicted: 1 });
@@ -174,7 +174,7 @@ fn duplicates_are_dropped_while_in_the_history() {
     queue.next(&mut Vec::new(), 10);
     assert!(!push(1, &mut queue), "the client has it");
     for number in [1, 2] {
-        let message = queue.taken(number).unwrap().message.key();
+        let message = queue.acknowledge(number).unwrap().message.key();
         queue.note_done(message);
     }
     assert!(!push(0, &mut queue) && !push(1, &mut queue), "the client has completed them");
@@ -228,9 +228,9 @@ fn packet_identifiers_wrap_around_and_are_unique_in_flight() {
     let mut deliveries = Vec::new();
     assert_eq!(queue.next(&mut deliveries, 100_000), 65_535);
     assert_eq!(deliveries.iter().map(Delivery::packet).collect::<BTreeSet<_>>().len(), 65_535);
-    queue.taken(2);
+    queue.acknowledge(2);
     assert_eq!(queue.next(&mut deliveries, 1), 0, "the first one has the next identifier");
-    queue.taken(1);
+    queue.acknowledge(1);
     assert_eq!(queue.next(&mut deliveries, 10), 2);
     assert_eq!(deliveries.last().unwrap().packet(), 2);
 }
@@ -294,7 +294,7 @@ fn every_way_out_of_a_queue_frees_its_memory() {
         );
     }
     queue.next(&mut Vec::new(), 4);
-    assert!(queue.taken(1).is_some() && queue.taken(2).is_some());
+    assert!(queue.acknowledge(1).is_some() && queue.acknowledge(2).is_some());
     let discarded = queue.discard(|delivery| content(delivery) < 7);
     assert_eq!(discarded.iter().map(content).collect::<Vec<_>>(), [4, 6, 5], "3 is in flight");
     drop(discarded);

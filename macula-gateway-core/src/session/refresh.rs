@@ -82,7 +82,8 @@ impl Host {
             }
             self.record_baselines().await;
             if due.is_some_and(|due| due <= Instant::now()) {
-                let has_clients = self.all().iter().any(|session| session.state.lock().has_mqtt_client());
+                let has_clients =
+                    self.all().iter().any(|session| session.state.lock().presence.has_mqtt_client());
                 let is_complete = !has_clients || router.refresh().await;
                 due = (delay <= DELAY_MAX || !is_complete).then(|| Instant::now() + delay.min(DELAY_MAX));
                 delay = delay.saturating_mul(2);
@@ -126,12 +127,12 @@ impl Host {
         let mut missing: BTreeMap<Pattern, Vec<Arc<Session>>> = BTreeMap::new();
         for session in self.all() {
             let state = session.state.lock();
-            if !state.has_mqtt_client() || state.starts.is_waiting() {
+            if !state.presence.has_mqtt_client() || state.starts.is_waiting() {
                 continue;
             }
             for subscribed in state.subscriptions.values() {
-                if subscribed.wanted.group.is_none() && subscribed.looked_up_at < Some(recorded_since) {
-                    missing.entry(subscribed.wanted.pattern.clone()).or_default().push(session.clone());
+                if subscribed.subscription.group.is_none() && subscribed.looked_up_at < Some(recorded_since) {
+                    missing.entry(subscribed.subscription.pattern.clone()).or_default().push(session.clone());
                 }
             }
         }
@@ -159,17 +160,16 @@ impl Session {
         let looked_up_at =
             |pattern: &Pattern| state.subscriptions.get(&(pattern.clone(), None))?.looked_up_at;
         let latest = patterns.iter().filter_map(looked_up_at).max();
-        latest.filter(|_| state.has_mqtt_client() && !state.starts.is_waiting())
+        latest.filter(|_| state.presence.has_mqtt_client() && !state.starts.is_waiting())
     }
 }
 
 impl SessionState {
     /// Returns the will of a connected MQTT client, if it is retained.
     fn status_will(&self) -> Option<&Outgoing> {
-        self.will.as_ref().map(|will| &will.message).filter(|will| will.retain && self.has_mqtt_client())
-    }
-
-    const fn has_mqtt_client(&self) -> bool {
-        self.reconnects_on_loss && self.attachment.is_some()
+        self.will
+            .as_ref()
+            .map(|will| &will.message)
+            .filter(|will| will.retain && self.presence.has_mqtt_client())
     }
 }

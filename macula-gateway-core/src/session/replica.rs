@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+/// Number of times that [`STUCK_AFTER`] doubles while the oldest message stays the same.
+const STUCK_DOUBLINGS_MAX: u32 = 3;
+
 /// How long a replica's oldest message may stay queued before the replica is resynchronized with its owner.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
 
@@ -57,5 +60,47 @@ impl Replica {
         if let Some(number) = self.numbers.remove(&message) {
             self.received.remove(&number);
         }
+    }
+
+    /// Notes the key of the oldest queued message, and returns whether it is time to report that it has not left.
+    fn is_stuck_on(&mut self, oldest: Option<u64>) -> bool {
+        let Self { oldest: known, stuck_reports, .. } = self;
+        match known {
+            Some((known, since)) if Some(*known) == oldest => {
+                let delay = STUCK_AFTER * (1 << STUCK_DOUBLINGS_MAX.min(*stuck_reports));
+                let is_stuck = since.take_if(|since| since.elapsed() > delay).is_some();
+                *stuck_reports = stuck_reports.saturating_add(is_stuck.into());
+                is_stuck
+            }
+            known => {
+                *stuck_reports = 0;
+                *known = oldest.map(|oldest| (oldest, Some(Instant::now())));
+                false
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stuck_message_is_reported_again_only_after_progress_and_twice_the_time() {
+        let step = STUCK_AFTER + Duration::from_secs(1);
+        let mut replica = Replica::default();
+        assert!(!replica.is_stuck_on(Some(7)));
+        advance(step).await;
+        assert!(replica.is_stuck_on(Some(7)));
+        advance(10 * step).await;
+        assert!(!replica.is_stuck_on(Some(7)));
+
+        replica.watch_oldest();
+        advance(step).await;
+        assert!(!replica.is_stuck_on(Some(7)));
+        advance(step).await;
+        assert!(replica.is_stuck_on(Some(7)));
     }
 }

@@ -42,7 +42,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use note::{NamedClaim, Note, Of};
+pub(crate) use note::{NamedClaim, Note, WireName};
 pub(crate) use snapshot::{Numbered, Part, Snapshot, Summary};
 
 use self::contacts::Contacts;

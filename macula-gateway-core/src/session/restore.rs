@@ -13,11 +13,12 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Promise;
+use super::presence::Presence;
 use super::queue::Queue;
 use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::{Changes, Provenance};
-use crate::clock::{Moment, unix_millis};
+use crate::clock::unix_millis;
 use crate::delivery::{SessionId, SessionName, Subscription};
 use crate::legacy;
 use crate::protocol::{Claim, Completed, Decision, Ownership};
@@ -104,7 +105,7 @@ impl Sessions {
         state.ownership = Ownership::unconfirmed(record.claim(), record.is_copy);
         state.expires_after = expires_after;
         state.losses.total = record.dropped;
-        state.since = Moment::ago(away);
+        state.presence = Presence::offline_for(away);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         let provenance = if record.is_original { Provenance::Client } else { Provenance::Earlier };
         state.subscribe_as(&record, provenance, &mut Changes::default());
@@ -127,12 +128,12 @@ impl Sessions {
         }
         state.refill_from_spill();
         state.changed();
-        let wanted: Vec<Arc<Subscription>> =
-            state.subscriptions.values().map(|it| it.wanted.clone()).collect();
+        let subscriptions: Vec<Arc<Subscription>> =
+            state.subscriptions.values().map(|it| it.subscription.clone()).collect();
         drop(state);
         // Add routes now, because the durable subscription delivers its backlog before live subscriptions are
         // announced.
-        wanted.iter().for_each(|wanted| self.router().put(session.clone(), wanted));
+        subscriptions.iter().for_each(|subscription| self.router().put(session.clone(), subscription));
         self.host().add(session)
     }
 
@@ -204,21 +205,21 @@ impl Sessions {
         let mut tasks = JoinSet::new();
         let mut durable = Vec::new();
         for session in sessions {
-            let wanted: Vec<Arc<Subscription>> = {
+            let subscriptions: Vec<Arc<Subscription>> = {
                 let state = session.state.lock();
                 let missing = state.subscriptions.values().filter(|subscribed| subscribed.interest.is_none());
-                missing.map(|subscribed| subscribed.wanted.clone()).collect()
+                missing.map(|subscribed| subscribed.subscription.clone()).collect()
             };
-            for wanted in wanted {
-                if wanted.is_durable() && session.is_persistent() {
-                    durable.push(wanted.pattern.clone());
+            for subscription in subscriptions {
+                if subscription.is_durable() && session.is_persistent() {
+                    durable.push(subscription.pattern.clone());
                 }
                 // The semaphore is never closed.
                 let Ok(place) = places.clone().acquire_owned().await else { return };
                 let sessions = self.clone();
                 let session = session.clone();
                 tasks.spawn(boxed(async move {
-                    sessions.subscribe_again(&session, wanted).await;
+                    sessions.subscribe_again(&session, subscription).await;
                     drop(place);
                 }));
             }
@@ -226,27 +227,27 @@ impl Sessions {
         tokio::join!(tasks.join_all(), self.inbox().include(&durable));
     }
 
-    pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Subscription>) {
+    pub(super) async fn subscribe_again(&self, session: &Arc<Session>, subscription: Arc<Subscription>) {
         let rights = session.state.lock().permissions.rights.clone();
-        if rights.check_subscription(wanted.pattern.as_str()).is_err() {
+        if rights.check_subscription(subscription.pattern.as_str()).is_err() {
             // Skip the forbidden subscription. `enforce_policy` will remove it.
             return;
         }
-        if wanted.group.is_some() && !session.state.lock().ownership.is_owner() {
+        if subscription.group.is_some() && !session.state.lock().ownership.is_owner() {
             // Only the owner joins shared subscriptions, and it may already have joined for this session.
             return;
         }
         // Add the route first, so that the earliest messages have a recipient.
-        self.router().put(session.clone(), &wanted);
+        self.router().put(session.clone(), &subscription);
         let interest = loop {
-            match self.router().subscribe(session.clone(), &wanted).await {
+            match self.router().subscribe(session.clone(), &subscription).await {
                 Ok(interest) => break interest,
                 // Retry, since unreachable nodes eventually recover or are declared dead.
                 Err(Error::Subscribe(SubscribeError::Directory(DirectoryError::Unreachable { .. }))) => {
                     tokio::time::sleep(RETRY).await;
                 }
                 Err(error) => {
-                    let pattern = &wanted.pattern;
+                    let pattern = &subscription.pattern;
                     tracing::warn!(%pattern, %error, "could not restore a subscription of an offline client");
                     return;
                 }
@@ -254,21 +255,21 @@ impl Sessions {
         };
         let mut state = session.state.lock();
         // A gateway that has lost the session meanwhile would take the group's messages for a client that is elsewhere.
-        let is_wanted = wanted.group.is_none() || state.ownership.is_owner();
-        match state.subscriptions.get_mut(&wanted.place()).filter(|_| is_wanted) {
-            Some(subscribed) if Arc::ptr_eq(&subscribed.wanted, &wanted) => {
+        let is_wanted = subscription.group.is_none() || state.ownership.is_owner();
+        match state.subscriptions.get_mut(&subscription.place()).filter(|_| is_wanted) {
+            Some(subscribed) if Arc::ptr_eq(&subscribed.subscription, &subscription) => {
                 subscribed.interest = Some(interest);
             }
             // The subscription was replaced in the meantime, so route the replacement instead.
             Some(subscribed) => {
-                if subscribed.interest.is_none() && wanted.group.is_none() {
+                if subscribed.interest.is_none() && subscription.group.is_none() {
                     subscribed.interest = Some(interest);
                 }
-                self.router().put(session.clone(), &subscribed.wanted);
+                self.router().put(session.clone(), &subscribed.subscription);
             }
             None => {
                 drop(state);
-                self.router().unsubscribe(session.id, &wanted, Some(interest));
+                self.router().unsubscribe(session.id, &subscription, Some(interest));
             }
         }
     }

@@ -79,7 +79,7 @@ impl Sessions {
     /// It gets no further messages on forbidden topics meanwhile.
     pub(super) fn enforce_policy(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
-        if state.attachment.is_none() && state.is_persistent() && !state.subscriptions.has_groups() {
+        if state.presence.is_offline() && state.is_persistent() && !state.subscriptions.has_groups() {
             let SessionState { permissions, subscriptions, .. } = &mut *state;
             permissions.park_if_forbidden(subscriptions.keys().map(|(pattern, _)| pattern));
             return;
@@ -89,9 +89,9 @@ impl Sessions {
         let discarded = state.discard_forbidden_messages(&ended);
         drop(state);
         let user = session.name.user.escape_debug();
-        for Subscribed { wanted, interest, .. } in ended {
-            tracing::warn!(%user, pattern = %wanted.pattern, "ended a client's subscription that the policy forbids");
-            self.router().unsubscribe(session.id, &wanted, interest);
+        for Subscribed { subscription, interest, .. } in ended {
+            tracing::warn!(%user, pattern = %subscription.pattern, "ended a client's subscription that the policy forbids");
+            self.router().unsubscribe(session.id, &subscription, interest);
         }
         if !discarded.is_empty() {
             tracing::warn!(%user, messages = discarded.len(), "discarded queued messages that the policy forbids");
@@ -121,17 +121,17 @@ impl SessionState {
         let mut ended = Vec::new();
         for (place, error) in forbidden {
             let Some(subscribed) = self.unsubscribe(&place) else { continue };
-            self.notify_subscription(&subscribed.wanted, true);
+            self.notify_subscription(&subscribed.subscription, true);
             // Do not notify persistent sessions. They are MQTT-only, and MQTT has no packet for a revoked subscription.
             if self.promise != Promise::Written {
-                let identifier = subscribed.wanted.identifier;
+                let identifier = subscribed.subscription.identifier;
                 let withdrawn = Withdrawn { pattern: place.0.clone(), identifier, error };
                 self.pending.withdrawn.insert(place, withdrawn);
             }
             ended.push(subscribed);
         }
-        if let Some(attachment) = self.attachment.as_ref().filter(|_| !ended.is_empty()) {
-            attachment.has_withdrawn.notify_one();
+        if !ended.is_empty() {
+            self.presence.notify_withdrawal();
         }
         ended
     }
@@ -139,7 +139,7 @@ impl SessionState {
     /// Discards the messages that the user may not read, and those that only the `ended` subscriptions match.
     fn discard_forbidden_messages(&mut self, ended: &[Subscribed]) -> Vec<Delivery> {
         let is_forbidden = |topic: &Name| {
-            let matches = |subscribed: &Subscribed| subscribed.wanted.pattern.matches(topic);
+            let matches = |subscribed: &Subscribed| subscribed.subscription.pattern.matches(topic);
             !self.permissions.rights.may_deliver(topic)
                 || (ended.iter().any(matches) && !self.subscriptions.values().any(matches))
         };

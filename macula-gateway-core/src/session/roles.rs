@@ -67,12 +67,12 @@ impl Subscriber for Session {
         self.load()
     }
 
-    fn announced_bytes(&self, wanted: &Subscription) -> Option<usize> {
-        self.announced_bytes(wanted)
+    fn announced_bytes(&self, subscription: &Subscription) -> Option<usize> {
+        self.announced_bytes(subscription)
     }
 
-    fn has_durable_group(&self, wanted: &Subscription) -> bool {
-        self.has_durable_group(wanted)
+    fn has_durable_group(&self, subscription: &Subscription) -> bool {
+        self.has_durable_group(subscription)
     }
 
     fn last_lookup(&self, patterns: &BTreeSet<Pattern>) -> Option<Instant> {

@@ -16,10 +16,10 @@ use super::host::Host;
 use super::inbox::Inbox;
 use super::lookups::Lookups;
 use super::moves::Moves;
-use super::state::{Attachment, Session, SessionState};
+use super::presence::Attachment;
+use super::state::{Session, SessionState};
 use super::subscriptions::Subscribed;
 use super::wills::Wills;
-use crate::clock::Moment;
 use crate::delivery::SessionName;
 use crate::quota::Quotas;
 use crate::router::Router;
@@ -137,11 +137,9 @@ impl Sessions {
     /// Detaches a connection, and ends its session or starts the expiry timer.
     pub(super) fn detach(&self, session: &Arc<Session>, attachment: &Arc<Attachment>) {
         let mut state = session.state.lock();
-        if !state.is_of(attachment) {
+        if !state.presence.detach(attachment) {
             return;
         }
-        state.attachment = None;
-        state.since = Moment::now();
         state.queue.detach();
         if state.is_will_due() {
             self.release_will(session, &mut state);
@@ -223,8 +221,8 @@ impl Sessions {
         let subscriptions = std::mem::take(&mut state.subscriptions);
         let timer = state.timer.take();
         drop(state);
-        for Subscribed { wanted, interest, .. } in subscriptions.into_values() {
-            self.router().unsubscribe(session.id, &wanted, interest);
+        for Subscribed { subscription, interest, .. } in subscriptions.into_values() {
+            self.router().unsubscribe(session.id, &subscription, interest);
         }
         self.host().pass_on(unconfirmed);
         drop(timer);

@@ -48,8 +48,8 @@ impl Gateway {
         self.sessions.attach_with(&self.rights(), name, options).await
     }
 
-    async fn publish(&self, topic: &str, payload: &str, quality: QoS) -> Reached {
-        publish(&self.node, &self.rights(), outgoing(topic, payload, quality), None).await.unwrap()
+    async fn publish(&self, topic: &str, payload: &str, qos: QoS) -> Reached {
+        publish(&self.node, &self.rights(), outgoing(topic, payload, qos), None).await.unwrap()
     }
 
     async fn stop(self) {
@@ -58,10 +58,10 @@ impl Gateway {
     }
 }
 
-fn outgoing(topic: &str, payload: &str, quality: QoS) -> Outgoing {
+fn outgoing(topic: &str, payload: &str, qos: QoS) -> Outgoing {
     let topic = topic.parse().unwrap();
     let payload = Payload::new(payload.to_owned());
-    Outgoing { topic, payload, retain: false, lifetime: None, quality, session: None, turn: Turn::default() }
+    Outgoing { topic, payload, retain: false, lifetime: None, qos, session: None, turn: Turn::default() }
 }
 
 fn brief() -> SessionOptions {
@@ -78,12 +78,12 @@ fn persistent() -> SessionOptions {
     SessionOptions { expires_after: Duration::from_secs(3_600), promise: Promise::Written, ..brief() }
 }
 
-fn wanted(pattern: &str, quality: QoS) -> Subscription {
+fn wanted(pattern: &str, qos: QoS) -> Subscription {
     Subscription {
         pattern: pattern.parse().unwrap(),
         group: None,
-        quality,
-        raises_quality: false,
+        qos,
+        raises_qos: false,
         no_local: false,
         retained: RetainedWanted::Always,
         keeps_retain_flag: false,
@@ -146,7 +146,7 @@ async fn an_ordinary_session_allocates_no_optional_state() {
     let (anna, _) = gateway.attach("a", brief()).await;
     anna.subscribe(wanted("lamp", QoS::AtLeastOnce)).await.unwrap();
     gateway.publish("lamp", "on", QoS::AtLeastOnce).await;
-    assert!(anna.taken(next(&anna, 1).await[0].number));
+    assert!(anna.acknowledge(next(&anna, 1).await[0].number));
 
     let mut state = anna.session.state.lock();
     assert!(state.starts.allocated().is_none());
@@ -171,20 +171,17 @@ async fn a_message_comes_once_with_the_highest_quality_and_all_identifiers() {
     let gateway = Gateway::new().await;
     let (anna, resumed) = gateway.attach("a", brief()).await;
     assert_eq!(resumed, Resumed::default());
-    for (pattern, quality, identifier) in
+    for (pattern, qos, identifier) in
         [("home.#", QoS::AtMostOnce, 1), ("home.*.light", QoS::AtLeastOnce, 2), ("#", QoS::AtMostOnce, 3)]
     {
-        anna.subscribe(Subscription { identifier: Some(identifier), ..wanted(pattern, quality) })
-            .await
-            .unwrap();
+        anna.subscribe(Subscription { identifier: Some(identifier), ..wanted(pattern, qos) }).await.unwrap();
     }
     gateway.publish("-_24SYS.load", "hidden", QoS::AtMostOnce).await;
     let reached = gateway.publish("home.kitchen.light", "on", QoS::AtLeastOnce).await;
     assert_eq!(reached, Reached { recipients: 1, ..Reached::default() });
     gateway.publish("home.door", "open", QoS::ExactlyOnce).await;
     let deliveries = next(&anna, 2).await;
-    let seen: Vec<_> =
-        deliveries.iter().map(|delivery| (delivery.quality, &delivery.identifiers[..])).collect();
+    let seen: Vec<_> = deliveries.iter().map(|delivery| (delivery.qos, &delivery.identifiers[..])).collect();
     assert_eq!(seen, [(QoS::AtLeastOnce, &[1, 2, 3][..]), (QoS::AtMostOnce, &[1, 3])]);
     assert_eq!(texts(&deliveries), ["on", "open"]);
     assert!(anna.unsubscribe(&"home.#".parse().unwrap(), None));
@@ -312,7 +309,7 @@ async fn acknowledged_messages_of_a_persistent_session_survive_a_restart() {
     assert_ne!(exchange(anna.begin(9, true)).id(0), released.id(0), "that is another message");
     let deliveries = next(&anna, 3).await;
     assert_eq!(texts(&deliveries), ["1", "2", "3"]);
-    deliveries.iter().for_each(|delivery| assert!(anna.taken(delivery.number)));
+    deliveries.iter().for_each(|delivery| assert!(anna.acknowledge(delivery.number)));
     // The subscription is restored too.
     while gateway.publish("home.door", "4", QoS::AtLeastOnce).await.recipients == 0 {}
     assert_eq!(texts(&next(&anna, 1).await), ["4"]);
@@ -335,7 +332,7 @@ async fn a_republished_message_is_delivered_once_even_after_a_restart() {
     }
     let deliveries = next(&anna, 2).await;
     assert_eq!(texts(&deliveries), ["taken", "waits"]);
-    assert!(anna.received(deliveries[0].number).await && anna.taken(deliveries[0].number));
+    assert!(anna.received(deliveries[0].number).await && anna.acknowledge(deliveries[0].number));
     anna.persisted().await;
     drop(anna);
     gateway.stop().await;
@@ -491,7 +488,7 @@ async fn a_message_that_the_router_drops_is_refused_and_its_subscribers_are_disc
     gateway.publish("alarm", "first", QoS::AtLeastOnce).await;
     gateway.publish("bulk", "first", QoS::AtLeastOnce).await;
     let first = next(&affected, 1).await;
-    affected.taken(first[0].number);
+    affected.acknowledge(first[0].number);
 
     let rights = gateway.rights();
     let alarm = gateway.sessions.host().publish(&rights, outgoing("alarm", "lost", QoS::AtLeastOnce));

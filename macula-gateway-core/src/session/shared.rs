@@ -3,7 +3,7 @@
 //! The messages travel through the mesh queue group, so a member on any node can take them. An offline member keeps
 //! each message until another one has acknowledged it. QoS 2 messages stay with their member (MQTT 5, section 4.8.2).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::Promise;
 use super::host::Host;
 use super::state::{Session, SessionState};
 use crate::delivery::{Delivery, SessionName};
-use crate::message::{CONNECTED_ONLY, QUALITY, Routed};
+use crate::message::{CONNECTED_ONLY, QOS_HEADER, Routed};
 use crate::namespace::Namespace;
 use crate::router::redeliver;
 
@@ -79,7 +79,7 @@ impl Host {
         for session in self.all() {
             let state = session.state.lock();
             if state.is_absent() && state.queue.len() > 0 && state.subscriptions.has_groups() {
-                for group in state.waiting_groups() {
+                for group in state.subscriptions.waiting_groups(&state.queue) {
                     members.entry(group).or_default().push(session.clone());
                 }
             }
@@ -193,7 +193,7 @@ fn outgoing(namespace: &Namespace, message: &Routed, eligible: Eligible) -> Opti
     let mut payload = message.payload.clone();
     let topic = namespace.export(message.topic.clone(), &mut payload).ok()?;
     if eligible == Eligible::Connected {
-        payload = payload.header(QUALITY, CONNECTED_ONLY);
+        payload = payload.header(QOS_HEADER, CONNECTED_ONLY);
     }
     // An id lets a node recognize a message whose acknowledgement was lost.
     let identified = payload.clone().id(&format!("passed-{:x}", message.key()));
@@ -207,7 +207,7 @@ impl Session {
     }
 
     pub(crate) fn is_connected(&self) -> bool {
-        self.state.lock().attachment.is_some()
+        self.state.lock().presence.is_connected()
     }
 }
 
@@ -234,19 +234,10 @@ impl SessionState {
 
     /// Returns whether this gateway owns the session, and its client has been offline for a while.
     fn is_absent(&self) -> bool {
-        self.attachment.is_none()
+        self.presence.is_offline()
             && self.is_persistent()
             && self.ownership.is_owner()
-            && self.since.elapsed() >= RECONNECT_GRACE_PERIOD
-    }
-
-    /// Returns the session's groups that have messages to offer.
-    fn waiting_groups(&self) -> Vec<Group> {
-        let deliveries = self.queue.to_confirm().map(|(delivery, _)| delivery);
-        let waiting: BTreeSet<Group> =
-            deliveries.filter_map(|delivery| self.subscriptions.group_to_pass_to(delivery)).collect();
-        let groups = self.subscriptions.values().filter_map(|it| it.wanted.durable_group());
-        groups.map(|(group, _)| group).filter(|group| waiting.contains(group)).collect()
+            && self.presence.elapsed() >= RECONNECT_GRACE_PERIOD
     }
 
     /// Returns the oldest `count` messages to offer to `group`.

@@ -19,10 +19,12 @@ mod driver;
 
 use std::ops::Range;
 
+use super::queue::Queue;
 use super::stored::Stored;
+use crate::delivery::Incoming;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
-use crate::store::{SessionWriter, SpillOffset};
+use crate::store::{Receipt, SessionWriter, SpillEntry, SpillOffset};
 
 /// The part of a session's queue that is only on disk.
 #[derive(Debug)]
@@ -151,5 +153,26 @@ impl Spill {
         if let Some(writer) = stored.writer.as_ref().filter(|_| !self.is_empty()) {
             self.consume(self.cursor.entries.end, writer);
         }
+    }
+
+    /// Inserts a message before all others in a paused spill, and returns whether there was room. `transferred` is the size of
+    /// the transfer's earlier messages, or `None` to ignore the quota.
+    pub(super) fn prepend(
+        &mut self,
+        queue: &mut Queue,
+        stored: &Stored,
+        mut incoming: Incoming,
+        transferred: Option<u64>,
+    ) -> bool {
+        queue.remember().identify(&mut incoming.message);
+        let entry = SpillEntry::new(incoming.clone());
+        let has_quota = transferred.is_none_or(|bytes| self.admit_transferred(bytes, entry.size() as u64));
+        let offset = self.cursor.entries.start.before(entry.size()).filter(|_| has_quota);
+        let Some((offset, writer)) = offset.zip(stored.writer.as_ref()) else { return false };
+        self.cursor.entries.start = offset;
+        self.charge.set(self.bytes());
+        writer.spill(offset, entry, Receipt::Publisher(None));
+        queue.remember().spilled(&incoming.message);
+        true
     }
 }

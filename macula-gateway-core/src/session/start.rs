@@ -142,16 +142,16 @@ impl Starts {
             overtaken.contains(&value.topic)
                 || self.waiting.iter().any(|it| id <= it.latest && brings(&it.held.message, value))
         };
-        let (left_out, given): (Vec<usize>, Vec<usize>) =
+        let (left_out, to_send): (Vec<usize>, Vec<usize>) =
             (0..values.len()).partition(|at| is_brought(&values[*at]));
-        if !given.is_empty() {
+        if !to_send.is_empty() {
             self.delivered.push(DeliveredValues { at: Instant::now(), values: values.clone(), left_out });
         }
         let (waiting, released): (Vec<_>, Vec<_>) = std::mem::take(&mut self.waiting)
             .into_iter()
             .partition(|it| self.begun.iter().any(|start| it.waits_for(start)));
         self.waiting = waiting;
-        (given, released.into_iter().map(|it| it.held).collect())
+        (to_send, released.into_iter().map(|it| it.held).collect())
     }
 }
 

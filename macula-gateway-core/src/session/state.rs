@@ -11,19 +11,19 @@ use macula::pubsub::spelling::Spelling;
 use macula::{Message, Name, NodeId};
 use macula_mqtt::QoS;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::deferred::DeferredValues;
 use super::permissions::Permissions;
-use super::queue::{Admission, Pushed, Queue};
+use super::presence::Presence;
+use super::queue::{Pushed, Queue};
 use super::replica::Replica;
 use super::spill::Spill;
 use super::start::{Held, StartId, Starts};
 use super::stored::Stored;
 use super::subscriptions::{Subscribed, Subscriptions};
 use super::types::{Promise, SessionInfo, Withdrawn};
-use crate::clock::{Moment, unix_millis};
+use crate::clock::unix_millis;
 use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
 use crate::exchanges::{Exchange, Exchanges};
 use crate::lazy_box::{Empty, LazyBox};
@@ -33,7 +33,7 @@ use crate::protocol::{Claim, Ownership, Revisions};
 use crate::publish::Will;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
-use crate::session::replication::{Note, Of, Replication};
+use crate::session::replication::{Note, Replication, WireName};
 use crate::store::{Receipt, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
 
@@ -74,16 +74,12 @@ pub(super) struct SessionState {
     pub(super) will: Option<Box<Will>>,
     /// The task that publishes the will and expires the session.
     pub(super) timer: Option<AbortOnDropHandle<()>>,
-    pub(super) attachment: Option<Arc<Attachment>>,
-    /// The time at which the client last connected or disconnected.
-    pub(super) since: Moment,
-    pub(super) losses: Losses,
-    /// Highest delivery number that is considered acknowledged.
-    pub(super) last_taken: u64,
-    /// Whether closing the connection is the only way to notify the client of a lost message.
-    pub(super) reconnects_on_loss: bool,
+    pub(super) presence: Presence,
     /// Whether the client has been too slow to [make room](Session::make_room), and has not emptied its queue since.
     pub(super) is_slow: bool,
+    pub(super) losses: Losses,
+    /// Highest delivery number that is considered acknowledged.
+    pub(super) last_acknowledged: u64,
     /// Whether the client has discarded its earlier messages since this process began, including any unclaimed ones.
     pub(super) has_started_clean: bool,
 }
@@ -123,7 +119,7 @@ pub(super) struct Pending {
     pub(super) transfers: Option<Arc<tokio::sync::Mutex<()>>>,
     /// The gateways whose spills precede this one's, until they have been fetched.
     pub(super) fetching_from: Vec<NodeId>,
-    /// The first order whose adopted backlogs have all of the session's topics.
+    /// The first ADOPT directive whose adopted backlogs have all of the session's topics.
     pub(super) first_adoption: u64,
     /// Subscriptions that the policy ended, until the client is notified.
     pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
@@ -145,15 +141,6 @@ impl Empty for Pending {
         to_release: Vec::new(),
         own: VecDeque::new(),
     };
-}
-
-/// Signals from a session to its connection.
-#[derive(Debug, Default)]
-pub(super) struct Attachment {
-    /// Signals a delivery, or a packet identifier to release.
-    pub(super) filled: Notify,
-    /// Signals a withdrawn subscription.
-    pub(super) has_withdrawn: Notify,
 }
 
 impl Session {
@@ -189,11 +176,9 @@ impl Session {
             expires_after: Duration::ZERO,
             will: None,
             timer: None,
-            attachment: None,
-            since: Moment::now(),
+            presence: Presence::offline_for(Duration::ZERO),
             losses: Losses::default(),
-            last_taken: 0,
-            reconnects_on_loss: false,
+            last_acknowledged: 0,
             is_slow: false,
             has_started_clean: false,
         };
@@ -208,7 +193,7 @@ impl Session {
         }
         if state.permissions.may_read(&message.topic) {
             state.take(incoming, message);
-            state.wake();
+            state.presence.wake();
         }
     }
 
@@ -229,7 +214,7 @@ impl Session {
                 }
             }
         }
-        state.wake();
+        state.presence.wake();
     }
 
     /// Returns the subscriptions to store.
@@ -252,14 +237,14 @@ impl Session {
     pub(super) fn replicated(&self, number: u64) {
         let mut state = self.state.lock();
         state.queue.replicated(number);
-        state.wake();
+        state.presence.wake();
     }
 
     /// Releases a delivery that is now on disk.
     pub(crate) fn written(&self, number: u64) {
         let mut state = self.state.lock();
         state.queue.written(number);
-        state.wake();
+        state.presence.wake();
     }
 
     /// Records that a client's message was published, so that it need not be republished even if this gateway fails.
@@ -277,8 +262,8 @@ impl Session {
         let state = self.state.lock();
         SessionInfo {
             name: self.name.clone(),
-            is_attached: state.attachment.is_some(),
-            since: state.since.elapsed(),
+            is_attached: state.presence.is_connected(),
+            since: state.presence.elapsed(),
             queued: state.backlog(),
             queued_bytes: state.queue.bytes() as u64 + state.spill.bytes(),
             dropped: state.losses.total.saturating_add(state.losses.missed),
@@ -290,27 +275,27 @@ impl Session {
     /// length. Lower is better.
     pub fn load(&self) -> (bool, bool, usize) {
         let state = self.state.lock();
-        (!state.queue.has_room(0), state.attachment.is_none(), state.queue.len())
+        (!state.queue.has_room(0), state.presence.is_offline(), state.queue.len())
     }
 
     /// Queues a subscription's retained values, followed by the messages that were held during the lookup.
-    pub(super) fn start(&self, start: StartId, wanted: &Subscription, found: &RetainedValues) {
+    pub(super) fn start(&self, start: StartId, subscription: &Subscription, found: &RetainedValues) {
         let mut state = self.state.lock();
-        let (given, held) = state.end_lookup(start, &found.marks);
-        state.subscriptions.set_looked_up(&wanted.pattern, found.looked_up_at);
+        let (to_send, held) = state.end_lookup(start, &found.marks);
+        state.subscriptions.set_looked_up(&subscription.pattern, found.looked_up_at);
         // Drop the previous subscription's pending values, or a client could grow the queue by resubscribing
         // without acknowledging.
-        for number in state.queue.drop_retained(&wanted.pattern) {
-            state.stored.writer.iter().for_each(|writer| writer.taken(number));
+        for number in state.queue.drop_retained(&subscription.pattern) {
+            state.stored.writer.iter().for_each(|writer| writer.dequeued(number));
         }
-        for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
-            state.queue_retained(wanted, message.clone(), *quality);
+        for (message, qos) in to_send.into_iter().map(|at| &found.values[at]) {
+            state.queue_retained(subscription, message.clone(), *qos);
         }
-        state.defer(&wanted.pattern, &found.deferred);
+        state.defer(&subscription.pattern, &found.deferred);
         for Held { incoming, message } in held {
             state.enqueue(incoming, &message);
         }
-        state.wake();
+        state.presence.wake();
     }
 
     /// Records a message that the session publishes, if a `no_local` subscription has to filter it out.
@@ -333,28 +318,12 @@ impl SessionState {
 
     /// Returns whether the session has ended with its connection, and remains only to publish a restored will.
     pub(super) fn is_will_only(&self) -> bool {
-        self.expires_after.is_zero() && self.attachment.is_none() && self.ownership.follows().is_none()
+        self.expires_after.is_zero() && self.presence.is_offline() && self.ownership.follows().is_none()
     }
 
     /// Returns whether there is a will to publish as soon as the connection ends.
     pub(super) fn is_will_due(&self) -> bool {
         self.will.as_ref().is_some_and(|will| will.delay.is_zero() || self.expires_after.is_zero())
-    }
-
-    /// Disconnects the client once it has received the messages queued before the lost one.
-    pub(super) fn missed_message(&mut self) {
-        if self.reconnects_on_loss && self.attachment.is_some() {
-            self.queue.mark_gap();
-            self.wake();
-        }
-    }
-
-    /// Disconnects a connected client immediately.
-    pub(super) fn force_reconnect(&mut self) {
-        if self.reconnects_on_loss && self.attachment.is_some() {
-            self.queue.interrupt();
-            self.wake();
-        }
     }
 
     /// Adds to the completed spans, in memory and on disk.
@@ -399,7 +368,7 @@ impl SessionState {
     /// Returns the session's record without its subscriptions.
     pub(super) fn head(&self) -> SavedSession {
         let away_since =
-            self.attachment.is_none().then(|| unix_millis().saturating_sub(millis(self.since.elapsed())));
+            self.presence.is_offline().then(|| unix_millis().saturating_sub(millis(self.presence.elapsed())));
         let Claim { epoch, inherited_from, home, clean_start, revision, is_original } =
             self.ownership.claim();
         SavedSession {
@@ -420,7 +389,7 @@ impl SessionState {
             has_messages: self.backlog() > 0,
             dropped: self.losses.total,
             away_since,
-            sent_up_to: (self.attachment.is_none() && !self.ownership.is_copy())
+            sent_up_to: (self.presence.is_offline() && !self.ownership.is_copy())
                 .then(|| self.queue.sent_up_to()),
             subscriptions: Vec::new(),
             will: self.will.as_deref().map(SavedWill::of),
@@ -428,10 +397,6 @@ impl SessionState {
             credential: None,
             fetching_from: Vec::new(),
         }
-    }
-
-    pub(super) const fn admission(&self) -> Admission {
-        if self.attachment.is_some() { Admission::Connected } else { Admission::Offline }
     }
 
     pub(super) fn take(&mut self, incoming: Incoming, message: &Message) {
@@ -443,7 +408,7 @@ impl SessionState {
             observed.acknowledge();
             return self.take(incoming, &observed);
         }
-        let keeps_order = self.starts.held() > 0 && incoming.quality > QoS::AtMostOnce;
+        let keeps_order = self.starts.held() > 0 && incoming.qos > QoS::AtMostOnce;
         if !keeps_order && !self.starts.holds(&message.topic) {
             self.enqueue(incoming, message);
         } else if self.can_hold() {
@@ -459,7 +424,7 @@ impl SessionState {
         for Held { incoming, message } in self.starts.allocated().map(Starts::release).unwrap_or_default() {
             self.enqueue(incoming, &message);
         }
-        self.wake();
+        self.presence.wake();
     }
 
     /// Returns whether another message can wait for a lookup of retained values.
@@ -476,15 +441,15 @@ impl SessionState {
         ended
     }
 
-    /// Queues a retained value that was published at `quality`.
-    pub(super) fn queue_retained(&mut self, wanted: &Subscription, message: Arc<Routed>, quality: QoS) {
+    /// Queues a retained value that was published at `qos`.
+    pub(super) fn queue_retained(&mut self, subscription: &Subscription, message: Arc<Routed>, qos: QoS) {
         if !self.permissions.may_read(&message.topic) {
             return;
         }
         let identifiers =
-            wanted.identifier.map_or_else(Arc::default, |identifier| Arc::from(vec![identifier]));
-        let value = Incoming { message, quality: wanted.quality_of(quality), retain: true, identifiers };
-        let delivery = self.queue.push_retained(&wanted.pattern, value).clone();
+            subscription.identifier.map_or_else(Arc::default, |identifier| Arc::from(vec![identifier]));
+        let value = Incoming { message, qos: subscription.qos_of(qos), retain: true, identifiers };
+        let delivery = self.queue.push_retained(&subscription.pattern, value).clone();
         if let Some(writer) = self.stored.writer.as_ref().filter(|_| delivery.number > 0) {
             writer.queued(delivery, Receipt::Publisher(None), None);
         }
@@ -500,20 +465,19 @@ impl SessionState {
         if let Some(deferred) = self.deferred.allocated() {
             deferred.supersede(&message.topic);
         }
-        if self.attachment.is_none() && incoming.quality == QoS::AtMostOnce {
+        if self.presence.is_offline() && incoming.qos == QoS::AtMostOnce {
             return;
         }
-        let quality = incoming.quality;
+        let qos = incoming.qos;
         // Another member of a shared subscription may take a message that is declined.
-        let may_spill = self.stored.writer.is_some()
-            && quality > QoS::AtMostOnce
-            && incoming.message.mesh_group().is_none();
+        let may_spill =
+            self.stored.writer.is_some() && qos > QoS::AtMostOnce && incoming.message.mesh_group().is_none();
         let is_shared = incoming.message.mesh_group().is_some();
         let spare = may_spill.then(|| incoming.clone());
         let pushed = match may_spill && (self.spill.is_in_use() || self.is_short_of_disk()) {
             true if self.queue.remember().lacks(&incoming.message) => Pushed::Refused,
             true => Pushed::Known,
-            false => self.queue.offer(incoming, self.admission()),
+            false => self.queue.offer(incoming, self.presence.admission()),
         };
         match pushed {
             Pushed::Refused => {
@@ -529,8 +493,8 @@ impl SessionState {
                     if let Some(incoming) = spare.filter(|_| is_final && !message.is_awaited()) {
                         self.give_up_message(incoming.message);
                     }
-                    self.refuse(quality, &message);
-                    self.record_loss(u64::from(is_final && quality > QoS::AtMostOnce), DropReason::Full);
+                    self.refuse(qos, &message);
+                    self.record_loss(u64::from(is_final && qos > QoS::AtMostOnce), DropReason::Full);
                 }
             }
             // A resent or late duplicate must not be acknowledged before the original is on disk.
@@ -555,12 +519,12 @@ impl SessionState {
         match self.promise {
             Promise::Queued => {}
             // Publishers must not wait for a client that may never return.
-            Promise::Confirmed if self.attachment.is_none() => {
+            Promise::Confirmed if self.presence.is_offline() => {
                 promised.into_iter().for_each(|mut message| message.decline());
             }
             Promise::Confirmed => self.pending.promised.extend(promised.map(|message| (number, message))),
             Promise::Written => {
-                let receipt = self.queue.newest().map(|it| self.receipt(&it.message, it.quality, message));
+                let receipt = self.queue.newest().map(|it| self.receipt(&it.message, it.qos, message));
                 receipt.into_iter().for_each(|receipt| self.store_newest_with(receipt));
             }
         }
@@ -570,7 +534,7 @@ impl SessionState {
     ///
     /// Another node's outbox keeps a message until the gateway's durable subscription has it on disk, and that keeps it
     /// until the sessions have. A QoS 2 delivery cannot rely on this, because its number has to be stored too.
-    pub(super) fn receipt(&self, routed: &Routed, quality: QoS, message: &Message) -> Receipt {
+    pub(super) fn receipt(&self, routed: &Routed, qos: QoS, message: &Message) -> Receipt {
         let me = self.replication.node().node_id();
         let position = OutboxPosition::of(message, &me);
         let is_in_outbox = position.is_some_and(|position| matches!(position.copy, DurableCopy::Queued(_)))
@@ -578,7 +542,7 @@ impl SessionState {
             && message.publisher != me
             && routed.mesh_group().is_none();
         let is_stored = self.is_persistent() && self.stored.is_writable();
-        match is_in_outbox && is_stored && quality == QoS::AtLeastOnce {
+        match is_in_outbox && is_stored && qos == QoS::AtLeastOnce {
             true => Receipt::InOutbox,
             false => Receipt::Publisher(message.is_awaited().then(|| message.clone())),
         }
@@ -594,7 +558,7 @@ impl SessionState {
         let number = delivery.number;
         let is_owner = self.ownership.follows().is_none();
         // A QoS 2 delivery must keep its number even if the gateway is killed.
-        let is_held = is_owner && delivery.quality == QoS::ExactlyOnce;
+        let is_held = is_owner && delivery.qos == QoS::ExactlyOnce;
         self.replicate_number(&delivery);
         if let Some(writer) = &self.stored.writer {
             if is_held {
@@ -606,14 +570,14 @@ impl SessionState {
 
     /// Sends a delivery's number to the replicas if they need it. An unsent QoS 2 delivery waits until they have it.
     fn replicate_number(&mut self, delivery: &Delivery) {
-        let Delivery { number, quality, repeated, .. } = *delivery;
+        let Delivery { number, qos, repeated, .. } = *delivery;
         // A restored session reports its numbers when it turns out to be the owner.
         if self.ownership.is_owner()
             && self.is_persistent()
-            && self.subscriptions.replicates_number(delivery, self.attachment.is_some())
+            && self.subscriptions.replicates_number(delivery, self.presence.is_connected())
             && self.replication.has_replicas()
         {
-            if quality == QoS::ExactlyOnce && !repeated {
+            if qos == QoS::ExactlyOnce && !repeated {
                 self.queue.hold_unreplicated(number);
             }
             self.notify(|of| Note::Numbered { of, message: delivery.message.key(), number });
@@ -624,15 +588,6 @@ impl SessionState {
     pub(super) fn replicate_numbers(&mut self) {
         let queued: Vec<Delivery> = self.queue.to_confirm().map(|(delivery, _)| delivery.clone()).collect();
         queued.iter().for_each(|delivery| self.replicate_number(delivery));
-    }
-
-    /// Starts persisting the session and its queue, if there is a `writer`.
-    pub(super) fn persist_with(&mut self, writer: Option<SessionWriter>) {
-        self.stored.writer = writer;
-        if self.stored.writer.is_some() {
-            self.stored.changed();
-            self.stored.store_queue(&self.queue);
-        }
     }
 
     /// Persists and replicates changed options. Replicas also receive all subscriptions.
@@ -659,9 +614,9 @@ impl SessionState {
     }
 
     /// Sends a note to the replicas, if this gateway owns the session and it is persistent.
-    fn notify(&self, note: impl FnOnce(Of) -> Note) {
+    fn notify(&self, note: impl FnOnce(WireName) -> Note) {
         if self.ownership.is_owner() && self.promise == Promise::Written {
-            self.replication.notify(|| note(Of::from(&self.name)));
+            self.replication.notify(|| note(WireName::from(&self.name)));
         }
     }
 
@@ -731,8 +686,8 @@ impl SessionState {
     }
 
     /// Drops a message for which there is no room.
-    fn refuse(&mut self, quality: QoS, message: &Message) {
-        if self.losses.dropped == 0 && quality > QoS::AtMostOnce && !self.ownership.is_copy() {
+    fn refuse(&mut self, qos: QoS, message: &Message) {
+        if self.losses.dropped == 0 && qos > QoS::AtMostOnce && !self.ownership.is_copy() {
             tracing::warn!(
                 user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
                 "dropping messages for a client whose queue is full; see `gateway.queue_messages_max` and, for a persistent session, \
@@ -740,7 +695,7 @@ impl SessionState {
             );
         }
         self.count_dropped(1);
-        if quality > QoS::AtMostOnce {
+        if qos > QoS::AtMostOnce {
             self.missed_message();
         }
         if message.is_awaited() {
@@ -765,10 +720,10 @@ impl SessionState {
     /// Completes a delivery. Returns whether it was in flight.
     pub(super) fn confirm(&mut self, number: u64) -> bool {
         self.take_promised(number);
-        let Some(taken) = self.queue.taken(number) else { return false };
-        self.last_taken = self.last_taken.max(number);
+        let Some(delivery) = self.queue.acknowledge(number) else { return false };
+        self.last_acknowledged = self.last_acknowledged.max(number);
         self.is_slow &= self.queue.len() > 0;
-        self.finish(&taken);
+        self.finish(&delivery);
         true
     }
 
@@ -785,17 +740,17 @@ impl SessionState {
     }
 
     /// Removes a delivery that has left the queue from the disk and the replicas.
-    fn finish(&mut self, taken: &Delivery) {
-        let number = taken.number;
+    fn finish(&mut self, delivery: &Delivery) {
+        let number = delivery.number;
         if self.promise == Promise::Written {
             let done =
-                self.queue.note_done(taken.message.key()).filter(|_| taken.quality == QoS::ExactlyOnce);
+                self.queue.note_done(delivery.message.key()).filter(|_| delivery.qos == QoS::ExactlyOnce);
             match (&self.stored.writer, done) {
                 (Some(writer), Some(done)) => writer.done(number, done),
-                (Some(writer), None) => writer.taken(number),
+                (Some(writer), None) => writer.dequeued(number),
                 (None, _) => {}
             }
-            self.complete_message(&taken.message);
+            self.complete_message(&delivery.message);
         }
         self.refill_from_spill();
     }
@@ -817,26 +772,41 @@ impl SessionState {
             pending.transfers = None;
             std::mem::take(&mut pending.promised).into_values().for_each(|mut message| message.decline());
         }
-        if let Some(attachment) = self.attachment.take() {
-            attachment.displace();
+        self.presence.displace();
+    }
+
+    /// Ends the connection, and returns whether there was one.
+    pub(super) fn disconnect(&mut self) -> bool {
+        let was_connected = self.presence.displace();
+        if was_connected {
+            self.queue.detach();
+        }
+        was_connected
+    }
+
+    /// Disconnects an MQTT client once it has received the messages queued before the lost one.
+    pub(super) fn missed_message(&mut self) {
+        if self.presence.has_mqtt_client() {
+            self.queue.mark_gap();
+            self.presence.wake();
         }
     }
 
-    pub(super) fn wake(&self) {
-        if let Some(attachment) = &self.attachment {
-            attachment.filled.notify_one();
+    /// Disconnects an MQTT client immediately.
+    pub(super) fn force_reconnect(&mut self) {
+        if self.presence.has_mqtt_client() {
+            self.queue.interrupt();
+            self.presence.wake();
         }
     }
 
-    pub(super) fn is_of(&self, attachment: &Arc<Attachment>) -> bool {
-        self.attachment.as_ref().is_some_and(|current| Arc::ptr_eq(current, attachment))
-    }
-}
-
-impl Attachment {
-    /// Signals that the session has ended or was taken over.
-    pub(super) fn displace(&self) {
-        self.filled.notify_one();
+    /// Starts persisting the session and its queue, if there is a `writer`.
+    pub(super) fn persist_with(&mut self, writer: Option<SessionWriter>) {
+        self.stored.writer = writer;
+        if self.stored.writer.is_some() {
+            self.stored.changed();
+            self.stored.store_queue(&self.queue);
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod driver;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use macula::Name;
@@ -11,13 +12,12 @@ use macula_mqtt::QoS;
 use macula_proto::SmallMap;
 use tokio::time::Instant;
 
-use super::replication::Numbered;
-use super::replication::Snapshot;
+use super::queue::Queue;
+use super::replication::{Numbered, Snapshot};
 use crate::delivery::{Delivery, Place, Subscription};
 use crate::message::Routed;
 use crate::protocol::Revision;
-use crate::router::Interest;
-use crate::router::group_key;
+use crate::router::{Interest, group_key};
 use crate::store::SavedSubscription;
 
 /// The subscriptions of one session.
@@ -31,7 +31,7 @@ pub(super) struct Subscriptions {
 }
 
 pub(super) struct Subscribed {
-    pub(super) wanted: Arc<Subscription>,
+    pub(super) subscription: Arc<Subscription>,
     /// `None` if the session is not persistent, or an older release has accepted the subscription.
     pub(super) revision: Option<Revision>,
     pub(super) provenance: Provenance,
@@ -56,15 +56,15 @@ pub(super) enum Provenance {
 
 impl Subscribed {
     pub(super) const fn new(
-        wanted: Arc<Subscription>,
+        subscription: Arc<Subscription>,
         revision: Option<Revision>,
         provenance: Provenance,
     ) -> Self {
-        Self { wanted, revision, provenance, interest: None, looked_up_at: None }
+        Self { subscription, revision, provenance, interest: None, looked_up_at: None }
     }
 
     pub(super) fn saved(&self) -> SavedSubscription {
-        let mut saved = SavedSubscription::from(&*self.wanted);
+        let mut saved = SavedSubscription::from(&*self.subscription);
         saved.revision = self.revision;
         saved
     }
@@ -111,8 +111,8 @@ impl Subscriptions {
 
     /// Adds a subscription, and returns the one that it replaces, whose provenance it keeps.
     fn insert(&mut self, place: Place, mut subscribed: Subscribed) -> Option<Subscribed> {
-        self.has_no_local |= subscribed.wanted.no_local;
-        self.has_exactly_once |= subscribed.wanted.quality == QoS::ExactlyOnce;
+        self.has_no_local |= subscribed.subscription.no_local;
+        self.has_exactly_once |= subscribed.subscription.qos == QoS::ExactlyOnce;
         subscribed.provenance =
             self.get(&place).map_or(subscribed.provenance, |replaced| replaced.provenance);
         self.by_place.insert(place, subscribed)
@@ -124,22 +124,23 @@ impl Subscriptions {
 
     /// Returns whether any subscription is unshared, and has QoS 1 or 2.
     pub(super) fn has_durable(&self) -> bool {
-        self.values().any(|subscribed| subscribed.wanted.is_durable())
+        self.values().any(|subscribed| subscribed.subscription.is_durable())
     }
 
     /// Returns whether a subscription excludes the client's own messages on `topic`.
     pub(super) fn excludes_own(&self, topic: &Name) -> bool {
-        self.has_no_local && self.values().any(|it| it.wanted.no_local && it.wanted.pattern.matches(topic))
+        self.has_no_local
+            && self.values().any(|it| it.subscription.no_local && it.subscription.pattern.matches(topic))
     }
 
     /// Returns the subscription to `pattern` that is not shared, if there is one.
     pub(super) fn unshared(&self, pattern: &Pattern) -> Option<Arc<Subscription>> {
-        self.by_place.get(&(pattern.clone(), None)).map(|subscribed| subscribed.wanted.clone())
+        self.by_place.get(&(pattern.clone(), None)).map(|subscribed| subscribed.subscription.clone())
     }
 
     /// Returns whether the subscription at `place` is [unfinished](RetainedWanted::Unfinished).
     pub(super) fn is_unfinished(&self, place: &Place) -> bool {
-        self.by_place.get(place).is_some_and(|subscribed| subscribed.wanted.is_unfinished())
+        self.by_place.get(place).is_some_and(|subscribed| subscribed.subscription.is_unfinished())
     }
 
     pub(super) fn set_looked_up(&mut self, pattern: &Pattern, at: Option<Instant>) {
@@ -161,14 +162,14 @@ impl Subscriptions {
     /// Leaves all shared subscription groups, which only the owner joins. Drop the result only after unlocking the
     /// session.
     pub(super) fn leave_groups(&mut self) -> Vec<Interest> {
-        let groups = self.by_place.values_mut().filter(|subscribed| subscribed.wanted.group.is_some());
+        let groups = self.by_place.values_mut().filter(|subscribed| subscribed.subscription.group.is_some());
         groups.filter_map(|subscribed| subscribed.interest.take()).collect()
     }
 
     /// Returns the group whose other members may get `delivery`.
     pub(super) fn group_to_pass_to(&self, delivery: &Delivery) -> Option<Group> {
         let message = &delivery.message;
-        if delivery.quality != QoS::AtLeastOnce || !self.may_be_shared(message) {
+        if delivery.qos != QoS::AtLeastOnce || !self.may_be_shared(message) {
             return None;
         }
         if let Some(group) = message.mesh_group() {
@@ -176,14 +177,14 @@ impl Subscriptions {
         }
         // Neither the store nor a snapshot records the group. The key reveals it, unless the message had an id.
         let difference = message.key() ^ message.origin_key();
-        let subscriptions = self.by_place.values().map(|subscribed| &*subscribed.wanted);
+        let subscriptions = self.by_place.values().map(|subscribed| &*subscribed.subscription);
         let matching: Vec<&Subscription> =
             subscriptions.filter(|it| it.pattern.matches(&message.topic)).collect();
-        let wanted = matching.iter().find(|wanted| {
-            let has_key = |name: &str| group_key(name, &wanted.pattern) == difference;
-            matching.len() == 1 || wanted.group.as_deref().is_some_and(has_key)
+        let subscription = matching.iter().find(|subscription| {
+            let has_key = |name: &str| group_key(name, &subscription.pattern) == difference;
+            matching.len() == 1 || subscription.group.as_deref().is_some_and(has_key)
         })?;
-        wanted.durable_group().map(|(group, _)| group)
+        subscription.durable_group().map(|(group, _)| group)
     }
 
     /// Returns whether `message` came through a shared subscription, or may have done so before a restart or a move.
@@ -198,7 +199,7 @@ impl Subscriptions {
     /// Returns whether replicas need a delivery's number. Numbered deliveries are resent first, so a QoS 2 delivery would
     /// overtake earlier ones without a number, and so would any that is numbered long before it is sent.
     pub(super) fn replicates_number(&self, delivery: &Delivery, is_attached: bool) -> bool {
-        (self.has_exactly_once || delivery.quality == QoS::ExactlyOnce) && (is_attached || delivery.repeated)
+        (self.has_exactly_once || delivery.qos == QoS::ExactlyOnce) && (is_attached || delivery.repeated)
     }
 
     /// Returns the numbers that replicas need among those in the owner's snapshot.
@@ -207,5 +208,14 @@ impl Subscriptions {
         let replicated =
             owner.queue.iter().filter(|saved| self.replicates_number(&saved.delivery, is_attached));
         replicated.map(|it| (it.delivery.message.key(), it.delivery.number, it.is_received)).collect()
+    }
+
+    /// Returns the session's groups that have messages to offer.
+    pub(super) fn waiting_groups(&self, queue: &Queue) -> Vec<Group> {
+        let deliveries = queue.to_confirm().map(|(delivery, _)| delivery);
+        let waiting: BTreeSet<Group> =
+            deliveries.filter_map(|delivery| self.group_to_pass_to(delivery)).collect();
+        let groups = self.values().filter_map(|it| it.subscription.durable_group());
+        groups.map(|(group, _)| group).filter(|group| waiting.contains(group)).collect()
     }
 }

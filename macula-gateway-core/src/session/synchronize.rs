@@ -15,10 +15,11 @@ use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep};
 
+use super::replica::Replica;
 use super::replication::{Part, Snapshot};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
-use super::subscriptions::Provenance;
+use super::subscriptions::{Provenance, Subscriptions};
 use crate::delivery::{Delivery, SessionName};
 use crate::protocol::{Decision, Holdings, SessionBacklog, remove_covered};
 
@@ -269,7 +270,7 @@ impl SessionState {
             return;
         }
         let known = owner.known_spans(&self.queue);
-        let duties = self.duties();
+        let duties = Duties::of(self.replica.as_deref(), &self.subscriptions);
         let removed = self.remove_queued(|backlog, delivery| {
             let message = &delivery.message;
             !duties.must_forward(delivery)
@@ -285,7 +286,7 @@ impl SessionState {
     fn surplus(&mut self) -> Vec<Span> {
         self.stored.identify_queue(&mut self.queue);
         let Some(backlog) = self.queue.backlog() else { return Vec::new() };
-        let duties = self.duties();
+        let duties = Duties::of(self.replica.as_deref(), &self.subscriptions);
         let mut spans = Holdings::default();
         let has_earlier = self.subscriptions.values().any(|it| it.provenance != Provenance::Owner);
         if !self.spill.is_empty() && (has_earlier || duties.subscriptions.is_none()) {
@@ -314,17 +315,6 @@ impl SessionState {
         }
         difference
     }
-
-    pub(super) fn duties(&self) -> Duties {
-        if self.replica.as_ref().is_none_or(|replica| replica.is_former_owner) {
-            return Duties { subscriptions: None };
-        }
-        let mut subscriptions = Trie::new();
-        for subscribed in self.subscriptions.values().filter(|it| it.wanted.group.is_none()) {
-            subscriptions.insert(&subscribed.wanted.pattern, (), subscribed.provenance);
-        }
-        Duties { subscriptions: Some(subscriptions) }
-    }
 }
 
 impl Duties {
@@ -344,5 +334,16 @@ impl Duties {
             .as_ref()?
             .matching(&delivery.message.topic, |(), it| oldest = oldest.max(Some(*it)));
         oldest
+    }
+
+    pub(super) fn of(replica: Option<&Replica>, all: &Subscriptions) -> Self {
+        if replica.is_none_or(|replica| replica.is_former_owner) {
+            return Self { subscriptions: None };
+        }
+        let mut subscriptions = Trie::new();
+        for subscribed in all.values().filter(|it| it.subscription.group.is_none()) {
+            subscriptions.insert(&subscribed.subscription.pattern, (), subscribed.provenance);
+        }
+        Self { subscriptions: Some(subscriptions) }
     }
 }

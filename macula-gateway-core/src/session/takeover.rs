@@ -11,11 +11,10 @@ use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Promise;
-use super::replication::{NamedClaim, Note, Of, Snapshot};
+use super::replication::{NamedClaim, Note, Snapshot, WireName};
 use super::sessions::Sessions;
 use super::state::{Charges, Session, SessionState};
 use super::subscriptions::Changes;
-use crate::clock::Moment;
 use crate::delivery::SessionName;
 use crate::protocol::{Claim, Decision, Duty, Shortfall};
 
@@ -215,12 +214,12 @@ impl Sessions {
             state
                 .ownership
                 .has_connected_since(since)
-                .then(|| NamedClaim { of: Of::from(&session.name), claim })
+                .then(|| NamedClaim { of: WireName::from(&session.name), claim })
         };
         let ended =
             self.clean_starts().since(since).into_iter().filter(|(name, _)| self.known(name).is_none());
         let ended = ended.map(|(name, epoch)| NamedClaim {
-            of: Of::from(&name),
+            of: WireName::from(&name),
             claim: Claim { epoch, clean_start: Some(epoch), ..Claim::default() },
         });
         self.all().into_iter().filter_map(claim).chain(ended).collect()
@@ -281,7 +280,7 @@ impl Sessions {
         while !self.node().closed().is_cancelled() {
             let uncertain: Vec<_> = self.all().into_iter().filter_map(query).collect();
             for batch in uncertain.chunks(QUERY_SESSIONS_MAX) {
-                let queries = batch.iter().map(|(session, stamp)| (Of::from(&session.name), *stamp));
+                let queries = batch.iter().map(|(session, stamp)| (WireName::from(&session.name), *stamp));
                 let Ok(answers) = self.replication().owners(queries.collect()).await else { continue };
                 let mut reclaimed = Vec::new();
                 for ((session, _), rival) in batch.iter().zip(answers) {
@@ -359,7 +358,7 @@ impl Sessions {
 
     /// Starts the will and expiry timer of a session that this gateway has just acquired.
     pub(super) fn own_without_client(&self, session: &Arc<Session>, state: &mut SessionState) {
-        state.since = Moment::now();
+        state.presence.restart_clock();
         self.wait_for_client(session, state, Duration::ZERO);
         state.changed();
         state.replicate_numbers();
@@ -375,14 +374,6 @@ pub(super) fn leave_groups(mut state: MutexGuard<'_, SessionState>) {
 }
 
 impl SessionState {
-    /// Ends the connection, and returns whether there was one.
-    fn disconnect(&mut self) -> bool {
-        let Some(attachment) = self.attachment.take() else { return false };
-        attachment.displace();
-        self.queue.detach();
-        true
-    }
-
     pub(super) fn standing(&self) -> Standing {
         match self.ownership.claim().inherited_from {
             _ if self.ownership.is_copy() || !self.is_persistent() => Standing::Replica,

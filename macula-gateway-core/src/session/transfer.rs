@@ -27,6 +27,7 @@ use super::replication::{Part, Snapshot, Summary};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use super::subscriptions::Changes;
+use super::synchronize::Duties;
 use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, Incoming, SessionName};
 use crate::protocol::{Holdings, Shortfall, merged, remove_covered};
@@ -233,7 +234,8 @@ impl<'a> Transfer<'a> {
                 continue;
             }
             let transferred = front.map(|front| front.bytes.saturating_sub(state.spill.start().bytes));
-            if state.prepend_to_spill(saved.delivery.into(), transferred) {
+            let SessionState { spill, queue, stored, .. } = &mut *state;
+            if spill.prepend(queue, stored, saved.delivery.into(), transferred) {
                 self.inserted += 1;
             } else {
                 state.lose_acknowledged(1, DropReason::Full);
@@ -363,7 +365,7 @@ impl SessionState {
             }
         }
         self.stored.supersede(&unsent);
-        self.wake();
+        self.presence.wake();
     }
 
     /// Moves the unsent deliveries to the paused spill, except those with which another gateway's `queue` begins.
@@ -377,7 +379,7 @@ impl SessionState {
         let mut unsent = self.queue.discard(|it| is_movable(it) && !common.contains(&it.message.key()));
         unsent.sort_by_key(|delivery| delivery.number);
         for delivery in unsent.iter().rev() {
-            self.prepend_to_spill(delivery.clone().into(), None);
+            self.spill.prepend(&mut self.queue, &self.stored, delivery.clone().into(), None);
         }
         self.stored.supersede(&unsent);
     }
@@ -405,7 +407,7 @@ impl Sessions {
             {
                 snapshot.dropped = backlog.shortfall().clone();
             }
-            let duties = state.duties();
+            let duties = Duties::of(state.replica.as_deref(), &state.subscriptions);
             // A publisher's other messages go along, or they would be overtaken.
             let source = |saved: &SavedDelivery| saved.delivery.message.position.as_ref().map(|it| it.source);
             let forwarded = snapshot.queue.iter().filter(|saved| duties.must_forward(&saved.delivery));
@@ -473,8 +475,8 @@ impl Session {
     async fn spill_page(&self, before: SpillOffset) -> Option<Snapshot> {
         let writer = self.state.lock().stored.writer.clone()?;
         let page = writer.read_spill_before(before).await?;
-        let saved = |Incoming { message, quality, retain, identifiers }| SavedDelivery {
-            delivery: Delivery { number: 0, message, quality, retain, repeated: false, identifiers },
+        let saved = |Incoming { message, qos, retain, identifiers }| SavedDelivery {
+            delivery: Delivery { number: 0, message, qos, retain, repeated: false, identifiers },
             is_received: false,
         };
         Some(Snapshot {

@@ -38,7 +38,7 @@ impl SessionState {
     pub(super) fn release_later(&mut self, packets: Vec<u16>) {
         let room = UNRELEASED_MAX.saturating_sub(self.pending.to_release.len());
         self.pending.to_release.extend(packets.into_iter().filter(|packet| *packet != 0).take(room));
-        self.wake();
+        self.presence.wake();
     }
 
     /// Returns the identifiers to release now, except those that belong to this gateway's own exchanges.
@@ -55,6 +55,6 @@ impl SessionState {
 
 /// Returns the identifiers of the QoS 2 deliveries that may have been sent.
 pub(super) fn unreleased<'a>(deliveries: impl Iterator<Item = &'a Delivery>) -> Vec<u16> {
-    let sent = deliveries.filter(|delivery| delivery.repeated && delivery.quality == QoS::ExactlyOnce);
+    let sent = deliveries.filter(|delivery| delivery.repeated && delivery.qos == QoS::ExactlyOnce);
     sent.map(|delivery| packet_of(delivery.number)).take(UNRELEASED_MAX).collect()
 }

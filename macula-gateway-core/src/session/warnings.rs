@@ -77,13 +77,13 @@ fn filling(state: &SessionState) -> Option<String> {
     // A message takes about twice its size in the file.
     let headroom = state.stored.writer.as_ref().map_or(u64::MAX, |writer| writer.headroom_bytes() / 2);
     let left = state.spill.bytes_max().saturating_sub(spilled).min(headroom);
-    fill_forecast(used, used + left, state.since.elapsed())
-        .filter(|_| spilled > 0 || state.attachment.is_none())
+    fill_forecast(used, used + left, state.presence.elapsed())
+        .filter(|_| spilled > 0 || state.presence.is_offline())
 }
 
 fn expiring(state: &SessionState) -> Option<String> {
-    let left = state.expires_after.saturating_sub(state.since.elapsed());
-    let is_near = state.attachment.is_none() && left < state.expires_after / 4;
+    let left = state.expires_after.saturating_sub(state.presence.elapsed());
+    let is_near = state.presence.is_offline() && left < state.expires_after / 4;
     (is_near && state.expires_after >= ANNOUNCED_EXPIRY_MIN)
         .then(|| format!("expires with {} messages in {} h", state.backlog(), left.as_secs() / 3_600))
 }

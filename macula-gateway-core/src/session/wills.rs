@@ -19,7 +19,7 @@ use super::host::Host;
 use super::state::SessionState;
 use crate::delivery::SessionName;
 use crate::hash::hash;
-use crate::message::QUALITY;
+use crate::message::QOS_HEADER;
 use crate::publish::{Outgoing, Will};
 use crate::users::Rights;
 
@@ -101,11 +101,11 @@ impl Wills {
         }
         let mut message = will.message.starting_now();
         message.turn = self.host.turn(state, &message.topic);
-        if message.quality == QoS::AtMostOnce && !self.host.replication().has_older() {
+        if message.qos == QoS::AtMostOnce && !self.host.replication().has_older() {
             // Publish with acknowledgement, so that the will queues behind the client's earlier messages in
             // the outbox. The header preserves QoS 0 for subscribers.
-            message.payload = message.payload.header(QUALITY, "0");
-            message.quality = QoS::AtLeastOnce;
+            message.payload = message.payload.header(QOS_HEADER, "0");
+            message.qos = QoS::AtLeastOnce;
         }
         let rights = state.permissions.rights.clone();
         let name = state.name.clone();

@@ -24,7 +24,7 @@ pub(crate) fn write_queued(delivery: &Delivery, is_received: bool, message: u64)
     let mut bytes = Vec::with_capacity(10 + 4 * delivery.identifiers.len());
     let flags = [(is_received, RECEIVED), (delivery.retain, RETAIN), (delivery.repeated, REPEATED)];
     bytes.put_u8(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
-    bytes.put_u8(delivery.quality.number());
+    bytes.put_u8(delivery.qos.number());
     bytes.put_u64_le(message);
     delivery.identifiers.iter().for_each(|identifier| bytes.put_u32_le(*identifier));
     bytes
@@ -43,13 +43,13 @@ pub(crate) fn read_queued(
     message_of: impl FnOnce(u64) -> Option<Arc<Routed>>,
 ) -> Option<(u64, SavedDelivery)> {
     let flags = bytes.try_get_u8().ok()?;
-    let quality = bytes.try_get_u8().ok()?;
+    let qos = bytes.try_get_u8().ok()?;
     let message = bytes.try_get_u64_le().ok()?;
     let identifiers = bytes.chunks_exact(4).map(|mut identifier| identifier.get_u32_le()).collect();
     let delivery = Delivery {
         number,
         message: message_of(message)?,
-        quality: QoS::of_number(quality)?,
+        qos: QoS::of_number(qos)?,
         retain: flags & RETAIN > 0,
         repeated: flags & REPEATED > 0,
         identifiers,

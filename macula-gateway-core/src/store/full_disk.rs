@@ -152,7 +152,7 @@ mod tests {
     fn incoming() -> Incoming {
         let origin = Origin { publisher: NodeId::from_bytes([7; 32]), epoch: 1, sequence: 1 };
         let message = Arc::new(Routed::new("t".parse().unwrap(), Payload::new(vec![1; 10_000]), origin));
-        Incoming { message, quality: QoS::AtLeastOnce, retain: false, identifiers: Arc::default() }
+        Incoming { message, qos: QoS::AtLeastOnce, retain: false, identifiers: Arc::default() }
     }
 
     fn offset(messages: u64) -> SpillOffset {
@@ -198,8 +198,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut writer = writer(&directory, 3);
         let mut batch = Pending::default();
-        let Incoming { message, quality, retain, identifiers } = incoming();
-        let delivery = Delivery { number: 1, message, quality, retain, repeated: false, identifiers };
+        let Incoming { message, qos, retain, identifiers } = incoming();
+        let delivery = Delivery { number: 1, message, qos, retain, repeated: false, identifiers };
         let queued =
             Queued { delivery, is_received: false, may_be_stored: false, promised: None, then: None };
         batch.queues.insert((ANNA, 1), Some(queued));

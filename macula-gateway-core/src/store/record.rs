@@ -90,9 +90,10 @@ pub struct SavedSubscription {
     pattern: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<String>,
-    quality: u8,
-    #[serde(default, skip_serializing_if = "is_false")]
-    raises_quality: bool,
+    #[serde(rename = "quality")]
+    qos: u8,
+    #[serde(rename = "raises_quality", default, skip_serializing_if = "is_false")]
+    raises_qos: bool,
     #[serde(default, skip_serializing_if = "is_false")]
     no_local: bool,
     #[serde(default, skip_serializing_if = "is_false")]
@@ -117,7 +118,8 @@ pub struct SavedWill {
     /// Header names with Base64-encoded values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     headers: Vec<(String, String)>,
-    quality: u8,
+    #[serde(rename = "quality")]
+    qos: u8,
     retain: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lifetime_secs: Option<u64>,
@@ -161,16 +163,16 @@ impl SavedSession {
 }
 
 impl From<&Subscription> for SavedSubscription {
-    fn from(wanted: &Subscription) -> Self {
+    fn from(subscription: &Subscription) -> Self {
         Self {
-            pattern: wanted.pattern.to_string(),
-            group: wanted.group.as_deref().map(str::to_owned),
-            quality: wanted.quality.number(),
-            raises_quality: wanted.raises_quality,
-            no_local: wanted.no_local,
-            keeps_retain_flag: wanted.keeps_retain_flag,
-            identifier: wanted.identifier,
-            is_unfinished: wanted.is_unfinished(),
+            pattern: subscription.pattern.to_string(),
+            group: subscription.group.as_deref().map(str::to_owned),
+            qos: subscription.qos.number(),
+            raises_qos: subscription.raises_qos,
+            no_local: subscription.no_local,
+            keeps_retain_flag: subscription.keeps_retain_flag,
+            identifier: subscription.identifier,
+            is_unfinished: subscription.is_unfinished(),
             revision: None,
         }
     }
@@ -187,8 +189,8 @@ impl SavedSubscription {
         Some(Subscription {
             pattern: self.pattern.parse::<Pattern>().ok()?,
             group: self.group.as_deref().map(Into::into),
-            quality: QoS::of_number(self.quality)?,
-            raises_quality: self.raises_quality,
+            qos: QoS::of_number(self.qos)?,
+            raises_qos: self.raises_qos,
             no_local: self.no_local,
             retained: if self.is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No },
             keeps_retain_flag: self.keeps_retain_flag,
@@ -199,14 +201,14 @@ impl SavedSubscription {
 
 impl SavedWill {
     pub fn of(will: &Will) -> Self {
-        let Outgoing { topic, payload, retain, lifetime, quality, .. } = &will.message;
+        let Outgoing { topic, payload, retain, lifetime, qos, .. } = &will.message;
         let headers = payload.headers.iter();
         Self {
             topic: topic.to_string(),
             payload: BASE64.encode(&payload.bytes),
             content_type: payload.content_type.to_string(),
             headers: headers.map(|(name, value)| (name.to_owned(), BASE64.encode(value))).collect(),
-            quality: quality.number(),
+            qos: qos.number(),
             retain: *retain,
             lifetime_secs: lifetime.map(|lifetime| lifetime.as_secs().max(1)),
             delay_secs: will.delay.as_secs(),
@@ -225,7 +227,7 @@ impl SavedWill {
             payload,
             retain: self.retain,
             lifetime: self.lifetime_secs.map(Duration::from_secs),
-            quality: QoS::of_number(self.quality)?,
+            qos: QoS::of_number(self.qos)?,
             session: None,
             turn: Turn::default(),
         };

@@ -86,8 +86,8 @@ impl SpillOffset {
 impl SpillEntry {
     /// Encodes a length-prefixed queue entry, followed by the message.
     pub(crate) fn new(incoming: Incoming) -> Self {
-        let Incoming { message, quality, retain, identifiers } = incoming;
-        let delivery = Delivery { number: 0, message, quality, retain, repeated: false, identifiers };
+        let Incoming { message, qos, retain, identifiers } = incoming;
+        let delivery = Delivery { number: 0, message, qos, retain, repeated: false, identifiers };
         let queued = write_queued(&delivery, false, 0);
         let mut bytes = Vec::new();
         bytes.put_u32_le(queued.len() as u32);
@@ -105,8 +105,8 @@ impl SpillEntry {
         let (queued, message) = bytes.split_at_checked(length)?;
         let message = Arc::new(legacy::identified(read_message(Bytes::copy_from_slice(message))?));
         let (_, saved) = read_queued(0, queued, |_| Some(message))?;
-        let Delivery { message, quality, retain, identifiers, .. } = saved.delivery;
-        Some(Incoming { message, quality, retain, identifiers })
+        let Delivery { message, qos, retain, identifiers, .. } = saved.delivery;
+        Some(Incoming { message, qos, retain, identifiers })
     }
 }
 

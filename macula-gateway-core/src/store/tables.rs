@@ -4,7 +4,7 @@
 //!   format                                  ──▶ 2
 //!   sessions        session                 ──▶ JSON: see `record.rs`
 //!   subscriptions   session, pattern, group ──▶ JSON: see `record.rs`
-//!   queues          session, number         ──▶ flags, quality, message, identifiers
+//!   queues          session, number         ──▶ flags, QoS, message, identifiers
 //!   messages        message                 ──▶ topic, content type, origin, headers, payload
 //!   seen            session, packet         ──▶ nothing
 //!   done            session, ring slot      ──▶ count, message key
@@ -305,7 +305,7 @@ mod tests {
             loaded
                 .record
                 .subscriptions()
-                .map(|wanted| format!("{} {:?}", wanted.pattern, wanted.group))
+                .map(|subscription| format!("{} {:?}", subscription.pattern, subscription.group))
                 .collect()
         };
         open(path).unwrap().1.into_iter().map(of).collect()

@@ -623,9 +623,9 @@ impl Writer {
     fn write_subscriptions(transaction: &WriteTransaction, batch: &Pending) -> Result<(), Error> {
         let mut table = transaction.open_table(SUBSCRIPTIONS)?;
         for (SessionId(id), subscriptions) in &batch.subscriptions {
-            for ((pattern, group), wanted) in subscriptions {
-                match wanted {
-                    Some(wanted) => put_subscription(&mut table, *id, wanted)?,
+            for ((pattern, group), subscription) in subscriptions {
+                match subscription {
+                    Some(subscription) => put_subscription(&mut table, *id, subscription)?,
                     None => _ = table.remove((*id, pattern.as_str(), group.as_deref()))?,
                 }
             }

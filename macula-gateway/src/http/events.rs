@@ -221,7 +221,7 @@ impl Writer {
     ///
     /// Any gap is reported in the same event, so that a client cannot receive the new id without the report.
     fn opening(&mut self, is_session_lost: bool) -> String {
-        let released = self.attached.last_taken();
+        let released = self.attached.last_acknowledged();
         let report = if is_session_lost {
             gap(None, "the stream cannot be resumed: it expired, the node restarted, or the patterns changed")
         } else if released > self.position.number {
@@ -267,7 +267,7 @@ impl ReplayWindow {
         while self.events.len() > self.events_max || self.bytes > self.bytes_max {
             let Some((number, bytes)) = self.events.pop_front() else { return };
             self.bytes -= bytes;
-            session.taken(number);
+            session.acknowledge(number);
         }
     }
 }

@@ -59,7 +59,7 @@ pub(super) async fn resume(
     if let Some(ResumePoint { token, after }) = resume_point {
         let (attached, resumed) = attach(&token).await?;
         if resumed.was_there {
-            attached.taken_up_to(after);
+            attached.acknowledge_up_to(after);
             client.session_id.get_or_init(|| session_id(&token).into());
             return Ok(Session { token, attached: Arc::new(attached), is_resumed: true });
         }
@@ -102,7 +102,7 @@ impl SingleSubscription {
         }
         let delivery =
             deliveries.pop().ok_or_else(|| Failure::new(ErrorCode::Closed, "the session has ended"))?;
-        self.0.taken(delivery.number);
+        self.0.acknowledge(delivery.number);
         Ok(delivery)
     }
 
@@ -124,8 +124,8 @@ pub(super) fn subscription(
     Ok(Subscription {
         pattern: request::pattern(pattern)?,
         group: group.map(Into::into),
-        quality: QoS::AtLeastOnce,
-        raises_quality: true,
+        qos: QoS::AtLeastOnce,
+        raises_qos: true,
         no_local: false,
         retained,
         keeps_retain_flag: false,

@@ -73,13 +73,13 @@ impl PublishOptions {
             return Err(Failure::new(ErrorCode::Forbidden, why).hint(Some(hint)));
         }
         let lifetime = self.for_ms.map(Duration::from_millis);
-        let quality = if self.acknowledged { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+        let qos = if self.acknowledged { QoS::AtLeastOnce } else { QoS::AtMostOnce };
         Ok(Outgoing {
             topic,
             payload: with_headers(payload, |name| name != PLUGIN_PATH),
             retain: self.retain,
             lifetime,
-            quality,
+            qos,
             session: None,
             turn: Turn::default(),
         })

@@ -102,9 +102,9 @@ fn echo(machine: &mut Machine, version: Version, Message { to, payload, retain, 
     let Destination::Topic(topic) = to else { return };
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 0, sequence: 0 };
     let message = Arc::new(Routed::new(topic, payload, origin));
-    let quality = QoS::AtLeastOnce;
+    let qos = QoS::AtLeastOnce;
     let identifiers = Arc::default();
-    let delivery = Delivery { number: 1, message, quality, retain, repeated: false, identifiers };
+    let delivery = Delivery { number: 1, message, qos, retain, repeated: false, identifiers };
     let mut out = Outbox::default();
     if machine.deliver(&delivery, NOW, &mut out) {
         let sent = written(&mut out);

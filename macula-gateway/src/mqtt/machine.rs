@@ -233,7 +233,7 @@ impl Machine {
             properties::put_time(properties.to_mut(), &message.payload, message.time);
         }
         let (topic, topic_alias) = self.aliases.shorten(&message.topic, topic);
-        let state = match delivery.quality {
+        let state = match delivery.qos {
             QoS::AtMostOnce => None,
             QoS::AtLeastOnce => Some(Expected::Puback),
             QoS::ExactlyOnce => Some(Expected::Pubrec),
@@ -242,7 +242,7 @@ impl Machine {
             topic,
             properties: &properties,
             payload: &message.payload.bytes,
-            qos: delivery.quality,
+            qos: delivery.qos,
             retain: delivery.retain,
             dup: delivery.repeated && state.is_some(),
             packet_id: delivery.packet(),

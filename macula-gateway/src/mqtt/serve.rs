@@ -287,7 +287,7 @@ impl ClientConnection {
                 }
             }
             Request::Taken(number) => {
-                self.attached.taken(number);
+                self.attached.acknowledge(number);
             }
             Request::Subscribe(subscriptions) => Box::pin(self.subscribe(subscriptions)).await,
             Request::Unsubscribe { packet_id, filters } => {
@@ -354,7 +354,7 @@ impl ClientConnection {
                     payload,
                     retain,
                     lifetime,
-                    quality: qos,
+                    qos,
                     session: Some(session.clone()),
                     turn: turn.clone(),
                 };
@@ -531,8 +531,8 @@ impl ClientConnection {
         for delivery in deliveries {
             if self.machine.deliver(delivery, now, &mut self.transport.out) {
                 self.client.count_out(delivery.message.payload.bytes.len());
-            } else if delivery.quality != QoS::AtMostOnce {
-                self.attached.taken(delivery.number);
+            } else if delivery.qos != QoS::AtMostOnce {
+                self.attached.acknowledge(delivery.number);
             }
         }
     }
@@ -543,7 +543,7 @@ impl ClientConnection {
         self.deliver(&[Delivery {
             number: 0,
             message: Arc::new(Routed::new(topic, payload, origin)),
-            quality: QoS::AtMostOnce,
+            qos: QoS::AtMostOnce,
             retain: false,
             repeated: false,
             identifiers: Arc::default(),
@@ -593,7 +593,7 @@ async fn publish(
     outgoing: Outgoing,
 ) -> (Reason, Option<String>) {
     // PUBREC only reports acceptance or rejection, never No Matching Subscribers.
-    let counts_recipients = outgoing.quality != QoS::ExactlyOnce;
+    let counts_recipients = outgoing.qos != QoS::ExactlyOnce;
     match hub.publish_local_first(client, outgoing).await {
         Ok(reached) if counts_recipients && reached.recipients == 0 => (Reason::NoMatchingSubscribers, None),
         Ok(_) => (Reason::Success, None),

@@ -89,5 +89,5 @@ fn may_read(client: &Client, topic: &Name) -> bool {
 fn delivery(hub: &Hub, topic: &Name, value: &str, retain: bool, identifiers: Arc<[u32]>) -> Delivery {
     let origin = Origin { publisher: hub.node.node_id(), epoch: 0, sequence: 0 };
     let message = Arc::new(Routed::new(topic.clone(), Payload::new(value.to_owned()), origin));
-    Delivery { number: 0, message, quality: QoS::AtMostOnce, retain, repeated: false, identifiers }
+    Delivery { number: 0, message, qos: QoS::AtMostOnce, retain, repeated: false, identifiers }
 }

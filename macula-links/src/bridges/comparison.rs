@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use macula_mqtt::codec::Version;
 use tokio::time::Instant;
 
-use super::ledger::Ledger;
+use super::broker_view::BrokerView;
 use super::lookups::{Lookups, Miss, OPEN_MAX};
 use super::publication::Publication;
 
@@ -87,14 +87,14 @@ impl Comparison {
     }
 
     /// Starts comparing a value. Unless the bridge `may_look_up` its topic, this decides at once.
-    pub(super) fn push(&mut self, candidate: Candidate, may_look_up: bool, ledger: &Ledger) {
+    pub(super) fn push(&mut self, candidate: Candidate, may_look_up: bool, broker_view: &BrokerView) {
         let visibility = &mut self.mappings[candidate.mapping];
         if !may_look_up {
-            return self.decide(candidate, Miss::Unavailable, ledger);
+            return self.decide(candidate, Miss::Unavailable, broker_view);
         }
         // A few lookups are enough to notice that the broker has begun to reveal its values.
         if visibility.is_visible == Some(false) && visibility.lookups >= OPEN_MAX {
-            return self.decide(candidate, Miss::Silent, ledger);
+            return self.decide(candidate, Miss::Silent, broker_view);
         }
         visibility.lookups += 1;
         let replaced = self.subject(&candidate.value, candidate.mapping).candidate.replace(candidate);
@@ -133,26 +133,26 @@ impl Comparison {
     }
 
     /// Handles a retained value from the broker. Returns whether it only answers a lookup, and must not be imported.
-    pub(super) fn found(&mut self, topic: &str, digest: u64, ledger: &Ledger) -> bool {
+    pub(super) fn found(&mut self, topic: &str, digest: u64, broker_view: &BrokerView) -> bool {
         let Some(subject) = self.lookups.found(topic).then(|| self.subjects.remove(topic)).flatten() else {
             return false;
         };
         self.prove(subject.mapping);
         let Some(Candidate { value, is_imported, is_delivered, .. }) = subject.candidate else {
-            return digest == subject.digest || ledger.has_sent(digest);
+            return digest == subject.digest || broker_view.has_sent(digest);
         };
         if digest == value.digest() {
             self.decisions.push(Decision::Equal(value));
             return true;
         }
         let is_shared = value.shared_change.is_some();
-        let is_newer = !is_imported && (!is_shared || !is_delivered || ledger.is_own(topic, digest));
+        let is_newer = !is_imported && (!is_shared || !is_delivered || broker_view.is_own(topic, digest));
         self.decisions.push(if is_newer { Decision::Send(value) } else { Decision::Skip(value) });
         is_shared && is_newer
     }
 
     /// Returns the decisions since the last call.
-    pub(super) fn take_decisions(&mut self, ledger: &Ledger) -> Vec<Decision> {
+    pub(super) fn take_decisions(&mut self, broker_view: &BrokerView) -> Vec<Decision> {
         while let Some((topic, miss)) = self.lookups.next_miss() {
             let Some(subject) = self.subjects.remove(&topic) else { continue };
             let visibility = &mut self.mappings[subject.mapping];
@@ -160,7 +160,7 @@ impl Comparison {
                 visibility.is_visible = Some(false);
             }
             if let Some(candidate) = subject.candidate {
-                self.decide(candidate, miss, ledger);
+                self.decide(candidate, miss, broker_view);
             }
         }
         std::mem::take(&mut self.decisions)
@@ -173,7 +173,7 @@ impl Comparison {
     }
 
     /// Decides about a value that the broker has not revealed.
-    fn decide(&mut self, candidate: Candidate, miss: Miss, ledger: &Ledger) {
+    fn decide(&mut self, candidate: Candidate, miss: Miss, broker_view: &BrokerView) {
         let Candidate { value, mapping, is_imported, is_delivered } = candidate;
         let visibility = &mut self.mappings[mapping];
         let is_silent = miss == Miss::Silent;
@@ -187,7 +187,9 @@ impl Comparison {
             // A broker that has lost the session has probably lost the values too.
             (false, false) => true,
             (true, false) => {
-                is_silent && visibility.is_visible != Some(false) && !ledger.may_be_replaced(&value.topic)
+                is_silent
+                    && visibility.is_visible != Some(false)
+                    && !broker_view.may_be_replaced(&value.topic)
             }
             // The broker used to reveal values. Send one, whose read-back shows whether it has lost the others.
             (false, true) => is_silent && visibility.is_visible.take_if(|is_visible| *is_visible).is_some(),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use macula::pubsub::{MESSAGE_ID, Payload, PublicationTime};
-use macula_gateway_core::message::{LINK_HEADER, QUALITY, is_shown};
+use macula_gateway_core::message::{LINK_HEADER, QOS_HEADER, is_shown};
 use macula_gateway_core::properties::{expires, payload, put_properties, put_time};
 use macula_mqtt::QoS;
 use macula_mqtt::codec::Publish;
@@ -61,7 +61,7 @@ pub(super) fn incoming(
     let mut headers: Vec<Header> = shown.map(|(name, value)| header(name, value.clone())).collect();
     let is_retained = publish.retain && !publish.payload.is_empty();
     if publish.qos == QoS::ExactlyOnce || (publish.qos == QoS::AtLeastOnce && is_retained) {
-        headers.push(header(QUALITY, publish.qos.number().to_string()));
+        headers.push(header(QOS_HEADER, publish.qos.number().to_string()));
     }
     Ok(LinkMessage {
         topic: topic.as_str().to_owned(),
@@ -90,7 +90,7 @@ fn header(name: &str, value: impl Into<Bytes>) -> Header {
 }
 
 fn published_qos(message: &LinkMessage) -> QoS {
-    let recorded = message.headers.iter().find(|header| header.name == QUALITY);
+    let recorded = message.headers.iter().find(|header| header.name == QOS_HEADER);
     match recorded.map(|header| &header.value[..]) {
         Some(b"2") => QoS::ExactlyOnce,
         Some(b"1") => QoS::AtLeastOnce,

@@ -177,8 +177,8 @@ impl Mapping {
                 "prefix_there" => prefix_there = text?,
                 "qos" => {
                     let number = value.get_ref().as_integer().and_then(|number| number.as_str().parse().ok());
-                    let quality = number.and_then(QoS::of_number);
-                    qos = quality.ok_or_else(|| ParseError::at(key, "`qos`: expected 0, 1 or 2"))?;
+                    let parsed = number.and_then(QoS::of_number);
+                    qos = parsed.ok_or_else(|| ParseError::at(key, "`qos`: expected 0, 1 or 2"))?;
                 }
                 _ => return Err(ParseError::at(key, unknown_key("a topic mapping", &KEYS, name))),
             }

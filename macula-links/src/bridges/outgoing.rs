@@ -93,7 +93,7 @@ impl Outgoing {
         self.unqueued.connect();
         self.statistics.clear();
         self.values_requested_at = None;
-        self.unchecked = self.values.ledger.history.cleared_keys();
+        self.unchecked = self.values.broker_view.history.cleared_keys();
         // The messages that are waiting already count towards `queue_messages_max` too.
         let is_limited =
             |number| outbox.unconfirmed(number).and_then(|it| limit_of(&self.bridge, it)).is_some();
@@ -143,11 +143,11 @@ impl Outgoing {
     /// imported.
     pub(super) fn take_value(&mut self, topic: &str, digest: u64, outbox: &mut Outbox) -> bool {
         let is_answer = self.values.is_receiving() || self.comparison.lookups.is_open(topic);
-        let is_taken = self.comparison.found(topic, digest, &self.values.ledger);
+        let is_taken = self.comparison.found(topic, digest, &self.values.broker_view);
         let key = topic_key(topic);
         let Some(clearing) = self.clearing(key).filter(|_| is_answer) else { return is_taken };
-        if !self.values.ledger.is_own(topic, digest) {
-            self.values.ledger.history.replaced(key);
+        if !self.values.broker_view.is_own(topic, digest) {
+            self.values.broker_view.history.replaced(key);
             return is_taken;
         }
         if self.values.reported(topic) != Some(clearing.digest()) {
@@ -158,7 +158,7 @@ impl Outgoing {
 
     /// Returns the message with which the bridge has cleared a topic, if it can still send that.
     fn clearing(&self, key: u64) -> Option<Publication> {
-        let topic = self.values.ledger.history.cleared_topic(key)?.to_owned();
+        let topic = self.values.broker_view.history.cleared_topic(key)?.to_owned();
         let message = LinkMessage { topic, is_cleared: true, is_awaited: true, ..LinkMessage::default() };
         let (clearing, _) = convert::outgoing(&self.bridge, message)?;
         (topic_key(&clearing.topic) == key && self.sender.form_of(&clearing).retain).then_some(clearing)
@@ -166,7 +166,7 @@ impl Outgoing {
 
     /// Sends or removes the values whose comparison has ended.
     pub(super) fn apply_decisions(&mut self, outbox: &mut Outbox) {
-        for decision in self.comparison.take_decisions(&self.values.ledger) {
+        for decision in self.comparison.take_decisions(&self.values.broker_view) {
             match decision {
                 Decision::Send(value) => {
                     let Some(LinkMessage { number, .. }) = outbox.renumber(value.number) else { continue };
@@ -206,7 +206,7 @@ impl Outgoing {
     }
 
     /// Takes a message that is not in the outbox.
-    pub(super) fn push_unqueued(&mut self, message: LinkMessage, outbox: &mut Outbox) {
+    pub(super) fn push_without_outbox(&mut self, message: LinkMessage, outbox: &mut Outbox) {
         let message = LinkMessage { number: outbox.reserve_number(), ..message };
         let Some((publication, _)) = convert::outgoing(&self.bridge, message) else { return };
         self.push(Publication { is_unqueued: !publication.is_clearing(), ..publication }, outbox);
@@ -226,7 +226,7 @@ impl Outgoing {
                     is_retained: true,
                     ..LinkMessage::default()
                 };
-                self.push_unqueued(message, outbox);
+                self.push_without_outbox(message, outbox);
             }
         }
     }
@@ -305,7 +305,7 @@ impl Outgoing {
             return;
         }
         self.unqueued.sent(&publication.local_topic);
-        self.values.ledger.accepted(publication);
+        self.values.broker_view.accepted(publication);
         if !publication.is_clearing()
             && self.sender.form_of(publication).retain
             && let Some(mapping) = self.bridge.mappings.index_of(&topics::topic(&publication.local_topic))
@@ -372,16 +372,16 @@ impl Outgoing {
         let number = message.number;
         let Some(candidate) = self.candidate(message, outbox) else { return outbox.confirm(number, true) };
         let Candidate { value, is_imported, is_delivered, .. } = &candidate;
-        self.values.ledger.history.replaced(topic_key(&value.topic));
+        self.values.broker_view.history.replaced(topic_key(&value.topic));
         if *is_delivered && !is_imported {
-            self.values.ledger.sent(value);
+            self.values.broker_view.sent(value);
         }
         let is_needed = match self.values.reported(&value.topic) {
             Some(digest) => digest != value.digest() && !is_imported,
             None if !self.sender.form_of(value).retain => !is_delivered && !is_imported,
             None => {
                 let may_look_up = is_portable(&value.topic) && !self.sender.refusals.suspects(value);
-                return self.comparison.push(candidate, may_look_up, &self.values.ledger);
+                return self.comparison.push(candidate, may_look_up, &self.values.broker_view);
             }
         };
         if is_needed {
@@ -412,8 +412,8 @@ impl Outgoing {
         let is_tracked = self.was_up
             && !(mapping.is_queued && outbox.has_missed_changes())
             && self.knows_unqueued(mapping);
-        let is_delivered =
-            change.is_none_or(|change| change.is_sent) && self.values.ledger.is_delivered(&value, is_tracked);
+        let is_delivered = change.is_none_or(|change| change.is_sent)
+            && self.values.broker_view.is_delivered(&value, is_tracked);
         let mapping = self.bridge.mappings.index_of(&local)?;
         Some(Candidate { value, mapping, is_imported, is_delivered })
     }

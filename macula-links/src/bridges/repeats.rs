@@ -24,7 +24,8 @@ const EXPECTED_MAX: usize = 4_096;
 pub(super) struct Repeats {
     expected: VecDeque<Expected>,
     score: i8,
-    /// How long a message is still expected after the broker has answered a later ping, unless the score is certain.
+    /// Time to wait for a message once the broker has answered a later ping. For a broker that is known to send such
+    /// messages, [`TIMEOUT`] applies instead.
     grace: Duration,
 }
 

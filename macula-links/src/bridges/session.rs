@@ -217,7 +217,7 @@ impl BridgeSession {
                 turned = link.permit.guard(connection.turn(self.receiver.has_room())) => turned?,
                 messages = self.end.outbox.next(), if wants_queued => self.outgoing.enqueue(messages?, &mut self.end.outbox),
                 message = self.outgoing.unqueued.next(&link), if wants_unqueued => {
-                    self.outgoing.push_unqueued(message, &mut self.end.outbox);
+                    self.outgoing.push_without_outbox(message, &mut self.end.outbox);
                 }
                 _ = samples.tick(), if sends_statistics && wants_unqueued => self.outgoing.push_statistics(&mut self.end.outbox),
                 () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
@@ -299,7 +299,8 @@ impl BridgeSession {
         warnings
     }
 
-    /// Writes all that is due. If a trial keeps messages from being written, returns until when.
+    /// Writes all that is due. Returns the time at which to continue, if other messages have to wait while a
+    /// [suspect](Suspect) one is sent alone.
     fn step(&mut self, connection: &mut Connection, now: Instant) -> Result<Option<Instant>, String> {
         self.suspect.take_if(|suspect| !self.outgoing.sender.holds(suspect.number));
         // Stay down while a blocked message is retried, so that the state does not change with each attempt.
@@ -368,7 +369,7 @@ impl BridgeSession {
         if needs_ping && !connection.is_pinging {
             self.ping(connection);
         }
-        self.outgoing.values.ledger.history.save();
+        self.outgoing.values.broker_view.history.save();
         self.update_warnings();
         Ok(paused_until)
     }
@@ -498,7 +499,7 @@ impl BridgeSession {
                     return self.receiver.stored(number, out);
                 }
                 if !publish.retain && self.bridge.mappings.shared(publish.topic).is_some() {
-                    self.outgoing.values.ledger.received(publish.topic, false);
+                    self.outgoing.values.broker_view.received(publish.topic, false);
                 }
                 let is_copy = message.is_retained && self.outgoing.values.take_copy(publish.topic);
                 self.import(message, is_copy, number, out);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use macula::Message;
 use macula::pubsub::{Pattern, PublicationTime, RetainedEntry};
 use macula_gateway_core::hash::hash;
-use macula_gateway_core::message::QUALITY;
+use macula_gateway_core::message::QOS_HEADER;
 use macula_http::retained::is_clearing;
 use macula_mqtt::topics;
 use macula_proto::erase::boxed;
@@ -247,7 +247,7 @@ async fn changes_since(
             RetainedEntry::Cleared(at) => (at, None),
         };
         let (_, mapping) = bridge.mappings.outgoing(&topics::topic(topic.as_str()))?;
-        let is_awaited = value.as_ref().is_some_and(|value| value.headers.get(QUALITY).is_some());
+        let is_awaited = value.as_ref().is_some_and(|value| value.headers.get(QOS_HEADER).is_some());
         let is_imported = value.as_ref().is_some_and(|value| stamp.is_on(&value.headers));
         (at.0 >= watermark && !is_imported && !bridge.queues(mapping, is_awaited)).then(|| LinkMessage {
             topic: topic.to_string(),

@@ -11,8 +11,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use super::broker_view::BrokerView;
 use super::history::History;
-use super::ledger::Ledger;
 use super::publication::{Publication, digest, topic_key};
 
 /// Maximum number of pings that a phase waits for the broker's retained messages to stop.
@@ -20,7 +20,7 @@ const ROUNDS_MAX: u32 = 50;
 
 /// The exchange of retained values. It outlives connections.
 pub(super) struct Values {
-    pub(super) ledger: Ledger,
+    pub(super) broker_view: BrokerView,
     has_incoming: bool,
     has_shared: bool,
     phase: Phase,
@@ -73,7 +73,7 @@ pub(super) struct Progress {
 impl Values {
     pub(super) fn new(has_incoming: bool, has_shared: bool, history: History) -> Self {
         Self {
-            ledger: Ledger::new(history),
+            broker_view: BrokerView::new(history),
             has_incoming,
             has_shared,
             phase: Phase::Done,
@@ -98,7 +98,7 @@ impl Values {
         });
         self.is_owed = true;
         self.is_settled = !has_session;
-        self.ledger.begin();
+        self.broker_view.begin();
         self.reported = HashMap::new();
     }
 
@@ -180,13 +180,13 @@ impl Values {
     pub(super) fn dropped(&mut self, change: &Publication) {
         self.repeat();
         self.reported.remove(&topic_key(&change.topic));
-        self.ledger.dropped(&change.topic);
+        self.broker_view.dropped(&change.topic);
     }
 
     /// Records that the broker has a local value already.
     pub(super) fn agreed(&mut self, value: &Publication) {
         self.reported.insert(topic_key(&value.topic), value.digest());
-        self.ledger.agreed(&value.topic, value.digest());
+        self.broker_view.agreed(&value.topic, value.digest());
     }
 
     /// Records a retained message on a shared topic. Returns whether it yields to a value that was published locally.
@@ -195,13 +195,13 @@ impl Values {
     pub(super) fn received(&mut self, topic: &str, payload: &[u8], is_tracked: bool) -> bool {
         let digest = digest(topic, payload);
         if self.phase != Phase::Receiving || payload.is_empty() {
-            self.ledger.received(topic, true);
-            self.ledger.agreed(topic, digest);
+            self.broker_view.received(topic, true);
+            self.broker_view.agreed(topic, digest);
             return false;
         }
         self.reported.insert(topic_key(topic), digest);
-        self.ledger.is_own(topic, digest)
-            || self.ledger.is_dropped(topic)
+        self.broker_view.is_own(topic, digest)
+            || self.broker_view.is_dropped(topic)
             || !(self.has_exchanged || is_tracked)
     }
 
@@ -213,7 +213,7 @@ impl Values {
     /// Records that a retained message is being sent. The value is not needed again if its arrival will be confirmed.
     pub(super) fn changed(&mut self, change: &Publication) {
         if !change.is_clearing() {
-            self.ledger.history.replaced(topic_key(&change.topic));
+            self.broker_view.history.replaced(topic_key(&change.topic));
         }
         if change.needs_receipt() {
             self.reported.insert(topic_key(&change.topic), change.digest());
@@ -227,7 +227,7 @@ impl Values {
     }
 
     pub(super) fn pinged(&mut self) {
-        self.ledger.pinged();
+        self.broker_view.pinged();
         if self.round == Round::Wanted {
             self.round = Round::Pinged { is_quiet: true };
             self.rounds += 1;
@@ -235,7 +235,7 @@ impl Values {
     }
 
     pub(super) fn ponged(&mut self) {
-        self.ledger.ponged();
+        self.broker_view.ponged();
         if let Round::Pinged { is_quiet } = self.round {
             self.round = if is_quiet { Round::Quiet } else { Round::Idle };
         }

@@ -459,7 +459,7 @@ impl TopicRoute {
     }
 
     /// Waits for the earlier messages that await lookups. Later ones wait until the guard is dropped.
-    pub(crate) async fn wait_in_line(&self) -> impl Sized + Send + '_ {
+    pub(crate) async fn wait_for_earlier_messages(&self) -> impl Sized + Send + '_ {
         self.waiters.fetch_add(1, Ordering::AcqRel);
         let waiter = Waiter(&self.waiters);
         (self.waiting.lock().await, waiter)

@@ -232,7 +232,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         loop {
             {
                 // Prevents a later message from overtaking this one when the lookups finish.
-                let _waiting = route.wait_in_line().await;
+                let _waiting = route.wait_for_earlier_messages().await;
                 if terms.is_to_all {
                     route.retried(deadline).await;
                 }

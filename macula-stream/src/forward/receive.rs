@@ -96,7 +96,7 @@ impl<'a> Receiver<'a> {
             tracing::warn!(%name, peer = %from.short(), "a durable subscription has too many publishers");
             return None;
         }
-        let may_capture = shared.may_capture(from, &found.destination);
+        let may_capture = shared.authorizer.may_capture(from, &found.destination);
         let is_proxy = found.destination.definition.is_proxy();
         drop(ledger);
         shared.gate.admit_further(Access { peer: from, realm: &realm, action: Action::Enter }).ok()?;

@@ -160,7 +160,7 @@ impl Route {
                 reader.destination.is_closed
                     && reader.destination.target() == Some((self.node, self.open.subscription))
                     && !reader.is_drained()
-                    && shared.check_subscription(&reader.destination).is_ok()
+                    && shared.authorizer.check_subscription(&reader.destination).is_ok()
             })
     }
 

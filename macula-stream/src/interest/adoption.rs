@@ -1,11 +1,11 @@
 //! Makes a publisher's backlog follow the sessions that move from one proxy to another.
 //!
-//! The new proxy announces the sessions' patterns together with an ADOPT order about the old one. A publisher that was
+//! The new proxy announces the sessions' patterns together with an ADOPT directive about the old one. A publisher that was
 //! cut off has stored their messages for the old proxy only, which may have other sessions too. It therefore gives the
 //! new proxy a copy of that backlog, and each of the two drains on its own.
 //!
-//! The backlog must not drain before the publisher knows the order. Each proxy therefore reports the
-//! [sum](adoption_sums) of the orders that concern it, and the publisher waits until its own table has caught up.
+//! The backlog must not drain before the publisher knows the directive. Each proxy therefore reports the
+//! [sum](adoption_sums) of the directives that concern it, and the publisher waits until its own table has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,27 +15,27 @@ use macula_proto::NodeId;
 use macula_proto::wire::{DurableAction, DurableOrder};
 use tokio::time::timeout;
 
-use super::orders::order;
+use super::directives::directive;
 use super::table::{OwnAdoptions, Table};
 use crate::DropReason;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, node_key};
 
-/// How long a forwarder waits for the orders that a proxy has reported.
-const ORDERS_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a forwarder waits for the directives that a proxy has reported.
+const DIRECTIVES_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of inherited backlogs per proxy. Further ones count as dropped.
 const INHERITED_MAX: usize = 256;
 
 impl Table {
-    /// Returns the orders that must accompany a definition of this node's proxy.
+    /// Returns the directives that must accompany a definition of this node's proxy.
     pub(super) fn due_adoptions(&self, me: &NodeId, gains_patterns: bool) -> Vec<DurableOrder> {
         let OwnAdoptions { pending, current } = &self.adoptions;
         let owner_version = self.get(me).map_or(0, |own| own.list.version);
         let due = pending.iter().filter(|proxy| gains_patterns || !current.contains(proxy));
-        due.map(|proxy| DurableOrder { owner_version, ..order(DurableAction::Adopt, proxy, 0) }).collect()
+        due.map(|proxy| DurableOrder { owner_version, ..directive(DurableAction::Adopt, proxy, 0) }).collect()
     }
 
-    /// Records that the [due orders](Self::due_adoptions) were issued.
+    /// Records that the [due directives](Self::due_adoptions) were issued.
     pub(super) fn confirm_adoptions(&mut self, gains_patterns: bool) {
         let OwnAdoptions { pending, current } = &mut self.adoptions;
         if gains_patterns {
@@ -44,16 +44,16 @@ impl Table {
         current.append(pending);
     }
 
-    /// Returns the [key](node_key) of each proxy that `issuer` has adopted, and the order's number. A renewed order has a
-    /// higher number, and none has zero.
+    /// Returns the [key](node_key) of each proxy that `issuer` has adopted, and the directive's number. A renewed
+    /// directive has a higher number, and none has zero.
     fn adoptions_of(&self, issuer: u64) -> impl Iterator<Item = (u64, u64)> {
-        let orders = self.by_key(issuer).into_iter().flat_map(|announcement| &announcement.list.orders);
-        let adoptions = orders.filter(|order| order.action() == DurableAction::Adopt);
-        adoptions.map(|order| (order.owner, order.owner_version.saturating_add(1)))
+        let directives = self.by_key(issuer).into_iter().flat_map(|announcement| &announcement.list.orders);
+        let adoptions = directives.filter(|directive| directive.action() == DurableAction::Adopt);
+        adoptions.map(|directive| (directive.owner, directive.owner_version.saturating_add(1)))
     }
 }
 
-/// Returns the sum of the numbers of the ADOPT orders by or about each node, by [key](node_key).
+/// Returns the sum of the numbers of the ADOPT directives by or about each node, by [key](node_key).
 pub(crate) fn adoption_sums(table: &Table) -> BTreeMap<u64, u64> {
     let mut sums = BTreeMap::<u64, u64>::new();
     for issuer in table.iter().map(|announcement| node_key(announcement.owner.as_bytes())) {
@@ -68,7 +68,7 @@ pub(crate) fn adoption_sums(table: &Table) -> BTreeMap<u64, u64> {
 }
 
 impl Shared {
-    /// Schedules an order about `proxy` for the next definition of this node's proxy.
+    /// Schedules a directive about `proxy` for the next definition of this node's proxy.
     pub(crate) fn adopt(&self, proxy: NodeId) {
         let mut table = self.table.lock();
         if table.get(&proxy).is_some() {
@@ -76,33 +76,33 @@ impl Shared {
         }
     }
 
-    /// Like [`adopt`](Self::adopt), but renews an earlier order even if the proxy has gained no pattern since.
+    /// Like [`adopt`](Self::adopt), but renews an earlier directive even if the proxy has gained no pattern since.
     pub(crate) fn renew_adoption(&self, proxy: NodeId) {
         self.table.lock().adoptions.current.remove(&proxy);
         self.adopt(proxy);
     }
 
-    /// Returns the lowest number that this node's next order can have.
+    /// Returns the lowest number that this node's next directive can have.
     pub(crate) fn next_adoption(&self) -> u64 {
         self.table.lock().get(&self.me).map_or(0, |own| own.list.version).saturating_add(1)
     }
 
-    /// Returns the [sum](adoption_sums) of the orders that concern this node.
+    /// Returns the [sum](adoption_sums) of the directives that concern this node.
     pub(crate) fn own_adoption_sum(&self) -> u64 {
         self.adoption_sums.borrow().get(&node_key(self.me.as_bytes())).copied().unwrap_or(0)
     }
 
-    /// Waits until this node has applied the orders whose [sum](adoption_sums) `proxy` has reported.
+    /// Waits until this node has applied the directives whose [sum](adoption_sums) `proxy` has reported.
     pub(crate) async fn await_adoptions(&self, proxy: &NodeId, sum: u64) {
         let key = node_key(proxy.as_bytes());
         let mut sums = self.adoption_sums.subscribe();
         let applied = sums.wait_for(|sums| sums.get(&key).copied().unwrap_or(0) >= sum);
-        if timeout(ORDERS_TIMEOUT, applied).await.is_err() {
+        if timeout(DIRECTIVES_TIMEOUT, applied).await.is_err() {
             tracing::debug!(peer = %proxy.short(), "stopped waiting for the moves of a gateway's sessions");
         }
     }
 
-    /// Applies the new ADOPT orders of the proxies whose readers are `proxies`.
+    /// Applies the new ADOPT directives of the proxies whose readers are `proxies`.
     pub(super) fn inherit_backlogs(&self, table: &Table, ledger: &mut Ledger, proxies: &[ReaderId]) {
         // A session may have moved several times, so all searches precede the first change.
         let found: Vec<_> =
@@ -124,8 +124,8 @@ impl Shared {
     }
 }
 
-/// Returns the backlogs of the proxies that `heir` has adopted, directly or through others, by orders that are new to
-/// this node. Their own inherited backlogs account for the older orders.
+/// Returns the backlogs of the proxies that `heir` has adopted, directly or through others, by directives that are new to
+/// this node. Their own inherited backlogs account for the older directives.
 fn new_sources(table: &Table, ledger: &Ledger, me: NodeId, heir: ReaderId) -> Vec<ReaderId> {
     let Some(heir) = ledger.reader(heir).map(|reader| &reader.destination) else { return Vec::new() };
     let key = owner_key(heir, me);

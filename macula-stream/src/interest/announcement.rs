@@ -13,8 +13,8 @@ use crate::store::node_key;
 
 /// Maximum size of one signed announcement. It must fit in a frame.
 const ANNOUNCEMENT_BYTES_MAX: usize = 1_000 * 1024;
-/// Maximum number of orders in a list from a peer.
-const ORDERS_MAX: usize = 1_000;
+/// Maximum number of directives in a list from a peer.
+const DIRECTIVES_MAX: usize = 1_000;
 /// Size from which a list is amended.
 const AMENDED_BYTES_MIN: usize = 1_024;
 /// Size of an amendment from which the next addition replaces the whole list.
@@ -77,7 +77,7 @@ impl Announcement {
         let envelope: wire::Signed = decode(signed.clone()).ok()?;
         let owner = PublicKey::from_bytes(&envelope.public_key).ok()?.node_id();
         let list: wire::DurableList = decode(envelope.body.clone()).ok()?;
-        let fits = list.entries.len() <= SUBSCRIPTIONS_MAX && list.orders.len() <= ORDERS_MAX;
+        let fits = list.entries.len() <= SUBSCRIPTIONS_MAX && list.orders.len() <= DIRECTIVES_MAX;
         fits.then_some(Self { owner, list, signed, envelope, kept_bytes: 0, absent_secs: 0 })
     }
 

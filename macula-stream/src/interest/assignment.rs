@@ -1,13 +1,13 @@
 //! Moves a subscription to a node that is not an operator.
 //!
-//! An operator, or the subscription's own node, names the successor in an ASSIGN order. The successor then moves the
+//! An operator, or the subscription's own node, names the successor in an ASSIGN directive. The successor then moves the
 //! subscription as an operator would, once it has one of the same name.
 
 use macula_proto::wire::{DurableAction, DurableOrder};
 use macula_proto::{Name, NodeId, Realm};
 
 use super::announcement::Announcement;
-use super::orders::{Orders, order};
+use super::directives::{Directives, directive};
 use crate::DurableError;
 use crate::service::Shared;
 use crate::store::{Destination, node_key};
@@ -22,17 +22,17 @@ impl Shared {
         successor: NodeId,
     ) -> Result<Option<Announcement>, DurableError> {
         if owner != self.me {
-            self.check_operator(self.me, realm)?;
+            self.authorizer.check_operator(self.me, realm)?;
         }
         self.update(|table, ledger| {
             let assign = |destination: &Destination| DurableOrder {
                 successor: node_key(successor.as_bytes()),
                 owner_version: table.get(&successor).map_or(0, |announcement| announcement.list.version),
-                ..order(DurableAction::Assign, &owner, destination.subscription)
+                ..directive(DurableAction::Assign, &owner, destination.subscription)
             };
             let found = self.named(ledger, realm, owner, name)?;
-            let orders: Vec<DurableOrder> = found.into_iter().map(|(_, it)| assign(it)).collect();
-            self.issue(table, ledger, &orders)
+            let directives: Vec<DurableOrder> = found.into_iter().map(|(_, it)| assign(it)).collect();
+            self.issue(table, ledger, &directives)
         })
     }
 
@@ -43,12 +43,13 @@ impl Shared {
         owner: NodeId,
         name: &Name,
     ) -> Result<(), DurableError> {
-        let Err(forbidden) = self.check_operator(self.me, realm) else { return Ok(()) };
+        let Err(forbidden) = self.authorizer.check_operator(self.me, realm) else { return Ok(()) };
         let table = self.table.lock();
         let ledger = self.store.ledger();
-        let orders = Orders::of(self, &table);
+        let directives = Directives::of(self, &table);
         let found = self.named(&ledger, realm, owner, name).unwrap_or_default();
-        match found.iter().any(|(_, it)| orders.assignment(owner, it.subscription, it, self.me).is_some()) {
+        match found.iter().any(|(_, it)| directives.assignment(owner, it.subscription, it, self.me).is_some())
+        {
             true => Ok(()),
             false => Err(forbidden.into()),
         }
@@ -67,26 +68,27 @@ impl Shared {
     fn pending_assignments(&self) -> Vec<(Realm, NodeId, Name)> {
         let table = self.table.lock();
         let me = node_key(self.me.as_bytes());
-        let is_for_me =
-            |order: &DurableOrder| order.action() == DurableAction::Assign && order.successor == me;
+        let is_for_me = |directive: &DurableOrder| {
+            directive.action() == DurableAction::Assign && directive.successor == me
+        };
         if !table.iter().flat_map(|announcement| &announcement.list.orders).any(is_for_me) {
             return Vec::new();
         }
-        let orders = Orders::of(self, &table);
-        // A proxy's backlog is copied instead of moved, so only this node's own order shows that it is done.
+        let directives = Directives::of(self, &table);
+        // A proxy's backlog is copied instead of moved, so only this node's own directive shows that it is done.
         let has_adopted = |assignment: &DurableOrder| {
-            table.get(&self.me).into_iter().flat_map(|own| &own.list.orders).any(|order| {
-                order.action() == DurableAction::Adopt
-                    && order.owner == assignment.owner
-                    && order.owner_version >= assignment.owner_version
+            table.get(&self.me).into_iter().flat_map(|own| &own.list.orders).any(|directive| {
+                directive.action() == DurableAction::Adopt
+                    && directive.owner == assignment.owner
+                    && directive.owner_version >= assignment.owner_version
             })
         };
         let pending = |destination: &Destination| {
             let owner = destination.remote_owner().filter(|owner| *owner != self.me)?;
-            let assignment = orders.assignment(owner, destination.subscription, destination, self.me)?;
+            let assignment = directives.assignment(owner, destination.subscription, destination, self.me)?;
             let is_done = match destination.definition.is_proxy() {
                 true => has_adopted(assignment),
-                false => orders.verdict(owner, destination.subscription, destination).moved_to.is_some(),
+                false => directives.verdict(owner, destination.subscription, destination).moved_to.is_some(),
             };
             let realm = Realm::from_wire(&destination.realm).ok().filter(|_| !is_done)?;
             Some((realm, owner, destination.definition.name.parse().ok()?))

@@ -4,7 +4,7 @@ use macula_proto::wire::{DurableAction, DurableOrder};
 use macula_proto::{Name, NodeId, Realm};
 
 use super::announcement::Announcement;
-use super::orders::order;
+use super::directives::directive;
 use crate::service::Shared;
 use crate::store::{Destination, ReaderId};
 use crate::{DropReason, DurableError};
@@ -29,7 +29,7 @@ impl Shared {
         self.update(|table, ledger| {
             let mut found = match subscription {
                 Some((realm, name)) => self.named(ledger, realm, owner, name)?,
-                None => self.of_owner(ledger, owner).filter(|(_, it)| it.successor.is_none()).collect(),
+                None => self.readers_of(ledger, owner).filter(|(_, it)| it.successor.is_none()).collect(),
             };
             found.retain(|(_, destination)| !destination.is_local());
             // A gateway that has lost its disk has a new subscription beside the parked one.
@@ -46,14 +46,14 @@ impl Shared {
                 Reach::Everywhere => DurableAction::Discard,
             };
             let owner_version = table.get(&owner).map_or(0, |announcement| announcement.list.version);
-            let give_up = |id| DurableOrder { owner_version, ..order(action, &owner, id) };
+            let give_up = |id| DurableOrder { owner_version, ..directive(action, &owner, id) };
             let is_absent = owner != self.me && !self.liveness.is_present(&owner);
-            let mut orders = Vec::from_iter((is_absent && subscription.is_none()).then(|| give_up(0)));
+            let mut directives = Vec::from_iter((is_absent && subscription.is_none()).then(|| give_up(0)));
             for (_, destination) in &found {
                 if destination.is_closed && reach == Reach::Everywhere {
-                    orders.push(order(DurableAction::Delete, &owner, destination.subscription));
+                    directives.push(directive(DurableAction::Delete, &owner, destination.subscription));
                 } else if is_absent && subscription.is_some() {
-                    orders.push(give_up(destination.subscription));
+                    directives.push(give_up(destination.subscription));
                 }
             }
 
@@ -66,7 +66,7 @@ impl Shared {
                     self.remove(ledger, id, DropReason::Deleted);
                 }
             }
-            Ok((messages, self.issue(table, ledger, &orders)?))
+            Ok((messages, self.issue(table, ledger, &directives)?))
         })
     }
 }

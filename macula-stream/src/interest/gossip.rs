@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use macula_proto::erase::boxed;
-use macula_proto::{Capabilities, Frame, FrameKind, NodeId, decode, wire};
+use macula_proto::{Backoff, Capabilities, Frame, FrameKind, NodeId, decode, wire};
 use macula_transport::{PeerEvent, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -41,9 +41,8 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 const DIGEST_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Timeout for one push or comparison.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Delay after the first failed comparison. It doubles up to [`RETRY_DELAY_MAX`].
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// Delays between failed comparisons.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 /// Maximum number of concurrent pushes. Beyond this limit, a table comparison is scheduled instead.
 const PUSHES_MAX: usize = 2_048;
 /// Number of received bytes to buffer before storing announcements. Bounds the memory used per exchange.
@@ -174,7 +173,7 @@ impl<T: Transport> Gossip<T> {
     }
 
     async fn compare_until_done(self, id: NodeId) {
-        let mut delay = RETRY_DELAY;
+        let mut delay = BACKOFF.min;
         while self.transport.is_connected(&id) {
             match timeout(EXCHANGE_TIMEOUT, self.compare(id)).await {
                 Ok(Ok(())) => {
@@ -187,7 +186,7 @@ impl<T: Transport> Gossip<T> {
             }
             self.advance(FirstComparison::Running, FirstComparison::NoPeer);
             sleep(delay).await;
-            delay = RETRY_DELAY_MAX.min(2 * delay);
+            delay = BACKOFF.after(delay);
         }
         self.advance(FirstComparison::Running, FirstComparison::NoPeer);
         if let Some(peer) = self.state.peers.lock().get_mut(&id) {

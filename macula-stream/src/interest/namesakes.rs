@@ -15,7 +15,7 @@ use crate::store::{Destination, Ledger};
 const ABSENT_SECS_MIN: u64 = 10;
 
 /// Time for which members may still report a predecessor as alive, if it was rebuilt quickly.
-const PRESENT_SECS_MAX: u64 = 60;
+const STALE_LIVENESS_SECS: u64 = 60;
 
 /// The history of each other node with this node's name.
 pub(crate) struct Namesakes(BTreeMap<NodeId, Presence>);
@@ -37,8 +37,8 @@ impl Namesakes {
 }
 
 impl Shared {
-    /// Advances the history by a second, and takes over each predecessor's subscriptions that this node has too.
-    /// Returns the new announcement.
+    /// Takes over from absent nodes that have this node's name, for each subscription that both have. Returns the new
+    /// announcement, if there is one. Must be called once a second, because it counts how long they have been absent.
     pub(crate) fn succeed_namesakes(
         &self,
         Namesakes(history): &mut Namesakes,
@@ -55,7 +55,7 @@ impl Shared {
                 continue;
             }
             *absent_secs = if has_peers { *absent_secs + 1 } else { 0 };
-            if *present_secs > PRESENT_SECS_MAX || *absent_secs < ABSENT_SECS_MIN {
+            if *present_secs > STALE_LIVENESS_SECS || *absent_secs < ABSENT_SECS_MIN {
                 continue;
             }
             let recreated = recreated(&self.store.ledger(), node);

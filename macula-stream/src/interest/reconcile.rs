@@ -1,6 +1,6 @@
-//! Derives the readers from the announcements and their orders.
+//! Derives the readers from the announcements and their directives.
 //!
-//! A reader is removed with its messages only by an order or by expiry. If its subscription merely disappears or moves,
+//! A reader is removed with its messages only by a directive or by expiry. If its subscription merely disappears or moves,
 //! the reader is *closed*: it gets no new messages, and forwards the old ones to a successor once there is one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
 
 use super::announcement::Announcement;
-use super::orders::{Orders, Verdict};
+use super::directives::{Directives, Verdict};
 use super::table::Table;
 use crate::DropReason;
 use crate::service::Shared;
@@ -22,19 +22,19 @@ const FORBIDDEN_READERS_MAX: usize = 10_000;
 const MOVES_MAX: usize = 16;
 
 impl Shared {
-    /// Updates the readers for the subscriptions of `owners`, and applies all orders.
+    /// Updates the readers for the subscriptions of `owners`, and applies all directives.
     pub(super) fn reconcile(&self, table: &mut Table, ledger: &mut Ledger, owners: &[NodeId]) {
-        let orders = Orders::of(self, table);
+        let directives = Directives::of(self, table);
         let is_own_proxy = |it: &Destination| it.is_local() && it.definition.is_proxy();
         let own_proxies = ledger.readers().filter(|(_, reader)| is_own_proxy(&reader.destination));
         let mut proxies: Vec<ReaderId> = own_proxies.map(|(id, _)| id).collect();
         for announcement in owners.iter().filter(|owner| **owner != self.me).filter_map(|it| table.get(it)) {
-            proxies.extend(self.follow(ledger, announcement, &announcement.list.entries, &orders));
+            proxies.extend(self.follow(ledger, announcement, &announcement.list.entries, &directives));
         }
         self.inherit_backlogs(table, ledger, &proxies);
-        let own = self.apply_to_local(ledger, &orders);
-        self.apply_to_remote(table, ledger, &orders);
-        self.assign_successors(table, ledger, &orders);
+        let own = self.apply_to_local(ledger, &directives);
+        self.apply_to_remote(table, ledger, &directives);
+        self.assign_successors(table, ledger, &directives);
         table.is_outdated |= own.has_ended() || own.is_discarded;
         table.is_disputed |= own.is_discarded;
         self.needs_forwarder.notify_one();
@@ -48,14 +48,14 @@ impl Shared {
         owner: NodeId,
         known: usize,
     ) {
-        // A new subscription may succeed a closed one, and a new version voids the orders to discard backlogs.
+        // A new subscription may succeed a closed one, and a new version voids the directives to discard backlogs.
         let is_affected = |it: &Destination| it.is_closed || it.is_discarded || it.is_released;
         if ledger.readers().any(|(_, reader)| is_affected(&reader.destination)) {
             return self.reconcile(table, ledger, &[owner]);
         }
         if let Some(announcement) = table.get(&owner).filter(|_| owner != self.me) {
             let added = announcement.list.entries.get(known..).unwrap_or_default();
-            self.follow(ledger, announcement, added, &Orders::of(self, table));
+            self.follow(ledger, announcement, added, &Directives::of(self, table));
         }
     }
 
@@ -65,7 +65,7 @@ impl Shared {
         ledger: &mut Ledger,
         announcement: &Announcement,
         entries: &[wire::DurableListEntry],
-        orders: &Orders<'_>,
+        directives: &Directives<'_>,
     ) -> Vec<ReaderId> {
         let owner = announcement.owner;
         let entries: BTreeMap<u64, _> = entries.iter().map(|entry| (entry.id, entry)).collect();
@@ -90,8 +90,8 @@ impl Shared {
             }
             // At the reader limit, skip a forbidden subscription. It is reconsidered when the policy changes.
             let is_skipped = ledger.readers().len() >= FORBIDDEN_READERS_MAX
-                && self.check_subscription(&destination).is_err();
-            if !is_skipped && !orders.verdict(owner, entry.id, &destination).has_ended() {
+                && self.authorizer.check_subscription(&destination).is_err();
+            if !is_skipped && !directives.verdict(owner, entry.id, &destination).has_ended() {
                 let is_proxy = destination.definition.is_proxy();
                 let id = ledger.add_reader(destination);
                 ledger.set_idle(id, announcement.absent_secs);
@@ -117,12 +117,12 @@ impl Shared {
         })
     }
 
-    /// Applies the orders about this node's subscriptions, and returns the kinds of order that it has found.
-    fn apply_to_local(&self, ledger: &mut Ledger, orders: &Orders<'_>) -> Verdict {
+    /// Applies the directives about this node's subscriptions, and returns the kinds of directive that it has found.
+    fn apply_to_local(&self, ledger: &mut Ledger, directives: &Directives<'_>) -> Verdict {
         let local = ledger.readers().filter(|(_, reader)| reader.destination.is_local());
         let verdicts: Vec<(ReaderId, Verdict)> = local
             .map(|(id, reader)| {
-                (id, orders.verdict(self.me, reader.destination.subscription, &reader.destination))
+                (id, directives.verdict(self.me, reader.destination.subscription, &reader.destination))
             })
             .collect();
         let mut found = Verdict::default();
@@ -130,7 +130,7 @@ impl Shared {
             found.is_discarded |= verdict.is_discarded || verdict.is_released;
             found.is_stopped |= verdict.has_ended();
             if verdict.has_ended() {
-                // The reader joins the outbox, where the order takes effect as on any publisher.
+                // The reader joins the outbox, where the directive takes effect as on any publisher.
                 ledger.change_destination(id, |destination| {
                     destination.owner = Bytes::copy_from_slice(self.me.as_bytes());
                     destination.is_closed = true;
@@ -142,14 +142,14 @@ impl Shared {
         found
     }
 
-    fn apply_to_remote(&self, table: &Table, ledger: &mut Ledger, orders: &Orders<'_>) {
+    fn apply_to_remote(&self, table: &Table, ledger: &mut Ledger, directives: &Directives<'_>) {
         let listed: BTreeSet<(NodeId, u64)> =
             table.iter().flat_map(|it| it.list.entries.iter().map(|entry| (it.owner, entry.id))).collect();
         let ids: Vec<ReaderId> = ledger.readers().map(|(id, _)| id).collect();
         for id in ids {
             let Some(destination) = ledger.reader(id).map(|reader| &reader.destination) else { continue };
             let Some(owner) = destination.remote_owner() else { continue };
-            let verdict = orders.verdict(owner, destination.subscription, destination);
+            let verdict = directives.verdict(owner, destination.subscription, destination);
             let is_listed = (owner != self.me || destination.is_inherited())
                 && listed.contains(&(owner, destination.subscription));
             // Older releases delete a subscription by leaving it out.
@@ -180,10 +180,10 @@ impl Shared {
         }
     }
 
-    fn assign_successors(&self, table: &Table, ledger: &mut Ledger, orders: &Orders<'_>) {
+    fn assign_successors(&self, table: &Table, ledger: &mut Ledger, directives: &Directives<'_>) {
         let closed = ledger.readers().filter(|(_, reader)| reader.destination.is_closed);
         let successors: Vec<(ReaderId, Option<Successor>)> = closed
-            .map(|(id, reader)| (id, self.successor(table, ledger, orders, &reader.destination)))
+            .map(|(id, reader)| (id, self.successor(table, ledger, directives, &reader.destination)))
             .collect();
         for (id, successor) in successors {
             ledger.change_destination(id, |destination| destination.successor = successor);
@@ -196,7 +196,7 @@ impl Shared {
         &self,
         table: &Table,
         ledger: &Ledger,
-        orders: &Orders<'_>,
+        directives: &Directives<'_>,
         closed: &Destination,
     ) -> Option<Successor> {
         if closed.is_inherited() {
@@ -204,7 +204,7 @@ impl Shared {
         }
         let mut last = (closed.remote_owner()?, closed.subscription);
         for _ in 0..MOVES_MAX {
-            let Some(next) = orders.verdict(last.0, last.1, closed).moved_to else { break };
+            let Some(next) = directives.verdict(last.0, last.1, closed).moved_to else { break };
             last = next;
         }
         let candidates = ledger.readers().filter_map(|(_, reader)| {
@@ -215,7 +215,7 @@ impl Shared {
                 && (!open.definition.is_proxy() || open.definition.keeps_unclaimed)
                 && open.definition.name == closed.definition.name
                 && open.realm == closed.realm
-                && (node == last.0 || self.may_capture(node, open))
+                && (node == last.0 || self.authorizer.may_capture(node, open))
                 // An older release would mistake inherited entries for duplicates.
                 && table.get(&node).is_some_and(|announcement| announcement.list.is_explicit);
             is_candidate.then_some((node, open.subscription))

@@ -6,13 +6,12 @@
 use std::collections::BTreeSet;
 
 use macula_proto::wire::{self, DurableAction, DurableOrder};
-use macula_proto::{Forbidden, Key, Name, NodeId, Realm};
+use macula_proto::{Key, Name, NodeId, Realm};
 use prost::Message as _;
 
 use super::announcement::{Amendment, Announcement};
-use super::orders::{Orders, is_void, new_orders, order, own_orders};
+use super::directives::{Directives, directive, is_void, new_directives, own_directives};
 use super::table::Table;
-use crate::access::{Scope, Subscriber};
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, ReaderId, node_key};
 use crate::{DropReason, DurableError, GATEWAY_SUBSCRIPTION};
@@ -60,11 +59,12 @@ impl Shared {
                 adopted_through: existing.map_or(0, |it| it.adopted_through),
                 ..wanted
             };
-            self.check_patterns(realm, &destination, existing)?;
+            self.authorizer.check_patterns(realm, &destination, existing)?;
             let is_proxy = destination.definition.is_proxy();
             let gains_patterns = is_proxy && added_patterns(&destination, existing).next().is_some();
-            let orders = if is_proxy { table.due_adoptions(&self.me, gains_patterns) } else { Vec::new() };
-            if let Some(id) = known.filter(|_| existing == Some(&destination) && orders.is_empty()) {
+            let directives =
+                if is_proxy { table.due_adoptions(&self.me, gains_patterns) } else { Vec::new() };
+            if let Some(id) = known.filter(|_| existing == Some(&destination) && directives.is_empty()) {
                 if is_proxy {
                     table.confirm_adoptions(false);
                 }
@@ -79,7 +79,9 @@ impl Shared {
             let is_other = |other: &&Destination| other.subscription != destination.subscription;
             let announcement = match amendment {
                 Some(amendment) => Some(amendment),
-                None => self.sign(table, local(ledger).filter(is_other).chain([&destination]), &orders)?,
+                None => {
+                    self.sign(table, local(ledger).filter(is_other).chain([&destination]), &directives)?
+                }
             };
             if is_proxy {
                 table.confirm_adoptions(gains_patterns);
@@ -95,23 +97,11 @@ impl Shared {
             table.unconfirmed.insert(id);
             if let Some(known_entries) = known_entries {
                 self.reconcile_additions(table, ledger, self.me, known_entries);
-            } else if known.is_none() || !orders.is_empty() {
+            } else if known.is_none() || !directives.is_empty() {
                 self.reconcile(table, ledger, &[]);
             }
             Ok((id, announcement))
         })
-    }
-
-    /// Checks the patterns that a subscription is to have. It keeps its existing ones while any topic is allowed.
-    fn check_patterns(
-        &self,
-        realm: &Realm,
-        wanted: &Destination,
-        existing: Option<&Destination>,
-    ) -> Result<(), Forbidden> {
-        let subscriber = Subscriber { user: "", ..self.subscriber(wanted, realm) };
-        added_patterns(wanted, existing).try_for_each(|pattern| subscriber.may_add(pattern))?;
-        self.check_subscription(wanted)
     }
 
     /// Returns the current definition of the proxy's subscription, which is empty if it does not exist yet.
@@ -153,14 +143,14 @@ impl Shared {
         name: &Name,
     ) -> Result<Option<Announcement>, DurableError> {
         self.update(|table, ledger| {
-            let mut orders = Vec::new();
+            let mut directives = Vec::new();
             for (_, destination) in self.named(ledger, realm, owner, name)? {
                 if owner != self.me {
-                    self.check_issuer(self.me, action, destination)?;
+                    self.authorizer.check_issuer(self.me, action, destination)?;
                 }
-                orders.push(order(action, &owner, destination.subscription));
+                directives.push(directive(action, &owner, destination.subscription));
             }
-            self.issue(table, ledger, &orders)
+            self.issue(table, ledger, &directives)
         })
     }
 
@@ -197,13 +187,13 @@ impl Shared {
             let successor = local.destination.subscription;
             let moved = |it: &Destination| DurableOrder {
                 successor,
-                ..order(DurableAction::Move, &owner, it.subscription)
+                ..directive(DurableAction::Move, &owner, it.subscription)
             };
             self.issue(table, ledger, &found.iter().map(moved).collect::<Vec<_>>())
         })
     }
 
-    /// Orders publishers to copy their backlogs for the proxy of `owner` to the local one. `owner` is absent, or is
+    /// Tells publishers to copy their backlogs for the proxy of `owner` to the local one. `owner` is absent, or is
     /// this node before it lost its disk.
     fn adopt_lost_proxy(
         &self,
@@ -221,7 +211,7 @@ impl Shared {
             self.issue(
                 table,
                 ledger,
-                &[DurableOrder { owner_version, ..order(DurableAction::Adopt, &owner, 0) }],
+                &[DurableOrder { owner_version, ..directive(DurableAction::Adopt, &owner, 0) }],
             )
         })
     }
@@ -232,24 +222,24 @@ impl Shared {
             return None;
         }
         self.update(|table, ledger| {
-            let mut orders = Vec::new();
+            let mut directives = Vec::new();
             for id in readers {
                 let Some(destination) = ledger.reader(*id).map(|reader| &reader.destination) else {
                     continue;
                 };
-                // An explicit order lets the publishers drop their backlogs, which have expired with the subscription.
+                // An explicit directive lets the publishers drop their backlogs, which have expired with the subscription.
                 if destination.is_local() && destination.group.is_empty() {
-                    orders.push(order(DurableAction::Delete, &self.me, destination.subscription));
+                    directives.push(directive(DurableAction::Delete, &self.me, destination.subscription));
                 }
                 let reason = destination.expiry_reason();
                 self.remove(ledger, *id, reason);
             }
-            self.issue(table, ledger, &orders).ok()?
+            self.issue(table, ledger, &directives).ok()?
         })
     }
 
     /// Returns the readers for the subscriptions of `owner`, which may be this node, oldest first.
-    pub(super) fn of_owner<'a>(
+    pub(super) fn readers_of<'a>(
         &self,
         ledger: &'a Ledger,
         owner: NodeId,
@@ -259,7 +249,7 @@ impl Shared {
         all.filter(move |(_, destination)| destination.remote_owner().unwrap_or(me) == owner)
     }
 
-    /// Like [`of_owner`](Self::of_owner), for one name. Fails if there is no such reader.
+    /// Like [`readers_of`](Self::readers_of), for one name. Fails if there is no such reader.
     pub(super) fn named<'a>(
         &self,
         ledger: &'a Ledger,
@@ -268,25 +258,25 @@ impl Shared {
         name: &Name,
     ) -> Result<Vec<(ReaderId, &'a Destination)>, DurableError> {
         let realm = realm.to_wire();
-        let mut found: Vec<_> = self.of_owner(ledger, owner).collect();
+        let mut found: Vec<_> = self.readers_of(ledger, owner).collect();
         found.retain(|(_, it)| it.realm == realm && it.definition.name == name.as_str());
         if found.is_empty() { Err(DurableError::NotFound(name.to_string())) } else { Ok(found) }
     }
 
-    /// Adds orders to this node's announcement and applies them. Returns the announcement if it has changed.
+    /// Adds directives to this node's announcement and applies them. Returns the announcement if it has changed.
     pub(super) fn issue(
         &self,
         table: &mut Table,
         ledger: &mut Ledger,
-        orders: &[DurableOrder],
+        directives: &[DurableOrder],
     ) -> Result<Option<Announcement>, DurableError> {
         let is_ended = |destination: &Destination| {
             let ends_own = |it: &DurableOrder| {
                 it.owner == node_key(self.me.as_bytes()) && it.action() != DurableAction::Assign
             };
-            orders.iter().any(|it| ends_own(it) && it.subscription == destination.subscription)
+            directives.iter().any(|it| ends_own(it) && it.subscription == destination.subscription)
         };
-        let announcement = self.sign(table, local(ledger).filter(|it| !is_ended(it)), orders)?;
+        let announcement = self.sign(table, local(ledger).filter(|it| !is_ended(it)), directives)?;
         announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
         self.reconcile(table, ledger, &[]);
         Ok(announcement)
@@ -324,7 +314,7 @@ impl Shared {
         self.update(|table, ledger| {
             let is_single = verified.len() == 1;
             let mut common_entries = None;
-            let mut orders = Vec::new();
+            let mut directives = Vec::new();
             verified.retain(|announcement| {
                 if !table.is_newer(announcement) {
                     return false;
@@ -340,15 +330,15 @@ impl Shared {
                 let earlier = table.get(&announcement.owner).filter(|earlier| announcement.amends(earlier));
                 common_entries = earlier.and_then(|earlier| announcement.common_entries(earlier));
                 if announcement.owner != self.me {
-                    orders.extend(new_orders(table, announcement));
+                    directives.extend(new_directives(table, announcement));
                 }
                 table.insert(announcement.clone(), ledger);
                 // The local state predates this node's last announcement, so a newer one must be issued.
                 table.is_outdated |= announcement.owner == self.me;
                 announcement.owner != self.me
             });
-            if !orders.is_empty() {
-                Orders::of(self, table).report(ledger, &orders);
+            if !directives.is_empty() {
+                Directives::of(self, table).report(ledger, &directives);
             }
             match (&verified[..], common_entries.filter(|_| is_single)) {
                 ([only], Some(known)) => self.reconcile_additions(table, ledger, only.owner, known),
@@ -382,8 +372,8 @@ impl Shared {
     pub(crate) fn review_announcements(&self, has_new_keys: bool) -> Option<Announcement> {
         let is_current = {
             let table = self.table.lock();
-            let mut orders = table.get(&self.me).into_iter().flat_map(|own| &own.list.orders);
-            !table.is_outdated && !orders.any(|order| is_void(self, &table, order))
+            let mut directives = table.get(&self.me).into_iter().flat_map(|own| &own.list.orders);
+            !table.is_outdated && !directives.any(|directive| is_void(self, &table, directive))
         };
         if is_current && !has_new_keys {
             return None;
@@ -430,23 +420,23 @@ impl Shared {
         Some(announcement)
     }
 
-    /// Signs a list of this node's subscriptions and orders. Returns `None` if it equals the current announcement.
+    /// Signs a list of this node's subscriptions and directives. Returns `None` if it equals the current announcement.
     fn sign<'a>(
         &self,
         table: &Table,
         subscriptions: impl Iterator<Item = &'a Destination>,
-        added_orders: &[DurableOrder],
+        added_directives: &[DurableOrder],
     ) -> Result<Option<Announcement>, DurableError> {
         let announced = subscriptions.filter(|destination| !destination.is_unannounced);
         let mut entries: Vec<_> = announced.map(|destination| self.list_entry(destination)).collect();
         entries.sort_unstable_by_key(|entry| entry.id);
         let current = table.get(&self.me).map(|current| &current.list);
-        let orders = own_orders(self, table, added_orders);
-        let is_unchanged = current.map_or(entries.is_empty() && orders.is_empty(), |current| {
+        let directives = own_directives(self, table, added_directives);
+        let is_unchanged = current.map_or(entries.is_empty() && directives.is_empty(), |current| {
             let mut listed: Vec<_> = current.entries.iter().collect();
             listed.sort_unstable_by_key(|entry| entry.id);
             listed.into_iter().eq(&entries)
-                && current.orders == orders
+                && current.orders == directives
                 && current.is_explicit
                 && current.node_name == self.node_name
         });
@@ -459,7 +449,7 @@ impl Shared {
             &wire::DurableList {
                 version,
                 entries,
-                orders,
+                orders: directives,
                 is_explicit: true,
                 node_name: self.node_name.clone(),
             },
@@ -494,7 +484,7 @@ impl Shared {
 }
 
 /// Returns the patterns of `wanted` that the existing subscription lacks.
-fn added_patterns<'a>(
+pub(crate) fn added_patterns<'a>(
     wanted: &'a Destination,
     existing: Option<&'a Destination>,
 ) -> impl Iterator<Item = &'a String> {
@@ -530,33 +520,4 @@ pub(crate) fn find_subscription(ledger: &Ledger, realm: &Realm, name: &str) -> O
             && destination.realm == realm
     });
     found.map(|(id, _)| id)
-}
-
-impl Shared {
-    /// Returns the party that receives a destination's messages.
-    pub(crate) fn subscriber<'a>(&'a self, destination: &'a Destination, realm: &'a Realm) -> Subscriber<'a> {
-        Subscriber {
-            gate: &*self.gate,
-            node: destination.target().map_or(self.me, |(node, _)| node),
-            realm,
-            is_proxy: destination.definition.is_proxy(),
-            user: &destination.user,
-        }
-    }
-
-    /// Fails if the policy allows no topic of a subscription.
-    pub(crate) fn check_subscription(&self, destination: &Destination) -> Result<(), Forbidden> {
-        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
-        let subscriber = self.subscriber(destination, &realm);
-        let mut patterns = destination.definition.patterns.iter();
-        match patterns.next() {
-            None if destination.is_local() => Ok(()),
-            // A proxy withdraws the patterns that its policy forbids, but their messages are still queued.
-            None => subscriber.may_read("#", Scope::Any),
-            Some(first) => subscriber.may_store(first, Scope::Any).or_else(|forbidden| {
-                let is_allowed = |pattern: &String| subscriber.may_store(pattern, Scope::Any).is_ok();
-                if patterns.any(is_allowed) { Ok(()) } else { Err(forbidden) }
-            }),
-        }
-    }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Table {
     bytes: usize,
     /// Whether this node's own announcement may be out of date.
     pub(super) is_outdated: bool,
-    /// Whether this node must sign a new announcement even if nothing has changed, which voids an order to discard its
+    /// Whether this node must sign a new announcement even if nothing has changed, which voids a directive to discard its
     /// backlogs.
     pub(super) is_disputed: bool,
     /// Local subscriptions whose latest change may not have been synced or announced.
@@ -212,8 +212,8 @@ fn store_whole(list: &Announcement, encoded: Vec<u8>, ledger: &mut Ledger) {
 /// The adoptions of this node's proxy.
 #[derive(Default)]
 pub(super) struct OwnAdoptions {
-    /// The proxies whose orders are issued with the next definition.
+    /// The proxies whose directives are issued with the next definition.
     pub(super) pending: BTreeSet<NodeId>,
-    /// The proxies whose orders were issued since the proxy last gained a pattern, and need no renewal.
+    /// The proxies whose directives were issued since the proxy last gained a pattern, and need no renewal.
     pub(super) current: BTreeSet<NodeId>,
 }

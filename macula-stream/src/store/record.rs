@@ -190,7 +190,7 @@ pub(crate) struct Destination {
     /// other fields describe the heir.
     #[prost(uint64, optional, tag = "17")]
     pub(crate) tag: Option<ReaderId>,
-    /// The highest number among this proxy's ADOPT orders that have been applied.
+    /// The highest number among this proxy's ADOPT directives that have been applied.
     #[prost(uint64, tag = "18")]
     pub(crate) adopted_through: u64,
     /// Whether an operator has ordered that a full backlog refuses no publisher while the owner is absent.
@@ -330,7 +330,7 @@ pub(crate) struct Origin {
     /// Whether the publisher has stored the entry both for this proxy and for one that it has adopted.
     #[prost(bool, tag = "8")]
     pub(crate) is_shared: bool,
-    /// For an entry from an adopted backlog, the number of the ADOPT order under whose patterns it was selected.
+    /// For an entry from an adopted backlog, the number of the ADOPT directive under whose patterns it was selected.
     #[prost(uint64, tag = "9")]
     pub(crate) adoption: u64,
 }

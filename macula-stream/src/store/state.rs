@@ -197,7 +197,7 @@ impl Reader {
 
     /// Returns whether the reader gets no new entries and has no further use.
     ///
-    /// A reader whose subscription has vanished without an order stays parked even if it is empty, because nothing else
+    /// A reader whose subscription has vanished without a directive stays parked even if it is empty, because nothing else
     /// tells the operator that this node's messages are no longer stored.
     pub(crate) const fn is_obsolete(&self) -> bool {
         if self.destination.is_inherited() {

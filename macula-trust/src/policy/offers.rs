@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::erase::boxed;
-use macula_proto::{Frame, FrameKind, NodeId};
+use macula_proto::{Backoff, Frame, FrameKind, NodeId};
 use macula_transport::{PeerEvent, ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -21,9 +21,8 @@ use super::deployment::DeploymentId;
 /// Maximum duration of one exchange, which may carry a megabyte over a slow link.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Bounds of the delay before an offer is repeated, which doubles each time.
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
-const RETRY_DELAY_MAX: Duration = Duration::from_hours(1);
+/// Delays before an offer is repeated.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_hours(1));
 
 /// Number of peers above which those that are not connected are forgotten, and later asked again.
 const PEERS_REMEMBERED: usize = 4_096;
@@ -57,12 +56,8 @@ impl DeployedPolicy {
                     offers.retain(|peer, _| transport.is_connected(peer));
                 }
                 for peer in transport.peers() {
-                    let fresh = || Offer {
-                        id,
-                        instance: peer.instance,
-                        due: Some(now),
-                        retry_delay: RETRY_DELAY_MIN,
-                    };
+                    let fresh =
+                        || Offer { id, instance: peer.instance, due: Some(now), retry_delay: BACKOFF.min };
                     let offer = offers.entry(peer.id).or_insert_with(fresh);
                     if offer.id != id || offer.instance != peer.instance {
                         *offer = fresh();
@@ -81,7 +76,7 @@ impl DeployedPolicy {
                 Some(Ok((peer, id, settled))) = exchanges.join_next() => {
                     if let Some(offer) = offers.get_mut(&peer).filter(|offer| offer.id == id && settled.is_none()) {
                         offer.due = Some(Instant::now() + offer.retry_delay);
-                        offer.retry_delay = RETRY_DELAY_MAX.min(2 * offer.retry_delay);
+                        offer.retry_delay = BACKOFF.after(offer.retry_delay);
                     }
                 }
             }

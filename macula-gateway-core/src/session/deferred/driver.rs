@@ -20,17 +20,17 @@ const UNACKNOWLEDGED_BYTES_MAX: usize = 4 << 20;
 impl SessionState {
     /// Sets the values of the subscription to `pattern`, in place of those of an earlier one.
     pub(in crate::session) fn defer(&mut self, pattern: &Pattern, values: &[DeferredValue]) {
-        let Some(wanted) = self.subscriptions.unshared(pattern) else { return };
+        let Some(subscription) = self.subscriptions.unshared(pattern) else { return };
         let readable = values.iter().filter(|value| self.permissions.may_read(value.topic()));
         let values: BTreeMap<_, _> = readable.map(|value| (value.topic().clone(), value.clone())).collect();
-        if values.is_empty() && !wanted.is_unfinished() {
+        if values.is_empty() && !subscription.is_unfinished() {
             if let Some(deferred) = self.deferred.allocated() {
                 deferred.by_pattern.remove(pattern);
             }
             return;
         }
         self.deferred.by_pattern.insert(pattern.clone(), values);
-        if wanted.is_durable() && self.is_persistent() {
+        if subscription.is_durable() && self.is_persistent() {
             self.set_unfinished(pattern, true);
         }
     }
@@ -38,29 +38,22 @@ impl SessionState {
     /// Persists and replicates whether the subscription to `pattern` is [unfinished](RetainedWanted::Unfinished).
     pub(in crate::session) fn set_unfinished(&mut self, pattern: &Pattern, is_unfinished: bool) {
         let Some(subscribed) = self.subscriptions.get_mut(&(pattern.clone(), None)) else { return };
-        if subscribed.wanted.is_unfinished() == is_unfinished {
+        if subscribed.subscription.is_unfinished() == is_unfinished {
             return;
         }
         let retained = if is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No };
-        let wanted = Arc::new(Subscription { retained, ..Subscription::clone(&subscribed.wanted) });
-        subscribed.wanted = wanted.clone();
+        let subscription =
+            Arc::new(Subscription { retained, ..Subscription::clone(&subscribed.subscription) });
+        subscribed.subscription = subscription.clone();
         if let Some(writer) = &self.stored.writer {
-            writer.subscribed(wanted.place(), subscribed.saved());
+            writer.subscribed(subscription.place(), subscribed.saved());
         }
-        self.notify_subscription(&wanted, false);
-    }
-
-    /// Returns the next value to load, skipping those of ended subscriptions.
-    fn next_deferred(&self) -> Option<(Pattern, DeferredValue)> {
-        self.deferred.by_pattern.iter().find_map(|(pattern, values)| {
-            let value = values.values().next().filter(|_| self.subscriptions.unshared(pattern).is_some())?;
-            Some((pattern.clone(), value.clone()))
-        })
+        self.notify_subscription(&subscription, false);
     }
 
     /// Queues the values of a repeated lookup, except those that the client is known to have, and those whose topic
     /// has a queued message.
-    fn queue_missing(&mut self, wanted: &Subscription, found: &RetainedValues) {
+    fn queue_missing(&mut self, subscription: &Subscription, found: &RetainedValues) {
         let queued: BTreeSet<&Name> =
             self.queue.to_confirm().map(|(delivery, _)| &delivery.message.topic).collect();
         let is_missing = |value: &Routed| !queued.contains(&value.topic) && !self.queue.has_had(value);
@@ -68,10 +61,10 @@ impl SessionState {
         values.retain(|(value, _)| is_missing(value.as_ref()));
         let mut deferred = found.deferred.clone();
         deferred.retain(|value| is_missing(&Routed::of(&value.without_payload()).0));
-        for (value, quality) in values {
-            self.queue_retained(wanted, value, quality);
+        for (value, qos) in values {
+            self.queue_retained(subscription, value, qos);
         }
-        self.defer(&wanted.pattern, &deferred);
+        self.defer(&subscription.pattern, &deferred);
     }
 }
 
@@ -89,7 +82,7 @@ impl Lookups {
         {
             return;
         }
-        if let Some((pattern, value)) = state.next_deferred() {
+        if let Some((pattern, value)) = state.deferred.next(&state.subscriptions) {
             state.deferred.is_loading = true;
             tokio::spawn(boxed(self.clone().deliver_deferred(session.clone(), pattern, value)));
         } else if state.queue.is_ready_for_retained(1) {
@@ -105,10 +98,10 @@ impl Lookups {
         session: &Arc<Session>,
         state: &mut SessionState,
     ) {
-        let all = state.subscriptions.values().map(|subscribed| &*subscribed.wanted);
+        let all = state.subscriptions.values().map(|subscribed| &*subscribed.subscription);
         let patterns: Vec<Pattern> = all
-            .filter(|wanted| state.deferred.needs_lookup(wanted))
-            .map(|wanted| wanted.pattern.clone())
+            .filter(|subscription| state.deferred.needs_lookup(subscription))
+            .map(|subscription| subscription.pattern.clone())
             .collect();
         for pattern in patterns {
             let start = state.starts.begin(pattern.clone());
@@ -126,16 +119,16 @@ impl Lookups {
         let mut state = session.state.lock();
         // The values must not suppress earlier messages, which publishers may still be forwarding to this session.
         let (_, held) = state.end_lookup(start, &Arc::default());
-        if let Some(wanted) = state.subscriptions.unshared(&pattern)
-            && state.deferred.needs_lookup(&wanted)
+        if let Some(subscription) = state.subscriptions.unshared(&pattern)
+            && state.deferred.needs_lookup(&subscription)
             && state.ownership.follows().is_none()
         {
-            state.queue_missing(&wanted, &found);
+            state.queue_missing(&subscription, &found);
         }
         for Held { incoming, message } in held {
             state.enqueue(incoming, &message);
         }
-        state.wake();
+        state.presence.wake();
     }
 
     async fn deliver_deferred(
@@ -148,17 +141,17 @@ impl Lookups {
         let mut state = session.state.lock();
         state.deferred.is_loading = false;
         if state.deferred.remove(&pattern, value.topic())
-            && let Some(wanted) = state.subscriptions.unshared(&pattern)
+            && let Some(subscription) = state.subscriptions.unshared(&pattern)
         {
             match loaded {
                 Ok(Some(message)) => {
-                    let (routed, quality) = Routed::of(&message);
-                    state.queue_retained(&wanted, Arc::new(routed), quality);
+                    let (routed, qos) = Routed::of(&message);
+                    state.queue_retained(&subscription, Arc::new(routed), qos);
                 }
                 Ok(None) => {}
                 Err(_) => state.losses.add(1),
             }
         }
-        state.wake();
+        state.presence.wake();
     }
 }

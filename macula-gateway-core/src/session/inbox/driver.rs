@@ -212,9 +212,11 @@ impl Inbox {
         let mut patterns = BTreeSet::new();
         for session in self.host.all() {
             let state = session.state.lock();
-            let wanted = state.subscriptions.values().map(|subscribed| &subscribed.wanted);
-            let durable = wanted.filter(|wanted| wanted.is_durable());
-            patterns.extend(durable.filter(|_| state.is_persistent()).map(|wanted| wanted.pattern.clone()));
+            let all = state.subscriptions.values().map(|subscribed| &subscribed.subscription);
+            let durable = all.filter(|subscription| subscription.is_durable());
+            patterns.extend(
+                durable.filter(|_| state.is_persistent()).map(|subscription| subscription.pattern.clone()),
+            );
         }
         let mut problem = None;
         patterns.retain(|pattern| {
@@ -407,14 +409,17 @@ impl Inbox {
 
 impl Session {
     /// Returns the space that a shared subscription needs in the announcement, if it has to be announced.
-    pub(crate) fn announced_bytes(&self, wanted: &Subscription) -> Option<usize> {
-        wanted.durable_group().filter(|_| self.is_persistent()).map(|group| group_bytes(&group))
+    pub(crate) fn announced_bytes(&self, subscription: &Subscription) -> Option<usize> {
+        subscription.durable_group().filter(|_| self.is_persistent()).map(|group| group_bytes(&group))
     }
 
     /// Returns whether the session already has this shared subscription at QoS 1 or 2.
-    pub(crate) fn has_durable_group(&self, wanted: &Subscription) -> bool {
+    pub(crate) fn has_durable_group(&self, subscription: &Subscription) -> bool {
         let state = self.state.lock();
-        state.subscriptions.get(&wanted.place()).is_some_and(|known| known.wanted.durable_group().is_some())
+        state
+            .subscriptions
+            .get(&subscription.place())
+            .is_some_and(|known| known.subscription.durable_group().is_some())
     }
 }
 
@@ -425,7 +430,8 @@ impl SessionState {
             return None;
         }
         let mut problem = None;
-        let shared = self.subscriptions.values().filter_map(|subscribed| subscribed.wanted.durable_group());
+        let shared =
+            self.subscriptions.values().filter_map(|subscribed| subscribed.subscription.durable_group());
         for (group, pattern) in shared {
             if self.permissions.rights.allows(Right::Subscribe, pattern.as_str()) {
                 groups.insert((group, pattern));

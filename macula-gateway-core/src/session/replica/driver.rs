@@ -6,21 +6,17 @@ use std::time::Duration;
 use macula::NodeId;
 use macula::pubsub::durable::Span;
 use macula_proto::erase::boxed;
-use tokio::time::Instant;
 
-use super::{Replica, STUCK_AFTER};
+use super::Replica;
 use crate::legacy;
 use crate::protocol::{Decision, Epoch, Leftover};
 use crate::session::Promise;
-use crate::session::replication::{Note, Of, Snapshot};
+use crate::session::replication::{Note, Snapshot, WireName};
 use crate::session::sessions::Sessions;
 use crate::session::state::{Session, SessionState};
 use crate::session::subscriptions::{Changes, Provenance};
 use crate::session::takeover::leave_groups;
 use crate::store::{SavedSession, SavedSubscription, SavedWill};
-
-/// Number of times that [`STUCK_AFTER`] doubles while the oldest message stays the same.
-const STUCK_DOUBLINGS_MAX: u32 = 3;
 
 /// Handling of notes from a session's owner.
 impl Sessions {
@@ -42,7 +38,7 @@ impl Sessions {
                     true => state.ownership.on_released(from, epoch),
                     false => state.ownership.on_ended(epoch),
                 };
-                if decision == Decision::End && state.attachment.is_some() {
+                if decision == Decision::End && state.presence.is_connected() {
                     self.moves().record(&session.name, from);
                 }
                 self.carry_out(&session, state, decision);
@@ -62,7 +58,7 @@ impl Sessions {
         }
     }
 
-    fn change_replica(&self, from: NodeId, of: &Of, change: impl FnOnce(&mut SessionState)) {
+    fn change_replica(&self, from: NodeId, of: &WireName, change: impl FnOnce(&mut SessionState)) {
         if let Some(session) = self.known(&of.name()) {
             let mut state = session.state.lock();
             if state.ownership.follows() == Some(from) {
@@ -164,7 +160,9 @@ impl Sessions {
             return;
         }
         match has_ended {
-            true => changes.gone.extend(saved.read().and_then(|wanted| state.unsubscribe(&wanted.place()))),
+            true => changes
+                .gone
+                .extend(saved.read().and_then(|subscription| state.unsubscribe(&subscription.place()))),
             false => state.subscribe_too(saved, Provenance::Owner, &mut changes),
         }
         if let Some(revision) = saved.revision {
@@ -198,7 +196,7 @@ impl Sessions {
         for session in self.all() {
             let mut state = session.state.lock();
             state.queue.release_unreplicated();
-            state.wake();
+            state.presence.wake();
         }
     }
 
@@ -212,7 +210,7 @@ impl Sessions {
                 state.ownership.replicated();
                 notify(Note::Session(SavedSession { is_first: true, ..state.record() }));
             }
-            state.wake();
+            state.presence.wake();
         }
     }
 }
@@ -242,7 +240,7 @@ impl SessionState {
         self.replica().forget(message);
         match self.queue.take_message(message) {
             Some(delivery) => {
-                self.stored.writer.iter().for_each(|writer| writer.taken(delivery.number));
+                self.stored.writer.iter().for_each(|writer| writer.dequeued(delivery.number));
                 spans.extend(self.queue.remember().spans_of(&delivery.message));
             }
             None => self.queue.remember().completed_elsewhere(message),
@@ -254,26 +252,13 @@ impl SessionState {
         self.refill_from_spill();
     }
 
-    /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`]. This is reported again
-    /// only if the client completes other messages.
+    /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`](super::STUCK_AFTER).
+    /// This is reported again only if the client completes other messages.
     pub(in crate::session) fn is_stuck(&mut self) -> bool {
         if !self.ownership.is_complete_replica() || self.replica().synchronization.is_some() {
             return false;
         }
         let oldest = self.queue.to_confirm().next().map(|(delivery, _)| delivery.message.key());
-        let Replica { oldest: known, stuck_reports, .. } = self.replica();
-        match known {
-            Some((known, since)) if Some(*known) == oldest => {
-                let delay = STUCK_AFTER * (1 << STUCK_DOUBLINGS_MAX.min(*stuck_reports));
-                let is_stuck = since.take_if(|since| since.elapsed() > delay).is_some();
-                *stuck_reports = stuck_reports.saturating_add(is_stuck.into());
-                is_stuck
-            }
-            known => {
-                *stuck_reports = 0;
-                *known = oldest.map(|oldest| (oldest, Some(Instant::now())));
-                false
-            }
-        }
+        self.replica().is_stuck_on(oldest)
     }
 }

@@ -7,7 +7,7 @@ use macula_proto::limits::{PAYLOAD_BYTES_MAX, is_long_name};
 
 use super::note::Request;
 use super::trust::Gateway;
-use super::{Note, Of, Part, Snapshot, reconcile};
+use super::{Note, Part, Snapshot, WireName, reconcile};
 use crate::client_requests;
 use crate::session::Sessions;
 use crate::store::SavedDelivery;
@@ -82,7 +82,7 @@ pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result
                 .await?;
         }
         Request::Departing(backlogs) => {
-            let missing = |(of, messages): &(Of, u64)| match gateway.may_change(&sessions, &of.name()) {
+            let missing = |(of, messages): &(WireName, u64)| match gateway.may_change(&sessions, &of.name()) {
                 true => sessions.missing_from(call.caller, &of.name(), *messages),
                 false => *messages,
             };
@@ -115,7 +115,7 @@ pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result
 }
 
 /// Returns as much of a session's `part` as `gateway` may read.
-async fn export(sessions: &Sessions, gateway: &Gateway, of: &Of, part: Part) -> Option<Snapshot> {
+async fn export(sessions: &Sessions, gateway: &Gateway, of: &WireName, part: Part) -> Option<Snapshot> {
     let name = Some(of.name()).filter(|name| gateway.may_take(sessions, name))?;
     let mut snapshot = sessions.export(gateway.id, &name, part).await?;
     snapshot.queue.retain(|saved| gateway.may_read(&saved.delivery.message.topic));

@@ -10,7 +10,7 @@ use macula::{Error, NodeId};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::find::request_to;
-use super::note::{Of, Request};
+use super::note::{Request, WireName};
 use super::{PEER_TIMEOUT, SAVE_TIMEOUT};
 use crate::session::Session;
 use crate::session::host::Host;
@@ -66,7 +66,7 @@ impl Host {
                 // The new owner may still be copying the spill.
                 Some(owner) if !state.spill.is_empty() => (vec![owner], 0),
                 // The queue of a connected client changes faster than it can be compared, and its replicas follow it.
-                None if state.attachment.is_some() && state.spill.is_empty() && !replicas.is_empty() => {
+                None if state.presence.is_connected() && state.spill.is_empty() && !replicas.is_empty() => {
                     return None;
                 }
                 None if state.is_persistent() && !state.ownership.is_copy() && state.backlog() > 0 => {
@@ -101,7 +101,7 @@ impl Host {
     /// Returns the number of messages that `heir` lacks for each session, or nothing if it does not answer.
     async fn ask_heir(&self, heir: NodeId, batch: &[(usize, &Pending)]) -> Vec<(usize, u64)> {
         let expected = |(_, it): &(usize, &Pending)| {
-            (Of::from(&it.session.name), it.messages.min(it.session.state.lock().backlog()))
+            (WireName::from(&it.session.name), it.messages.min(it.session.state.lock().backlog()))
         };
         let request = Request::Departing(batch.iter().map(expected).collect()).to_bytes().into();
         let request = request_to(self.node(), heir, request).timeout(PEER_TIMEOUT).idempotent(true);

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::note::{Note, Of, Request};
+use super::note::{Note, Request, WireName};
 use super::peer::EncodedNote;
 use super::{PEER_TIMEOUT, Part, Replication, Snapshot, peer};
 use crate::delivery::SessionName;
@@ -46,7 +46,7 @@ impl Replication {
         name: &SessionName,
         part: Part,
     ) -> Result<Option<Snapshot>, Unanswered> {
-        let of = Of::from(name);
+        let of = WireName::from(name);
         let request = match part {
             Part::Summary => Request::Copy { of, is_summary: true },
             Part::Queue => Request::Copy { of, is_summary: false },
@@ -57,7 +57,7 @@ impl Replication {
 
     /// Notifies the owner that this replica has messages the owner is missing, and returns whether it has answered.
     pub(crate) async fn offer(&self, owner: NodeId, name: &SessionName, is_unknown: bool) -> bool {
-        let request = Request::More { of: Of::from(name), is_unknown }.to_bytes().into();
+        let request = Request::More { of: WireName::from(name), is_unknown }.to_bytes().into();
         let request = request_to(&self.0.node, owner, request).timeout(TRANSFER_TIMEOUT);
         let answer = self.0.node.call_with(request).await;
         if let Err(error) = &answer {
@@ -72,7 +72,7 @@ impl Replication {
             return;
         }
         let node = self.0.node.clone();
-        let request = Request::Unreleased { of: Of::from(name), packets }.to_bytes().into();
+        let request = Request::Unreleased { of: WireName::from(name), packets }.to_bytes().into();
         let request = request_to(&node, owner, request).timeout(TRANSFER_TIMEOUT).idempotent(true);
         tokio::spawn(boxed(async move {
             if let Err(error) = node.call_with(request).await {
@@ -82,7 +82,10 @@ impl Replication {
     }
 
     /// Returns, for each session, another gateway that owns it with at least the given connection timestamp.
-    pub(crate) async fn owners(&self, sessions: Vec<(Of, u64)>) -> Result<Vec<Option<NodeId>>, Unanswered> {
+    pub(crate) async fn owners(
+        &self,
+        sessions: Vec<(WireName, u64)>,
+    ) -> Result<Vec<Option<NodeId>>, Unanswered> {
         let mut owners = vec![None; sessions.len()];
         let names: Vec<SessionName> = sessions.iter().map(|(of, _)| of.name()).collect();
         let holders = self.locate(&names).await.holders;
@@ -174,7 +177,7 @@ impl Replication {
             live.into_iter().partition(|id| self.is_distant(id));
         let mut asked = JoinSet::new();
         for id in &silent {
-            asked.spawn(boxed(take(self.0.node.clone(), *id, Of::from(name))));
+            asked.spawn(boxed(take(self.0.node.clone(), *id, WireName::from(name))));
         }
         let mut locating = std::pin::pin!(self.locate(std::slice::from_ref(name)));
         // Whether the registry has named all distant holders, once it has answered.
@@ -204,7 +207,7 @@ impl Replication {
                     for id in located.holders.intersection(&distant) {
                         begun = Instant::now();
                         silent.insert(*id);
-                        asked.spawn(boxed(take(self.0.node.clone(), *id, Of::from(name))));
+                        asked.spawn(boxed(take(self.0.node.clone(), *id, WireName::from(name))));
                     }
                 }
                 // Stop waiting for gateways that have left.
@@ -224,7 +227,7 @@ impl Replication {
 }
 
 /// Asks for a session until there is an answer, or until the gateway turns out to be unreachable.
-async fn take(node: Node, id: NodeId, of: Of) -> (NodeId, Result<Option<Snapshot>, Unanswered>) {
+async fn take(node: Node, id: NodeId, of: WireName) -> (NodeId, Result<Option<Snapshot>, Unanswered>) {
     let request = Request::Take { of };
     let answer = async {
         loop {

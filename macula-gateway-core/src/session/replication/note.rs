@@ -10,7 +10,7 @@ use crate::store::{SavedSession, SavedSubscription, SpillOffset};
 
 /// A session's name on the wire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Of {
+pub(crate) struct WireName {
     user: String,
     id: String,
 }
@@ -23,7 +23,7 @@ pub(crate) enum Note {
     Session(SavedSession),
     /// A subscription was added, changed or removed.
     Subscription {
-        of: Of,
+        of: WireName,
         subscription: SavedSubscription,
         has_ended: bool,
         /// The resulting [revision](crate::protocol::Claim::revision).
@@ -32,7 +32,7 @@ pub(crate) enum Note {
     },
     /// The session has ended. Newer sessions of the same name are unaffected.
     Ended {
-        of: Of,
+        of: WireName,
         stamp: u64,
         /// See [`Epoch::fraction`]. Older releases omit it, which ends all sessions with the same timestamp.
         #[serde(default)]
@@ -42,12 +42,12 @@ pub(crate) enum Note {
         has_moved: bool,
     },
     /// A message was assigned a delivery number.
-    Numbered { of: Of, message: u64, number: u64 },
+    Numbered { of: WireName, message: u64, number: u64 },
     /// The client has received a QoS 2 delivery.
-    Received { of: Of, number: u64 },
+    Received { of: WireName, number: u64 },
     /// The client has completed a message.
     Done {
-        of: Of,
+        of: WireName,
         message: u64,
         /// The spans that the message accounts for.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -58,7 +58,7 @@ pub(crate) enum Note {
     },
     /// A QoS 2 message from the client was published, or its packet identifier was released.
     Seen {
-        of: Of,
+        of: WireName,
         packet: u16,
         may_come_again: bool,
         /// The next exchange that will use the packet identifier.
@@ -72,34 +72,34 @@ pub(super) enum Request {
     Notes(Vec<Note>),
     /// Takes a session over, because its client has connected to the sender.
     Take {
-        of: Of,
+        of: WireName,
     },
     /// Requests a snapshot without changing the owner.
     Copy {
-        of: Of,
+        of: WireName,
         /// Whether to send a summary in place of the queue. Older releases ignore this.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_summary: bool,
     },
     /// Requests the messages on disk that precede an offset, newest first.
     Spill {
-        of: Of,
+        of: WireName,
         before: SpillOffset,
     },
     /// Asks how many of each session's messages the receiver lacks, given the number that the departing sender has.
-    Departing(Vec<(Of, u64)>),
+    Departing(Vec<(WireName, u64)>),
     /// Reports that the sender's replica has messages that the owner lacks.
     More {
-        of: Of,
+        of: WireName,
         /// Whether the sender has served the client, and has not handed the session over.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_unknown: bool,
     },
     /// Asks which of these sessions the receiver owns with at least the given connection timestamp.
-    Homes(Vec<(Of, u64)>),
+    Homes(Vec<(WireName, u64)>),
     /// Lists the packet identifiers of the QoS 2 exchanges that the sender, a former owner, has left unfinished.
     Unreleased {
-        of: Of,
+        of: WireName,
         packets: Vec<u16>,
     },
     /// Events that the receiver may have missed.
@@ -108,7 +108,7 @@ pub(super) enum Request {
     Holding(Names),
     /// Offers a session to the gateway in another scope at which its client last connected.
     Returning {
-        of: Of,
+        of: WireName,
         /// Whether the sender already follows that gateway.
         is_replica: bool,
     },
@@ -127,7 +127,7 @@ pub(super) struct Report {
 /// A connection that the sender has accepted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct NamedClaim {
-    pub of: Of,
+    pub of: WireName,
     #[serde(flatten)]
     pub claim: Claim,
 }
@@ -139,7 +139,7 @@ impl Note {
         let Self::Session(record) = self else { return vec![self.clone()] };
         let mut head = SavedSession { has_more_subscriptions: true, ..record.clone() };
         let rest = head.subscriptions.split_off(head.subscriptions.len().min(1));
-        let of = Of::from(&record.name());
+        let of = WireName::from(&record.name());
         let mut notes = vec![Self::Session(head)];
         // A session that ends with its connection is only replicated for its will.
         if record.expires_after_secs > 0 {
@@ -163,13 +163,13 @@ impl Note {
     }
 }
 
-impl From<&SessionName> for Of {
+impl From<&SessionName> for WireName {
     fn from(name: &SessionName) -> Self {
         Self { user: name.user.to_string(), id: name.id.to_string() }
     }
 }
 
-impl Of {
+impl WireName {
     pub(crate) fn name(&self) -> SessionName {
         SessionName { user: self.user.as_str().into(), id: self.id.as_str().into() }
     }

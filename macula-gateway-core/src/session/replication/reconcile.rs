@@ -245,7 +245,8 @@ fn on_missed_messages(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<St
     let is_durable = sessions.inbox().is_in_use();
     let disconnect = |session: &Session, age_ms: u64| {
         let mut state = session.state.lock();
-        if state.since.elapsed() > Duration::from_millis(age_ms) && !(is_durable && state.is_persistent()) {
+        if state.presence.elapsed() > Duration::from_millis(age_ms) && !(is_durable && state.is_persistent())
+        {
             state.missed_message();
         }
     };
@@ -273,7 +274,7 @@ fn on_missed_messages(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<St
 /// clock that is behind, as on a board that starts without its uplink, then leaves the will as the retained value.
 fn has_announced_unseen(session: &Session) -> bool {
     let state = session.state.lock();
-    state.will.as_ref().is_some_and(|will| will.message.retain) && state.since.elapsed() > REPORT_DELAY_MAX
+    state.will.as_ref().is_some_and(|will| will.message.retain) && state.presence.elapsed() > REPORT_DELAY_MAX
 }
 
 /// Discards the restored wills that the sender has already published, and disconnects the clients whose wills it has

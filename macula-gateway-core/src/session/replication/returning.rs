@@ -12,7 +12,7 @@ use macula_proto::erase::boxed;
 use tokio::time::Instant;
 
 use super::find::{ask, request_to};
-use super::note::{Of, Request};
+use super::note::{Request, WireName};
 use super::trust::Gateway;
 use crate::delivery::SessionName;
 use crate::protocol::Decision;
@@ -44,8 +44,9 @@ impl Sessions {
                 let (first, mut next) = earlier.remove(&session.name).unwrap_or((now, now));
                 if next <= now {
                     next = now + RETRY_DELAY + (now - first);
-                    let offer =
-                        Request::Returning { of: Of::from(&session.name), is_replica }.to_bytes().into();
+                    let offer = Request::Returning { of: WireName::from(&session.name), is_replica }
+                        .to_bytes()
+                        .into();
                     let reply = inner
                         .node
                         .call_with(request_to(&inner.node, home, offer).timeout(OFFER_TIMEOUT))
@@ -82,7 +83,9 @@ impl Sessions {
             return false;
         }
         let Some(own) = self.known(&name).filter(|it| !it.state.lock().ownership.is_copy()) else {
-            if let Ok(Some(mut found)) = ask(node, holder.id, &Request::Take { of: Of::from(&name) }).await {
+            if let Ok(Some(mut found)) =
+                ask(node, holder.id, &Request::Take { of: WireName::from(&name) }).await
+            {
                 found.record.will = None;
                 self.adopt(&name, false, vec![(holder.id, found)]).await;
             }

@@ -38,7 +38,7 @@ pub(super) struct StoredLapses {
 
 #[derive(Default)]
 struct FileState {
-    /// Version of the ledger that the file contains.
+    /// Version of the report log that the file contains.
     version: u64,
     is_failing: bool,
 }
@@ -59,9 +59,9 @@ impl StoredLapses {
     /// Calls `access` with the lapses, and schedules a write if necessary.
     pub(super) fn with<R>(&self, access: impl FnOnce(&mut Lapses) -> R) -> R {
         let mut lapses = self.lapses.lock();
-        let before = lapses.ledger().version();
+        let before = lapses.report_log().version();
         let result = access(&mut lapses);
-        if lapses.ledger().version() != before {
+        if lapses.report_log().version() != before {
             self.has_changed.notify_one();
         }
         result
@@ -85,11 +85,11 @@ impl StoredLapses {
         let mut file = self.file.clone().lock_owned().await;
         let (version, unreported) = {
             let lapses = self.lapses.lock();
-            let ledger = lapses.ledger();
-            if ledger.version() == file.version {
+            let report_log = lapses.report_log();
+            if report_log.version() == file.version {
                 return;
             }
-            (ledger.version(), ledger.unreported().clone())
+            (report_log.version(), report_log.unreported().clone())
         };
         let writing = tokio::task::spawn_blocking(move || {
             let result = write(&path, &unreported);

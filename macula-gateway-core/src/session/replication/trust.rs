@@ -10,7 +10,7 @@ use macula::gateway::SESSIONS_PROCEDURE;
 use macula::pubsub::Pattern;
 use macula::{Name, Node, NodeId};
 
-use super::note::{Note, Of};
+use super::note::{Note, WireName};
 use crate::delivery::{SessionName, Subscription};
 use crate::namespace::Namespace;
 use crate::session::{Session, Sessions};
@@ -76,13 +76,15 @@ impl Gateway {
     fn may_have(&self, session: &SavedSession) -> bool {
         let will = session.will.as_ref().and_then(SavedWill::read);
         self.is_trusted()
-            || session.subscriptions().all(|wanted| self.may_subscribe(&session.name(), &wanted.pattern))
+            || session
+                .subscriptions()
+                .all(|subscription| self.may_subscribe(&session.name(), &subscription.pattern))
                 && will.is_none_or(|will| self.may_use(Right::Publish, &will.message.topic))
     }
 
-    fn may_have_subscription(&self, of: &Of, subscription: &SavedSubscription) -> bool {
-        let may_have = |wanted: Subscription| self.may_subscribe(&of.name(), &wanted.pattern);
-        self.is_trusted() || subscription.read().is_none_or(may_have)
+    fn may_have_subscription(&self, of: &WireName, saved: &SavedSubscription) -> bool {
+        let may_have = |subscription: Subscription| self.may_subscribe(&of.name(), &subscription.pattern);
+        self.is_trusted() || saved.read().is_none_or(may_have)
     }
 
     /// Returns whether the gateway may hold a session, including its messages.
@@ -181,7 +183,7 @@ impl NoteFilter {
         }
     }
 
-    fn is_known(&self, of: &Of) -> bool {
+    fn is_known(&self, of: &WireName) -> bool {
         self.withheld.is_empty() || !self.withheld.contains(&of.name())
     }
 }
@@ -217,7 +219,7 @@ mod tests {
         node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
         assert!(others.allows(&Note::Session(session("home.*", None))));
         let done = Note::Done {
-            of: Of::from(&session("", None).name()),
+            of: WireName::from(&session("", None).name()),
             message: 1,
             spans: Vec::new(),
             legacy_range: None,
@@ -231,7 +233,7 @@ mod tests {
         assert!(others.allows(&Note::Session(session("home.*", None))) && others.allows(&done));
         let one_more = |pattern| {
             let mut session = session(pattern, None);
-            let of = Of::from(&session.name());
+            let of = WireName::from(&session.name());
             let subscription = session.subscriptions.remove(0);
             Note::Subscription { of, subscription, has_ended: false, revision: 0 }
         };

@@ -7,12 +7,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::Sessions;
 use crate::client::Client;
-use crate::clock::Moment;
 use crate::delivery::SessionName;
 use crate::protocol::{Epoch, Revisions};
 use crate::quota::Charge;
 use crate::session::attached::Attached;
-use crate::session::state::{Attachment, Session, SessionState};
+use crate::session::presence::Attachment;
+use crate::session::state::{Session, SessionState};
 use crate::session::types::{AttachError, Promise, Resumed, SessionOptions};
 use crate::users::Rights;
 
@@ -71,8 +71,7 @@ impl Sessions {
         let may_have_rival = was_there && self.replication().is_cut_off();
         let attachment = Arc::<Attachment>::default();
         let mut state = session.state.lock();
-        if let Some(earlier) = state.attachment.replace(attachment.clone()) {
-            earlier.displace();
+        if state.presence.attach(attachment.clone()) {
             self.connection_replaced(&mut state);
         }
         state.permissions.replace(rights.clone());
@@ -85,8 +84,6 @@ impl Sessions {
         state.stored.is_will_under_way = false;
         self.wills().register(&state);
         state.timer = None;
-        state.since = Moment::now();
-        state.reconnects_on_loss = false;
         let epoch = self.replication().next_epoch(state.ownership.claim().epoch.stamp);
         let earlier_clean_start = self.clean_starts().of(&session.name);
         state.has_started_clean |= clean_start.or(earlier_clean_start).is_some();

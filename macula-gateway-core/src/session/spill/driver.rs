@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::delivery::Incoming;
 use crate::session::queue::{Admission, Pushed};
 use crate::session::state::{Session, SessionState};
-use crate::store::{Receipt, SessionWriter, SpillEntry, SpillPage};
+use crate::store::{SessionWriter, SpillEntry, SpillPage};
 
 /// How long the gateway's durable subscription waits for a client without room to drain a tenth of its queue. The
 /// wait blocks other sessions too, so a slower client loses messages instead.
@@ -32,7 +32,7 @@ impl SessionState {
             return false;
         };
         self.queue.remember().identify(&mut incoming.message);
-        let receipt = self.receipt(&incoming.message, incoming.quality, message);
+        let receipt = self.receipt(&incoming.message, incoming.qos, message);
         let entry = SpillEntry::new(incoming.clone());
         let has_quota = self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_ok();
         if !has_quota && self.queue.remember().is_presumed_lost(&incoming.message) {
@@ -93,7 +93,7 @@ impl SessionState {
 
     /// Returns whether the backlog must not grow, because its client is offline and the disk is nearly full.
     pub(in crate::session) fn is_short_of_disk(&self) -> bool {
-        self.attachment.is_none()
+        self.presence.is_offline()
             && self
                 .stored
                 .writer
@@ -150,26 +150,6 @@ impl SessionState {
         }
     }
 
-    /// Inserts a message before all others in a paused spill, and returns whether there was room. `transferred` is the size of
-    /// the transfer's earlier messages, or `None` to ignore the quota.
-    pub(in crate::session) fn prepend_to_spill(
-        &mut self,
-        mut incoming: Incoming,
-        transferred: Option<u64>,
-    ) -> bool {
-        self.queue.remember().identify(&mut incoming.message);
-        let entry = SpillEntry::new(incoming.clone());
-        let spill = &mut self.spill;
-        let has_quota = transferred.is_none_or(|bytes| spill.admit_transferred(bytes, entry.size() as u64));
-        let offset = spill.cursor.entries.start.before(entry.size()).filter(|_| has_quota);
-        let Some((offset, writer)) = offset.zip(self.stored.writer.as_ref()) else { return false };
-        spill.cursor.entries.start = offset;
-        spill.charge.set(spill.bytes());
-        writer.spill(offset, entry, Receipt::Publisher(None));
-        self.queue.remember().spilled(&incoming.message);
-        true
-    }
-
     /// Ends a [pause](Spill::pause).
     pub(in crate::session) fn resume_spill(&mut self) {
         self.spill.cursor.pauses -= 1;
@@ -197,13 +177,13 @@ impl SessionState {
             return true;
         }
         // The queue of an offline client is checked when it connects.
-        if self.attachment.is_some() && !self.permissions.rights.may_deliver(&incoming.message.topic) {
+        if self.presence.is_connected() && !self.permissions.rights.may_deliver(&incoming.message.topic) {
             self.lose_acknowledged(1, DropReason::Forbidden);
             self.complete_message(&incoming.message);
             return true;
         }
         // Ignore the quota if the queue is empty, since nothing would trigger another read.
-        let admission = if self.queue.len() == 0 { Admission::Queue } else { self.admission() };
+        let admission = if self.queue.len() == 0 { Admission::Queue } else { self.presence.admission() };
         match self.queue.offer(incoming, admission) {
             Pushed::Refused => return false,
             Pushed::Known => {}
@@ -220,7 +200,7 @@ impl SessionState {
     fn is_catching_up(&self) -> bool {
         let awaits_peer =
             (self.ownership.is_unconfirmed() || self.spill.is_paused()) && !self.ownership.is_copy();
-        (self.attachment.is_some() || awaits_peer) && !self.is_slow && self.is_persistent()
+        (self.presence.is_connected() || awaits_peer) && !self.is_slow && self.is_persistent()
     }
 
     /// Returns the number of messages in the queue and the spill.
@@ -268,7 +248,7 @@ impl Session {
             state.shrink_spill();
         }
         state.refill_from_spill();
-        state.wake();
+        state.presence.wake();
     }
 
     /// Returns whether a message of `bytes` does not fit now, but is expected to soon.

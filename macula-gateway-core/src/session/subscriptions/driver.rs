@@ -12,16 +12,16 @@ use crate::lazy_box::LazyBox;
 use crate::namespace::Namespace;
 use crate::protocol::Revision;
 use crate::router::Interest;
-use crate::session::replication::{Note, Of};
+use crate::session::replication::{Note, WireName};
 use crate::session::state::SessionState;
 use crate::store::{SavedSession, SavedSubscription};
 
 impl SessionState {
     /// Adds and persists a subscription. Returns the one that it replaces.
     pub(in crate::session) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
-        self.permissions.filter_unless_allowed(&subscribed.wanted.pattern);
-        self.update_series(&subscribed.wanted, true);
-        let place = subscribed.wanted.place();
+        self.permissions.filter_unless_allowed(&subscribed.subscription.pattern);
+        self.update_series(&subscribed.subscription, true);
+        let place = subscribed.subscription.place();
         if let Some(writer) = &self.stored.writer {
             writer.subscribed(place.clone(), subscribed.saved());
         }
@@ -36,7 +36,7 @@ impl SessionState {
     /// Removes a subscription from memory and from disk.
     pub(in crate::session) fn unsubscribe(&mut self, place: &Place) -> Option<Subscribed> {
         let removed = self.subscriptions.by_place.remove(place)?;
-        self.update_series(&removed.wanted, false);
+        self.update_series(&removed.subscription, false);
         if let Some(writer) = &self.stored.writer {
             writer.unsubscribed(place);
         }
@@ -51,17 +51,17 @@ impl SessionState {
     }
 
     /// Notifies the replicas that a subscription was added or removed.
-    pub(in crate::session) fn notify_subscription(&mut self, wanted: &Subscription, has_ended: bool) {
+    pub(in crate::session) fn notify_subscription(&mut self, subscription: &Subscription, has_ended: bool) {
         if self.needs_replication() {
             let revision = self.ownership.claim().revision.saturating_add(1);
             self.set_revision(revision);
-            let of = || Of::from(&self.name);
+            let of = || WireName::from(&self.name);
             self.replication.notify(|| Note::Subscription {
                 of: of(),
                 subscription: self
                     .subscriptions
-                    .get(&wanted.place())
-                    .map_or_else(|| wanted.into(), Subscribed::saved),
+                    .get(&subscription.place())
+                    .map_or_else(|| subscription.into(), Subscribed::saved),
                 has_ended,
                 revision,
             });
@@ -95,7 +95,8 @@ impl SessionState {
         if record.has_more_subscriptions {
             return;
         }
-        let listed: BTreeSet<Place> = record.subscriptions().map(|wanted| wanted.place()).collect();
+        let listed: BTreeSet<Place> =
+            record.subscriptions().map(|subscription| subscription.place()).collect();
         let is_unseen = |it: &Subscribed| {
             record.revisions.as_ref().is_some_and(|revisions| revisions.lacks(it.revision, &self.revisions))
         };
@@ -129,8 +130,9 @@ impl SessionState {
         let mut has_unseen = false;
         for saved in &record.subscriptions {
             has_unseen |= saved.revision.is_some_and(|revision| !self.revisions.has_seen(revision));
-            let is_absent =
-                saved.read().is_some_and(|wanted| self.subscriptions.get(&wanted.place()).is_none());
+            let is_absent = saved
+                .read()
+                .is_some_and(|subscription| self.subscriptions.get(&subscription.place()).is_none());
             if is_absent && self.revisions.lacks(saved.revision, revisions) {
                 self.subscribe_too(saved, Provenance::Earlier, changes);
             }
@@ -144,20 +146,20 @@ impl SessionState {
     }
 
     /// Tells the backlog whether the session receives all messages that match a subscription.
-    fn update_series(&mut self, wanted: &Subscription, is_subscribed: bool) {
-        if self.queue.backlog().is_none() || wanted.group.is_some() {
+    fn update_series(&mut self, subscription: &Subscription, is_subscribed: bool) {
+        if self.queue.backlog().is_none() || subscription.group.is_some() {
             return;
         }
         let is_whole = is_subscribed
-            && wanted.is_durable()
-            && !wanted.no_local
-            && self.permissions.rights.allows(Right::Subscribe, wanted.pattern.as_str());
+            && subscription.is_durable()
+            && !subscription.no_local
+            && self.permissions.rights.allows(Right::Subscribe, subscription.pattern.as_str());
         let node = self.replication.node();
         let me = Principal::Node(node.node_id());
-        for part in Namespace::of(node).mesh_patterns(&wanted.pattern).unwrap_or_default() {
+        for part in Namespace::of(node).mesh_patterns(&subscription.pattern).unwrap_or_default() {
             let series = Series::id_of(part.as_str());
             match is_whole && node.operator().allows(&me, &node.realm(), Right::Subscribe, part.as_str()) {
-                true => self.queue.remember().subscribe(series, &wanted.pattern),
+                true => self.queue.remember().subscribe(series, &subscription.pattern),
                 false => self.queue.remember().unsubscribe(series),
             }
         }
@@ -170,10 +172,11 @@ impl SessionState {
         provenance: Provenance,
         changes: &mut Changes,
     ) {
-        let Some(wanted) = saved.read().map(Arc::new) else { return };
-        let place = wanted.place();
-        let is_plain = wanted.group.is_none();
-        if let Some(known) = self.subscriptions.get_mut(&place).filter(|known| known.wanted.is_like(&wanted))
+        let Some(subscription) = saved.read().map(Arc::new) else { return };
+        let place = subscription.place();
+        let is_plain = subscription.group.is_none();
+        if let Some(known) =
+            self.subscriptions.get_mut(&place).filter(|known| known.subscription.is_like(&subscription))
         {
             changes.are_new |= is_plain && known.interest.is_none();
             if std::mem::replace(&mut known.revision, saved.revision) != saved.revision
@@ -182,7 +185,7 @@ impl SessionState {
                 writer.subscribed(place, known.saved());
             }
             if is_plain {
-                self.set_unfinished(&wanted.pattern, wanted.is_unfinished());
+                self.set_unfinished(&subscription.pattern, subscription.is_unfinished());
             }
             return;
         }
@@ -195,7 +198,7 @@ impl SessionState {
                 None
             }
         };
-        changes.other.push(wanted.clone());
-        self.subscribe(Subscribed { interest, ..Subscribed::new(wanted, saved.revision, provenance) });
+        changes.other.push(subscription.clone());
+        self.subscribe(Subscribed { interest, ..Subscribed::new(subscription, saved.revision, provenance) });
     }
 }

@@ -182,7 +182,7 @@ async fn hello(
         message_bytes_max: macula_gateway_core::websocket::message_bytes_max(&hub.node),
         lost_total: session.attached.dropped(),
     };
-    let missed = session.attached.last_taken().saturating_sub(after);
+    let missed = session.attached.last_acknowledged().saturating_sub(after);
     Ok((welcome, AcceptedClient { client, session, confirms: confirm, missed }))
 }
 

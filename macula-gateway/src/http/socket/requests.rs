@@ -205,7 +205,7 @@ impl Requests {
                 Ok(())
             }
             "taken" => {
-                self.session.taken_up_to(command.rest::<Taken>()?.number);
+                self.session.acknowledge_up_to(command.rest::<Taken>()?.number);
                 Ok(())
             }
             "ping" => {

@@ -146,7 +146,7 @@ pub(super) async fn write(
                 let spelling = session.spelling();
                 let sent = output.send(deliveries.drain(..).map(|delivery| on_socket(&delivery, spelling))).await;
                 if sent.is_ok() && !confirms {
-                    session.taken_up_to(last);
+                    session.acknowledge_up_to(last);
                 }
                 sent
             }

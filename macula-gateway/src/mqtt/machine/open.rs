@@ -77,7 +77,7 @@ fn last_will(will: &Will<'_>, version: Version) -> Result<Option<publish::Will>,
         payload: without_expiry(Bytes::copy_from_slice(will.payload), &will.properties),
         retain: will.retain,
         lifetime: will.properties.message_expiry.map(|seconds| Duration::from_secs(seconds.into())),
-        quality: will.qos,
+        qos: will.qos,
         session: None,
         turn: Turn::default(),
     };

@@ -82,8 +82,8 @@ impl Machine {
         let wanted = Subscription {
             pattern,
             group: group.map(Into::into),
-            quality: request.qos,
-            raises_quality: false,
+            qos: request.qos,
+            raises_qos: false,
             no_local: request.no_local || self.is_bridge,
             retained,
             keeps_retain_flag: request.retain_as_published || self.is_bridge,

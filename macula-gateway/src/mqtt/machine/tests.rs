@@ -60,11 +60,11 @@ impl Client {
     }
 }
 
-fn delivery(topic: &str, payload: Payload, quality: QoS) -> Delivery {
-    let number = if quality == QoS::AtMostOnce { 0 } else { 1 };
+fn delivery(topic: &str, payload: Payload, qos: QoS) -> Delivery {
+    let number = if qos == QoS::AtMostOnce { 0 } else { 1 };
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 0, sequence: 0 };
     let message = Arc::new(Routed::new(topic.parse().unwrap(), payload, origin));
-    Delivery { number, message, quality, retain: false, repeated: false, identifiers: Arc::default() }
+    Delivery { number, message, qos, retain: false, repeated: false, identifiers: Arc::default() }
 }
 
 fn destination(publishing: &Publishing) -> &Destination {

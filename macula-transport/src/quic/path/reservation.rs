@@ -146,7 +146,7 @@ impl Inner {
             if is_relay && offers_relay(link) && !is_granted && !self.paths.is_refused_by(link) {
                 let link = link.clone();
                 self.spawn_job(Job::Reserve(link.id), move |inner| async move {
-                    inner.paths.reserve_at(link).await
+                    inner.paths.reserve_at(link).await;
                 });
             }
         }

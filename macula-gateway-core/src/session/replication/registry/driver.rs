@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use macula::network::Reachability;
 use macula::{Call, HandlerError, NodeId, Reply};
-use macula_proto::Capabilities;
 use macula_proto::erase::boxed;
+use macula_proto::{Backoff, Capabilities};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -40,9 +40,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The first and the longest delay after a failed request.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+/// Delays after failed requests.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 impl Replication {
     /// Keeps a registry on a node without listeners, once it is public and private gateways exist. Never returns.
@@ -182,7 +181,7 @@ impl Replication {
     fn list(&self, sessions: &Sessions) -> Names {
         let mut names: BTreeSet<NameHash> = self.0.registries.state.lock().recent.keys().copied().collect();
         names.extend(sessions.all().iter().map(|session| NameHash::of(session.name.digest())));
-        self.0.lapses.with(|lapses| names.extend(lapses.ledger().wills().map(NameHash::of)));
+        self.0.lapses.with(|lapses| names.extend(lapses.report_log().wills().map(NameHash::of)));
         if names.len() > NAMES_MAX { Names::TooMany } else { Names::All(names.into_iter().collect()) }
     }
 
@@ -200,7 +199,7 @@ impl Replication {
 /// Keeps this gateway's list in `registry` up to date, one request at a time.
 async fn serve(sessions: Sessions, registry: NodeId, shared: Arc<RegistrationShared>) {
     let replication = sessions.replication();
-    let mut delay = RETRY_DELAY;
+    let mut delay = BACKOFF.min;
     loop {
         let since = replication.0.registries.state.lock().listed_until;
         let is_retry = shared.state.lock().status == Status::Failing;
@@ -211,7 +210,7 @@ async fn serve(sessions: Sessions, registry: NodeId, shared: Arc<RegistrationSha
         let names = replication.list(&sessions);
         let count = if let Names::All(names) = &names { names.len() } else { NAMES_MAX };
         if let Some(answer) = replication.send_names(registry, names).await {
-            delay = RETRY_DELAY;
+            delay = BACKOFF.min;
             let was_listed = {
                 let mut state = shared.state.lock();
                 state.has_outdated_name = false;
@@ -232,7 +231,7 @@ async fn serve(sessions: Sessions, registry: NodeId, shared: Arc<RegistrationSha
             state.lookups.clear();
         }
         sleep(delay).await;
-        delay = (2 * delay).min(RETRY_DELAY_MAX);
+        delay = BACKOFF.after(delay);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
-use macula_proto::{Name, NodeId, Reachability};
+use macula_proto::{Backoff, Name, NodeId, Reachability};
 use macula_pubsub::Pattern;
 use tokio::time::{sleep, timeout};
 
@@ -17,9 +17,8 @@ use crate::node::wiring::discovery::Discovery;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bounds of the delay between attempts, which doubles unless the node is offline.
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(10);
-const RETRY_DELAY_MAX: Duration = Duration::from_hours(6);
+/// Delays between attempts. They do not grow while the node is offline.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_hours(6));
 
 impl ScopeMember {
     /// Returns whether retained values remain to be copied.
@@ -37,12 +36,12 @@ impl ScopeMember {
 
     /// Repeats the attempt until it succeeds.
     pub(crate) async fn finish_migration(&self, discovery: &Discovery) {
-        let mut delay = RETRY_DELAY_MIN;
+        let mut delay = BACKOFF.min;
         while self.is_migrating() {
             sleep(delay).await;
             self.migrate(discovery.core()).await;
             if discovery.has_arrived() && !discovery.is_alone() {
-                delay = RETRY_DELAY_MAX.min(2 * delay);
+                delay = BACKOFF.after(delay);
             }
         }
     }

@@ -18,7 +18,7 @@ const TOPICS_MAX: usize = 256;
 
 /// The unreported events of all known gateways.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct ReportLog {
     /// Includes gateways without events, so that a gateway that starts offline knows which ones it cannot reach.
     unreported: BTreeMap<NodeId, Unreported>,
     /// The part of `unreported` that precedes this gateway's start.
@@ -45,8 +45,8 @@ struct KeySet<K: Ord, const MAX: usize> {
     any: bool,
 }
 
-impl Ledger {
-    /// Continues the ledger of the previous run. Each gateway counts as lapsed until it has processed a report.
+impl ReportLog {
+    /// Continues the report log of the previous run. Each gateway counts as lapsed until it has processed a report.
     pub(super) fn restore(unreported: BTreeMap<NodeId, Unreported>) -> Self {
         let lapsed = unreported.keys().copied().collect();
         Self { restored: unreported.clone(), unreported, lapsed, version: 0 }

@@ -10,7 +10,7 @@ use super::publication::{Publication, topic_key};
 
 /// The state of a bridge's retained values. Only the history outlasts the process. Topics are stored as their keys.
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct BrokerView {
     /// Digest of the broker's latest known value, or `None` if the topic's latest local change may not have arrived.
     latest: HashMap<u64, Option<u64>>,
     has_started_over: bool,
@@ -23,7 +23,7 @@ pub(super) struct Ledger {
     unflagged: HashSet<u64>,
 }
 
-impl Ledger {
+impl BrokerView {
     pub(super) fn new(history: History) -> Self {
         Self { history, ..Self::default() }
     }
