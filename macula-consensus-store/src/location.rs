@@ -28,7 +28,7 @@ impl StoreLocation {
         Self { path: path.to_owned(), file: path.to_owned(), is_own: false, reserve }
     }
 
-    /// Returns the location to use while [`make`] creates the file under its staging name.
+    /// Returns the location to use while [`make`](crate::file::make) creates the file under its staging name.
     pub(crate) fn unnamed(self) -> Self {
         Self { file: staging_path(&self.path), is_own: true, ..self }
     }

@@ -3,7 +3,7 @@
 use macula_storage::builder_with_cache;
 use redb::Builder;
 
-/// Options for opening a [`RedbStore`].
+/// Options for opening a [`RedbStore`](crate::RedbStore).
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
     /// Size of the page cache, in bytes. Default 4 MiB.

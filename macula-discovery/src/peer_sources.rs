@@ -66,8 +66,8 @@ impl PeerSources {
 pub struct MulticastPeers(pub(crate) Arc<NearbyState>);
 
 impl MulticastPeers {
-    /// Creates an empty set. Set `is_enabled` only if a [`MulticastDiscovery`] will run, because it makes the
-    /// initial join wait for replies to the first beacon.
+    /// Creates an empty set. Set `is_enabled` only if a [`MulticastDiscovery`](crate::multicast::MulticastDiscovery)
+    /// will run, because it makes the initial join wait for replies to the first beacon.
     pub fn new(is_enabled: bool) -> Self {
         Self(Arc::new(NearbyState { is_awaited: AtomicBool::new(is_enabled), ..NearbyState::default() }))
     }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use macula_transport::find_ticket;
 
-/// Maximum number of seeds in a [`SeedList`].
+/// Maximum number of seeds in a [`SeedList`](crate::seed_list::SeedList).
 pub const SEEDS_MAX: usize = 64;
 
 /// Maximum length of a host name in bytes, excluding the trailing dot (RFC 1035 §2.3.4).
@@ -34,7 +34,7 @@ pub struct Seed {
     port: u16,
 }
 
-/// An error from parsing a seed or adding it to a [`SeedList`].
+/// An error from parsing a seed or adding it to a [`SeedList`](crate::seed_list::SeedList).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SeedError {

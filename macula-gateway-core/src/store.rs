@@ -241,7 +241,7 @@ impl SessionWriter {
         self.shared.change_with(Urgency::None, |pending| pending.take((self.session, number)));
     }
 
-    /// Like [`acknowledge`](Self::acknowledge), and remembers the message so that it is not delivered again after a
+    /// Like [`dequeued`](Self::dequeued), and remembers the message so that it is not delivered again after a
     /// restart.
     pub(crate) fn done(&self, number: u64, done: Done) {
         self.shared.change(|pending| {

@@ -1,6 +1,5 @@
 //! Handler logic for publishing messages and calling procedures.
 
-pub use crate::failure::with_readable_topics;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use macula::pubsub::Headers;
 use macula::{CallRequest, Error, Name, Realm};
 
 use crate::failure::Failure;
+pub use crate::failure::with_readable_topics;
 
 /// Parses a procedure name, or a topic in its canonical spelling.
 ///

@@ -16,7 +16,7 @@ pub(crate) struct LinkContext {
     pub(crate) realm: Realm,
     /// Name of the link's durable subscription, which identifies the link on this node.
     pub(crate) name: String,
-    /// Whether `name` changes when the peer restarts, because the peer has no [link id](Hello::link_id).
+    /// Whether `name` changes when the peer restarts, because the peer has no [link id](crate::frame::Hello::link_id).
     pub(crate) is_transient: bool,
     pub(crate) scope: LinkScope,
     pub(crate) permit: Permit,

@@ -107,7 +107,7 @@ pub(crate) enum DeltaPayload {
     Rows(RowsDelta),
 }
 
-/// Returns the reference time to pass to [`Stamp::is_ahead`] for objects of this kind.
+/// Returns the reference time to pass to [`Stamp::is_ahead`](crate::stamp::Stamp::is_ahead) for objects of this kind.
 pub(super) const fn horizon(kind: Kind, now: UnixMillis) -> UnixMillis {
     match kind {
         _ if now.0 < PLAUSIBLE_TIME_MIN.0 => UnixMillis(u64::MAX),

@@ -6,9 +6,9 @@
 //!   peers ── on_message ─────────┘                  └──▶ followers of the object
 //! ```
 //!
-//! Outgoing messages are queued in an [`Outbox`] per peer and unsaved changes in the [`ObjectTable`], where
-//! the driver collects them. A delta is only forwarded if it changed the local state, which prevents loops.
-//! Lost deltas are repaired by comparing digests: see `anti_entropy.rs` for replicas, `follow.rs` for
+//! Outgoing messages are queued in an [`Outbox`](crate::outbox::Outbox) per peer and unsaved changes in the
+//! [`ObjectTable`], where the driver collects them. A delta is only forwarded if it changed the local state, which
+//! prevents loops. Lost deltas are repaired by comparing digests: see `anti_entropy.rs` for replicas, `follow.rs` for
 //! followers and `pull.rs` for large objects.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -425,7 +425,7 @@ impl Replica {
         false
     }
 
-    /// Like [`take_unsaved`](Self::take_unsaved), but takes only removals, which a full disk may still
+    /// Like [`take_unsaved`](ObjectTable::take_unsaved), but takes only removals, which a full disk may still
     /// accept.
     pub(crate) fn take_removals(&mut self) -> Option<(SaveNumber, Vec<Saved>)> {
         self.table.take_removals(self.now.unix)

@@ -34,7 +34,7 @@ pub enum CloseReason {
     Protocol,
     /// The peer's certificate was revoked.
     Revoked,
-    /// One side declared the other dead through [`HangUp`].
+    /// One side declared the other dead through [`HangUp`](crate::transport::HangUp).
     GivenUp,
     /// The connection was reset or failed in the network.
     Lost,

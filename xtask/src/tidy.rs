@@ -4,6 +4,7 @@
 //! reason on the same line or the line above: `// tidy: allow(sleep): the child has no other signal`.
 
 mod architecture;
+mod cycles;
 mod exhaustive;
 mod layers;
 mod lines;
@@ -43,15 +44,19 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
     let released = exhaustive::released_structs(root)
         .inspect_err(|problem| println!("tidy: skipping the rule for new structs: {problem}"));
     let mut findings = Vec::new();
+    let mut imports = cycles::Imports::default();
     for path in &files {
         // Skip binary files and uncommitted deletions.
         let Ok(text) = std::fs::read_to_string(root.join(path)) else { continue };
         if !generated(&text) {
+            imports.add(path, &text);
             findings.extend(lines::check(path, &text));
             findings.extend(released.iter().flat_map(|released| exhaustive::check(path, &text, released)));
         }
     }
     let page = std::fs::read_to_string(root.join(architecture::PAGE)).ok();
+    let tolerated = std::fs::read_to_string(root.join(cycles::TOLERATED)).unwrap_or_default();
+    findings.extend(imports.check(&tolerated));
     findings.extend(layers::check(&packages));
     findings.extend(architecture::check(page.as_deref(), &packages));
     findings.extend(slim::check(&slim::tree(root)?));

@@ -6,7 +6,7 @@ use macula_proto::{Clock, Gate};
 
 use super::peers::Peers;
 
-/// The dependencies of [`Coordination`].
+/// The dependencies of [`Coordination`](crate::group::service::Coordination).
 pub struct CoordinationEnvironment<T, S> {
     /// Transport to other nodes.
     pub transport: T,

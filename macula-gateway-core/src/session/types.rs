@@ -41,7 +41,7 @@ pub struct Resumed {
     /// Whether the session and its subscriptions already existed.
     pub was_there: bool,
     /// QoS 2 deliveries that the client has [received](super::Attached::received) but not
-    /// [completed](super::Attached::taken), in order.
+    /// [completed](super::Attached::acknowledge), in order.
     pub received: Vec<u64>,
 }
 

@@ -62,7 +62,7 @@ pub(crate) struct LoadedSession {
     /// The further messages that stay on disk.
     pub(crate) spill: Range<SpillOffset>,
     pub seen: Vec<u16>,
-    /// The messages that the client most recently completed at [`QoS::ExactlyOnce`].
+    /// The messages that the client most recently completed at [`QoS::ExactlyOnce`](macula_mqtt::QoS::ExactlyOnce).
     pub done: Vec<Done>,
     /// The positions of all completed messages.
     pub completed: Completed,

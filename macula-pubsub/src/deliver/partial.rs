@@ -1,7 +1,7 @@
 //! Subscriptions to patterns of which this node may read only some topics.
 //!
-//! Publishers check each topic before they send it to such a subscriber, and [`TopicCheck`] does the same for local
-//! messages and retained values.
+//! Publishers check each topic before they send it to such a subscriber, and
+//! [`TopicCheck`](crate::deliver::coverage::TopicCheck) does the same for local messages and retained values.
 
 use macula_dht::Directory;
 use macula_proto::Realm;
@@ -12,7 +12,7 @@ use crate::{Pattern, PubSub, SubscribeError, SubscribeOptions, Subscription};
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Like [`subscribe`](Self::subscribe), but also accepts a pattern that the gate [allows in
-    /// part](Gate::allows_part). The subscription then receives only the allowed topics.
+    /// part](macula_proto::Gate::allows_part). The subscription then receives only the allowed topics.
     ///
     /// # Errors
     /// As for [`subscribe`](Self::subscribe).

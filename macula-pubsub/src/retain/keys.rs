@@ -20,8 +20,8 @@ use crate::interest::keys::prefixes;
 use crate::sealed::RealmRecords;
 use crate::{PREFIX_DEPTH, Pattern};
 
-/// Maximum size of the payload in a [`StoredValue`], in bytes. Larger payloads are
-/// [stored separately](LastValues::keep_large).
+/// Maximum size of the payload in a [`StoredValue`](crate::retain::store::StoredValue), in bytes. Larger payloads are
+/// [stored separately](crate::retain::store::LastValues::keep_large).
 pub const STORED_PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum size of a retained record in the directory, in bytes. [`LastValues`](crate::LastValues) supports

@@ -1,4 +1,4 @@
-//! Retained values whose payload exceeds [`STORED_PAYLOAD_BYTES_MAX`].
+//! Retained values whose payload exceeds [`STORED_PAYLOAD_BYTES_MAX`](crate::retain::keys::STORED_PAYLOAD_BYTES_MAX).
 //!
 //! The signed value holds the payload's hash and length, and the store keeps the payload beside it. A lookup
 //! loads payloads up to [`LOADED_BYTES_MAX`], and defers the others until the subscriber is ready for them.
@@ -22,7 +22,7 @@ use crate::{Message, Pattern, SubscriptionId};
 /// Total size of the large payloads after which a subscriber's lookup defers the remaining ones.
 pub(super) const LOADED_BYTES_MAX: usize = 4 << 20;
 
-/// A retained value whose large payload has not been loaded yet. See [`PubSub::load_retained`].
+/// A retained value whose large payload has not been loaded yet. See [`PubSub::load_retained`](crate::PubSub::load_retained).
 #[derive(Clone, Debug)]
 pub struct DeferredValue {
     pub(super) value: Arc<LargeValue>,
@@ -31,7 +31,8 @@ pub struct DeferredValue {
     pattern: Pattern,
 }
 
-/// Result of [`PubSub::retained_deferring`] and [`PubSub::list_retained`].
+/// Result of [`PubSub::retained_deferring`](crate::PubSub::retained_deferring) and
+/// [`PubSub::list_retained`](crate::PubSub::list_retained).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RetainedLookup {

@@ -276,7 +276,8 @@ pub(super) fn open_record(
     Claim::of(realm, topic, publisher, decode(value).ok()?, record.sequence)
 }
 
-/// Version of a retained value, which determines the newest one for a topic. See [`StoredValueReader::mark`].
+/// Version of a retained value, which determines the newest one for a topic. See
+/// [`StoredValueReader::mark`](crate::retain::store::StoredValueReader::mark).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ValueVersion {
     /// Publication time by the publisher's clock, advanced if necessary to be later than every value that the

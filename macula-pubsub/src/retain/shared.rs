@@ -1,5 +1,5 @@
-//! Retained values backed by a [`LastValues`] store. The store has the same guarantees as the directory, with
-//! higher limits on the number and size of values.
+//! Retained values backed by a [`LastValues`](crate::retain::store::LastValues) store. The store has the same
+//! guarantees as the directory, with higher limits on the number and size of values.
 //!
 //! ```text
 //!   publish_retained ─▶ sign with a later timestamp ─▶ store on all replicas ─▶ publish as usual

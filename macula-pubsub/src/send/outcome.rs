@@ -6,11 +6,11 @@ use crate::Group;
 use crate::deliver::receipt::Outcome;
 
 /// How many nodes and subscriptions a message was handed to. Only
-/// [`publish_acknowledged`](PubSub::publish_acknowledged) confirms delivery.
+/// [`publish_acknowledged`](crate::PubSub::publish_acknowledged) confirms delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Published {
     /// Remote nodes whose connection accepted the message. It arrives unless the connection breaks, which can
-    /// take over a minute to detect; see [`silent_subscribers`](PubSub::silent_subscribers). Messages dropped
+    /// take over a minute to detect; see [`silent_subscribers`](crate::PubSub::silent_subscribers). Messages dropped
     /// by lagging subscribers are counted on their own node.
     pub peers: usize,
     /// Local subscriptions that queued the message.

@@ -1,4 +1,4 @@
-//! Peers without [`Capabilities::LARGE_MESSAGES`].
+//! Peers without [`Capabilities::LARGE_MESSAGES`](macula_proto::Capabilities::LARGE_MESSAGES).
 //!
 //! Such a peer silently drops a message with a long topic, and closes the connection when a frame is too large.
 //! Links therefore withhold these messages from it, and record that here. Nor does it read overflow pages.

@@ -236,7 +236,7 @@ impl Sending<'_> {
     /// Waits for the operation to finish, and returns the delivery counts.
     ///
     /// # Errors
-    /// See [`PubSub::publish_with`].
+    /// See [`PubSub::publish_with`](crate::PubSub::publish_with).
     pub async fn end(self) -> Result<Published, PublishError> {
         match self {
             Self::Done(published) => Ok(published),

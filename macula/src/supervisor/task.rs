@@ -54,13 +54,13 @@ pub enum Failure {
     /// The task panicked with this message.
     #[error("panicked: {0}")]
     Panicked(String),
-    /// The task's [restart hook](TaskBuilder::on_restart) panicked with this message.
+    /// The task's [restart hook](super::TaskBuilder::on_restart) panicked with this message.
     #[error("its restart hook panicked: {0}")]
     HookPanicked(String),
     /// The task returned without being asked to stop.
     #[error("ended unexpectedly")]
     Ended,
-    /// The task was aborted with [`Supervisor::kill`].
+    /// The task was aborted with [`Supervisor::kill`](super::Supervisor::kill).
     #[error("killed")]
     Killed,
 }

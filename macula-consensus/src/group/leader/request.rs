@@ -10,7 +10,7 @@ use crate::lease::{KeepAlive, KeptAlive};
 use crate::objects::GroupVersion;
 use crate::raft::GroupError;
 
-/// A request to the [`LeaderTask`].
+/// A request to the [`LeaderTask`](crate::group::leader::task::LeaderTask).
 pub(crate) enum LeaderRequest {
     KeepAlive(KeepAlive, oneshot::Sender<KeptAlive>),
     /// A node offers to join. The reply is whether it is needed, or `None` if this member is not the leader.

@@ -22,7 +22,7 @@ pub(super) struct Link {
     pub(super) pruned: Option<Timestamp>,
     /// Whether the link's send queue overflowed again after the link was switched to lazy push.
     pub(super) was_slow: bool,
-    /// See [`Tree::mark_private`].
+    /// See [`Tree::mark_private`](crate::fanout::tree::machine::Tree::mark_private).
     pub(super) is_private: bool,
     pub(super) waiting: Vec<Span>,
 }
