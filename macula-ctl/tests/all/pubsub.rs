@@ -316,7 +316,9 @@ fn acknowledged_messages_are_delivered_despite_crashes() {
         let a = user.start("a", &["--join", &join]);
         let b = user.start("b", &["--join", &join]);
         ["a", "b"].iter().for_each(|name| user.wait_for_members(name, 3));
-        let mut stream = user.stream(&["--node", "b", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
+        // An observer's node would acknowledge a message before the command has it.
+        let subscribe = ["--node", "b", "subscribe", "t", "--lag", "wait", "-o", "ndjson"];
+        let mut stream = user.stream(&subscribe, "subscribed to t");
         let count = AtomicUsize::new(0);
         let stop = AtomicBool::new(false);
         let (next, acknowledged) = std::thread::scope(|scope| {
