@@ -8,10 +8,13 @@ mod holders;
 mod lapses;
 mod order;
 mod ownership;
+mod positions;
 mod report_log;
 mod revisions;
 
-pub(crate) use backlog::{Completed, DONE_MAX, Done, Holdings, SessionBacklog, Shortfall, remove_covered};
+pub(crate) use backlog::{
+    Completed, DONE_MAX, Done, Holdings, SavedGaps, SessionBacklog, Shortfall, remove_covered,
+};
 pub use epoch::{Epoch, EpochClock};
 pub(crate) use holders::{Holders, NAMES_MAX, NameHash, Names};
 pub use lapses::{Due, Lapses, Processed};

@@ -207,6 +207,14 @@ impl Router {
         // A message from the backlog for another gateway may arrive after later ones.
         let is_adopted = position.copy.is_adopted();
         while is_adopted || !self.cursors.lock().has_passed(&message.publisher, position) {
+            if is_adopted {
+                // A session may have the message already, and must not drop another one to store it twice.
+                for recipient in self.audience(&message.topic).iter() {
+                    if let Some(scan) = recipient.session.scan_backlog() {
+                        scan.await;
+                    }
+                }
+            }
             let audience = self.audience(&message.topic);
             if let Some(session) = congested(&audience, message) {
                 *self.resumed_at.lock() = None;

@@ -16,14 +16,12 @@ use macula::pubsub::durable::{Series, Span, SpanSet};
 use macula_proto::SmallMap;
 use serde::{Deserialize, Serialize};
 
+use super::positions::{POSITIONS_MAX, Positions};
 use crate::bugs::SessionBug;
 use crate::message::{Position, Routed};
 
 /// Number of completed messages that are remembered by key.
 pub(crate) const DONE_MAX: u64 = 1_024;
-
-/// Maximum number of dropped messages that a replica remembers individually.
-const DROPPED_MAX: usize = 65_536;
 
 /// The spans of completed messages. There is room for a series per subscription.
 pub(crate) type Completed = SpanSet<u64, 16_384>;
@@ -46,8 +44,8 @@ pub(crate) struct SessionBacklog {
     /// Set once the backlog has been compared with another gateway's.
     inventory: Option<Box<Inventory>>,
     shortfall: Shortfall,
-    /// The source and position of each message that this gateway has counted as lost, but that another node may still have.
-    presumed_lost: BTreeSet<(u64, u64)>,
+    /// The messages that this gateway has counted as lost, but that another node may still have.
+    presumed_lost: Positions,
     /// The source and the last number of the positions that this copy has assigned.
     assigned: (u64, u64),
 }
@@ -73,8 +71,20 @@ pub(crate) struct Done {
 pub(crate) struct Shortfall {
     /// One span of each message, by key.
     listed: BTreeMap<u64, Span>,
+    /// The messages that were dropped before a restart. The replica may fetch them again.
+    #[serde(default, skip_serializing_if = "Positions::is_empty")]
+    earlier: Positions,
     /// Number of further messages.
     unlisted: u64,
+}
+
+/// The stored form of the messages that a gateway lacks, so that a restart neither hides a loss nor makes it final.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SavedGaps {
+    shortfall: Vec<Span>,
+    /// Number of further messages in the shortfall.
+    unlisted: u64,
+    presumed_lost: Vec<Span>,
 }
 
 impl SessionBacklog {
@@ -187,6 +197,7 @@ impl SessionBacklog {
         let mut changed = BTreeSet::new();
         for span in spans {
             if span.first <= span.last && !self.completed.contains(span) {
+                self.shortfall.earlier.remove(span);
                 changed.insert(span.source);
                 changed.extend(self.completed.insert(span));
             }
@@ -233,6 +244,10 @@ impl SessionBacklog {
         self.inventory
             .get_or_insert_with(|| Box::new(Inventory { scan: Some(id), ..Inventory::default() }))
             .scan
+    }
+
+    pub(crate) fn has_inventory(&self) -> bool {
+        self.inventory.as_ref().is_some_and(|inventory| inventory.scan.is_none())
     }
 
     pub(crate) fn scanned(&mut self, id: u64, message: &Routed) {
@@ -297,7 +312,7 @@ impl SessionBacklog {
     /// Records that a replica has no room for a message.
     pub(crate) fn dropped(&mut self, mut message: Arc<Routed>) {
         self.identify(&mut message);
-        match self.spans_of(&message).first().filter(|_| self.shortfall.listed.len() < DROPPED_MAX) {
+        match self.spans_of(&message).first().filter(|_| self.shortfall.listed.len() < POSITIONS_MAX) {
             Some(span) => _ = self.shortfall.listed.insert(message.key(), *span),
             None => self.shortfall.unlisted += 1,
         }
@@ -329,18 +344,12 @@ impl SessionBacklog {
     /// Presumes the messages of `shortfall` lost that are not `accounted` for, and returns how many were not presumed
     /// lost before.
     pub(crate) fn presume_lost(&mut self, shortfall: &Shortfall, accounted: &Holdings) -> u64 {
-        let before = self.presumed_lost.len();
-        self.presumed_lost.extend(shortfall.missing(accounted).iter().map(|span| (span.source, span.last)));
-        let added = self.presumed_lost.len() - before;
-        while self.presumed_lost.len() > DROPPED_MAX {
-            self.presumed_lost.pop_first();
-        }
-        shortfall.unlisted.saturating_add(added as u64)
+        shortfall.unlisted.saturating_add(self.presumed_lost.add(shortfall.missing(accounted)))
     }
 
     pub(crate) fn is_presumed_lost(&self, message: &Routed) -> bool {
         !self.presumed_lost.is_empty()
-            && self.all_spans(message).any(|span| self.presumed_lost.contains(&(span.source, span.last)))
+            && self.all_spans(message).any(|span| self.presumed_lost.contains(span))
     }
 
     /// Forgets the presumed losses of `sources` that are completed, and returns their number.
@@ -349,23 +358,49 @@ impl SessionBacklog {
             return 0;
         }
         let completed = sources.iter().flat_map(|source| self.completed.of(*source));
-        let ranges = completed.map(|span| (span.source, span.first)..=(span.source, span.last));
-        ranges.map(|range| self.presumed_lost.extract_if(range, |_| true).count() as u64).sum()
+        completed.map(|span| self.presumed_lost.remove(*span)).sum()
+    }
+
+    pub(crate) fn presumed_losses(&self) -> u64 {
+        self.presumed_lost.count()
+    }
+
+    /// Returns the shortfall and the presumed losses, or `None` if there are none.
+    pub(crate) fn saved_gaps(&self) -> Option<SavedGaps> {
+        let mut dropped = Positions::default();
+        let forgotten = dropped.add(self.shortfall.missing(&self.completed)) - dropped.count();
+        let (shortfall, omitted) = dropped.to_runs();
+        let unlisted = self.shortfall.unlisted.saturating_add(forgotten + omitted);
+        let gaps = SavedGaps { shortfall, unlisted, presumed_lost: self.presumed_lost.to_runs().0 };
+        (gaps != SavedGaps::default()).then_some(gaps)
+    }
+
+    pub(crate) fn restore_gaps(&mut self, gaps: &SavedGaps) {
+        let dropped = Positions::from_runs(&gaps.shortfall);
+        self.shortfall.earlier.add(dropped.iter().filter(|span| !self.completed.contains(*span)));
+        self.shortfall.unlisted = gaps.unlisted;
+        self.presumed_lost = Positions::from_runs(&gaps.presumed_lost);
     }
 }
 
 impl Shortfall {
-    pub(crate) const fn of(unlisted: u64) -> Self {
-        Self { listed: BTreeMap::new(), unlisted }
+    pub(crate) fn of(unlisted: u64) -> Self {
+        Self { unlisted, ..Self::default() }
+    }
+
+    /// Returns the number of messages whose positions are unknown.
+    pub(crate) const fn unlisted(&self) -> u64 {
+        self.unlisted
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.listed.is_empty() && self.unlisted == 0
+        self.listed.is_empty() && self.earlier.is_empty() && self.unlisted == 0
     }
 
     /// Adds the messages that another replica has dropped.
     pub(crate) fn merge(&mut self, other: Self) {
         self.listed.extend(other.listed);
+        self.earlier.add(other.earlier.iter());
         self.unlisted = self.unlisted.max(other.unlisted);
     }
 
@@ -375,8 +410,13 @@ impl Shortfall {
     }
 
     /// Returns the spans of the listed messages that `accounted` does not cover.
-    pub(crate) fn missing(&self, accounted: &Holdings) -> Vec<Span> {
-        self.listed.values().copied().filter(|span| !accounted.contains(*span)).collect()
+    pub(crate) fn missing<const S: usize, const N: usize>(
+        &self,
+        accounted: &SpanSet<u64, S, N>,
+    ) -> Vec<Span> {
+        let mut seen = BTreeSet::new();
+        let all = self.listed.values().copied().chain(self.earlier.iter());
+        all.filter(|span| seen.insert((span.source, span.last)) && !accounted.contains(*span)).collect()
     }
 }
 

@@ -47,6 +47,9 @@ pub trait Subscriber: Any + Send + Sync {
     /// Waits until the client has caught up somewhat, or is no longer expected to.
     fn make_room(&self) -> BoxFuture<'_, ()>;
 
+    /// Returns the scan that the session needs to recognize duplicates of its messages on disk, if it needs one.
+    fn scan_backlog(&self) -> Option<BoxFuture<'_, ()>>;
+
     /// Returns a sort key for load balancing. Lower is better.
     fn load(&self) -> (bool, bool, usize);
 

@@ -98,6 +98,9 @@ impl Sessions {
             None => migrate(&completed, &state.queue, self.host().writer(id)),
         };
         state.queue.remember().restore(completed, done);
+        if let Some(gaps) = &record.gaps {
+            state.queue.remember().restore_gaps(gaps);
+        }
         state.spill.restore(spill);
         state.exchanges.restore(seen, &record.exchanges);
         state.promise = Promise::Written;

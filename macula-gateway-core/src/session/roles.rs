@@ -63,6 +63,14 @@ impl Subscriber for Session {
         Box::pin(self.make_room())
     }
 
+    fn scan_backlog(&self) -> Option<BoxFuture<'_, ()>> {
+        let state = self.state.lock();
+        if state.spill.is_empty() || state.queue.backlog()?.has_inventory() {
+            return None;
+        }
+        Some(Box::pin(async { drop(self.inventoried().await) }))
+    }
+
     fn load(&self) -> (bool, bool, usize) {
         self.load()
     }

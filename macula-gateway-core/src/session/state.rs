@@ -29,7 +29,7 @@ use crate::exchanges::{Exchange, Exchanges};
 use crate::lazy_box::{Empty, LazyBox};
 use crate::legacy;
 use crate::message::Routed;
-use crate::protocol::{Claim, Ownership, Revisions};
+use crate::protocol::{Claim, Ownership, Revisions, SessionBacklog};
 use crate::publish::Will;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
@@ -96,8 +96,10 @@ pub(super) struct Charges {
 pub(super) struct Losses {
     /// Messages that this process has refused or evicted.
     pub(super) dropped: u64,
-    /// Like `dropped`, including the session's earlier owners.
+    /// Like `dropped`, including the session's earlier owners, but no losses that may still be retracted.
     pub(super) total: u64,
+    /// The `total` that was last sent to the replicas.
+    replicated: u64,
     /// The part of `dropped` that has not been reported to the client.
     pub(super) unreported: u64,
     /// Messages that publishers have dropped for this gateway, any of which may have been for this session.
@@ -109,6 +111,11 @@ impl Losses {
         self.dropped += count as u64;
         self.total = self.total.saturating_add(count as u64);
         self.unreported += count as u64;
+    }
+
+    /// Returns the total if it has changed since the last call.
+    fn take_news(&mut self) -> Option<u64> {
+        (std::mem::replace(&mut self.replicated, self.total) != self.total).then_some(self.total)
     }
 }
 
@@ -228,6 +235,7 @@ impl Session {
         let state = self.state.lock();
         state.stored.has_record().then(|| SavedSession {
             credential: state.credential,
+            gaps: state.queue.backlog().and_then(SessionBacklog::saved_gaps).map(Box::new),
             fetching_from: state.pending.fetching_from.iter().map(NodeId::to_string).collect(),
             ..state.head()
         })
@@ -266,7 +274,11 @@ impl Session {
             since: state.presence.elapsed(),
             queued: state.backlog(),
             queued_bytes: state.queue.bytes() as u64 + state.spill.bytes(),
-            dropped: state.losses.total.saturating_add(state.losses.missed),
+            dropped: state
+                .losses
+                .total
+                .saturating_add(state.losses.missed)
+                .saturating_add(state.queue.backlog().map_or(0, SessionBacklog::presumed_losses)),
             subscriptions: state.subscriptions.len(),
         }
     }
@@ -332,7 +344,7 @@ impl SessionState {
         let changed = backlog.complete(spans);
         let recovered = backlog.take_recovered(&changed);
         if recovered > 0 {
-            self.losses.total = self.losses.total.saturating_sub(recovered);
+            self.stored.changed();
             self.replication.node().operator().retract_loss(&self.name.label(), DropReason::Full, recovered);
         }
         if let Some(writer) = &self.stored.writer {
@@ -349,7 +361,8 @@ impl SessionState {
             legacy::range_of(position, backlog.only_series().filter(|_| self.subscriptions.len() == 1))
         });
         self.complete(spans.iter().copied().chain(legacy_range));
-        self.notify(|of| Note::Done { of, message: message.key(), spans, legacy_range });
+        let dropped = self.losses.take_news();
+        self.notify(|of| Note::Done { of, message: message.key(), spans, legacy_range, dropped });
     }
 
     /// Records the spans of a duplicate if its original is completed, which may have had other ones.
@@ -396,6 +409,7 @@ impl SessionState {
             exchanges: self.exchanges.ends().clone(),
             credential: None,
             fetching_from: Vec::new(),
+            gaps: None,
         }
     }
 
@@ -490,10 +504,11 @@ impl SessionState {
                         // A session that drops messages when it is full must not fail their publishers.
                         message.acknowledge();
                     }
-                    if let Some(incoming) = spare.filter(|_| is_final && !message.is_awaited()) {
+                    let given_up = spare.filter(|_| is_final && !message.is_awaited());
+                    self.refuse(qos, &message);
+                    if let Some(incoming) = given_up {
                         self.give_up_message(incoming.message);
                     }
-                    self.refuse(qos, &message);
                     self.record_loss(u64::from(is_final && qos > QoS::AtMostOnce), DropReason::Full);
                 }
             }
@@ -674,14 +689,17 @@ impl SessionState {
         if messages > 0 && self.is_persistent() && !self.ownership.is_copy() {
             tracing::debug!(client = %self.name.label(), messages, ?reason, "lost acknowledged messages");
             self.replication.node().operator().record_loss(&self.name.label(), reason, messages);
+            self.stored.changed();
         }
     }
 
     /// Records that a message has found no room. A replica must not count it as completed, since the owner may have it.
     pub(super) fn give_up_message(&mut self, message: Arc<Routed>) {
-        match self.ownership.is_copy() {
-            true => self.queue.remember().dropped(message),
-            false => self.complete_message(&message),
+        if self.ownership.is_copy() {
+            self.queue.remember().dropped(message);
+            self.stored.changed();
+        } else {
+            self.complete_message(&message);
         }
     }
 

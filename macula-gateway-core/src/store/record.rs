@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delivery::{RetainedWanted, SessionName, Subscription};
 use crate::exchanges::Ends;
-use crate::protocol::{Claim, Epoch, Revision, Revisions};
+use crate::protocol::{Claim, Epoch, Revision, Revisions, SavedGaps};
 use crate::publish::{Outgoing, Will};
 use crate::users::Credential;
 
@@ -82,6 +82,9 @@ pub struct SavedSession {
     /// The ids of the gateways whose spills this one has yet to fetch. Not sent to other gateways.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) fetching_from: Vec<String>,
+    /// Not sent to other gateways.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gaps: Option<Box<SavedGaps>>,
 }
 
 /// Stored form of a subscription.

@@ -49,8 +49,14 @@ impl Sessions {
             Note::Received { of, number } => {
                 self.change_replica(from, &of, |state| _ = state.replica().received.insert(number));
             }
-            Note::Done { of, message, spans, legacy_range } => {
-                self.change_replica(from, &of, |state| state.apply_done(message, spans, legacy_range));
+            Note::Done { of, message, spans, legacy_range, dropped } => {
+                self.change_replica(from, &of, |state| {
+                    state.apply_done(message, spans, legacy_range);
+                    if let Some(dropped) = dropped {
+                        state.losses.total = dropped;
+                        state.stored.changed();
+                    }
+                });
             }
             Note::Seen { of, packet, may_come_again, next } => {
                 self.change_replica(from, &of, |state| state.apply_exchange(packet, may_come_again, next));

@@ -55,6 +55,9 @@ pub(crate) enum Note {
         /// The range that an [older release](crate::legacy) uses instead.
         #[serde(default, rename = "span", skip_serializing_if = "Option::is_none")]
         legacy_range: Option<Span>,
+        /// The new value of [`SavedSession::dropped`], if it has changed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        dropped: Option<u64>,
     },
     /// A QoS 2 message from the client was published, or its packet identifier was released.
     Seen {

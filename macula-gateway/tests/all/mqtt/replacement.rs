@@ -224,20 +224,25 @@ async fn a_new_replica_gets_the_backlog_of_a_publisher_that_was_cut_off() {
     expect_only(&replica, 0..50).await;
 }
 
+/// Publishes 150 messages for a session whose owner crashes after 20. Returns its replica and the publisher.
+async fn overflow_after_a_crash() -> (Sites, TestGateway, Node) {
+    let sites = Sites::new(10);
+    let owner = with_quota(&sites, 0, SMALL_QUOTA).await;
+    let replica = with_quota(&sites, 1, SMALL_QUOTA).await;
+    let sensor = offline_session(&sites, &owner).await;
+    publish_from(&sensor, 0..20).await;
+    sleep(10 * SECOND).await;
+    sites.mesh.crash(owner).await;
+    let publish =
+        |number| sensor.publish_acknowledged(Publish::new(&format!("n.{number}"), "").unwrap(), 10 * SECOND);
+    try_join_all((20..150).map(publish)).await.unwrap();
+    (sites, replica, sensor)
+}
+
 #[tokio::test(start_paused = true)]
 async fn losses_are_exact_after_a_full_replica_has_succeeded_a_crashed_owner() {
     for client_delay in [SECOND / 10, MINUTE] {
-        let sites = Sites::new(10);
-        let owner = with_quota(&sites, 0, SMALL_QUOTA).await;
-        let replica = with_quota(&sites, 1, SMALL_QUOTA).await;
-        let sensor = offline_session(&sites, &owner).await;
-        publish_from(&sensor, 0..20).await;
-        sleep(10 * SECOND).await;
-        sites.mesh.crash(owner).await;
-        let publish = |number| {
-            sensor.publish_acknowledged(Publish::new(&format!("n.{number}"), "").unwrap(), 10 * SECOND)
-        };
-        try_join_all((20..150).map(publish)).await.unwrap();
+        let (sites, replica, _sensor) = overflow_after_a_crash().await;
         sleep(client_delay).await;
 
         let mut received = drain(&replica).await;
@@ -248,4 +253,29 @@ async fn losses_are_exact_after_a_full_replica_has_succeeded_a_crashed_owner() {
         received.extend(drain(&replica).await);
         assert_eq!(received.len() as u32 + losses(&replica) + losses(&owner), 150, "{received:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn losses_are_exact_after_a_full_replica_has_restarted() {
+    // It restarts before and after it has taken over.
+    for delay in [SECOND / 2, MINUTE] {
+        let (sites, replica, _sensor) = overflow_after_a_crash().await;
+        sleep(delay).await;
+        sites.mesh.crash(replica).await;
+        let replica = with_quota(&sites, 1, SMALL_QUOTA).await;
+        let mut received = drain(&replica).await;
+        assert_eq!(received.len() as u32 + losses(&replica), 150, "{delay:?}: {received:?}");
+
+        let owner = with_quota(&sites, 0, SMALL_QUOTA).await;
+        received.extend(drain(&replica).await);
+        assert_eq!(received.len() as u32 + losses(&replica) + losses(&owner), 150, "{delay:?}: {received:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_adopted_backlog_does_not_displace_the_messages_that_it_repeats() {
+    let (_sites, replica, _sensor) = overflow_after_a_crash().await;
+    sleep(MINUTE).await;
+    let received = drain(&replica).await;
+    assert!((120..150).all(|number| received.contains(&number)), "{received:?}");
 }
