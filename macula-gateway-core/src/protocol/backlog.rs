@@ -46,6 +46,8 @@ pub(crate) struct SessionBacklog {
     shortfall: Shortfall,
     /// The messages that this gateway has counted as lost, but that another node may still have.
     presumed_lost: Positions,
+    /// Like `presumed_lost`, for those that a previous owner has counted.
+    presumed_elsewhere: Positions,
     /// The source and the last number of the positions that this copy has assigned.
     assigned: (u64, u64),
 }
@@ -198,6 +200,7 @@ impl SessionBacklog {
         for span in spans {
             if span.first <= span.last && !self.completed.contains(span) {
                 self.shortfall.earlier.remove(span);
+                self.presumed_elsewhere.remove(span);
                 changed.insert(span.source);
                 changed.extend(self.completed.insert(span));
             }
@@ -344,12 +347,22 @@ impl SessionBacklog {
     /// Presumes the messages of `shortfall` lost that are not `accounted` for, and returns how many were not presumed
     /// lost before.
     pub(crate) fn presume_lost(&mut self, shortfall: &Shortfall, accounted: &Holdings) -> u64 {
-        shortfall.unlisted.saturating_add(self.presumed_lost.add(shortfall.missing(accounted)))
+        let mut missing = shortfall.missing(accounted);
+        missing.retain(|span| !self.presumed_elsewhere.contains(*span));
+        shortfall.unlisted.saturating_add(self.presumed_lost.add(missing))
+    }
+
+    /// Leaves it to the previous owner to count the messages that it presumes lost. Returns how many of them this gateway
+    /// has counted too.
+    pub(crate) fn inherit_presumed(&mut self, previous: &SavedGaps) -> u64 {
+        let theirs = Positions::from_runs(&previous.presumed_lost);
+        self.presumed_elsewhere.add(theirs.iter().filter(|span| !self.completed.contains(*span)));
+        theirs.iter().map(|span| self.presumed_lost.remove(span)).sum()
     }
 
     pub(crate) fn is_presumed_lost(&self, message: &Routed) -> bool {
-        !self.presumed_lost.is_empty()
-            && self.all_spans(message).any(|span| self.presumed_lost.contains(span))
+        self.all_spans(message)
+            .any(|span| self.presumed_lost.contains(span) || self.presumed_elsewhere.contains(span))
     }
 
     /// Forgets the presumed losses of `sources` that are completed, and returns their number.
@@ -362,7 +375,7 @@ impl SessionBacklog {
     }
 
     pub(crate) fn presumed_losses(&self) -> u64 {
-        self.presumed_lost.count()
+        self.presumed_lost.count() + self.presumed_elsewhere.count()
     }
 
     /// Returns the shortfall and the presumed losses, or `None` if there are none.

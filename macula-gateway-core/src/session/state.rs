@@ -343,12 +343,17 @@ impl SessionState {
         let backlog = self.queue.remember();
         let changed = backlog.complete(spans);
         let recovered = backlog.take_recovered(&changed);
-        if recovered > 0 {
-            self.stored.changed();
-            self.replication.node().operator().retract_loss(&self.name.label(), DropReason::Full, recovered);
-        }
         if let Some(writer) = &self.stored.writer {
             changed.into_iter().for_each(|source| writer.completed(source, backlog.completed().of(source)));
+        }
+        self.retract_loss(recovered);
+    }
+
+    /// Reverses [`record_loss`](Self::record_loss) for messages that were only presumed lost.
+    pub(super) fn retract_loss(&self, messages: u64) {
+        if messages > 0 {
+            self.replication.node().operator().retract_loss(&self.name.label(), DropReason::Full, messages);
+            self.stored.changed();
         }
     }
 

@@ -82,7 +82,7 @@ pub struct SavedSession {
     /// The ids of the gateways whose spills this one has yet to fetch. Not sent to other gateways.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) fetching_from: Vec<String>,
-    /// Not sent to other gateways.
+    /// Stored, and sent by an owner that hands the session over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gaps: Option<Box<SavedGaps>>,
 }
