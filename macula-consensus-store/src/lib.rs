@@ -9,7 +9,7 @@
 //! All writes are submitted as [`Batch`]es, which take effect in submission order across all groups. A batch
 //! may not be readable until it is durable, so a caller that needs the data earlier must cache it.
 //!
-//! `macula-consensus` re-exports this crate. It must not know what the stored bytes mean.
+//! This crate must not know what the stored bytes mean. `macula-consensus` re-exports its types.
 
 mod catch_panic;
 mod clock;
@@ -217,6 +217,7 @@ impl StoreError {
 
     /// Returns whether stored data appears to be permanently damaged or lost. A full disk or missing
     /// permissions do not count.
+    #[doc(hidden)]
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Damaged(_) => true,

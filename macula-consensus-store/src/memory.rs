@@ -85,6 +85,7 @@ impl MemoryStore {
 
     /// Returns a copy of the synced data that is detected as stale, like a restored backup.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn copy(&self) -> Self {
         let synced = self.inner.lock().synced.clone();
         let suspect_groups = synced.groups().map(|(group, _)| (group, "a copy".into())).collect();
@@ -94,6 +95,7 @@ impl MemoryStore {
 
     /// Returns a copy of the synced data that is not detected as stale, like a virtual machine snapshot.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn snapshot(&self) -> Self {
         let copy = self.copy();
         copy.inner.lock().suspect_groups.clear();
@@ -102,24 +104,28 @@ impl MemoryStore {
 
     /// Makes the whole store unreadable.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn spoil(&self) {
         self.inner.lock().damage.is_total = true;
     }
 
     /// Makes the entries of application logs unreadable.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn spoil_logs(&self) {
         self.inner.lock().damage.is_in_logs = true;
     }
 
     /// Returns whether the store has been replaced.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn has_aside(&self) -> bool {
         self.inner.lock().damage.is_aside
     }
 
     /// Starts or ends a simulated compaction, during which reads fail.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn set_compacted(&self, is_compacted: bool) {
         self.inner.lock().is_compacted = is_compacted;
         self.works.notify_waiters();

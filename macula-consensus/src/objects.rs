@@ -37,12 +37,9 @@ mod window;
 
 pub use answer::{Answer, Ended, GrantStatus, Refusal};
 pub use capture::CaptureInfo;
-pub use change::LockMode;
-pub use change::{Change, Effects, Leader, LockChange, LogWrite, SessionChange};
+pub use change::{Change, Effects, Leader, LockChange, LockMode, LogWrite, SessionChange};
 pub use codec::CodecError;
-pub use command::ConsumerOptions;
-pub use command::QueueOperation;
-pub use command::{Command, Request, Retention};
+pub use command::{Command, ConsumerOptions, QueueOperation, Request, Retention};
 pub(crate) use consumer::PullOutcome;
 pub use consumer::{ConsumerInfo, Handout};
 pub(crate) use duration_counts::DurationCounts;

@@ -58,11 +58,10 @@ pub use durable::{
     DurableMoved, DurablePull, Loss, Outbox, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
-pub use groups::CapturedMessage;
 pub use groups::{
-    Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
-    InRealm, Lock, LockEvent, Log, LogEntry, LogLimits, Manage, Recover, Recovered, Resigned, RetainLog,
-    TailLine,
+    Abandoned, Append, AppendFenced, Appended, CapturedMessage, Election, ElectionEvent, ElectionView,
+    Foreign, Group, InRealm, Lock, LockEvent, Log, LogEntry, LogLimits, Manage, Recover, Recovered, Resigned,
+    RetainLog, TailLine,
 };
 pub use health::{Health, HealthCheck, HealthCheckStatus, HealthStatus, Liveness, Readiness};
 pub use live::*;

@@ -85,6 +85,5 @@ pub use peer_sources::PeerSources;
 pub use port_mapping::{MappedPort, PortMapper};
 pub use resolver::Resolver;
 pub use saved::{KnownPeer, PEERS_MAX, PeersFile, SavedFiles, SavedTable, TableFile};
-pub use seed::SEEDS_MAX;
-pub use seed::{Seed, SeedError};
+pub use seed::{SEEDS_MAX, Seed, SeedError};
 pub use seed_list::{SeedEntry, SeedList, SeedOrigin};

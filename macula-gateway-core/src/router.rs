@@ -42,8 +42,7 @@ use tokio::time::{sleep, timeout};
 pub(crate) use cursors::Arrival;
 pub(crate) use groups::{GROUPS_BYTES_MAX, group_key, redeliver};
 pub(crate) use retained::RetainedValues;
-pub(crate) use subscriber::Recipient;
-pub(crate) use subscriber::Subscriber;
+pub(crate) use subscriber::{Recipient, Subscriber};
 
 use self::audience::Audiences;
 use self::cursors::Cursors;

@@ -22,11 +22,9 @@ use crate::delivery::{Delivery, Place, SessionId};
 use crate::protocol::{DONE_MAX, Done};
 use writer::{Queued, Shared, Urgency};
 
-pub(crate) use codec::SavedDelivery;
-pub(crate) use codec::{read_message, read_queued, write_message, write_queued};
+pub(crate) use codec::{SavedDelivery, read_message, read_queued, write_message, write_queued};
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
-pub(crate) use spill::StoredSession;
-pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
+pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage, StoredSession};
 pub(crate) use tables::LoadedSession;
 
 /// Name of the file in the data directory.

@@ -153,11 +153,9 @@ pub use interest::keys::{
 pub use interest::route::RouteInfo;
 #[cfg(feature = "testing")]
 pub use memory::{MemoryBus, MemoryBusNetwork};
-pub use message::PayloadError;
-pub use message::SubscriptionId;
 pub use message::{
     CONTENT_TYPE_BYTES_MAX, Envelope, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, Headers,
-    MESSAGE_ID, Message, Payload,
+    MESSAGE_ID, Message, Payload, PayloadError, SubscriptionId,
 };
 pub use metrics::{
     AckLabels, AckOutcome, DropLabels, DropReason, FilterLabels, FilterPlace, PubSubMetrics, RefuseLabels,
@@ -167,8 +165,7 @@ pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, Subsc
 pub use pubsub::{LiveCopy, PubSub};
 pub use retain::digest::PayloadDigest;
 pub use retain::entries::{RetainedEntries, RetainedEntry};
-pub use retain::keys::STORED_PAYLOAD_BYTES_MAX;
-pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, retained_at};
+pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, STORED_PAYLOAD_BYTES_MAX, retained_at};
 pub use retain::large::{DeferredValue, RetainedLookup};
 pub use retain::last_value::ValueVersion;
 pub use retain::store::{
@@ -177,9 +174,7 @@ pub use retain::store::{
 pub use retain::values::{Retained, RetainedFound, RetainedMessage};
 pub use scope::{Scope, ScopeRules};
 pub use send::context::{MissHandler, SendContext};
-pub use send::outcome::Acknowledged;
-pub use send::outcome::Published;
-pub use send::outcome::{MissReason, Missed};
+pub use send::outcome::{Acknowledged, MissReason, Missed, Published};
 pub use send::progress::Sending;
 pub use send::publish::SilentNode;
 pub use send::publisher::Publisher;

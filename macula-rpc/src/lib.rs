@@ -130,12 +130,10 @@ pub use client::strategy::{Candidate, Strategy};
 pub use client::stream::{PartError, PartSender, ResultStream};
 pub use config::RpcConfig;
 pub use error::{Attempt, CallError, Cause, HandlerError, RegisterError};
-pub use header_limits::CONTENT_TYPE_BYTES_MAX;
-pub use header_limits::HEADER_NAME_BYTES_MAX;
-pub use header_limits::HEADER_VALUE_BYTES_MAX;
-pub use header_limits::HEADERS_BYTES_MAX;
-pub use header_limits::HEADERS_MAX;
-pub use header_limits::HeadersError;
+pub use header_limits::{
+    CONTENT_TYPE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADER_VALUE_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX,
+    HeadersError,
+};
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryRpc, MemoryRpcNetwork};
 pub use metrics::{Outcome, RpcMetrics};

@@ -421,7 +421,7 @@ impl AntiEntropy {
         peers.send(from, Message::CompareDone { shards: vec![shard], is_all, is_complete });
     }
 
-    /// Finishes a comparison once the peer has sent its final message .
+    /// Finishes a comparison once the peer has sent its final message.
     pub(crate) fn finish(
         &mut self,
         placement: &Placement,

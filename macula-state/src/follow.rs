@@ -130,7 +130,7 @@ impl Follows {
         self.get(id).is_some()
     }
 
-    /// Has a request repeated, because this node has skipped a part of the response from `from`.
+    /// Marks the response from `from` as partial, so that the request is repeated.
     pub(crate) fn mark_skipped(&mut self, from: &NodeId, id: &ObjectId) {
         if let Some(following) = self.get_mut(id) {
             following.is_partial |= following.at == Some(*from);

@@ -77,20 +77,16 @@ mod wall_clock;
 mod write_acks;
 
 pub use blob_store::BlobRef;
-pub use content::Kind;
-pub use content::KindError;
+pub use content::{Kind, KindError};
 #[allow(deprecated, reason = "the old names must keep resolving")]
 pub use deprecated::{KEEPERS, Keeper};
 pub use edit::{Edit, EditError, View};
-pub use error::StateError;
-pub use error::{HandoverCause, HandoverError};
-pub use limits::VALUE_BYTES_MAX;
-pub use limits::{DEPTH_MAX, ELEMENT_BYTES_MAX, FIELD_BYTES_MAX};
+pub use error::{HandoverCause, HandoverError, StateError};
+pub use limits::{DEPTH_MAX, ELEMENT_BYTES_MAX, FIELD_BYTES_MAX, VALUE_BYTES_MAX};
 pub use listing::{ObjectInfo, ObjectList};
 #[cfg(any(test, feature = "testing"))]
 pub use machine::{StateDisk, StateMachine};
-pub use metrics::StateMetrics;
-pub use metrics::StateStatus;
+pub use metrics::{StateMetrics, StateStatus};
 pub use object::ObjectId;
 pub use placement::{REPLICATION_FACTOR, ReplicaNode};
 pub use sealed::{Proofs, SealedValue, Written};

@@ -20,14 +20,12 @@ mod sys;
 
 pub use self::backend::StoreFile;
 pub use self::compactor::Compactor;
-pub use self::database::{CorruptTables, catch_corruption, is_damage, is_disk_full, verifying_builder};
 pub use self::database::{
-    FREE_SPACE_HINT, builder_with_cache, create_verified, is_out_of_space, open_verified,
+    CorruptTables, FREE_SPACE_HINT, builder_with_cache, catch_corruption, create_verified, is_damage,
+    is_disk_full, is_out_of_space, open_verified, verifying_builder,
 };
-pub use self::file::quarantine;
 pub use self::file::{
-    commit_staged, discard_staged, quarantine_path, staging_path, sync_directory, with_suffix,
+    commit_staged, discard_staged, quarantine, quarantine_path, staging_path, sync_directory, with_suffix,
 };
-pub use self::reserve::SpareSpace;
-pub use self::reserve::{ReservedSpace, disk_space, reserve_file_for};
+pub use self::reserve::{ReservedSpace, SpareSpace, disk_space, reserve_file_for};
 pub use self::sys::{DISK_FULL_CODE, UNREADABLE_CODES, allocated_bytes};

@@ -116,8 +116,7 @@ pub use host_names::remember_host_name;
 pub use identity::{
     Identity, IdentityError, certificate_name, certificates_pem, issuer_name, subject_name, version_one_key,
 };
-pub use lane::LaneError;
-pub use lane::{LaneId, LaneQueue, LaneSender, Outgoing, lane_queue};
+pub use lane::{LaneError, LaneId, LaneQueue, LaneSender, Outgoing, lane_queue};
 pub use metrics::{Dropped, TransportMetrics};
 #[cfg(feature = "testing")]
 #[doc(hidden)]

@@ -30,15 +30,12 @@ pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use macula_proto::{PublicationTime, UnixMillis, spelling};
 pub use macula_pubsub::tree::LinkInfo;
 pub use macula_pubsub::{
-    Acknowledged, Envelope, Feed, FeedHandle, FeedInterest, Filter, FilterError, Group, GroupError, Headers,
-    LagPolicy, MESSAGE_ID, Message, MissHandler, MissReason, Missed, Pattern, PatternError, Payload,
-    PublishError, PublishOptions, Published, RetainError, Retained, RetainedFound, RetainedMessage,
-    RetainedReport, RouteInfo, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription,
-    SubscriptionInfo, TreeInfo, Trie, Turn,
-};
-pub use macula_pubsub::{
-    DeferredValue, PayloadError, RetainedEntries, RetainedEntry, RetainedLookup, Scope, ScopeRules,
-    batch_wakeups,
+    Acknowledged, DeferredValue, Envelope, Feed, FeedHandle, FeedInterest, Filter, FilterError, Group,
+    GroupError, Headers, LagPolicy, MESSAGE_ID, Message, MissHandler, MissReason, Missed, Pattern,
+    PatternError, Payload, PayloadError, PublishError, PublishOptions, Published, RetainError, Retained,
+    RetainedEntries, RetainedEntry, RetainedFound, RetainedLookup, RetainedMessage, RetainedReport,
+    RouteInfo, Scope, ScopeRules, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription,
+    SubscriptionInfo, TreeInfo, Trie, Turn, batch_wakeups,
 };
 
 pub use self::message::{Publish, Publisher};

@@ -16,9 +16,9 @@ impl Hub {
         publish(&self.node, client.rights(), message, None).await.inspect_err(|_| client.count_refusal())
     }
 
-    /// Like [`publish`](Self::publish), but does not wait for unreachable nodes; see [`Sessions::publish`].
+    /// Like [`publish`](Self::publish), but does not wait for unreachable nodes; see [`Host::publish`].
     ///
-    /// [`Sessions::publish`]: crate::session::Sessions::publish
+    /// [`Host::publish`]: crate::session::Host::publish
     pub async fn publish_local_first(
         &self,
         client: &Client,

@@ -201,9 +201,9 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
         }
     }
 
-    /// Returns whether an acknowledged message that has come through a tree is new. Such a copy gets no answer, but it needs an
-    /// outcome in case a direct copy follows.
-    pub(crate) fn accept_unacknowledged(&self, content: &Content, number: AckNumber) -> bool {
+    /// Records a tree's copy of an acknowledged message, and returns whether it is new. Such a copy gets no answer, but
+    /// it needs an outcome in case a direct copy follows.
+    pub(crate) fn accept_tree_copy(&self, content: &Content, number: AckNumber) -> bool {
         let is_new = self.acks.open(content.publisher, content.epoch, number);
         if is_new {
             self.acks.settle_quietly(content.publisher, number, Outcome::Forgotten);

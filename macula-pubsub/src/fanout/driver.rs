@@ -140,7 +140,7 @@ impl<T: Transport, D: Directory> Trees<T, D> {
         if let Some(number) = tree_content.number() {
             // Nodes listed in the directory get acknowledged messages directly, so they ignore the tree copy.
             // A node that has only just been listed may get both copies, and delivers only the first.
-            if !is_unlisted || !self.inbox.accept_unacknowledged(&content, number) {
+            if !is_unlisted || !self.inbox.accept_tree_copy(&content, number) {
                 return;
             }
             scope.handed_over = false;

@@ -182,7 +182,7 @@ impl Context {
         }
     }
 
-    /// Marks a contact as [silent](Self::silent).
+    /// Marks a contact as [silent](super::Node::silent).
     pub(super) fn suspect(&mut self, id: &NodeId) {
         if self.table.get(id).is_some() {
             self.silent.insert(*id);

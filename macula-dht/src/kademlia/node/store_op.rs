@@ -119,7 +119,7 @@ impl StoreOp {
         self.may_fall_back = may_fall_back;
     }
 
-    /// Returns whether the connected peers have yet to be notified, and waits for that push if so.
+    /// Returns whether the connected peers have yet to be notified, and makes the operation wait for that push if so.
     pub(super) fn begin_fallback(&mut self) -> bool {
         let is_due = std::mem::take(&mut self.may_fall_back);
         self.pushes += usize::from(is_due);
