@@ -16,9 +16,7 @@ impl Hub {
         publish(&self.node, client.rights(), message, None).await.inspect_err(|_| client.count_refusal())
     }
 
-    /// Like [`publish`](Self::publish), but does not wait for unreachable nodes; see [`Host::publish`].
-    ///
-    /// [`Host::publish`]: crate::session::Host::publish
+    /// Like [`publish`](Self::publish), but does not wait for unreachable nodes.
     pub async fn publish_local_first(
         &self,
         client: &Client,
