@@ -167,10 +167,9 @@ impl SessionState {
         if !shortfall.is_empty() && !self.ownership.is_copy() {
             let accounted = self.queue.accounted();
             let lost = self.queue.remember().presume_lost(shortfall, &accounted);
-            // The next owner presumes the listed messages lost by itself, and must not inherit their number too.
-            let total = self.losses.total.saturating_add(shortfall.unlisted());
-            self.lose_acknowledged(u32::try_from(lost).unwrap_or(u32::MAX) as usize, DropReason::Full);
-            self.losses.total = total;
+            let lost = lost.min(u32::MAX.into());
+            self.losses.add_presumed(lost, shortfall.unlisted());
+            self.record_loss(lost, DropReason::Full);
         }
     }
 

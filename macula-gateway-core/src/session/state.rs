@@ -108,9 +108,15 @@ pub(super) struct Losses {
 
 impl Losses {
     pub(super) const fn add(&mut self, count: usize) {
-        self.dropped += count as u64;
-        self.total = self.total.saturating_add(count as u64);
-        self.unreported += count as u64;
+        self.add_presumed(count as u64, count as u64);
+    }
+
+    /// Adds `count` losses, of which only `permanent` cannot be retracted. The next owner inherits only those, because
+    /// it knows the others by their positions.
+    pub(super) const fn add_presumed(&mut self, count: u64, permanent: u64) {
+        self.dropped += count;
+        self.total = self.total.saturating_add(permanent);
+        self.unreported += count;
     }
 
     /// Returns the total if it has changed since the last call.
