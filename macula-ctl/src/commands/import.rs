@@ -17,6 +17,7 @@ mod limits;
 mod listeners;
 mod mappings;
 mod passwords;
+mod path_lookup;
 mod plugins;
 mod retained;
 #[cfg(test)]

@@ -11,10 +11,11 @@ use macula::authorization::Right;
 use macula::pubsub::spelling::push_level;
 
 use super::access::{Rules, SharedAccess};
-use super::conf::{PathLookup, read_directives};
+use super::conf::read_directives;
 use super::conversion::{Conversion, Table, quoted};
 use super::directive::{Directive, LineError};
 use super::passwords::{ANONYMOUS, is_valid_name};
+use super::path_lookup::PathLookup;
 use crate::error::CliError;
 
 /// Generates the policy, if there is an ACL file.

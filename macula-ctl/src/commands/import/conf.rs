@@ -8,6 +8,7 @@ use macula::config::decoded;
 
 use super::directive::{Directive, LineError, Source};
 use super::directives::{self, Scope};
+use super::path_lookup::{PathLookup, is_windows_path};
 use super::plugins::StockPlugins;
 use crate::cli::PathMapping;
 use crate::error::CliError;
@@ -95,17 +96,6 @@ fn included_files(directive: &Directive) -> Result<Vec<PathBuf>, CliError> {
         bytes.map(|byte| (byte.to_ascii_uppercase(), *byte)).collect::<Vec<_>>()
     });
     Ok(files)
-}
-
-/// Returns whether a path starts with a drive letter.
-fn is_windows_path(path: &str) -> bool {
-    matches!(path.as_bytes(), [drive, b':', ..] if drive.is_ascii_alphabetic())
-}
-
-/// Makes the components of a Windows path visible on every system.
-fn with_slashes(path: &Path) -> PathBuf {
-    let windows_path = path.to_str().filter(|path| is_windows_path(path));
-    windows_path.map_or_else(|| path.to_owned(), |path| path.replace('\\', "/").into())
 }
 
 /// Returns the paths of a directory's entries.
@@ -200,38 +190,6 @@ impl Section {
     /// Like [`take`](Self::take), for the path of an existing file or directory.
     pub(super) fn take_path(&mut self, name: &str) -> Result<Option<PathBuf>, LineError> {
         self.take(name).as_ref().map(Directive::path).transpose()
-    }
-}
-
-/// The places where the files that a configuration names can be.
-#[derive(Clone, Debug, Default)]
-pub(super) struct PathLookup {
-    /// The directory of the main configuration file.
-    base: PathBuf,
-    mappings: Vec<PathMapping>,
-}
-
-impl PathLookup {
-    /// Returns the location of a path on this machine. The longest matching `--map-path` takes precedence.
-    ///
-    /// A relative path may also start at the main file's directory. Paths in the Docker image's `/mosquitto`
-    /// are also looked up around that directory, which is mounted at `/mosquitto/config`.
-    pub(super) fn locate(&self, written: &Path) -> PathBuf {
-        let portable = with_slashes(written);
-        let mapped = self
-            .mappings
-            .iter()
-            .filter_map(|mapping| Some((mapping, portable.strip_prefix(with_slashes(&mapping.from)).ok()?)));
-        if let Some((mapping, rest)) = mapped.min_by_key(|(_, rest)| rest.components().count()) {
-            return mapping.to.components().chain(rest.components()).collect();
-        }
-        let base = &self.base;
-        match (written.strip_prefix("/mosquitto/config"), written.strip_prefix("/mosquitto")) {
-            _ if written.exists() => written.into(),
-            (Ok(rest), _) => base.join(rest),
-            (_, Ok(rest)) => base.parent().unwrap_or(base).join(rest),
-            _ => base.join(written),
-        }
     }
 }
 

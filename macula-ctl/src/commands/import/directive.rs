@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::conf::PathLookup;
+use super::path_lookup::PathLookup;
 
 /// One line of a configuration or ACL file.
 #[derive(Clone, Debug)]
