@@ -16,6 +16,7 @@ mod film;
 mod fuzz;
 mod house;
 mod installed;
+mod internet;
 mod machine;
 mod mesh;
 mod nat;

@@ -11,7 +11,6 @@
 //! the machine's network, and disappear with the child.
 
 mod disruptions;
-mod internet;
 mod matrix;
 mod outage;
 mod scale;
@@ -19,14 +18,13 @@ mod stream;
 mod testbed;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::{env, fs};
 
 use clap::ValueEnum;
 
 use crate::chaos;
 use crate::figure::Figure;
-use internet::Internet;
+use crate::internet::{Internet, isolated_xtask};
 use testbed::Testbed;
 
 #[derive(clap::Args)]
@@ -82,12 +80,8 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         let named = scenario.to_possible_value().expect("no scenario is hidden");
         let name = named.get_name();
         println!("{name}: {}", named.get_help().cloned().unwrap_or_default());
-        let mut child = Command::new("unshare");
-        child.args(["--map-root-user", "--net", "--mount"]);
-        child.arg(env::current_exe().map_err(|error| error.to_string())?);
+        let mut child = isolated_xtask()?;
         child.args(["nat", name, "--binary"]).arg(&binary).arg("--isolated").arg(folder.join(name));
-        // Debian leaves these directories out of an ordinary user's search path.
-        child.env("PATH", format!("{}:/usr/sbin:/sbin", env::var("PATH").unwrap_or_default()));
         if !child.status().map_err(|error| format!("`unshare` could not be run: {error}"))?.success() {
             failed.push(name.to_owned());
         }

@@ -2,9 +2,8 @@
 
 import os
 import shutil
+import subprocess
 from pathlib import Path
-
-from .namespaces import run
 
 SIZE_MIB = 256
 
@@ -15,7 +14,7 @@ class Disk:
         self.data = path / "data"
         self.filler = path / "filler"
         path.mkdir()
-        run(f"mount -t tmpfs -o size={SIZE_MIB}m none", str(path))
+        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={SIZE_MIB}m", "none", path], check=True)
 
     def fill(self) -> None:
         """Takes all free space. The caller repeats this to take the space that the node frees."""

@@ -54,17 +54,17 @@ class Faults:
         return was_running
 
     async def _partition(self, node: Node) -> bool:
-        return await self._cut(node, "partition", inbound=True, outbound=True)
+        return await self._cut(node, "partition", "both")
 
     async def _cut_one_way(self, node: Node) -> bool:
-        inbound = self.random.random() < 0.5
-        return await self._cut(node, "inbound cut" if inbound else "outbound cut", inbound, not inbound)
+        direction = "inbound" if self.random.random() < 0.5 else "outbound"
+        return await self._cut(node, f"{direction} cut", direction)
 
-    async def _cut(self, node: Node, cause: str, inbound: bool, outbound: bool) -> bool:
+    async def _cut(self, node: Node, cause: str, direction: str) -> bool:
         async with self._outage(cause, node):
-            node.site.cut(inbound, outbound)
+            node.site.request(f"cut {direction}")
             await asyncio.sleep(self.random.uniform(2, 30))
-            return node.site.heal() > 0
+            return int(node.site.request("heal")) > 0
 
     async def _pause(self, node: Node) -> bool:
         peer = next(peer for peer in self.nodes if peer is not node)
@@ -98,13 +98,14 @@ class Faults:
         return took_effect
 
     async def _rebind(self, node: Node) -> bool:
-        is_symmetric = not node.site.is_symmetric
+        node.site.is_symmetric = not node.site.is_symmetric
+        kind = "symmetric" if node.site.is_symmetric else "port-preserving"
 
         async def is_reconnected() -> bool:
-            return node.site.has_answered_mapping()
+            return int(node.site.request("answered-mappings")) > 0
 
-        async with self._outage(f"new {'symmetric' if is_symmetric else 'port-preserving'} NAT", node):
-            node.site.rebind(is_symmetric)
+        async with self._outage(f"new {kind} NAT", node):
+            node.site.request(f"rebind {kind}")
             return await _eventually(is_reconnected)
 
     @contextlib.asynccontextmanager

@@ -11,12 +11,13 @@ from .browser import Browser
 from .device import Device
 from .faults import Faults
 from .ledger import EXACTLY_ONCE, Ledger
-from .network import HTTP_PORT, Site, create_core
 from .node import Node
+from .site import HTTP_PORT, Site
 from .status import read_statuses, wrong_statuses
 
 SENSORS = 40
 DISPLAYS = 10
+BROWSERS = 2
 ROOMS = 8
 
 # Mean interval between a sensor's reports, and the size of its occasional bursts.
@@ -43,7 +44,6 @@ class Options:
     program: Path
     minutes: float
     nodes: int
-    browsers: int
     faults: list[str]
     seed: int
 
@@ -54,8 +54,7 @@ class House:
         self.home = home
         self.began = time.monotonic()
         self.ledger = Ledger(lambda: time.monotonic() - self.began, self.log)
-        create_core()
-        sites = [Site(f"node{number}", number + 1, is_public=number == 0) for number in range(options.nodes)]
+        sites = [Site(f"node{number}", is_public=number == 0) for number in range(options.nodes)]
         self.nodes = [Node(site, options.program, home) for site in sites]
         self.faults = Faults(self.nodes, self.ledger, self._random("faults"))
         self.sensors = [self._device("sensor", number) for number in range(SENSORS)]
@@ -63,7 +62,7 @@ class House:
         self.devices = self.sensors + self.displays
         self.browsers = [
             Browser(f"browser{number}", f"{sites[number % len(sites)].address}:{HTTP_PORT}", self.ledger)
-            for number in range(options.browsers)
+            for number in range(BROWSERS)
         ]
         # Cleared to keep every device in its current state.
         self.may_switch = asyncio.Event()

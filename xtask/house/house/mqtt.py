@@ -11,7 +11,7 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.reasoncodes import ReasonCode
 
-from .network import MQTT_PORT
+from .site import MQTT_PORT
 
 KEEP_ALIVE_SECS = 10
 SESSION_SECS = 3600

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from .disk import Disk
-from .network import HTTP_PORT, MESH_PORT, MQTT_PORT, Site
+from .site import HTTP_PORT, MESH_PORT, MQTT_PORT, Site
 
 # Generous, because startup can be slow on a loaded machine.
 START_TIMEOUT_SECS = 180

@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::internet::Site;
 use super::stream::{Pair, Stream};
 use super::testbed::{TIMEOUT, Testbed};
 use crate::figure::Figure;
+use crate::internet::Site;
 
 /// Duration of the traffic before a fault, and after it. The latter outlasts a suspicion.
 const BEFORE_FAULT: Duration = Duration::from_secs(2);

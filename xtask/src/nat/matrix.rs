@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use macula_testkit::blocking::retry;
 
-use super::internet::Kind;
 use super::testbed::{Client, PeerPath, TIMEOUT, Testbed};
 use crate::figure::{Figure, seconds};
+use crate::internet::Kind;
 
 const KINDS: [Kind; 8] = [
     Kind::Public,

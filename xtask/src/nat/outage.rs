@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use macula_testkit::blocking::retry;
 use serde_json::json;
 
-use super::internet::Kind;
 use super::testbed::{Client, TIMEOUT, Testbed};
 use crate::figure::Figure;
+use crate::internet::{Direction, Kind};
 
 const OUTAGES: usize = 8;
 const UPLINK_BITS_PER_S: u32 = 4_000_000;
@@ -34,14 +34,14 @@ pub(super) fn run(testbed: &mut Testbed) -> Result<Vec<Figure>, String> {
     let mut lowest_utilisation = u64::MAX;
     for _ in 0..OUTAGES {
         testbed.converge()?;
-        site.set_online(false)?;
+        site.cut(Direction::Both)?;
         retry(TIMEOUT * 3, || (0..2).try_for_each(|at| testbed.mesh.check_members([at])))?;
         (0..MESSAGES).try_for_each(|_| publish_random(&publisher))?;
         thread::sleep(EXTENSION_MAX.mul_f64(fastrand::f64()));
 
         let before = backlog(&subscriber)?;
         let reconnected = Instant::now();
-        site.set_online(true)?;
+        site.heal()?;
         let first = wait_for_backlog(&subscriber, before + 1)?;
         slowest_start = slowest_start.max(reconnected.elapsed());
         let started = Instant::now();

@@ -6,11 +6,11 @@ use std::{fs, thread};
 
 use macula_testkit::blocking::retry;
 
-use super::internet::Kind;
 use super::stream::Pair;
 use super::testbed::{Client, TIMEOUT, Testbed};
 use crate::command::output;
 use crate::figure::Figure;
+use crate::internet::Kind;
 use crate::mesh::NodeProcess;
 
 const NODES_AT_ONE_SITE: u8 = 40;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use macula_testkit::blocking::retry;
 
-use super::internet::{Kind, Site};
 use super::testbed::{Client, TIMEOUT, Testbed};
 use crate::figure::Figure;
+use crate::internet::{Kind, Site};
 use crate::mesh::traffic::{self, lock};
 
 /// Pause between an acknowledgement and the next message.

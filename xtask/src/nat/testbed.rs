@@ -7,10 +7,10 @@ use std::time::Duration;
 use macula_testkit::blocking::retry;
 use serde_json::{Value, json};
 
-use super::internet::{Internet, Kind, Site};
 use crate::admin::Admin;
 use crate::command::output;
 use crate::figure::Figure;
+use crate::internet::{Internet, Kind, Site};
 use crate::mesh::traffic::{self, PROCEDURE};
 use crate::mesh::{Mesh, NodeProcess};
 

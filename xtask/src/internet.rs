@@ -8,15 +8,26 @@
 //! The core is this process's own network namespace, and every other machine has a named one. The core routes
 //! between the uplinks, so a packet that leaves a host with a TTL of 2 expires before the far router.
 
-use std::fs;
+use std::net::Ipv4Addr;
 use std::process::Command;
+use std::{env, fs};
 
 use crate::command::output;
 use crate::os;
 
+/// Builds a command that runs xtask in new user, network and mount namespaces, as [`Internet::new`] requires.
+pub(crate) fn isolated_xtask() -> Result<Command, String> {
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--net", "--mount"]);
+    command.arg(env::current_exe().map_err(|error| error.to_string())?);
+    // Debian leaves these directories out of an ordinary user's search path.
+    command.env("PATH", format!("{}:/usr/sbin:/sbin", env::var("PATH").unwrap_or_default()));
+    Ok(command)
+}
+
 /// The kind of network that a host is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// Global IPv4 and IPv6 addresses without a firewall.
     Public,
     /// A NAT that preserves ports where it can, and admits only responses.
@@ -36,7 +47,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Public => "public",
             Self::Home => "home",
@@ -50,7 +61,7 @@ impl Kind {
     }
 
     /// Returns whether hole punching can connect hosts at two different sites of these kinds.
-    pub(super) const fn can_be_direct(self, other: Self) -> bool {
+    pub(crate) const fn can_be_direct(self, other: Self) -> bool {
         match (self, other) {
             (Self::NoUdp, _) | (_, Self::NoUdp) => false,
             (Self::Public, _) | (_, Self::Public) | (Self::Firewall6, Self::Firewall6) => true,
@@ -70,9 +81,7 @@ impl Kind {
         format!(
             "table inet router {{
                chain inbound {{ type nat hook prerouting priority dstnat; {forward_port} }}
-               chain outbound {{
-                 type nat hook postrouting priority srcnat; meta nfproto ipv4 oifname eth0 masquerade {ports};
-               }}
+               chain outbound {{ type nat hook postrouting priority srcnat; {MASQUERADE} {ports}; }}
                chain input {{ type filter hook input priority filter; {filter_input} }}
                chain forward {{
                  type filter hook forward priority filter; iifname lan oifname lan accept; {block_udp}
@@ -83,9 +92,16 @@ impl Kind {
     }
 }
 
+#[derive(Clone, Copy)]
+pub(crate) enum Direction {
+    Inbound,
+    Outbound,
+    Both,
+}
+
 /// An uplink and the network behind it.
 #[derive(Clone, Debug)]
-pub(super) struct Site {
+pub(crate) struct Site {
     kind: Kind,
     /// The number of the uplink's subnet.
     number: u8,
@@ -95,15 +111,15 @@ pub(super) struct Site {
     lan_router: String,
 }
 
-pub(super) struct Internet {
+pub(crate) struct Internet {
     /// The MTU of the uplinks that are added from now on.
-    pub(super) mtu: u16,
+    pub(crate) mtu: u16,
     uplinks: u8,
 }
 
 impl Internet {
     /// Turns this process's network namespace into the core. Fails unless the process is isolated.
-    pub(super) fn new() -> Result<Self, String> {
+    pub(crate) fn new() -> Result<Self, String> {
         // A process in a new user namespace may not inspect its parent's namespaces.
         let namespace = |process: &str, kind| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
         let parent = os::parent_id().map_err(|cause| cause.to_string())?.to_string();
@@ -122,7 +138,7 @@ impl Internet {
     }
 
     /// Adds a site whose first host is called `name`.
-    pub(super) fn add_site(&mut self, name: &str, kind: Kind) -> Result<Site, String> {
+    pub(crate) fn add_site(&mut self, name: &str, kind: Kind) -> Result<Site, String> {
         self.uplinks += 1;
         let number = self.uplinks;
         let edge = if kind == Kind::Public { name.to_owned() } else { format!("{name}-router") };
@@ -158,7 +174,7 @@ impl Internet {
 
 impl Site {
     /// Adds a host to the site's LAN. `index` must be unique within the site, where 0 is the first host.
-    pub(super) fn add_host(&self, name: &str, index: u8) -> Result<(), String> {
+    pub(crate) fn add_host(&self, name: &str, index: u8) -> Result<(), String> {
         let host = 10 + index;
         attach(name, &self.lan_router, host)?;
         if self.kind == Kind::Firewall6 {
@@ -168,40 +184,82 @@ impl Site {
         set_address(name, &format!("192.168.1.{host}/24"), "192.168.1.1")
     }
 
-    pub(super) fn flush_mappings(&self) -> Result<(), String> {
+    pub(crate) fn flush_mappings(&self) -> Result<(), String> {
         run_at(&self.edge, "conntrack --flush")
     }
 
     /// Sets the time after which the router forgets an idle UDP mapping.
-    pub(super) fn set_mapping_timeout(&self, seconds: u64) -> Result<(), String> {
+    pub(crate) fn set_mapping_timeout(&self, seconds: u64) -> Result<(), String> {
         let key = "net.netfilter.nf_conntrack_udp_timeout";
         run_at(&self.edge, &format!("sysctl -w {key}={seconds} {key}_stream={seconds}"))
     }
 
     /// Limits the rate at which the site can send, including packet headers.
-    pub(super) fn limit_uplink(&self, bits_per_s: u32) -> Result<(), String> {
+    pub(crate) fn limit_uplink(&self, bits_per_s: u32) -> Result<(), String> {
         run_at(
             &self.edge,
             &format!("tc qdisc replace dev eth0 root tbf rate {bits_per_s}bit burst 16kb latency 50ms"),
         )
     }
 
-    /// Starts or ends an outage, in which the core silently drops the site's IPv4 packets in both directions.
-    pub(super) fn set_online(&self, is_online: bool) -> Result<(), String> {
-        let number = self.number;
-        let action = if is_online { "del" } else { "add" };
-        run(&format!("ip route {action} blackhole 198.18.{number}.2/32"))?;
-        run(&format!("ip rule {action} iif up{number} blackhole")).map(drop)
+    /// Forwards the comma-separated TCP `ports` to the first host, from an address that never changes.
+    /// Returns that address.
+    pub(crate) fn forward_ports(&self, ports: &str) -> Result<String, String> {
+        let address = format!("198.18.{}.254", self.number);
+        run_at(&self.edge, &format!("ip address add {address} dev lo"))?;
+        let rule = format!("ip daddr {address} tcp dport {{ {ports} }} dnat ip to 192.168.1.10");
+        run_at(&self.edge, &format!("nft add rule inet router inbound {rule}"))?;
+        Ok(address)
     }
 
-    /// Gives the router another public address, which also ends its mappings.
-    pub(super) fn change_address(&self) -> Result<(), String> {
-        let number = self.number;
+    /// Silently drops the packets from other sites, to them, or both. The core can still reach the site.
+    pub(crate) fn cut(&self, direction: Direction) -> Result<(), String> {
+        let uplink = format!("up{}", self.number);
+        let rules = match direction {
+            Direction::Inbound => format!("oifname {uplink} counter drop"),
+            Direction::Outbound => format!("iifname {uplink} counter drop"),
+            Direction::Both => format!("oifname {uplink} counter drop; iifname {uplink} counter drop"),
+        };
+        let hook = "type filter hook forward priority filter";
+        run(&format!("nft table inet {uplink} {{ chain cut {{ {hook}; {rules}; }}; }}")).map(drop)
+    }
+
+    /// Ends a [cut](Self::cut). Returns the number of packets that it dropped.
+    pub(crate) fn heal(&self) -> Result<u64, String> {
+        let rules = run(&format!("nft list table inet up{}", self.number))?;
+        run(&format!("nft delete table inet up{}", self.number))?;
+        Ok(rules.split("packets ").filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()).sum())
+    }
+
+    /// Returns the site's current public IPv4 address.
+    pub(crate) fn address(&self) -> Result<Ipv4Addr, String> {
+        let shown = run(&format!("ip -netns {} -4 -brief address show eth0", self.edge))?;
+        shown.split([' ', '/']).find_map(|word| word.parse().ok()).ok_or(format!("no address in `{shown}`"))
+    }
+
+    /// Gives the router another public address. Linux deletes the mappings of the old one.
+    pub(crate) fn change_address(&self) -> Result<(), String> {
+        let [_, _, number, old] = self.address()?.octets();
+        let new = if old < 253 { old + 1 } else { 2 };
         run_at(&self.edge, "ip -4 address flush dev eth0")?;
-        set_address(&self.edge, &format!("198.18.{number}.3/24"), &format!("198.18.{number}.1"))?;
-        self.flush_mappings()
+        set_address(&self.edge, &format!("198.18.{number}.{new}/24"), &format!("198.18.{number}.1"))
+    }
+
+    /// Sets whether the router picks a random port for each new mapping.
+    pub(crate) fn set_symmetric(&self, is_symmetric: bool) -> Result<(), String> {
+        let chain = "inet router outbound";
+        let ports = if is_symmetric { "fully-random" } else { "" };
+        run_at(&self.edge, &format!("nft flush chain {chain}; add rule {chain} {MASQUERADE} {ports}"))
+    }
+
+    /// Counts the mappings at the router's current address that a peer has answered.
+    pub(crate) fn answered_mappings(&self) -> Result<usize, String> {
+        let dump = format!("ip netns exec {} conntrack --dump --reply-dst {}", self.edge, self.address()?);
+        Ok(run(&dump)?.lines().filter(|mapping| !mapping.contains("UNREPLIED")).count())
     }
 }
+
+const MASQUERADE: &str = "meta nfproto ipv4 oifname eth0 masquerade";
 
 const FORWARDING: &str = "sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1";
 
@@ -231,16 +289,14 @@ fn make_router(machine: &str, kind: Kind, lan_address: &str) -> Result<(), Strin
     run_at(machine, "ip link add lan address 02:00:00:00:00:01 up type bridge")?;
     run_at(machine, &format!("ip address add {lan_address} dev lan"))?;
     run_at(machine, FORWARDING)?;
-    let mut nft = Command::new("ip");
-    nft.args(["netns", "exec", machine, "nft", &kind.router_rules()]);
-    output(nft).map(drop)
+    run_at(machine, &format!("nft {}", kind.router_rules()))
 }
 
 fn run_at(machine: &str, line: &str) -> Result<(), String> {
     run(&format!("ip netns exec {machine} {line}")).map(drop)
 }
 
-/// Runs a command whose arguments contain no spaces.
+/// Runs a command whose arguments contain no spaces. `nft` joins its arguments, so its rules may.
 fn run(line: &str) -> Result<String, String> {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());
