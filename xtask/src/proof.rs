@@ -48,9 +48,6 @@ pub(crate) struct Options {
     /// With `growth`: measure only sizes whose name contains this
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
-    /// With `growth`: write the chart to this file [default: target/proof/growth.svg]
-    #[arg(long, value_name = "FILE")]
-    drawing: Option<PathBuf>,
     /// With `fleet`: the number of sites
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u16).range(2..))]
     sites: u16,
@@ -129,7 +126,7 @@ impl Scenario {
             Self::Fleet => fleet::run(root, options.sites).map(|()| Vec::new()),
             Self::Tests => full_size::run(root).map(|()| Vec::new()),
             Self::Growth => {
-                let file = options.drawing.clone().unwrap_or_else(|| target(root).join("proof/growth.svg"));
+                let file = target(root).join("proof/growth.svg");
                 growth::run(rig, options.only.as_deref().unwrap_or_default(), &file)
             }
         }
