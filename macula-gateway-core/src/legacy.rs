@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::message::{Position, Routed};
-use crate::protocol::{Completed, Holdings, Shortfall};
+use crate::protocol::{Completed, Holdings, Shortfall, uncovered};
 
 /// The first release whose gateways understand series.
 pub(crate) const SERIES_SINCE: (u32, u32) = (0, 3);
@@ -85,14 +85,8 @@ pub(crate) fn certain_spans<'a>(ranges: &Completed, queue: impl Iterator<Item = 
     let mut holes = Holdings::default();
     holes.extend(doubts.chain(queued));
     let mut spans = Completed::default();
-    for mut range in ranges.iter().filter(|range| range.last >> LANE_SHIFT == 0) {
-        for hole in holes.of(range.source) {
-            if hole.first > range.first {
-                spans.extend([Span { last: range.last.min(hole.first - 1), ..range }]);
-            }
-            range.first = range.first.max(hole.last.saturating_add(1));
-        }
-        spans.extend([range]);
+    for range in ranges.iter().filter(|range| range.last >> LANE_SHIFT == 0) {
+        spans.extend(uncovered(range, holes.of(range.source)));
     }
     spans
 }

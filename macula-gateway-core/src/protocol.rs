@@ -6,20 +6,25 @@ mod backlog;
 mod epoch;
 mod holders;
 mod lapses;
+mod lost;
 mod order;
 mod ownership;
-mod positions;
 mod report_log;
 mod revisions;
+mod runs;
+mod shortfall;
+mod spans;
 
-pub(crate) use backlog::{
-    Completed, DONE_MAX, Done, Holdings, SavedGaps, SessionBacklog, Shortfall, remove_covered,
-};
+pub(crate) use backlog::{DONE_MAX, Done, SessionBacklog};
 pub use epoch::{Epoch, EpochClock};
 pub(crate) use holders::{Holders, NAMES_MAX, NameHash, Names};
 pub use lapses::{Due, Lapses, Processed};
+pub(crate) use lost::{LostMessages, Reporter};
 pub(crate) use order::{OrderKey, merge_order, merged};
 pub use ownership::{Claim, Decision, Duty, Leftover, Ownership};
 pub use report_log::Excerpt;
 pub(crate) use report_log::Unreported;
 pub(crate) use revisions::{Revision, Revisions};
+pub(crate) use runs::Runs;
+pub(crate) use shortfall::Shortfall;
+pub(crate) use spans::{Completed, Holdings, remove_covered, uncovered};

@@ -59,6 +59,7 @@ mod details;
 mod host;
 mod inbox;
 mod lookups;
+mod losses;
 mod merge;
 mod moves;
 mod occupancy;

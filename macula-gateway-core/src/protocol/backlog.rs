@@ -8,26 +8,20 @@
 //! A message that was published twice under one id has two positions. Recent messages are therefore recognized by
 //! [key](Routed::key) as well.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::{Series, Span, SpanSet};
 use macula_proto::SmallMap;
-use serde::{Deserialize, Serialize};
 
-use super::positions::{POSITIONS_MAX, Positions};
+use super::shortfall::Shortfall;
+use super::spans::{Completed, Holdings};
 use crate::bugs::SessionBug;
 use crate::message::{Position, Routed};
 
 /// Number of completed messages that are remembered by key.
 pub(crate) const DONE_MAX: u64 = 1_024;
-
-/// The spans of completed messages. There is room for a series per subscription.
-pub(crate) type Completed = SpanSet<u64, 16_384>;
-
-/// The spans of the messages in a backlog, whose size limits their number.
-pub(crate) type Holdings = SpanSet<u64, { usize::MAX }, { usize::MAX }>;
 
 /// The identities of one session's QoS 1 and 2 messages on this gateway.
 #[derive(Debug, Default)]
@@ -44,10 +38,6 @@ pub(crate) struct SessionBacklog {
     /// Set once the backlog has been compared with another gateway's.
     inventory: Option<Box<Inventory>>,
     shortfall: Shortfall,
-    /// The messages that this gateway has counted as lost, but that another node may still have.
-    presumed_lost: Positions,
-    /// Like `presumed_lost`, for those that a previous owner has counted.
-    presumed_elsewhere: Positions,
     /// The source and the last number of the positions that this copy has assigned.
     assigned: (u64, u64),
 }
@@ -66,27 +56,6 @@ pub(crate) struct Done {
     /// Number of messages that the session completed before this one.
     pub count: u64,
     pub message: u64,
-}
-
-/// The messages for which a replica had no room. They are lost only if the session's next owner lacks them too.
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
-pub(crate) struct Shortfall {
-    /// One span of each message, by key.
-    listed: BTreeMap<u64, Span>,
-    /// The messages that were dropped before a restart. The replica may fetch them again.
-    #[serde(default, skip_serializing_if = "Positions::is_empty")]
-    earlier: Positions,
-    /// Number of further messages.
-    unlisted: u64,
-}
-
-/// The stored form of the messages that a gateway lacks, so that a restart neither hides a loss nor makes it final.
-#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SavedGaps {
-    shortfall: Vec<Span>,
-    /// Number of further messages in the shortfall.
-    unlisted: u64,
-    presumed_lost: Vec<Span>,
 }
 
 impl SessionBacklog {
@@ -178,7 +147,7 @@ impl SessionBacklog {
     /// Returns whether a message is neither completed, nor in the backlog, nor dropped for lack of room.
     pub(crate) fn lacks(&self, message: &Routed) -> bool {
         !self.is_duplicate(message)
-            && !self.shortfall.listed.contains_key(&message.key())
+            && !self.shortfall.has_key(message.key())
             && self.inventory.as_ref().is_none_or(|inventory| !self.is_in(message, &inventory.spans))
     }
 
@@ -199,8 +168,7 @@ impl SessionBacklog {
         let mut changed = BTreeSet::new();
         for span in spans {
             if span.first <= span.last && !self.completed.contains(span) {
-                self.shortfall.earlier.remove(span);
-                self.presumed_elsewhere.remove(span);
+                self.shortfall.remove(span);
                 changed.insert(span.source);
                 changed.extend(self.completed.insert(span));
             }
@@ -308,28 +276,24 @@ impl SessionBacklog {
     /// Returns the spans that this gateway does not need from any other.
     pub(crate) fn accounted<'a>(&self, queue: impl IntoIterator<Item = &'a Routed>) -> Holdings {
         let mut spans = self.holdings(queue);
-        spans.extend(self.completed.iter().chain(self.shortfall.listed.values().copied()));
+        spans.extend(self.completed.iter().chain(self.shortfall.listed()));
         spans
     }
 
     /// Records that a replica has no room for a message.
     pub(crate) fn dropped(&mut self, mut message: Arc<Routed>) {
         self.identify(&mut message);
-        match self.spans_of(&message).first().filter(|_| self.shortfall.listed.len() < POSITIONS_MAX) {
-            Some(span) => _ = self.shortfall.listed.insert(message.key(), *span),
-            None => self.shortfall.unlisted += 1,
-        }
-    }
-
-    /// Records that the owner has completed a message that is not in this replica's queue.
-    pub(crate) fn completed_elsewhere(&mut self, key: u64) {
-        if self.shortfall.listed.remove(&key).is_none() {
-            self.shortfall.unlisted = self.shortfall.unlisted.saturating_sub(1);
+        if let Some(span) = self.spans_of(&message).first().filter(|span| !self.completed.contains(**span)) {
+            self.shortfall.add(message.key(), *span);
         }
     }
 
     pub(crate) const fn shortfall(&self) -> &Shortfall {
         &self.shortfall
+    }
+
+    pub(crate) const fn shortfall_mut(&mut self) -> &mut Shortfall {
+        &mut self.shortfall
     }
 
     /// Returns the dropped messages, which this gateway [lacks](Self::lacks) from now on.
@@ -339,120 +303,17 @@ impl SessionBacklog {
     }
 }
 
-/// Losses that a new owner counts without having heard from the previous one.
-///
-/// A gateway completes a message only if it has delivered it, or has counted it itself. Retracting each presumed loss that
-/// is completed therefore makes the sum of all gateways' counts exact.
-impl SessionBacklog {
-    /// Presumes the messages of `shortfall` lost that are not `accounted` for, and returns how many were not presumed
-    /// lost before.
-    pub(crate) fn presume_lost(&mut self, shortfall: &Shortfall, accounted: &Holdings) -> u64 {
-        let mut missing = shortfall.missing(accounted);
-        missing.retain(|span| !self.presumed_elsewhere.contains(*span));
-        shortfall.unlisted.saturating_add(self.presumed_lost.add(missing))
-    }
-
-    /// Leaves it to the previous owner to count the messages that it presumes lost. Returns how many of them this gateway
-    /// has counted too.
-    pub(crate) fn inherit_presumed(&mut self, previous: &SavedGaps) -> u64 {
-        let theirs = Positions::from_runs(&previous.presumed_lost);
-        self.presumed_elsewhere.add(theirs.iter().filter(|span| !self.completed.contains(*span)));
-        theirs.iter().map(|span| self.presumed_lost.remove(span)).sum()
-    }
-
-    pub(crate) fn is_presumed_lost(&self, message: &Routed) -> bool {
-        self.all_spans(message)
-            .any(|span| self.presumed_lost.contains(span) || self.presumed_elsewhere.contains(span))
-    }
-
-    /// Forgets the presumed losses of `sources` that are completed, and returns their number.
-    pub(crate) fn take_recovered(&mut self, sources: &BTreeSet<u64>) -> u64 {
-        if self.presumed_lost.is_empty() {
-            return 0;
-        }
-        let completed = sources.iter().flat_map(|source| self.completed.of(*source));
-        completed.map(|span| self.presumed_lost.remove(*span)).sum()
-    }
-
-    pub(crate) fn presumed_losses(&self) -> u64 {
-        self.presumed_lost.count() + self.presumed_elsewhere.count()
-    }
-
-    /// Returns the shortfall and the presumed losses, or `None` if there are none.
-    pub(crate) fn saved_gaps(&self) -> Option<SavedGaps> {
-        let mut dropped = Positions::default();
-        let forgotten = dropped.add(self.shortfall.missing(&self.completed)) - dropped.count();
-        let (shortfall, omitted) = dropped.to_runs();
-        let unlisted = self.shortfall.unlisted.saturating_add(forgotten + omitted);
-        let gaps = SavedGaps { shortfall, unlisted, presumed_lost: self.presumed_lost.to_runs().0 };
-        (gaps != SavedGaps::default()).then_some(gaps)
-    }
-
-    pub(crate) fn restore_gaps(&mut self, gaps: &SavedGaps) {
-        let dropped = Positions::from_runs(&gaps.shortfall);
-        self.shortfall.earlier.add(dropped.iter().filter(|span| !self.completed.contains(*span)));
-        self.shortfall.unlisted = gaps.unlisted;
-        self.presumed_lost = Positions::from_runs(&gaps.presumed_lost);
-    }
-}
-
-impl Shortfall {
-    pub(crate) fn of(unlisted: u64) -> Self {
-        Self { unlisted, ..Self::default() }
-    }
-
-    /// Returns the number of messages whose positions are unknown.
-    pub(crate) const fn unlisted(&self) -> u64 {
-        self.unlisted
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.listed.is_empty() && self.earlier.is_empty() && self.unlisted == 0
-    }
-
-    /// Adds the messages that another replica has dropped.
-    pub(crate) fn merge(&mut self, other: Self) {
-        self.listed.extend(other.listed);
-        self.earlier.add(other.earlier.iter());
-        self.unlisted = self.unlisted.max(other.unlisted);
-    }
-
-    /// Returns the number of messages that are not [accounted](SessionBacklog::accounted) for.
-    pub(crate) fn lost(&self, accounted: &Holdings) -> u64 {
-        self.unlisted.saturating_add(self.missing(accounted).len() as u64)
-    }
-
-    /// Returns the spans of the listed messages that `accounted` does not cover.
-    pub(crate) fn missing<const S: usize, const N: usize>(
-        &self,
-        accounted: &SpanSet<u64, S, N>,
-    ) -> Vec<Span> {
-        let mut seen = BTreeSet::new();
-        let all = self.listed.values().copied().chain(self.earlier.iter());
-        all.filter(|span| seen.insert((span.source, span.last)) && !accounted.contains(*span)).collect()
-    }
-}
-
-/// Shortens each span to begin at its first position that is not `covered`, and removes those that have none.
-pub(crate) fn remove_covered(spans: &mut Vec<Span>, covered: &Holdings) {
-    spans.retain_mut(|span| match covered.find(Span::at(span.source, span.first)) {
-        Some(prefix) if prefix.last >= span.last => false,
-        Some(prefix) => {
-            span.first = prefix.last + 1;
-            true
-        }
-        None => true,
-    });
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use macula::NodeId;
     use macula::pubsub::Payload;
     use proptest::prelude::*;
 
     use super::*;
     use crate::message::Origin;
+    use crate::protocol::remove_covered;
 
     /// The series of the pattern that matches the topics `0..3`.
     const PATTERN: u32 = 9_999_999;
@@ -507,7 +368,7 @@ mod tests {
         assert!(!backlog.lacks(&messages[1]));
         let shortfall = backlog.take_shortfall();
         assert!(backlog.lacks(&messages[1]));
-        assert_eq!(shortfall.lost(&backlog.accounted([&*messages[3]])), 3);
+        assert_eq!(shortfall.missing(&backlog.accounted([&*messages[3]])).messages(), 3);
     }
 
     proptest! {

@@ -13,7 +13,7 @@ use super::unreleased::unreleased;
 use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, packet_of};
 use crate::protocol::{SessionBacklog, Shortfall, merged};
-use crate::store::{SavedDelivery, SavedWill};
+use crate::store::{SavedDelivery, SavedSession, SavedWill};
 
 impl SessionState {
     /// Returns a snapshot without subscriptions. Deliveries carry the numbers that the client may have seen.
@@ -31,7 +31,7 @@ impl SessionState {
         };
         let backlog = self.queue.backlog();
         Snapshot {
-            record: self.head(),
+            record: SavedSession { lost: self.losses.saved(), ..self.head() },
             may_be_stale: self.ownership.is_unconfirmed(),
             is_partial: self.ownership.is_partial(),
             queue: self.queue.to_confirm().map(saved).collect(),
@@ -47,7 +47,11 @@ impl SessionState {
 
     /// Deletes the messages that another gateway knows to be completed.
     pub(super) fn merge_completed(&mut self, other: &Snapshot) {
-        self.complete(other.completed.iter());
+        let counts = self.losses.tracked().counts();
+        self.complete(&Vec::from_iter(other.completed.iter()), other.lost());
+        if self.losses.tracked().counts() != counts {
+            self.replicate_losses();
+        }
         self.queue.remember().merge_done(&other.done);
         let removed = self.remove_queued(is_completed);
         removed.iter().for_each(|delivery| self.complete_message(&delivery.message));
@@ -76,6 +80,7 @@ impl SessionState {
         self.spill.clear(&self.stored);
         self.queue.recall();
         self.remove_queued(|_, _| true);
+        self.losses.clear();
         self.queue.remember().take_shortfall();
         self.queue.remember().forget_inventory();
     }
@@ -109,7 +114,7 @@ impl SessionState {
         for snapshot in found.iter().rev() {
             self.merge_subscriptions(&snapshot.record, changes);
             self.exchanges.merge_ends(&snapshot.record.exchanges);
-            self.losses.total = self.losses.total.max(snapshot.record.dropped);
+            self.losses.inherit(&snapshot.record);
         }
         // A replica may have missed the release of an identifier. A resent message is then published again under its id.
         self.exchanges.restore(seen.iter().copied().filter(|_| record.is_first_hand()), &record.exchanges);
@@ -165,11 +170,10 @@ impl SessionState {
     /// is corrected if they arrive after all.
     pub(super) fn count_shortfall(&mut self, shortfall: &Shortfall) {
         if !shortfall.is_empty() && !self.ownership.is_copy() {
-            let accounted = self.queue.accounted();
-            let lost = self.queue.remember().presume_lost(shortfall, &accounted);
-            let lost = lost.min(u32::MAX.into());
-            self.losses.add_presumed(lost, shortfall.unlisted());
-            self.record_loss(lost, DropReason::Full);
+            let missing = shortfall.missing(&self.queue.accounted());
+            self.loss_counter().track(missing);
+            self.loss_counter().lose(shortfall.unlisted().min(u32::MAX.into()) as usize, DropReason::Full);
+            self.replicate_losses();
         }
     }
 
@@ -289,7 +293,6 @@ mod tests {
 
     use super::*;
     use crate::message::{Origin, Routed};
-    use crate::store::SavedSession;
 
     /// Builds a replica's snapshot from pairs of sequence and delivery number. Number 0 marks an unsent message.
     fn snapshot(stamp: u64, messages: &[(u64, u64)]) -> Snapshot {

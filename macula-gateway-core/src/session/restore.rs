@@ -98,8 +98,8 @@ impl Sessions {
             None => migrate(&completed, &state.queue, self.host().writer(id)),
         };
         state.queue.remember().restore(completed, done);
-        if let Some(gaps) = &record.gaps {
-            state.queue.remember().restore_gaps(gaps);
+        if let Some(shortfall) = &record.shortfall {
+            state.queue.remember().shortfall_mut().clone_from(shortfall);
         }
         state.spill.restore(spill);
         state.exchanges.restore(seen, &record.exchanges);
@@ -107,7 +107,7 @@ impl Sessions {
         self.replication().observe_epoch(record.epoch());
         state.ownership = Ownership::unconfirmed(record.claim(), record.is_copy);
         state.expires_after = expires_after;
-        state.losses.total = record.dropped;
+        state.losses.restore(&record);
         state.presence = Presence::offline_for(away);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         let provenance = if record.is_original { Provenance::Client } else { Provenance::Earlier };

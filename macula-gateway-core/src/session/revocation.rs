@@ -149,7 +149,8 @@ impl SessionState {
         });
         for delivery in discarded.iter().filter(|delivery| delivery.number > 0) {
             self.abandon(delivery);
-            self.record_loss(u64::from(delivery.message.mesh_group().is_none()), DropReason::Forbidden);
+            self.loss_counter()
+                .list(u64::from(delivery.message.mesh_group().is_none()), DropReason::Forbidden);
         }
         discarded
     }

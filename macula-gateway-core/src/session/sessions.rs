@@ -196,7 +196,8 @@ impl Sessions {
             // Other members get the messages of shared subscriptions.
             let unshared =
                 state.queue.to_confirm().filter(|(it, _)| it.message.mesh_group().is_none()).count();
-            state.record_loss(unshared as u64 + state.spill.messages(), DropReason::Expired);
+            let lost = unshared as u64 + state.spill.messages();
+            state.loss_counter().list(lost, DropReason::Expired);
             state.timer.take()
         };
         self.end_now(&session);

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::deferred::DeferredValues;
+use super::losses::{LossCounter, Losses};
 use super::permissions::Permissions;
 use super::presence::Presence;
 use super::queue::{Pushed, Queue};
@@ -29,7 +30,7 @@ use crate::exchanges::{Exchange, Exchanges};
 use crate::lazy_box::{Empty, LazyBox};
 use crate::legacy;
 use crate::message::Routed;
-use crate::protocol::{Claim, Ownership, Revisions, SessionBacklog};
+use crate::protocol::{Claim, LostMessages, Ownership, Revisions, Runs, SessionBacklog};
 use crate::publish::Will;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
@@ -89,40 +90,6 @@ pub(super) struct SessionState {
 pub(super) struct Charges {
     pub(super) session: Option<Charge>,
     pub(super) subscriptions: Option<Charge>,
-}
-
-/// The numbers of messages that have not reached a session.
-#[derive(Default)]
-pub(super) struct Losses {
-    /// Messages that this process has refused or evicted.
-    pub(super) dropped: u64,
-    /// Like `dropped`, including the session's earlier owners, but no losses that may still be retracted.
-    pub(super) total: u64,
-    /// The `total` that was last sent to the replicas.
-    replicated: u64,
-    /// The part of `dropped` that has not been reported to the client.
-    pub(super) unreported: u64,
-    /// Messages that publishers have dropped for this gateway, any of which may have been for this session.
-    pub(super) missed: u64,
-}
-
-impl Losses {
-    pub(super) const fn add(&mut self, count: usize) {
-        self.add_presumed(count as u64, count as u64);
-    }
-
-    /// Adds `count` losses, of which only `permanent` cannot be retracted. The next owner inherits only those, because
-    /// it knows the others by their positions.
-    pub(super) const fn add_presumed(&mut self, count: u64, permanent: u64) {
-        self.dropped += count;
-        self.total = self.total.saturating_add(permanent);
-        self.unreported += count;
-    }
-
-    /// Returns the total if it has changed since the last call.
-    fn take_news(&mut self) -> Option<u64> {
-        (std::mem::replace(&mut self.replicated, self.total) != self.total).then_some(self.total)
-    }
 }
 
 /// Items that wait for the client or another gateway. Most sessions never have any.
@@ -241,7 +208,8 @@ impl Session {
         let state = self.state.lock();
         state.stored.has_record().then(|| SavedSession {
             credential: state.credential,
-            gaps: state.queue.backlog().and_then(SessionBacklog::saved_gaps).map(Box::new),
+            shortfall: state.queue.backlog().and_then(|backlog| backlog.shortfall().saved()),
+            lost: state.losses.saved(),
             fetching_from: state.pending.fetching_from.iter().map(NodeId::to_string).collect(),
             ..state.head()
         })
@@ -280,11 +248,7 @@ impl Session {
             since: state.presence.elapsed(),
             queued: state.backlog(),
             queued_bytes: state.queue.bytes() as u64 + state.spill.bytes(),
-            dropped: state
-                .losses
-                .total
-                .saturating_add(state.losses.missed)
-                .saturating_add(state.queue.backlog().map_or(0, SessionBacklog::presumed_losses)),
+            dropped: state.losses.total().saturating_add(state.losses.missed),
             subscriptions: state.subscriptions.len(),
         }
     }
@@ -344,22 +308,59 @@ impl SessionState {
         self.will.as_ref().is_some_and(|will| will.delay.is_zero() || self.expires_after.is_zero())
     }
 
-    /// Adds to the completed spans, in memory and on disk.
-    pub(super) fn complete(&mut self, spans: impl IntoIterator<Item = Span>) {
-        let backlog = self.queue.remember();
-        let changed = backlog.complete(spans);
-        let recovered = backlog.take_recovered(&changed);
-        if let Some(writer) = &self.stored.writer {
-            changed.into_iter().for_each(|source| writer.completed(source, backlog.completed().of(source)));
+    pub(super) fn loss_counter(&mut self) -> LossCounter<'_> {
+        LossCounter {
+            is_replica: self.ownership.is_copy(),
+            is_persistent: self.is_persistent(),
+            losses: &mut self.losses,
+            completed: self.queue.backlog().map(SessionBacklog::completed),
+            node: self.replication.node(),
+            name: &self.name,
+            stored: &self.stored,
         }
-        self.retract_loss(recovered);
     }
 
-    /// Reverses [`record_loss`](Self::record_loss) for messages that were only presumed lost.
-    pub(super) fn retract_loss(&self, messages: u64) {
-        if messages > 0 {
-            self.replication.node().operator().retract_loss(&self.name.label(), DropReason::Full, messages);
-            self.stored.changed();
+    /// Adds to the completed spans. `lost` are the losses of the copy that has completed them. Without those, the spans
+    /// that are new count as delivered.
+    pub(super) fn complete(&mut self, spans: &[Span], lost: Option<&LostMessages>) {
+        self.queue.remember();
+        let mut counter = self.loss_counter();
+        match lost {
+            Some(lost) => counter.merge(lost, spans),
+            None => spans.iter().for_each(|span| counter.recover_pending(*span)),
+        }
+        self.stored.complete(&mut self.queue, spans);
+    }
+
+    /// Counts an acknowledged message for which there is no room. A replica only remembers it, since the owner may have it.
+    pub(super) fn give_up_message(&mut self, message: Arc<Routed>) {
+        let backlog = self.queue.remember();
+        if self.ownership.is_copy() {
+            backlog.dropped(message);
+            return self.stored.changed();
+        }
+        let spans = backlog.spans_of(&message);
+        if !backlog.is_completed(&message) && !self.losses.tracked().contains(&spans) {
+            match spans.first() {
+                Some(span) => self.loss_counter().track(Runs::single(*span)),
+                None => self.loss_counter().lose(1, DropReason::Full),
+            }
+        }
+        self.stored.complete(&mut self.queue, &spans);
+    }
+
+    /// [Gives up](Self::give_up_message) a message that has not entered the queue.
+    pub(super) fn drop_unqueued(&mut self, message: &Arc<Routed>) {
+        self.give_up_message(message.clone());
+        if !self.ownership.is_copy() {
+            self.complete_message(message);
+        }
+    }
+
+    /// Makes the replicas fetch the session's losses.
+    pub(super) fn replicate_losses(&self) {
+        if self.ownership.has_replicas() {
+            self.notify(|_| Note::Session(SavedSession { has_recounted: true, ..self.record() }));
         }
     }
 
@@ -371,15 +372,17 @@ impl SessionState {
         let legacy_range = position.map(|position| {
             legacy::range_of(position, backlog.only_series().filter(|_| self.subscriptions.len() == 1))
         });
-        self.complete(spans.iter().copied().chain(legacy_range));
-        let dropped = self.losses.take_news();
-        self.notify(|of| Note::Done { of, message: message.key(), spans, legacy_range, dropped });
+        self.complete(&spans, None);
+        self.stored.complete(&mut self.queue, legacy_range.as_slice());
+        let dropped = self.losses.take_untracked_news();
+        let lost = self.losses.take_tracked_news(&spans);
+        self.notify(|of| Note::Done { of, message: message.key(), spans, legacy_range, dropped, lost });
     }
 
     /// Records the spans of a duplicate if its original is completed, which may have had other ones.
     pub(super) fn skip_duplicate(&mut self, message: &Routed) {
         if let Some(backlog) = self.queue.backlog().filter(|backlog| backlog.is_completed(message)) {
-            self.complete(backlog.spans_of(message));
+            self.complete(&backlog.spans_of(message), None);
         }
     }
 
@@ -411,7 +414,8 @@ impl SessionState {
             is_first: false,
             has_more_subscriptions: false,
             has_messages: self.backlog() > 0,
-            dropped: self.losses.total,
+            dropped: self.losses.total(),
+            tracked: Some(self.losses.tracked().total()).filter(|tracked| *tracked > 0),
             away_since,
             sent_up_to: (self.presence.is_offline() && !self.ownership.is_copy())
                 .then(|| self.queue.sent_up_to()),
@@ -420,7 +424,9 @@ impl SessionState {
             exchanges: self.exchanges.ends().clone(),
             credential: None,
             fetching_from: Vec::new(),
-            gaps: None,
+            shortfall: None,
+            lost: None,
+            has_recounted: false,
         }
     }
 
@@ -517,10 +523,13 @@ impl SessionState {
                     }
                     let given_up = spare.filter(|_| is_final && !message.is_awaited());
                     self.refuse(qos, &message);
-                    if let Some(incoming) = given_up {
-                        self.give_up_message(incoming.message);
+                    match given_up {
+                        Some(incoming) => self.drop_unqueued(&incoming.message),
+                        None if is_final && qos > QoS::AtMostOnce => {
+                            self.loss_counter().lose(1, DropReason::Full)
+                        }
+                        None => self.losses.add(usize::from(!self.ownership.is_copy())),
                     }
-                    self.record_loss(u64::from(is_final && qos > QoS::AtMostOnce), DropReason::Full);
                 }
             }
             // A resent or late duplicate must not be acknowledged before the original is on disk.
@@ -682,39 +691,7 @@ impl SessionState {
         is_known
     }
 
-    /// Counts messages whose publishers were told that they are stored.
-    pub(super) fn lose_acknowledged(&mut self, count: usize, reason: DropReason) {
-        self.count_dropped(count);
-        self.record_loss(count as u64, reason);
-    }
-
-    /// Adds to the session's losses, unless this is a replica, whose owner may have the messages.
-    fn count_dropped(&mut self, count: usize) {
-        if !self.ownership.is_copy() {
-            self.losses.add(count);
-        }
-    }
-
-    /// Adds to the losses that the node reports to operators, if this gateway owns the session and it is persistent.
-    pub(super) fn record_loss(&self, messages: u64, reason: DropReason) {
-        if messages > 0 && self.is_persistent() && !self.ownership.is_copy() {
-            tracing::debug!(client = %self.name.label(), messages, ?reason, "lost acknowledged messages");
-            self.replication.node().operator().record_loss(&self.name.label(), reason, messages);
-            self.stored.changed();
-        }
-    }
-
-    /// Records that a message has found no room. A replica must not count it as completed, since the owner may have it.
-    pub(super) fn give_up_message(&mut self, message: Arc<Routed>) {
-        if self.ownership.is_copy() {
-            self.queue.remember().dropped(message);
-            self.stored.changed();
-        } else {
-            self.complete_message(&message);
-        }
-    }
-
-    /// Drops a message for which there is no room.
+    /// Tells the log, the client and the publisher that there is no room for a message.
     fn refuse(&mut self, qos: QoS, message: &Message) {
         if self.losses.dropped == 0 && qos > QoS::AtMostOnce && !self.ownership.is_copy() {
             tracing::warn!(
@@ -723,7 +700,6 @@ impl SessionState {
                  `gateway.queue_disk_bytes_max`"
             );
         }
-        self.count_dropped(1);
         if qos > QoS::AtMostOnce {
             self.missed_message();
         }
@@ -752,6 +728,13 @@ impl SessionState {
         let Some(delivery) = self.queue.acknowledge(number) else { return false };
         self.last_acknowledged = self.last_acknowledged.max(number);
         self.is_slow &= self.queue.len() > 0;
+        // Another gateway may have dropped the message while it was in flight.
+        if let Some(backlog) = self.queue.backlog().filter(|_| !self.losses.tracked().is_empty()) {
+            backlog
+                .spans_of(&delivery.message)
+                .into_iter()
+                .for_each(|span| self.loss_counter().recover(span));
+        }
         self.finish(&delivery);
         true
     }

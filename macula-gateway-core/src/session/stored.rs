@@ -3,6 +3,7 @@
 use std::sync::{OnceLock, Weak};
 
 use macula::Node;
+use macula::pubsub::durable::Span;
 
 use super::queue::Queue;
 use crate::delivery::{Delivery, SessionId};
@@ -127,6 +128,15 @@ impl Stored {
         if let Some(writer) = &self.writer {
             writer.sort_spill(template);
             queue.remember().cancel_scan();
+        }
+    }
+
+    /// Adds to the completed spans, in memory and on disk.
+    pub(super) fn complete(&self, queue: &mut Queue, spans: &[Span]) {
+        let backlog = queue.remember();
+        let changed = backlog.complete(spans.iter().copied());
+        if let Some(writer) = &self.writer {
+            changed.into_iter().for_each(|source| writer.completed(source, backlog.completed().of(source)));
         }
     }
 }

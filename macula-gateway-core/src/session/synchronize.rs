@@ -50,6 +50,8 @@ struct Synchronization {
     begun: Instant,
     /// Whether the replica has yet to get all of the owner's messages.
     is_fetching: bool,
+    /// Whether the owner has merged this replica's losses.
+    has_recounted: bool,
     /// The part of the first difference that the last comparison has left.
     remaining: Option<Difference>,
     /// Number of offers and transfers since the replica's backlog last shrank, and its size at that time.
@@ -89,6 +91,7 @@ impl Sessions {
             id,
             begun: Instant::now(),
             is_fetching: !is_leaving || self.replication().is_replica_for(&owner),
+            has_recounted: false,
             remaining: None,
             attempts: (0, 0),
         };
@@ -184,6 +187,8 @@ impl Synchronization {
             state.queue.remember().forget_inventory();
         }
 
+        let is_counted = self.recount(&found).await?;
+
         let mut state = self.state()?;
         if state.replica().has_new_subscription {
             return Some(Duration::ZERO);
@@ -191,12 +196,22 @@ impl Synchronization {
         if has_fetched || difference.missing.is_empty() {
             state.ownership.set_partial(false);
         }
-        if !has_surplus && !self.is_fetching && found.is_stored() {
+        if !has_surplus && !self.is_fetching && is_counted && found.is_stored() {
             self.finish(state);
             return None;
         }
         drop(state);
-        if must_offer || must_fetch { self.back_off() } else { Some(SETTLE_TIME) }
+        if must_offer || must_fetch || !is_counted { self.back_off() } else { Some(SETTLE_TIME) }
+    }
+
+    /// Passes on the losses and deliveries that the `owner` has not counted, and returns whether none are left.
+    async fn recount(&mut self, owner: &Snapshot) -> Option<bool> {
+        let counts = self.state()?.losses.tracked().counts();
+        if self.has_recounted || owner.lost().is_none_or(|lost| lost.counts() == counts) {
+            return Some(true);
+        }
+        self.has_recounted = self.sessions.replication().recount(self.owner, &self.session.name).await;
+        Some(self.has_recounted)
     }
 
     /// Returns the delay after an offer or a transfer. A replica that gives up keeps its messages, and tries again when they
@@ -261,7 +276,9 @@ impl SessionState {
     fn may_overtake(&self, owner: &Snapshot) -> bool {
         let dropped = self.queue.backlog().map(SessionBacklog::shortfall).filter(|it| !it.is_empty());
         (self.losses.missed > 0 && owner.is_self_sufficient())
-            || dropped.is_some_and(|it| it.lost(&owner.known_spans(&self.queue)) > 0)
+            || dropped.is_some_and(|it| {
+                it.unlisted() > 0 || it.missing(&owner.known_spans(&self.queue)).messages() > 0
+            })
     }
 
     /// Deletes the messages that a replica need not forward, and that its owner has left out.

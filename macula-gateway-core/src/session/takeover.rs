@@ -136,10 +136,6 @@ impl Sessions {
         if let Some((_, owner)) = found.iter().find(|(id, it)| Some(*id) == followed && it.is_settled()) {
             state.drop_unowed(owner);
         }
-        for gaps in found.iter().filter_map(|(_, snapshot)| snapshot.record.gaps.as_deref()) {
-            let counted_twice = state.queue.remember().inherit_presumed(gaps);
-            state.retract_loss(counted_twice);
-        }
         let mut shortfall = state.queue.remember().take_shortfall();
         let has_dropped = !shortfall.is_empty();
         let is_complete = is_complete && !has_dropped;
@@ -195,10 +191,8 @@ impl Sessions {
         }
         state.release_held();
         let dropped = state.queue.remember().shortfall().clone();
-        let mut snapshot = Snapshot { record: state.record(), dropped, ..state.snapshot() };
-        if !state.ownership.is_copy() {
-            snapshot.record.gaps = state.queue.remember().saved_gaps().map(Box::new);
-        }
+        let mut snapshot = Snapshot { dropped, ..state.snapshot() };
+        snapshot.record.subscriptions = state.record().subscriptions;
         if let Decision::Follow(_) = state.ownership.on_take(to, self.replication().uptime()) {
             state.become_replica(Standing::Owner);
             state.adopt_numbers(&snapshot);

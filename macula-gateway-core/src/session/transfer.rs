@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use macula::NodeId;
 use macula::pubsub::Trie;
-use macula::pubsub::durable::DropReason;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
 use tokio::sync::Mutex;
@@ -92,8 +91,13 @@ impl Sessions {
         } else if is_complete && !shortfall.is_empty() && state.ownership.is_owner() {
             // Neither owner had room for them, so they are dropped for good, as without a move.
             let lost = shortfall.missing(&state.queue.accounted());
-            state.lose_acknowledged(lost.len(), DropReason::Full);
-            state.complete(lost);
+            let spans = Vec::from_iter(lost.spans());
+            let state = &mut *state;
+            state.loss_counter().track(lost);
+            state.stored.complete(&mut state.queue, &spans);
+            if !spans.is_empty() {
+                state.replicate_losses();
+            }
         }
     }
 
@@ -132,13 +136,16 @@ impl Sessions {
         session.state.lock().end_fetching(&holders);
     }
 
-    /// Deletes the messages that `holder` has dropped while it stood in for this gateway, so that they are not counted again.
-    /// The spill must be paused.
-    pub(super) async fn learn_completed(self, session: Arc<Session>, holder: NodeId) {
-        if let Ok(Some(summary)) = self.replication().fetch(holder, &session.name, Part::Summary).await {
-            session.state.lock().merge_completed(&summary);
+    /// Merges the messages that `holder` has delivered or dropped, and returns whether it has answered.
+    pub(super) async fn learn_completed(&self, session: &Session, holder: NodeId) -> bool {
+        let Ok(found) = self.replication().fetch(holder, &session.name, Part::Summary).await else {
+            return false;
+        };
+        let mut state = session.state.lock();
+        if let Some(summary) = found.filter(|it| !it.record.precedes(state.ownership.claim().clean_start)) {
+            state.merge_completed(&summary);
         }
-        session.state.lock().resume_spill();
+        true
     }
 
     /// Handles a replica's report that it has something which this gateway, the owner, lacks.
@@ -238,8 +245,7 @@ impl<'a> Transfer<'a> {
             if spill.prepend(queue, stored, saved.delivery.into(), transferred) {
                 self.inserted += 1;
             } else {
-                state.lose_acknowledged(1, DropReason::Full);
-                state.give_up_message(message);
+                state.drop_unqueued(&message);
             }
         }
         Some(())
@@ -427,7 +433,7 @@ impl Sessions {
             let mut state = session.inventoried().await?;
             let mut snapshot = state.snapshot();
             if !state.ownership.is_owner() {
-                snapshot.record = state.record();
+                snapshot.record.subscriptions = state.record().subscriptions;
             }
             let summary = Summary {
                 held: state.queue.backlog()?.holdings(state.queue.messages()),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delivery::{RetainedWanted, SessionName, Subscription};
 use crate::exchanges::Ends;
-use crate::protocol::{Claim, Epoch, Revision, Revisions, SavedGaps};
+use crate::protocol::{Claim, Epoch, LostMessages, Revision, Revisions, Shortfall};
 use crate::publish::{Outgoing, Will};
 use crate::users::Credential;
 
@@ -61,6 +61,9 @@ pub struct SavedSession {
     /// Number of messages that the session's owners have dropped.
     #[serde(default)]
     pub(crate) dropped: u64,
+    /// The part of `dropped` that is in [`lost`](Self::lost), unless it is zero.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tracked: Option<u64>,
     /// Time of the disconnection in Unix milliseconds, or `None` while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_since: Option<u64>,
@@ -82,9 +85,15 @@ pub struct SavedSession {
     /// The ids of the gateways whose spills this one has yet to fetch. Not sent to other gateways.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) fetching_from: Vec<String>,
-    /// Stored, and sent by an owner that hands the session over.
+    /// Not sent to other gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) gaps: Option<Box<SavedGaps>>,
+    pub(crate) shortfall: Option<Box<Shortfall>>,
+    /// Stored, and sent in snapshots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lost: Option<Box<LostMessages>>,
+    /// Whether the owner's [`lost`](Self::lost) messages have changed in a way that no other note describes. Never stored.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_recounted: bool,
 }
 
 /// Stored form of a subscription.
@@ -162,6 +171,11 @@ impl SavedSession {
     /// Returns the session's subscriptions, skipping invalid ones, which a later version may have written.
     pub fn subscriptions(&self) -> impl Iterator<Item = Subscription> {
         self.subscriptions.iter().filter_map(SavedSubscription::read)
+    }
+
+    /// Returns the part of [`dropped`](Self::dropped) that is only a number.
+    pub(crate) fn untracked(&self) -> u64 {
+        self.dropped.saturating_sub(self.tracked.unwrap_or(0))
     }
 }
 

@@ -49,11 +49,12 @@ impl Sessions {
             Note::Received { of, number } => {
                 self.change_replica(from, &of, |state| _ = state.replica().received.insert(number));
             }
-            Note::Done { of, message, spans, legacy_range, dropped } => {
+            Note::Done { of, message, spans, legacy_range, dropped, lost } => {
                 self.change_replica(from, &of, |state| {
-                    state.apply_done(message, spans, legacy_range);
+                    state.complete(&spans, lost.as_ref());
+                    state.apply_done(message, legacy_range);
                     if let Some(dropped) = dropped {
-                        state.losses.total = dropped;
+                        state.losses.follow(dropped);
                         state.stored.changed();
                     }
                 });
@@ -90,8 +91,14 @@ impl Sessions {
         let has_stood_in =
             record.inherited_from.is_some() && !record.precedes(state.ownership.claim().clean_start);
         if has_stood_in && record.dropped > 0 && !state.ownership.is_copy() {
+            // The messages that the sender has dropped must not displace others here.
             state.spill.pause();
-            tokio::spawn(boxed(self.clone().learn_completed(session.clone(), from)));
+            let sessions = self.clone();
+            let session = session.clone();
+            tokio::spawn(boxed(async move {
+                sessions.learn_completed(&session, from).await;
+                session.state.lock().resume_spill();
+            }));
         }
         if decision == Decision::DiscardWill && record.will.is_some() {
             // The sender has yet to publish it, and is about to yield.
@@ -109,7 +116,7 @@ impl Sessions {
             state.subscriptions.age();
         }
         state.expires_after = Duration::from_secs(record.expires_after_secs);
-        state.losses.total = record.dropped;
+        state.losses.follow(record.untracked());
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         if record.inherited_from.is_none() {
             self.wills().register(&state);
@@ -147,7 +154,7 @@ impl Sessions {
         if has_moved && is_persistent {
             self.request_backlogs(&session, [from].into(), are_new);
         }
-        if may_lack_some {
+        if may_lack_some || record.has_recounted {
             self.resynchronize(session);
         }
     }
@@ -239,22 +246,23 @@ impl SessionState {
     }
 
     /// Removes a message that the client has completed at the owner.
-    fn apply_done(&mut self, message: u64, mut spans: Vec<Span>, legacy_range: Option<Span>) {
+    fn apply_done(&mut self, message: u64, legacy_range: Option<Span>) {
         self.queue.note_done(message);
         // The client is making progress, so the oldest message should not stay either.
         self.replica().watch_oldest();
         self.replica().forget(message);
+        let mut spans = Vec::new();
         match self.queue.take_message(message) {
             Some(delivery) => {
                 self.stored.writer.iter().for_each(|writer| writer.dequeued(delivery.number));
                 spans.extend(self.queue.remember().spans_of(&delivery.message));
             }
-            None => self.queue.remember().completed_elsewhere(message),
+            None => self.queue.remember().shortfall_mut().remove_key(message),
         }
         if let Some((range, backlog)) = legacy_range.zip(self.queue.backlog()) {
             spans.push(legacy::completed_span(range, backlog.completed(), self.queue.messages().next()));
         }
-        self.complete(spans);
+        self.complete(&spans, None);
         self.refill_from_spill();
     }
 

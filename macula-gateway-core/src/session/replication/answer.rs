@@ -97,6 +97,15 @@ pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result
                 sessions.on_offer(call.caller, &of.name(), is_unknown);
             }
         }
+        Request::Recount { of } => {
+            let session =
+                sessions.known(&of.name()).filter(|session| gateway.may_change(&sessions, &session.name));
+            if let Some(session) = session
+                && !sessions.learn_completed(&session, call.caller).await
+            {
+                return Err(HandlerError::new("the caller did not send its summary"));
+            }
+        }
         Request::Unreleased { of, packets } => {
             if gateway.may_change(&sessions, &of.name()) {
                 sessions.on_unreleased(&of.name(), packets);

@@ -57,13 +57,20 @@ impl Replication {
 
     /// Notifies the owner that this replica has messages the owner is missing, and returns whether it has answered.
     pub(crate) async fn offer(&self, owner: NodeId, name: &SessionName, is_unknown: bool) -> bool {
-        let request = Request::More { of: WireName::from(name), is_unknown }.to_bytes().into();
-        let request = request_to(&self.0.node, owner, request).timeout(TRANSFER_TIMEOUT);
-        let answer = self.0.node.call_with(request).await;
-        if let Err(error) = &answer {
-            tracing::debug!(%error, "could not offer missed messages to a session's owner");
-        }
-        answer.is_ok()
+        self.tell_owner(owner, Request::More { of: name.into(), is_unknown }).await
+    }
+
+    /// Asks the owner to merge this replica's losses, and returns whether it has.
+    pub(crate) async fn recount(&self, owner: NodeId, name: &SessionName) -> bool {
+        self.tell_owner(owner, Request::Recount { of: name.into() }).await
+    }
+
+    async fn tell_owner(&self, owner: NodeId, request: Request) -> bool {
+        let call = request_to(&self.0.node, owner, request.to_bytes().into()).timeout(TRANSFER_TIMEOUT);
+        let answer = self.0.node.call_with(call).await;
+        answer
+            .inspect_err(|error| tracing::debug!(%error, ?request, "a session's owner did not answer"))
+            .is_ok()
     }
 
     /// Sends the identifiers of this gateway's unfinished QoS 2 exchanges to the session's new owner.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delivery::SessionName;
 use crate::exchanges::Exchange;
-use crate::protocol::{Claim, Epoch, Excerpt, Names};
+use crate::protocol::{Claim, Epoch, Excerpt, LostMessages, Names};
 use crate::store::{SavedSession, SavedSubscription, SpillOffset};
 
 /// A session's name on the wire.
@@ -55,9 +55,12 @@ pub(crate) enum Note {
         /// The range that an [older release](crate::legacy) uses instead.
         #[serde(default, rename = "span", skip_serializing_if = "Option::is_none")]
         legacy_range: Option<Span>,
-        /// The new value of [`SavedSession::dropped`], if it has changed.
+        /// The new value of [`SavedSession::untracked`], if it has changed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         dropped: Option<u64>,
+        /// The losses within `spans`, if there are or were any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lost: Option<LostMessages>,
     },
     /// A QoS 2 message from the client was published, or its packet identifier was released.
     Seen {
@@ -97,6 +100,10 @@ pub(super) enum Request {
         /// Whether the sender has served the client, and has not handed the session over.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_unknown: bool,
+    },
+    /// Asks the owner to merge the sender's completed and lost messages.
+    Recount {
+        of: WireName,
     },
     /// Asks which of these sessions the receiver owns with at least the given connection timestamp.
     Homes(Vec<(WireName, u64)>),

@@ -6,8 +6,9 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
 
+use crate::lazy_box::Empty as _;
 use crate::legacy::{self, LegacyShortfall};
-use crate::protocol::{Completed, Holdings, SessionBacklog, Shortfall};
+use crate::protocol::{Completed, Holdings, LostMessages, SessionBacklog, Shortfall};
 use crate::session::queue::Queue;
 use crate::store::{
     SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
@@ -163,5 +164,10 @@ impl Snapshot {
         let common = queue.messages().filter(|message| keys.contains(&message.key()));
         known.extend(common.flat_map(|message| backlog.spans_of(message)));
         known
+    }
+
+    /// Returns the lost messages, unless the snapshot is from an older release, which does not track them.
+    pub(crate) fn lost(&self) -> Option<&LostMessages> {
+        self.record.revisions.as_ref().map(|_| self.record.lost.as_deref().unwrap_or(LostMessages::EMPTY))
     }
 }

@@ -219,6 +219,7 @@ mod tests {
         node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
         assert!(others.allows(&Note::Session(session("home.*", None))));
         let done = Note::Done {
+            lost: None,
             dropped: None,
             of: WireName::from(&session("", None).name()),
             message: 1,

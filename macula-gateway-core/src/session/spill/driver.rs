@@ -35,7 +35,7 @@ impl SessionState {
         let receipt = self.receipt(&incoming.message, incoming.qos, message);
         let entry = SpillEntry::new(incoming.clone());
         let has_quota = self.spill.charge.account().check(self.spill.quota_for(entry.size()), 100).is_ok();
-        if !has_quota && self.queue.remember().is_presumed_lost(&incoming.message) {
+        if !has_quota && self.losses.tracked().contains(&self.queue.remember().spans_of(&incoming.message)) {
             // It has made room for the queued messages once, and must not displace them now.
             return false;
         }
@@ -117,14 +117,12 @@ impl SessionState {
         let oldest = self.queue.to_confirm().take(in_flight + self.queue.len().div_ceil(16));
         let last = oldest.map(|(delivery, _)| delivery.number).max()?;
         let dropped = self.queue.discard(|delivery| (1..=last).contains(&delivery.number));
-        self.lose_acknowledged(dropped.len(), DropReason::Full);
         let mut bytes = None;
         for delivery in dropped {
             // If the disk turns out to be completely full, the publisher must be refused.
             self.stored.writer.iter().for_each(|writer| writer.superseded(delivery.number));
-            if self.stored.writer.is_some() && self.ownership.is_copy() {
-                self.give_up_message(delivery.message.clone());
-            } else {
+            self.give_up_message(delivery.message.clone());
+            if !self.ownership.is_copy() {
                 self.abandon(&delivery);
             }
             *bytes.get_or_insert(0) += SpillEntry::new(delivery.into()).size();
@@ -178,7 +176,7 @@ impl SessionState {
         }
         // The queue of an offline client is checked when it connects.
         if self.presence.is_connected() && !self.permissions.rights.may_deliver(&incoming.message.topic) {
-            self.lose_acknowledged(1, DropReason::Forbidden);
+            self.loss_counter().lose(1, DropReason::Forbidden);
             self.complete_message(&incoming.message);
             return true;
         }
@@ -236,7 +234,7 @@ impl Session {
         let unreadable = consumed.messages - first.messages - read;
         if unreadable > 0 {
             tracing::error!(client = %self.name.id.escape_debug(), unreadable, "lost queued messages on disk");
-            state.lose_acknowledged(unreadable as usize, DropReason::Disk);
+            state.loss_counter().lose(unreadable as usize, DropReason::Disk);
             state.missed_message();
             state.queue.remember().forget_inventory();
         }

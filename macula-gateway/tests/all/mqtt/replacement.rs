@@ -1,5 +1,6 @@
 //! Long queues of persistent sessions while their gateways are replaced or full.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures_util::future::try_join_all;
@@ -278,4 +279,59 @@ async fn an_adopted_backlog_does_not_displace_the_messages_that_it_repeats() {
     sleep(MINUTE).await;
     let received = drain(&replica).await;
     assert!((120..150).all(|number| received.contains(&number)), "{received:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn losses_are_exact_after_both_sides_of_a_partition_have_dropped_messages() {
+    for (during, after) in [(None, 0), (None, 1), (Some(0), 0), (Some(1), 1), (Some(0), 1), (Some(1), 0)] {
+        let sites = Sites::new(10);
+        let gateways = [with_quota(&sites, 0, SMALL_QUOTA).await, with_quota(&sites, 1, SMALL_QUOTA).await];
+        let sensor = offline_session(&sites, &gateways[0]).await;
+        publish_from(&sensor, 0..20).await;
+        sleep(10 * SECOND).await;
+        let [owner, replica] = gateways.each_ref().map(|gateway| gateway.node().node_id());
+        sites.mesh.network().partition_sides(&[owner], &[replica, sensor.node_id()]);
+        sleep(MINUTE).await;
+        let mut received = BTreeSet::new();
+        if let Some(at) = during {
+            received.extend(drain(&gateways[at]).await);
+        }
+        publish_from(gateways[0].node(), 20..120).await;
+        publish_from(&sensor, 120..220).await;
+        sleep(10 * SECOND).await;
+        assert!(gateways.iter().all(|gateway| losses(gateway) > 0));
+
+        sites.mesh.network().heal_all();
+        sleep(3 * MINUTE).await;
+        received.extend(drain(&gateways[after]).await);
+        let reported = gateways.each_ref().map(losses);
+        assert_eq!(
+            received.len() as u32 + reported[0] + reported[1],
+            220,
+            "{during:?}, {after}: {reported:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn losses_are_exact_after_two_owners_have_crashed_in_turn() {
+    let sites = Sites::new(10);
+    let first = with_quota(&sites, 0, SMALL_QUOTA).await;
+    let second = with_quota(&sites, 1, SMALL_QUOTA).await;
+    let third = with_quota(&sites, 2, SMALL_QUOTA).await;
+    let sensor = offline_session(&sites, &first).await;
+    sites.mesh.crash(first).await;
+    let publish =
+        |number| sensor.publish_acknowledged(Publish::new(&format!("n.{number}"), "").unwrap(), 10 * SECOND);
+    try_join_all((0..150).map(publish)).await.unwrap();
+    let mut received = BTreeSet::from_iter(drain(&second).await);
+    sites.mesh.crash(second).await;
+    received.extend(drain(&third).await);
+
+    let first = with_quota(&sites, 0, SMALL_QUOTA).await;
+    let second = with_quota(&sites, 1, SMALL_QUOTA).await;
+    sleep(MINUTE).await;
+    received.extend(drain(&third).await);
+    let reported = [&first, &second, &third].map(losses);
+    assert_eq!(received.len() as u32 + reported.iter().sum::<u32>(), 150, "{reported:?}");
 }

@@ -1,0 +1,276 @@
+//! Decides which gateway reports each message that a session has lost for lack of room.
+//!
+//! Gateways that cannot reach each other may drop the same message, or one may drop what the other delivers. Each copy of a
+//! session therefore records the lost messages with the gateway that reports them, and sends them along with its
+//! [completed](Completed) spans. A message that is completed and not lost was delivered. When copies merge, a delivery
+//! overrides a loss, and of two reporters the one with the lower id remains.
+
+use macula::pubsub::durable::Span;
+use serde::{Deserialize, Serialize};
+
+use super::runs::{RUNS_MAX, Runs};
+use super::spans::{Completed, uncovered};
+
+/// A gateway that lists losses for its operator, identified by the first bytes of its node id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Reporter(u64);
+
+/// The lost messages of one session. Those that are not completed may still arrive from another gateway.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LostMessages {
+    /// Disjoint and not empty, in the order of their reporters.
+    reports: Vec<(Reporter, Runs)>,
+    /// Number of times that `reports` was cleared because it was full. A forgotten loss looks like a delivery, so the
+    /// reports of earlier generations are final on every gateway.
+    generation: u64,
+    /// Number of messages in earlier generations.
+    settled: u64,
+}
+
+impl From<macula::NodeId> for Reporter {
+    fn from(id: macula::NodeId) -> Self {
+        Self(u64::from_be_bytes(std::array::from_fn(|at| id.as_bytes()[at])))
+    }
+}
+
+impl LostMessages {
+    pub(crate) const NONE: Self = Self { reports: Vec::new(), generation: 0, settled: 0 };
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::NONE
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.reports.iter().fold(self.settled, |sum, (_, runs)| sum.saturating_add(runs.messages()))
+    }
+
+    /// Returns whether the message that accounts for `spans` is lost.
+    pub(crate) fn contains(&self, spans: &[Span]) -> bool {
+        spans.iter().any(|span| self.overlaps(Span::at(span.source, span.last)))
+    }
+
+    pub(crate) fn overlaps(&self, span: Span) -> bool {
+        self.reports.iter().any(|(_, runs)| !runs.within(span).is_empty())
+    }
+
+    /// Returns the number of messages that each gateway reports, and under `None` those of earlier generations.
+    pub(crate) fn counts(&self) -> Vec<(Option<Reporter>, u64)> {
+        let reported = self.reports.iter().map(|(reporter, runs)| (Some(*reporter), runs.messages()));
+        reported.chain([(None, self.settled)]).collect()
+    }
+
+    /// Adds the messages that no gateway reports yet, and returns their number.
+    pub(crate) fn add(&mut self, reporter: Reporter, mut messages: Runs) -> u64 {
+        for span in Vec::from_iter(messages.spans()) {
+            for (_, runs) in &self.reports {
+                runs.within(span).spans().for_each(|known| _ = messages.remove(known));
+            }
+        }
+        self.insert(reporter, &messages);
+        self.settle_if_full();
+        messages.messages()
+    }
+
+    /// Records that the messages within `span` were delivered, and returns how many of them `me` has to retract.
+    pub(crate) fn recover(&mut self, me: Reporter, span: Span) -> u64 {
+        self.remove(me, span, None)
+    }
+
+    /// Returns the part that has to accompany the completed `spans`.
+    pub(crate) fn excerpt(&self, spans: &[Span]) -> Self {
+        let mut excerpt = Self { reports: Vec::new(), ..*self };
+        for (reporter, runs) in &self.reports {
+            spans.iter().for_each(|span| excerpt.insert(*reporter, &runs.within(*span)));
+        }
+        excerpt
+    }
+
+    /// Merges another copy, and returns the number of messages that `me` has to retract. `completed` must not include
+    /// `other_completed` yet.
+    pub(crate) fn merge(
+        &mut self,
+        me: Reporter,
+        completed: &Completed,
+        other: &Self,
+        other_completed: &[Span],
+    ) -> u64 {
+        if other.generation < self.generation {
+            return 0;
+        }
+        if other.generation > self.generation {
+            self.reports.clear();
+            self.generation = other.generation;
+        }
+        self.settled = self.settled.max(other.settled);
+        let mut retracted = 0_u64;
+        for (reporter, runs) in &other.reports {
+            let mut accepted = runs.clone();
+            for span in runs.spans() {
+                self.overriding(*reporter, span, completed)
+                    .into_iter()
+                    .for_each(|it| _ = accepted.remove(it));
+                retracted = retracted.saturating_add(self.remove(me, span, Some(*reporter)));
+            }
+            self.insert(*reporter, &accepted);
+        }
+        for delivered in other_completed.iter().flat_map(|span| other.gaps(*span)) {
+            retracted = retracted.saturating_add(self.recover(me, delivered));
+        }
+        self.settle_if_full();
+        retracted
+    }
+
+    /// Returns the parts of `span` that were delivered, or have a lower reporter than `reporter`.
+    fn overriding(&self, reporter: Reporter, span: Span, completed: &Completed) -> Vec<Span> {
+        let pending = uncovered(span, completed.of(span.source));
+        let mut parts: Vec<Span> =
+            self.gaps(span).into_iter().flat_map(|gap| uncovered(gap, &pending)).collect();
+        for (_, runs) in self.reports.iter().filter(|(lower, _)| *lower < reporter) {
+            parts.extend(runs.within(span).spans());
+        }
+        parts
+    }
+
+    /// Returns the parts of `span` that are not lost.
+    fn gaps(&self, span: Span) -> Vec<Span> {
+        let mut gaps = vec![span];
+        for (_, runs) in &self.reports {
+            gaps = gaps.into_iter().flat_map(|gap| runs.gaps(gap)).collect();
+        }
+        gaps
+    }
+
+    fn insert(&mut self, reporter: Reporter, messages: &Runs) {
+        match self.reports.binary_search_by_key(&reporter, |(reporter, _)| *reporter) {
+            Ok(at) => _ = self.reports[at].1.merge(messages),
+            Err(_) if messages.is_empty() => {}
+            Err(at) => self.reports.insert(at, (reporter, messages.clone())),
+        }
+    }
+
+    /// Removes `span` from the reporters `above` the given one, or from all. Returns the number that `me` had there.
+    fn remove(&mut self, me: Reporter, span: Span, above: Option<Reporter>) -> u64 {
+        let mut own = 0;
+        self.reports.retain_mut(|(reporter, runs)| {
+            let removed = if Some(*reporter) > above { runs.remove(span) } else { 0 };
+            if *reporter == me {
+                own = removed;
+            }
+            !runs.is_empty()
+        });
+        own
+    }
+
+    fn settle_if_full(&mut self) {
+        if self.reports.iter().map(|(_, runs)| runs.len()).sum::<usize>() > RUNS_MAX {
+            *self = Self {
+                reports: Vec::new(),
+                generation: self.generation.saturating_add(1),
+                settled: self.total(),
+            };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::protocol::runs::tests::series;
+
+    #[derive(Clone)]
+    struct Gateway {
+        id: Reporter,
+        lost: LostMessages,
+        completed: Completed,
+        reported: u64,
+    }
+
+    impl Gateway {
+        fn new(id: u64) -> Self {
+            Self { id: Reporter(id), lost: LostMessages::NONE, completed: Completed::default(), reported: 0 }
+        }
+
+        fn presume(&mut self, span: Span) {
+            self.reported += self.lost.add(self.id, Runs::single(span));
+        }
+
+        fn discard(&mut self, span: Span) {
+            self.presume(span);
+            self.completed.insert(span);
+        }
+
+        fn deliver(&mut self, span: Span) {
+            self.reported -= self.lost.recover(self.id, span);
+            self.completed.insert(span);
+        }
+
+        fn apply(&mut self, lost: &LostMessages, completed: Vec<Span>) {
+            self.reported -= self.lost.merge(self.id, &self.completed, lost, &completed);
+            self.completed.extend(completed);
+        }
+
+        fn merge(&mut self, other: &Self) {
+            self.apply(&other.lost, other.completed.iter().collect());
+        }
+    }
+
+    #[test]
+    fn a_forgotten_loss_is_not_taken_for_a_delivery() {
+        let [mut old, mut new] = [0, 1].map(Gateway::new);
+        old.discard(Span::at(0, 1));
+        new.merge(&old);
+        (1..=RUNS_MAX as u64).for_each(|source| new.discard(Span::at(source, 1)));
+        assert!(new.lost.reports.is_empty());
+        new.merge(&old);
+        old.merge(&new);
+        assert_eq!((old.reported, new.reported), (1, RUNS_MAX as u64));
+        assert_eq!((old.lost.total(), &old.lost), (RUNS_MAX as u64 + 1, &new.lost));
+    }
+
+    proptest! {
+        #[test]
+        fn gateways_never_report_too_few_and_converge_on_the_exact_number(
+            distances in prop::collection::vec(1..4_u64, 12),
+            steps in prop::collection::vec((0..6_u8, 0..3_usize, 0..3_usize, 0..12_usize), 0..80),
+        ) {
+            let spans = series(distances);
+            let mut gateways = [0, 1, 2].map(Gateway::new);
+            let mut dropped = BTreeSet::new();
+            let mut delivered = BTreeSet::new();
+            let reported = |gateways: &[Gateway]| gateways.iter().map(|it| it.reported as usize).sum::<usize>();
+            for (action, at, other, message) in steps {
+                let other = gateways[other].clone();
+                let gateway = &mut gateways[at];
+                let span = spans[message];
+                match action {
+                    0 => gateway.merge(&other),
+                    1 if other.completed.contains(span) => gateway.apply(&other.lost.excerpt(&[span]), vec![span]),
+                    2 => {
+                        gateway.deliver(span);
+                        delivered.insert(message);
+                    }
+                    _ if gateway.completed.contains(span) => {}
+                    _ => {
+                        if action == 3 { gateway.presume(span) } else { gateway.discard(span) }
+                        dropped.insert(message);
+                    }
+                }
+                prop_assert!(reported(&gateways) >= (&dropped - &delivered).len());
+            }
+            for (to, from) in [(1, 0), (1, 2), (0, 1), (2, 1)] {
+                let from = gateways[from].clone();
+                gateways[to].merge(&from);
+            }
+            let missing = &dropped - &delivered;
+            prop_assert_eq!(reported(&gateways), missing.len());
+            for gateway in &gateways {
+                prop_assert_eq!(gateway.lost.total(), missing.len() as u64);
+                prop_assert_eq!(&(0..12).filter(|at| gateway.lost.contains(&[spans[*at]])).collect::<BTreeSet<_>>(), &missing);
+            }
+        }
+    }
+}
