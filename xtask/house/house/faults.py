@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -114,10 +115,10 @@ class Faults:
         isolated = {node.name}
         if node.site.is_public:
             # It is the only relay.
-            one, other = (peer for peer in self.nodes if peer is not node)
-            if not await one.has_direct_path(other):
-                isolated |= {one.name, other.name}
-                self.ledger.log(f"{one.name} and {other.name} depend on their relay")
+            for one, other in itertools.combinations((peer for peer in self.nodes if peer is not node), 2):
+                if not await one.has_direct_path(other):
+                    isolated |= {one.name, other.name}
+                    self.ledger.log(f"{one.name} and {other.name} depend on their relay")
         outage = Outage(f"{cause} of {node.name}", frozenset(isolated), is_kill=cause == "kill" and len(isolated) == 1)
         self.ledger.outages.append(outage)
         self.ledger.log(outage.cause)
