@@ -39,9 +39,9 @@ impl SessionName {
 
 /// Whether a subscription begins with retained values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum RetainedWanted {
+pub enum SendRetained {
     #[default]
-    No,
+    Never,
     /// Only if the session does not have this subscription yet.
     IfNew,
     Always,
@@ -62,7 +62,7 @@ pub struct Subscription {
     pub raises_qos: bool,
     /// Whether to skip the session's own messages.
     pub no_local: bool,
-    pub retained: RetainedWanted,
+    pub retained: SendRetained,
     /// Whether live messages keep their publisher's flag in [`Delivery::retain`].
     pub keeps_retain_flag: bool,
     /// The subscription identifier, which is included in each delivery.
@@ -99,7 +99,7 @@ impl Subscription {
     }
 
     pub(crate) fn is_unfinished(&self) -> bool {
-        self.retained == RetainedWanted::Unfinished
+        self.retained == SendRetained::Unfinished
     }
 }
 

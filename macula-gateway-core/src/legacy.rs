@@ -12,7 +12,10 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::message::{Position, Routed};
-use crate::protocol::{Completed, Holdings, Shortfall, uncovered};
+use crate::protocol::{Completed, Holdings, SessionBacklog, Shortfall, uncovered};
+
+/// The first release whose gateways keep and use registries.
+pub(crate) const REGISTRIES_SINCE: (u32, u32) = (0, 3);
 
 /// The first release whose gateways understand series.
 pub(crate) const SERIES_SINCE: (u32, u32) = (0, 3);
@@ -100,6 +103,19 @@ pub(crate) fn completed_span(range: Span, completed: &Completed, oldest: Option<
         span == range && pending.is_none_or(|it| it.source != span.source || it.number > span.last);
     let lowest = completed.of(span.source).first().filter(|_| is_in_order).map_or(span.last, |it| it.first);
     Span { first: span.first.max(lowest).min(span.last), ..span }
+}
+
+/// Estimates what a replica with `messages` lacks of an older owner's `queue` and spill, as a span of that length.
+pub(crate) fn estimate_missing<'a>(
+    queue: impl ExactSizeIterator<Item = &'a Routed>,
+    spilled: u64,
+    messages: u64,
+    backlog: &SessionBacklog,
+) -> Vec<Span> {
+    let total = spilled.saturating_add(queue.len() as u64);
+    let queued = queue.filter(|message| backlog.lacks(message)).count() as u64;
+    let last = if spilled > 0 { queued.max(total.saturating_sub(messages)) } else { queued };
+    Vec::from_iter((last > 0).then_some(Span { source: 0, first: 1, last }))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use super::subscriptions::{Provenance, Subscribed};
 use super::types::{Promise, SubscribeError, Withdrawn};
-use crate::delivery::{Delivery, Place, RetainedWanted, Subscription};
+use crate::delivery::{Delivery, Place, SendRetained, Subscription};
 use crate::exchanges::{Begun, Exchange};
 use crate::router::Interest;
 
@@ -163,7 +163,7 @@ impl Attached {
         if state.subscriptions.len() >= SUBSCRIPTIONS_MAX {
             return Err(SubscribeError::Full(SUBSCRIPTIONS_MAX));
         }
-        match &state.charges.subscriptions {
+        match state.subscriptions.charge() {
             Some(charge) => charge.account().check(1, 100).map_err(SubscribeError::Quota),
             None => Ok(()),
         }
@@ -187,7 +187,7 @@ impl Attached {
         // The values that remain from a replaced subscription are still delivered.
         let recorded = match state.subscriptions.is_unfinished(&subscription.place()) {
             true => Arc::new(Subscription {
-                retained: RetainedWanted::Unfinished,
+                retained: SendRetained::Unfinished,
                 ..Subscription::clone(&subscription)
             }),
             false => subscription.clone(),
@@ -197,9 +197,9 @@ impl Attached {
         let is_new = state.subscribe(Subscribed { interest: Some(interest), ..subscribed }).is_none();
         state.notify_subscription(&recorded, false);
         let wants_retained = match subscription.retained {
-            RetainedWanted::No | RetainedWanted::Unfinished => false,
-            RetainedWanted::IfNew => is_new,
-            RetainedWanted::Always => true,
+            SendRetained::Never | SendRetained::Unfinished => false,
+            SendRetained::IfNew => is_new,
+            SendRetained::Always => true,
         };
         if wants_retained && subscription.group.is_none() {
             let start = state.starts.begin(subscription.pattern.clone());
@@ -251,7 +251,11 @@ impl Attached {
     /// Like [`next`](Self::next), but first returns any packet identifiers that another gateway left unreleased.
     pub async fn next_or_unreleased(&self, into: &mut Vec<Delivery>, max: usize) -> Next {
         loop {
-            match self.state().map(|mut state| state.take_to_release()) {
+            let packets = self.state().map(|mut state| {
+                let SessionState { pending, queue, .. } = &mut *state;
+                pending.allocated().map(|pending| pending.to_release.take(queue)).unwrap_or_default()
+            });
+            match packets {
                 Some(packets) if !packets.is_empty() => return Next::Unreleased(packets),
                 _ => {}
             }

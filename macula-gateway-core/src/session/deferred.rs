@@ -5,7 +5,7 @@
 //! value of its topic, which keeps each topic in order.
 //!
 //! The list of values is only held in memory. A persistent session's subscription is stored and replicated as
-//! [unfinished](RetainedWanted::Unfinished) until the client has acknowledged them all. After a restart or a move, the
+//! [unfinished](SendRetained::Unfinished) until the client has acknowledged them all. After a restart or a move, the
 //! gateway repeats the lookup of such a subscription.
 
 mod driver;

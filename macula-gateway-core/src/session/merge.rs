@@ -75,7 +75,7 @@ impl SessionState {
 
     /// Deletes the subscriptions and messages of a session that a clean start has ended.
     pub(super) fn clear(&mut self, changes: &mut Changes) {
-        self.pending.transfers = None;
+        self.pending.transfers.cancel();
         self.unsubscribe_all(changes);
         self.spill.clear(&self.stored);
         self.queue.recall();
@@ -133,7 +133,8 @@ impl SessionState {
         }
         self.ownership.acquire(found.iter().map(|it| it.record.epoch()).fold(record.epoch(), Ord::max));
         for former in found.iter().filter(|it| !it.record.is_copy && it.record.stamp != record.stamp) {
-            self.release_later(unreleased(former.queue.iter().map(|saved| &saved.delivery)));
+            self.pending.to_release.extend(unreleased(former.queue.iter().map(|saved| &saved.delivery)));
+            self.presence.wake();
         }
         self.refill(&found, !record.is_copy);
         // The messages that this gateway lacks belong between its own ones.
@@ -194,7 +195,8 @@ impl SessionState {
             for (key, number) in replica.numbers.iter().filter(|(key, _)| !present.contains(key)) {
                 if replica.received.contains(number) {
                     self.queue.note_done(*key);
-                    self.release_later(vec![packet_of(*number)]);
+                    self.pending.to_release.extend(vec![packet_of(*number)]);
+                    self.presence.wake();
                 }
             }
         }

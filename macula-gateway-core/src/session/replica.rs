@@ -5,13 +5,12 @@ mod driver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use macula_proto::Backoff;
 use tokio::time::Instant;
 
-/// Number of times that [`STUCK_AFTER`] doubles while the oldest message stays the same.
-const STUCK_DOUBLINGS_MAX: u32 = 3;
-
 /// How long a replica's oldest message may stay queued before the replica is resynchronized with its owner.
-const STUCK_AFTER: Duration = Duration::from_secs(20);
+/// The time doubles while that message stays the same.
+const STUCK_AFTER: Backoff = Backoff::new(Duration::from_secs(20), Duration::from_secs(160));
 
 /// The state that only a replica has.
 #[derive(Debug, Default)]
@@ -67,7 +66,7 @@ impl Replica {
         let Self { oldest: known, stuck_reports, .. } = self;
         match known {
             Some((known, since)) if Some(*known) == oldest => {
-                let delay = STUCK_AFTER * (1 << STUCK_DOUBLINGS_MAX.min(*stuck_reports));
+                let delay = STUCK_AFTER.nth(*stuck_reports);
                 let is_stuck = since.take_if(|since| since.elapsed() > delay).is_some();
                 *stuck_reports = stuck_reports.saturating_add(is_stuck.into());
                 is_stuck
@@ -89,7 +88,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stuck_message_is_reported_again_only_after_progress_and_twice_the_time() {
-        let step = STUCK_AFTER + Duration::from_secs(1);
+        let step = STUCK_AFTER.min + Duration::from_secs(1);
         let mut replica = Replica::default();
         assert!(!replica.is_stuck_on(Some(7)));
         advance(step).await;

@@ -88,8 +88,10 @@ impl Sessions {
         let mut state = session.state.lock();
         state.credential = record.credential;
         if !record.is_copy {
-            state.charges.session = Some(self.host().quotas().sessions.user(&name.user).charge(1));
-            state.charges.subscriptions = Some(self.host().quotas().subscriptions.user(&name.user).charge(0));
+            state.charge = Some(self.host().quotas().sessions.user(&name.user).charge(1));
+            state
+                .subscriptions
+                .set_charge(Some(self.host().quotas().subscriptions.user(&name.user).charge(0)));
         }
         state.queue.remember();
         state.queue.restore(queue);
@@ -125,7 +127,7 @@ impl Sessions {
         self.wait_for_client(&session, &mut state, away);
         if !record.fetching_from.is_empty() {
             let holders: Vec<_> = record.fetching_from.iter().filter_map(|id| id.parse().ok()).collect();
-            state.pending.fetching_from.clone_from(&holders);
+            state.pending.transfers.await_spills(&holders);
             state.spill.pause();
             tokio::spawn(boxed(self.clone().resume_fetching(session.clone(), holders)));
         }

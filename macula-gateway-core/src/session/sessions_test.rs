@@ -9,7 +9,7 @@ use macula_mqtt::QoS;
 use tokio::time::{Instant, timeout};
 
 use super::*;
-use crate::delivery::{Delivery, RetainedWanted, Subscription};
+use crate::delivery::{Delivery, SendRetained, Subscription};
 use crate::exchanges::{Begun, Exchange};
 use crate::publish::{Outgoing, PublishFailure, Reached, Will, publish};
 use crate::session::{Attached, Next, Promise, Resumed, SessionOptions, SubscribeError};
@@ -85,7 +85,7 @@ fn wanted(pattern: &str, qos: QoS) -> Subscription {
         qos,
         raises_qos: false,
         no_local: false,
-        retained: RetainedWanted::Always,
+        retained: SendRetained::Always,
         keeps_retain_flag: false,
         identifier: None,
     }

@@ -107,9 +107,9 @@ impl Spill {
         self.cursor.entries.is_empty()
     }
 
-    /// Returns whether there are offsets before the first entry, which an older release may not have left.
-    pub(super) fn can_prepend(&self) -> bool {
-        self.start().messages > u32::MAX.into()
+    /// Returns whether entries can be inserted before the first, where an older release may have left no offsets.
+    pub(super) fn can_prepend(&self, stored: &Stored) -> bool {
+        self.start().messages > u32::MAX.into() && stored.is_writable()
     }
 
     pub(super) fn start(&self) -> SpillOffset {

@@ -1,6 +1,6 @@
 //! A session's state, and the handling of its incoming messages.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::deferred::DeferredValues;
 use super::losses::{LossCounter, Losses};
+use super::own_messages::OwnMessages;
 use super::permissions::Permissions;
 use super::presence::Presence;
 use super::queue::{Pushed, Queue};
@@ -23,7 +24,9 @@ use super::spill::Spill;
 use super::start::{Held, StartId, Starts};
 use super::stored::Stored;
 use super::subscriptions::{Subscribed, Subscriptions};
+use super::transfers::Transfers;
 use super::types::{Promise, SessionInfo, Withdrawn};
+use super::unreleased::Unreleased;
 use crate::clock::unix_millis;
 use crate::delivery::{Delivery, Incoming, Place, SessionId, SessionName, Subscription};
 use crate::exchanges::{Exchange, Exchanges};
@@ -37,9 +40,6 @@ use crate::router::{Recipient, RetainedValues};
 use crate::session::replication::{Note, Replication, WireName};
 use crate::store::{Receipt, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
-
-/// Maximum number of a session's own messages that are tracked in transit for `no_local`.
-const OWN_MAX: usize = 1_024;
 
 pub struct Session {
     pub id: SessionId,
@@ -55,7 +55,8 @@ pub(super) struct SessionState {
     pub(super) permissions: Permissions,
     /// How its client last authenticated; `None` if this gateway does not know its user.
     pub(super) credential: Option<Credential>,
-    pub(super) charges: Charges,
+    /// Counts the session against its user's quota. Replicas are not charged.
+    pub(super) charge: Option<Charge>,
     pub(super) queue: Queue,
     pub(super) spill: Spill,
     pub(super) promise: Promise,
@@ -85,41 +86,28 @@ pub(super) struct SessionState {
     pub(super) has_started_clean: bool,
 }
 
-/// A session's charges against the quotas. Only the owner is charged, not the replicas.
-#[derive(Default)]
-pub(super) struct Charges {
-    pub(super) session: Option<Charge>,
-    pub(super) subscriptions: Option<Charge>,
-}
-
 /// Items that wait for the client or another gateway. Most sessions never have any.
 #[derive(Default)]
 pub(super) struct Pending {
-    /// Locked by each transfer from another gateway. Removing it cancels them.
-    pub(super) transfers: Option<Arc<tokio::sync::Mutex<()>>>,
-    /// The gateways whose spills precede this one's, until they have been fetched.
-    pub(super) fetching_from: Vec<NodeId>,
+    pub(super) transfers: Transfers,
     /// The first ADOPT directive whose adopted backlogs have all of the session's topics.
     pub(super) first_adoption: u64,
     /// Subscriptions that the policy ended, until the client is notified.
     pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
     /// Messages whose publishers wait for the client's acknowledgement, by delivery number.
     promised: BTreeMap<u64, Message>,
-    /// Packet identifiers of QoS 2 exchanges that another gateway left unfinished.
-    pub(super) to_release: Vec<u16>,
-    /// The session's own messages that `no_local` has to filter out.
-    own: VecDeque<(Name, Bytes)>,
+    pub(super) to_release: Unreleased,
+    own: OwnMessages,
 }
 
 impl Empty for Pending {
     const EMPTY: &'static Self = &Self {
-        transfers: None,
-        fetching_from: Vec::new(),
+        transfers: Transfers::NONE,
         first_adoption: 0,
         withdrawn: BTreeMap::new(),
         promised: BTreeMap::new(),
-        to_release: Vec::new(),
-        own: VecDeque::new(),
+        to_release: Unreleased::NONE,
+        own: OwnMessages::NONE,
     };
 }
 
@@ -140,7 +128,7 @@ impl Session {
             replica: None,
             permissions: Permissions::new(rights),
             credential: None,
-            charges: Charges::default(),
+            charge: None,
             queue,
             spill,
             promise: Promise::Queued,
@@ -168,8 +156,12 @@ impl Session {
     /// Queues a message that matches one of the session's subscriptions.
     pub fn push(&self, recipient: &Recipient, incoming: Incoming, message: &Message) {
         let mut state = self.state.lock();
-        if !state.pending.own.is_empty() && state.is_own(message, &incoming) && recipient.no_local {
-            return state.complete_message(&incoming.message);
+        if !state.pending.own.is_empty() {
+            let may_be_copy = incoming.message.position.is_some()
+                && message.publisher == state.replication.node().node_id();
+            if state.pending.own.take(&message.topic, &message.payload, may_be_copy) && recipient.no_local {
+                return state.complete_message(&incoming.message);
+            }
         }
         if state.permissions.may_read(&message.topic) {
             state.take(incoming, message);
@@ -210,7 +202,7 @@ impl Session {
             credential: state.credential,
             shortfall: state.queue.backlog().and_then(|backlog| backlog.shortfall().saved()),
             lost: state.losses.saved(),
-            fetching_from: state.pending.fetching_from.iter().map(NodeId::to_string).collect(),
+            fetching_from: state.pending.transfers.awaited().iter().map(NodeId::to_string).collect(),
             ..state.head()
         })
     }
@@ -284,10 +276,7 @@ impl Session {
     pub fn publishes(&self, topic: &Name, payload: &Bytes) {
         let mut state = self.state.lock();
         if state.subscriptions.excludes_own(topic) {
-            if state.pending.own.len() >= OWN_MAX {
-                state.pending.own.pop_front();
-            }
-            state.pending.own.push_back((topic.clone(), payload.clone()));
+            state.pending.own.push(topic, payload);
         }
     }
 }
@@ -708,23 +697,9 @@ impl SessionState {
         }
     }
 
-    /// Returns whether this session published `message`. Local publishers and subscribers share the payload buffer, so
-    /// its address identifies the message, unless it has passed through the outbox.
-    fn is_own(&mut self, message: &Message, incoming: &Incoming) -> bool {
-        let may_be_copy =
-            incoming.message.position.is_some() && message.publisher == self.replication.node().node_id();
-        let is_it = |(topic, payload): &(Name, Bytes)| {
-            (may_be_copy || payload.as_ptr() == message.payload.as_ptr())
-                && *topic == message.topic
-                && *payload == message.payload
-        };
-        let at = self.pending.own.iter().position(is_it);
-        at.is_some_and(|at| self.pending.own.remove(at).is_some())
-    }
-
     /// Completes a delivery. Returns whether it was in flight.
     pub(super) fn confirm(&mut self, number: u64) -> bool {
-        self.take_promised(number);
+        self.pending.allocated().and_then(|pending| pending.promised.remove(&number));
         let Some(delivery) = self.queue.acknowledge(number) else { return false };
         self.last_acknowledged = self.last_acknowledged.max(number);
         self.is_slow &= self.queue.len() > 0;
@@ -741,14 +716,12 @@ impl SessionState {
 
     /// Records that a delivery left the queue without reaching the client.
     pub(super) fn abandon(&mut self, delivery: &Delivery) {
-        if let Some(mut message) = self.take_promised(delivery.number) {
+        if let Some(mut message) =
+            self.pending.allocated().and_then(|pending| pending.promised.remove(&delivery.number))
+        {
             message.decline();
         }
         self.finish(delivery);
-    }
-
-    fn take_promised(&mut self, number: u64) -> Option<Message> {
-        self.pending.allocated()?.promised.remove(&number)
     }
 
     /// Removes a delivery that has left the queue from the disk and the replicas.
@@ -775,13 +748,14 @@ impl SessionState {
 
     /// Deletes the session from the disk and the replicas, declines the awaited messages and ends the connection.
     pub(super) fn give_up(&mut self) {
-        self.charges = Charges::default();
+        self.charge = None;
+        self.subscriptions.set_charge(None);
         self.stored.delete();
         if self.ownership.has_replicas() {
             self.replication.notify(|| Note::ended(&self.name, self.ownership.claim().epoch));
         }
         if let Some(pending) = self.pending.allocated() {
-            pending.transfers = None;
+            pending.transfers.cancel();
             std::mem::take(&mut pending.promised).into_values().for_each(|mut message| message.decline());
         }
         self.presence.displace();

@@ -17,6 +17,7 @@ use super::replication::{Numbered, Snapshot};
 use crate::delivery::{Delivery, Place, Subscription};
 use crate::message::Routed;
 use crate::protocol::Revision;
+use crate::quota::Charge;
 use crate::router::{Interest, group_key};
 use crate::store::SavedSubscription;
 
@@ -28,6 +29,8 @@ pub(super) struct Subscriptions {
     has_no_local: bool,
     /// Whether any subscription has had QoS 2.
     has_exactly_once: bool,
+    /// Their number, counted against the user's quota. Replicas are not charged.
+    charge: Option<Charge>,
 }
 
 pub(super) struct Subscribed {
@@ -115,7 +118,28 @@ impl Subscriptions {
         self.has_exactly_once |= subscribed.subscription.qos == QoS::ExactlyOnce;
         subscribed.provenance =
             self.get(&place).map_or(subscribed.provenance, |replaced| replaced.provenance);
-        self.by_place.insert(place, subscribed)
+        let replaced = self.by_place.insert(place, subscribed);
+        self.update_charge();
+        replaced
+    }
+
+    fn remove(&mut self, place: &Place) -> Option<Subscribed> {
+        self.by_place.remove(place).inspect(|_| self.update_charge())
+    }
+
+    pub(super) const fn charge(&self) -> Option<&Charge> {
+        self.charge.as_ref()
+    }
+
+    pub(super) fn set_charge(&mut self, charge: Option<Charge>) {
+        self.charge = charge;
+        self.update_charge();
+    }
+
+    fn update_charge(&self) {
+        if let Some(charge) = &self.charge {
+            charge.set(self.len() as u64);
+        }
     }
 
     pub(super) const fn has_exactly_once(&self) -> bool {
@@ -138,7 +162,7 @@ impl Subscriptions {
         self.by_place.get(&(pattern.clone(), None)).map(|subscribed| subscribed.subscription.clone())
     }
 
-    /// Returns whether the subscription at `place` is [unfinished](RetainedWanted::Unfinished).
+    /// Returns whether the subscription at `place` is [unfinished](SendRetained::Unfinished).
     pub(super) fn is_unfinished(&self, place: &Place) -> bool {
         self.by_place.get(place).is_some_and(|subscribed| subscribed.subscription.is_unfinished())
     }

@@ -9,19 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
-use macula::pubsub::Trie;
-use macula::pubsub::durable::Span;
+use macula_proto::Backoff;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep};
 
-use super::replica::Replica;
+use super::comparison::{Comparison, Difference, Duties};
 use super::replication::{Part, Snapshot};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
-use super::subscriptions::{Provenance, Subscriptions};
-use crate::delivery::{Delivery, SessionName};
-use crate::protocol::{Decision, Holdings, SessionBacklog, remove_covered};
+use crate::delivery::SessionName;
+use crate::protocol::Decision;
 
 /// Time allowed for a difference to shrink.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
@@ -32,8 +30,11 @@ const FORWARDING_TIME: Duration = Duration::from_secs(45);
 /// Delay before asking an owner again that has not answered, or is not ready.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Number of times that the delay doubles while offers or transfers have no effect.
-const DOUBLINGS_MAX: u32 = 7;
+/// Delay while offers or transfers have no effect.
+const BACKOFF: Backoff = Backoff::new(SETTLE_TIME, Duration::from_secs(256));
+
+/// Number of such attempts after which a replica gives up, unless it is a former owner or is retiring.
+const ATTEMPTS_MAX: u32 = 7;
 
 /// Time allowed for a gateway that has taken a session to become its owner.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,22 +57,6 @@ struct Synchronization {
     remaining: Option<Difference>,
     /// Number of offers and transfers since the replica's backlog last shrank, and its size at that time.
     attempts: (u32, u64),
-}
-
-#[derive(Clone, Default, PartialEq)]
-struct Difference {
-    /// The messages that only the owner has.
-    missing: Vec<Span>,
-    /// The messages that the replica has to forward.
-    surplus: Vec<Span>,
-    /// Whether the replica has subscriptions that the owner has never seen.
-    has_unseen: bool,
-}
-
-/// Selects the messages that a replica has to pass on if its owner lacks them. Others may predate their subscription.
-pub(super) struct Duties {
-    /// `None` if all messages are passed on.
-    subscriptions: Option<Trie<(), Provenance>>,
 }
 
 impl Sessions {
@@ -165,12 +150,16 @@ impl Synchronization {
         }
         let has_yielded = self.state()?.replica().has_yielded;
         self.state()?.follow_owner(&found);
-        let difference = self.session.inventoried().await?.difference(&found, self.remaining.as_ref());
+        let difference =
+            self.session.inventoried().await?.comparison().difference(&found, self.remaining.as_ref());
         let previous = self.remaining.replace(difference.clone()).unwrap_or_default();
 
         // Publishers that are cut off may have messages for a gateway that has yielded, even if that has none.
         let has_surplus = !difference.surplus.is_empty() || difference.has_unseen || has_yielded;
-        let may_overtake = self.begun.elapsed() < FORWARDING_TIME && self.state()?.may_overtake(&found);
+        // Publishers may still deliver to the owner what this replica has missed or dropped.
+        let has_missed = self.state()?.losses.missed > 0 && found.is_self_sufficient();
+        let may_overtake = self.begun.elapsed() < FORWARDING_TIME
+            && (has_missed || self.state()?.comparison().has_holes(&found));
         let must_offer = has_yielded
             || difference.has_unseen
             || (has_surplus && !may_overtake && difference.surplus == previous.surplus);
@@ -224,7 +213,7 @@ impl Synchronization {
         let attempts = if backlog < self.attempts.1 { 0 } else { self.attempts.0 };
         self.attempts = (attempts.saturating_add(1), backlog);
         self.remaining = None;
-        (must_succeed || attempts < DOUBLINGS_MAX).then(|| SETTLE_TIME * (1 << attempts.min(DOUBLINGS_MAX)))
+        (must_succeed || attempts < ATTEMPTS_MAX).then(|| BACKOFF.nth(attempts))
     }
 
     /// Records that the owner needs nothing from this copy, and deletes it if it is no longer wanted.
@@ -245,7 +234,7 @@ impl Synchronization {
             return Some(RETRY_DELAY);
         }
         state.ownership.set_partial(true);
-        if is_former_owner || (state.replica().is_retiring && !state.surplus().is_empty()) {
+        if is_former_owner || (state.replica().is_retiring && !state.comparison().surplus().is_empty()) {
             // Look for the session's current owner.
             state.ownership.reconsider();
             state.take_over();
@@ -272,15 +261,6 @@ impl SessionState {
         self.drop_unowed(owner);
     }
 
-    /// Returns whether this replica has missed or dropped messages that publishers may still deliver to the owner.
-    fn may_overtake(&self, owner: &Snapshot) -> bool {
-        let dropped = self.queue.backlog().map(SessionBacklog::shortfall).filter(|it| !it.is_empty());
-        (self.losses.missed > 0 && owner.is_self_sufficient())
-            || dropped.is_some_and(|it| {
-                it.unlisted() > 0 || it.missing(&owner.known_spans(&self.queue)).messages() > 0
-            })
-    }
-
     /// Deletes the messages that a replica need not forward, and that its owner has left out.
     pub(super) fn drop_unowed(&mut self, owner: &Snapshot) {
         if !owner.lists_all() {
@@ -299,68 +279,8 @@ impl SessionState {
         }
     }
 
-    /// Returns the spans of the messages that a replica has to forward, unless the owner has them.
-    fn surplus(&mut self) -> Vec<Span> {
+    fn comparison(&mut self) -> Comparison<'_> {
         self.stored.identify_queue(&mut self.queue);
-        let Some(backlog) = self.queue.backlog() else { return Vec::new() };
-        let duties = Duties::of(self.replica.as_deref(), &self.subscriptions);
-        let mut spans = Holdings::default();
-        let has_earlier = self.subscriptions.values().any(|it| it.provenance != Provenance::Owner);
-        if !self.spill.is_empty() && (has_earlier || duties.subscriptions.is_none()) {
-            spans = backlog.holdings([]);
-        }
-        let forwarded = self.queue.to_confirm().filter(|(delivery, _)| duties.must_forward(delivery));
-        spans.extend(forwarded.flat_map(|(delivery, _)| backlog.spans_of(&delivery.message)));
-        spans.iter().collect()
-    }
-
-    /// Returns the difference from the owner's copy, or what remains of an `earlier` one.
-    fn difference(&mut self, owner: &Snapshot, earlier: Option<&Difference>) -> Difference {
-        let mut difference = earlier.cloned().unwrap_or_else(|| Difference {
-            missing: owner.summary.iter().flat_map(|summary| summary.held.iter()).collect(),
-            surplus: self.surplus(),
-            has_unseen: false,
-        });
-        remove_covered(&mut difference.missing, &self.queue.accounted());
-        remove_covered(&mut difference.surplus, &owner.known_spans(&self.queue));
-        if owner.summary.is_none() {
-            difference.missing = owner.missing_without_summary(self.backlog(), self.queue.remember());
-        }
-        if let Some(revisions) = &owner.record.revisions {
-            let earlier = self.subscriptions.values().filter(|it| it.provenance != Provenance::Owner);
-            difference.has_unseen = earlier.filter_map(|it| it.revision).any(|it| !revisions.has_seen(it));
-        }
-        difference
-    }
-}
-
-impl Duties {
-    pub(super) fn must_forward(&self, delivery: &Delivery) -> bool {
-        match delivery.message.outbox_position() {
-            _ if self.subscriptions.is_none() => true,
-            Some(_) => self.provenance(delivery) == Some(Provenance::Earlier),
-            // No publisher keeps such a message for the owner.
-            None => !delivery.is_retained_value(),
-        }
-    }
-
-    /// Returns the provenance of the oldest subscription that matches a message.
-    fn provenance(&self, delivery: &Delivery) -> Option<Provenance> {
-        let mut oldest = None;
-        self.subscriptions
-            .as_ref()?
-            .matching(&delivery.message.topic, |(), it| oldest = oldest.max(Some(*it)));
-        oldest
-    }
-
-    pub(super) fn of(replica: Option<&Replica>, all: &Subscriptions) -> Self {
-        if replica.is_none_or(|replica| replica.is_former_owner) {
-            return Self { subscriptions: None };
-        }
-        let mut subscriptions = Trie::new();
-        for subscribed in all.values().filter(|it| it.subscription.group.is_none()) {
-            subscriptions.insert(&subscribed.subscription.pattern, (), subscribed.provenance);
-        }
-        Self { subscriptions: Some(subscriptions) }
+        Comparison::new(&self.queue, self.spill.messages(), &self.subscriptions, self.replica.as_deref())
     }
 }

@@ -13,8 +13,9 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::Promise;
 use super::replication::{NamedClaim, Note, Snapshot, WireName};
 use super::sessions::Sessions;
-use super::state::{Charges, Session, SessionState};
+use super::state::{Session, SessionState};
 use super::subscriptions::Changes;
+use super::unreleased::unreleased;
 use crate::delivery::SessionName;
 use crate::protocol::{Claim, Decision, Duty, Shortfall};
 
@@ -165,7 +166,7 @@ impl Sessions {
         holders
             .retain(|holder| changes.are_new || !(is_at_home || (is_complete && Some(*holder) == followed)));
         match has_spill {
-            true => state.pending.fetching_from.extend(&holders),
+            true => state.pending.transfers.await_spills(&holders),
             false => state.resume_spill(),
         }
         if let Some(will) = &mut state.will {
@@ -364,6 +365,15 @@ impl Sessions {
         state.changed();
         state.replicate_numbers();
     }
+
+    /// Handles a former owner's report of its unfinished exchanges.
+    pub(super) fn on_unreleased(&self, name: &SessionName, packets: Vec<u16>) {
+        if let Some(session) = self.known(name) {
+            let mut state = session.state.lock();
+            state.pending.to_release.extend(packets);
+            state.presence.wake();
+        }
+    }
 }
 
 /// Leaves a replica's shared subscriptions, which only the owner joins.
@@ -386,7 +396,8 @@ impl SessionState {
     /// Carries out [`Decision::Follow`], given the gateway's standing before it.
     pub(super) fn become_replica(&mut self, before: Standing) {
         self.disconnect();
-        self.charges = Charges::default();
+        self.charge = None;
+        self.subscriptions.set_charge(None);
         self.will = None;
         self.stored.is_will_under_way = false;
         self.timer = None;
@@ -406,5 +417,15 @@ impl SessionState {
         replica.is_former_owner |= before != Standing::Replica;
         replica.has_yielded |= before == Standing::Home;
         self.changed();
+    }
+
+    /// Returns the identifiers of the QoS 2 exchanges that may have begun with the client, unknown to the gateway `successor`.
+    pub(super) fn unreleased(&self, successor: NodeId) -> Vec<u16> {
+        let claim = self.ownership.claim();
+        let has_stood_in = claim.inherited_from.is_some() && claim.home == Some(successor);
+        if self.ownership.is_copy() || has_stood_in {
+            return Vec::new();
+        }
+        unreleased(self.queue.to_confirm().map(|(delivery, _)| delivery))
     }
 }

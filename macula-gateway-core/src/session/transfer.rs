@@ -18,15 +18,15 @@ use macula::NodeId;
 use macula::pubsub::Trie;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
-use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use super::comparison::Duties;
 use super::queue::Pushed;
 use super::replication::{Part, Snapshot, Summary};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use super::subscriptions::Changes;
-use super::synchronize::Duties;
+use super::transfers::Turn;
 use crate::bugs::SessionBug;
 use crate::delivery::{Delivery, Incoming, SessionName};
 use crate::protocol::{Holdings, Shortfall, merged, remove_covered};
@@ -48,8 +48,7 @@ struct Transfer<'a> {
     holder: NodeId,
     /// Whether the holder has offered the messages, which it may have queued without knowing the current subscriptions.
     is_offer: bool,
-    /// See [`Pending::transfers`](super::state::Pending::transfers).
-    turn: Arc<Mutex<()>>,
+    turn: Turn,
     /// The spans under which the holder lists its messages.
     listed: Holdings,
     /// Keys of the holder's messages, newest first.
@@ -108,7 +107,7 @@ impl Sessions {
         holder: NodeId,
         is_offer: bool,
     ) -> Option<Shortfall> {
-        let turn = session.state.lock().pending.transfers.get_or_insert_default().clone();
+        let turn = session.state.lock().pending.transfers.turn();
         let _guard = turn.clone().lock_owned().await;
         let mut transfer = Transfer {
             sessions: self,
@@ -193,8 +192,8 @@ impl<'a> Transfer<'a> {
             if !state.spill.is_empty() && !state.stored.is_writable() {
                 return None;
             }
-            if (first.spilled == 0 && state.spill.is_empty()) || !state.can_prepend() {
-                state.merge_queue(&first, &self.listed);
+            if (first.spilled == 0 && state.spill.is_empty()) || !state.spill.can_prepend(&state.stored) {
+                self.merge_queue(&mut state, &first);
                 return (first.spilled == 0).then_some(());
             }
             state.spill.pause();
@@ -237,7 +236,7 @@ impl<'a> Transfer<'a> {
         for saved in messages {
             let message = saved.delivery.message.clone();
             self.keys.push(message.key());
-            if !state.accept(&saved, &self.listed) || SessionBug::SkipSpill.is_planted() {
+            if !self.accept(&mut state, &saved) || SessionBug::SkipSpill.is_planted() {
                 continue;
             }
             let transferred = front.map(|front| front.bytes.saturating_sub(state.spill.start().bytes));
@@ -272,7 +271,7 @@ impl<'a> Transfer<'a> {
         for _ in 0..ATTEMPTS_MAX {
             match self.sessions.replication().fetch(self.holder, &self.session.name, part).await {
                 Ok(Some(found)) if self.is_offer => {
-                    self.state()?.complete_unsubscribed(&found.queue);
+                    Self::complete_unsubscribed(&mut *self.state()?, &found.queue);
                     return Some(found);
                 }
                 Ok(mut found) => {
@@ -288,66 +287,66 @@ impl<'a> Transfer<'a> {
     /// Returns the session's state, unless the transfer has been cancelled.
     fn state(&self) -> Option<MutexGuard<'a, SessionState>> {
         let state = self.session.state.lock();
-        state.pending.transfers.as_ref().is_some_and(|turn| Arc::ptr_eq(turn, &self.turn)).then_some(state)
+        state.pending.transfers.is_valid(&self.turn).then_some(state)
+    }
+
+    /// Records a message from another gateway, and returns whether the caller has to store it.
+    fn accept(
+        &self,
+        state: &mut SessionState,
+        SavedDelivery { delivery, is_received }: &SavedDelivery,
+    ) -> bool {
+        let is_lacking = state.queue.remember().lacks(&delivery.message);
+        state.queue.remember().received(&delivery.message, &self.listed);
+        // A replica needs the message to finish the exchange.
+        if is_lacking && *is_received && !state.ownership.is_copy() {
+            state.complete_message(&delivery.message);
+            return false;
+        }
+        state.skip_duplicate(&delivery.message);
+        is_lacking
+    }
+
+    /// Merges another gateway's queue with the unsent deliveries.
+    fn merge_queue(&self, state: &mut SessionState, holder: &Snapshot) {
+        let lacking = holder.queue.iter().filter(|saved| self.accept(state, saved));
+        let lacking: Vec<Delivery> = lacking.map(|saved| saved.delivery.clone()).collect();
+        if !lacking.is_empty() {
+            state.requeue(lacking, &holder.keys());
+        }
+    }
+
+    /// Completes the offered messages for subscriptions that the client has ended (MQTT 5, section 3.10.4).
+    fn complete_unsubscribed(state: &mut SessionState, offered: &[SavedDelivery]) {
+        if !state.revisions.has_unsubscribed() || !state.ownership.is_owner() {
+            return;
+        }
+        let mut patterns = Trie::new();
+        for (pattern, _) in state.subscriptions.keys() {
+            patterns.insert(pattern, (), ());
+        }
+        for message in offered.iter().map(|saved| &saved.delivery.message) {
+            let mut is_wanted = message.mesh_group().is_some();
+            patterns.matching(&message.topic, |(), ()| is_wanted = true);
+            if !is_wanted && state.queue.remember().lacks(message) {
+                state.complete_message(message);
+            }
+        }
     }
 }
 
 impl SessionState {
     /// Returns whether a transfer to this gateway is in progress.
     pub(super) fn is_receiving(&self) -> bool {
-        self.spill.is_paused() || self.pending.transfers.as_ref().is_some_and(|turn| turn.try_lock().is_err())
+        self.spill.is_paused() || self.pending.transfers.is_running()
     }
 
     /// Resumes the spill after the transfers of a handover. A node that is stopping leaves them to its next run.
     pub(super) fn end_fetching(&mut self, holders: &[NodeId]) {
         if !self.replication.node().closed().is_cancelled() {
-            self.pending.fetching_from.retain(|id| !holders.contains(id));
+            self.pending.transfers.spills_fetched(holders);
             self.stored.changed();
             self.resume_spill();
-        }
-    }
-
-    /// Completes the offered messages for subscriptions that the client has ended (MQTT 5, section 3.10.4).
-    fn complete_unsubscribed(&mut self, offered: &[SavedDelivery]) {
-        if !self.revisions.has_unsubscribed() || !self.ownership.is_owner() {
-            return;
-        }
-        let mut patterns = Trie::new();
-        for (pattern, _) in self.subscriptions.keys() {
-            patterns.insert(pattern, (), ());
-        }
-        for message in offered.iter().map(|saved| &saved.delivery.message) {
-            let mut is_wanted = message.mesh_group().is_some();
-            patterns.matching(&message.topic, |(), ()| is_wanted = true);
-            if !is_wanted && self.queue.remember().lacks(message) {
-                self.complete_message(message);
-            }
-        }
-    }
-
-    fn can_prepend(&self) -> bool {
-        self.spill.can_prepend() && self.stored.is_writable()
-    }
-
-    /// Records a message from another gateway, and returns whether the caller has to store it.
-    fn accept(&mut self, SavedDelivery { delivery, is_received }: &SavedDelivery, listed: &Holdings) -> bool {
-        let is_lacking = self.queue.remember().lacks(&delivery.message);
-        self.queue.remember().received(&delivery.message, listed);
-        // A replica needs the message to finish the exchange.
-        if is_lacking && *is_received && !self.ownership.is_copy() {
-            self.complete_message(&delivery.message);
-            return false;
-        }
-        self.skip_duplicate(&delivery.message);
-        is_lacking
-    }
-
-    /// Merges another gateway's queue with the unsent deliveries.
-    fn merge_queue(&mut self, holder: &Snapshot, listed: &Holdings) {
-        let lacking = holder.queue.iter().filter(|saved| self.accept(saved, listed));
-        let lacking: Vec<Delivery> = lacking.map(|saved| saved.delivery.clone()).collect();
-        if !lacking.is_empty() {
-            self.requeue(lacking, &holder.keys());
         }
     }
 
@@ -376,7 +375,7 @@ impl SessionState {
 
     /// Moves the unsent deliveries to the paused spill, except those with which another gateway's `queue` begins.
     pub(super) fn spill_queue_after(&mut self, queue: &[SavedDelivery]) {
-        if !self.can_prepend() {
+        if !self.spill.can_prepend(&self.stored) {
             return;
         }
         let common =

@@ -4,49 +4,31 @@
 //! such an exchange unfinished on one side of a partition, its next gateway does not know the identifier. That
 //! gateway therefore continues with distant identifiers, and releases the old ones once it learns of them.
 
-use macula::NodeId;
 use macula_mqtt::QoS;
 
-use super::sessions::Sessions;
-use super::state::SessionState;
-use crate::delivery::{Delivery, SessionName, packet_of};
+use super::queue::Queue;
+use crate::delivery::{Delivery, packet_of};
 
 /// Maximum number of identifiers that are passed on. A client has few exchanges open at a time.
 const UNRELEASED_MAX: usize = 1_024;
 
-impl Sessions {
-    /// Handles a former owner's report of its unfinished exchanges.
-    pub(super) fn on_unreleased(&self, name: &SessionName, packets: Vec<u16>) {
-        if let Some(session) = self.known(name) {
-            session.state.lock().release_later(packets);
-        }
-    }
-}
+/// The identifiers of the exchanges that another gateway has left unfinished, each of which needs a PUBREL.
+#[derive(Default)]
+pub(super) struct Unreleased(Vec<u16>);
 
-impl SessionState {
-    /// Returns the identifiers of the QoS 2 exchanges that may have begun with the client, unknown to the gateway `successor`.
-    pub(super) fn unreleased(&self, successor: NodeId) -> Vec<u16> {
-        let claim = self.ownership.claim();
-        let has_stood_in = claim.inherited_from.is_some() && claim.home == Some(successor);
-        if self.ownership.is_copy() || has_stood_in {
-            return Vec::new();
-        }
-        unreleased(self.queue.to_confirm().map(|(delivery, _)| delivery))
+impl Unreleased {
+    pub(super) const NONE: Self = Self(Vec::new());
+
+    pub(super) fn extend(&mut self, packets: Vec<u16>) {
+        let room = UNRELEASED_MAX - self.0.len();
+        self.0.extend(packets.into_iter().filter(|packet| *packet != 0).take(room));
     }
 
-    /// Schedules a PUBREL for each identifier.
-    pub(super) fn release_later(&mut self, packets: Vec<u16>) {
-        let room = UNRELEASED_MAX.saturating_sub(self.pending.to_release.len());
-        self.pending.to_release.extend(packets.into_iter().filter(|packet| *packet != 0).take(room));
-        self.presence.wake();
-    }
-
-    /// Returns the identifiers to release now, except those that belong to this gateway's own exchanges.
-    pub(super) fn take_to_release(&mut self) -> Vec<u16> {
-        let Some(pending) = self.pending.allocated() else { return Vec::new() };
-        let mut packets = std::mem::take(&mut pending.to_release);
+    /// Removes all identifiers, and returns those that no exchange of this gateway's `queue` uses.
+    pub(super) fn take(&mut self, queue: &Queue) -> Vec<u16> {
+        let mut packets = std::mem::take(&mut self.0);
         if !packets.is_empty() {
-            let in_use = self.queue.packets_in_use();
+            let in_use = queue.packets_in_use();
             packets.retain(|packet| !in_use.contains(packet));
         }
         packets

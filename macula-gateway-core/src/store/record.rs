@@ -8,7 +8,7 @@ use macula::pubsub::{Pattern, Payload, Turn};
 use macula_mqtt::QoS;
 use serde::{Deserialize, Serialize};
 
-use crate::delivery::{RetainedWanted, SessionName, Subscription};
+use crate::delivery::{SendRetained, SessionName, Subscription};
 use crate::exchanges::Ends;
 use crate::protocol::{Claim, Epoch, LostMessages, Revision, Revisions, Shortfall};
 use crate::publish::{Outgoing, Will};
@@ -112,7 +112,7 @@ pub struct SavedSubscription {
     keeps_retain_flag: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     identifier: Option<u32>,
-    /// See [`RetainedWanted::Unfinished`].
+    /// See [`SendRetained::Unfinished`].
     #[serde(default, skip_serializing_if = "is_false")]
     is_unfinished: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -209,7 +209,7 @@ impl SavedSubscription {
             qos: QoS::of_number(self.qos)?,
             raises_qos: self.raises_qos,
             no_local: self.no_local,
-            retained: if self.is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No },
+            retained: if self.is_unfinished { SendRetained::Unfinished } else { SendRetained::Never },
             keeps_retain_flag: self.keeps_retain_flag,
             identifier: self.identifier,
         })

@@ -11,7 +11,7 @@ use std::time::Duration;
 use data_encoding::BASE64URL_NOPAD;
 use macula::config::GatewaySection;
 use macula_gateway_core::client::Client;
-use macula_gateway_core::delivery::RetainedWanted;
+use macula_gateway_core::delivery::SendRetained;
 use macula_gateway_core::session::{Attached, Promise};
 use macula_http::answer::{Events, LineSender, stream};
 use macula_http::input::Input;
@@ -106,7 +106,7 @@ pub(super) async fn subscribe(
     let position =
         last.filter(|_| is_resumed).unwrap_or(Position { token, fingerprint, number: 0, dropped: 0 });
 
-    let retained = if options.retained { RetainedWanted::IfNew } else { RetainedWanted::No };
+    let retained = if options.retained { SendRetained::IfNew } else { SendRetained::Never };
     for text in std::iter::once(first).chain(options.also.iter().map(String::as_str)) {
         let wanted = session::subscription(text, None, retained)?;
         attached.adopt_spelling(request.hub.node.operator().spelling_for(text));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
 use macula_gateway_core::client::Client;
-use macula_gateway_core::delivery::{Delivery, RetainedWanted, SessionName, Subscription};
+use macula_gateway_core::delivery::{Delivery, SendRetained, SessionName, Subscription};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::session::{Attached, Promise, SessionOptions};
 use macula_http::{ErrorCode, Failure};
@@ -84,7 +84,7 @@ impl SingleSubscription {
         group: Option<String>,
         retained: bool,
     ) -> Result<Self, Failure> {
-        let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
+        let retained = if retained { SendRetained::Always } else { SendRetained::Never };
         let wanted = subscription(pattern, group, retained)?;
         let session = resume(hub, client, None, Promise::Queued, u16::MAX).await?.attached;
         session.expire_after(Duration::ZERO);
@@ -116,9 +116,9 @@ impl SingleSubscription {
 pub(super) fn subscription(
     pattern: &str,
     group: Option<String>,
-    retained: RetainedWanted,
+    retained: SendRetained,
 ) -> Result<Subscription, Failure> {
-    if group.is_some() && retained != RetainedWanted::No {
+    if group.is_some() && retained != SendRetained::Never {
         return Err(macula::Error::Subscribe(macula::pubsub::SubscribeError::RetainedInGroup).into());
     }
     Ok(Subscription {

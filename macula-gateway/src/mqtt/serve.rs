@@ -16,7 +16,7 @@ use macula::pubsub::{MESSAGE_ID, Turn};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::client::throttle::Throttle;
 use macula_gateway_core::clock;
-use macula_gateway_core::delivery::{Delivery, RetainedWanted, Subscription};
+use macula_gateway_core::delivery::{Delivery, SendRetained, Subscription};
 use macula_gateway_core::error::is_forbidden;
 use macula_gateway_core::exchanges::{Begun, Exchange};
 use macula_gateway_core::hash::hash;
@@ -472,9 +472,9 @@ impl ClientConnection {
     /// Returns whether a subscription that is about to be made begins with retained values.
     fn wants_retained(&self, wanted: &Subscription) -> bool {
         match wanted.retained {
-            RetainedWanted::No | RetainedWanted::Unfinished => false,
-            RetainedWanted::Always => true,
-            RetainedWanted::IfNew => {
+            SendRetained::Never | SendRetained::Unfinished => false,
+            SendRetained::Always => true,
+            SendRetained::IfNew => {
                 self.attached.subscriptions(|known| known.place() == wanted.place()).is_empty()
             }
         }

@@ -7,7 +7,7 @@ use macula::Name;
 use macula::pubsub::{DeferredValue, Pattern};
 use macula_proto::erase::boxed;
 
-use crate::delivery::{RetainedWanted, Subscription};
+use crate::delivery::{SendRetained, Subscription};
 use crate::message::Routed;
 use crate::router::RetainedValues;
 use crate::session::lookups::Lookups;
@@ -35,13 +35,13 @@ impl SessionState {
         }
     }
 
-    /// Persists and replicates whether the subscription to `pattern` is [unfinished](RetainedWanted::Unfinished).
+    /// Persists and replicates whether the subscription to `pattern` is [unfinished](SendRetained::Unfinished).
     pub(in crate::session) fn set_unfinished(&mut self, pattern: &Pattern, is_unfinished: bool) {
         let Some(subscribed) = self.subscriptions.get_mut(&(pattern.clone(), None)) else { return };
         if subscribed.subscription.is_unfinished() == is_unfinished {
             return;
         }
-        let retained = if is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No };
+        let retained = if is_unfinished { SendRetained::Unfinished } else { SendRetained::Never };
         let subscription =
             Arc::new(Subscription { retained, ..Subscription::clone(&subscribed.subscription) });
         subscribed.subscription = subscription.clone();

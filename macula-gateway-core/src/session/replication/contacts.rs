@@ -15,8 +15,7 @@ use macula::network::{MemberNetwork, Reachability};
 use macula::{Node, NodeId};
 use tokio::time::Instant;
 
-/// The first release whose gateways keep and use registries.
-const REGISTRIES_SINCE: (u32, u32) = (0, 3);
+use crate::legacy::REGISTRIES_SINCE;
 
 /// How long a distant gateway stays related.
 const RELATED_FOR: Duration = Duration::from_secs(600);

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::lazy_box::Empty as _;
 use crate::legacy::{self, LegacyShortfall};
-use crate::protocol::{Completed, Holdings, LostMessages, SessionBacklog, Shortfall};
+use crate::protocol::{Completed, Holdings, LostMessages, Shortfall};
 use crate::session::queue::Queue;
 use crate::store::{
     SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
@@ -106,14 +105,6 @@ impl Snapshot {
     /// See [`Summary::is_stored`].
     pub(crate) fn is_stored(&self) -> bool {
         self.summary.as_ref().is_none_or(|summary| summary.is_stored)
-    }
-
-    /// Estimates what a replica with this many `messages` lacks, as one span whose length is their number.
-    pub(crate) fn missing_without_summary(&self, messages: u64, backlog: &SessionBacklog) -> Vec<Span> {
-        let queued = self.queue.iter().filter(|saved| backlog.lacks(&saved.delivery.message)).count() as u64;
-        let total = self.spilled.saturating_add(self.queue.len() as u64);
-        let last = if self.spilled > 0 { queued.max(total.saturating_sub(messages)) } else { queued };
-        Vec::from_iter((last > 0).then_some(Span { source: 0, first: 1, last }))
     }
 
     /// Encodes the other fields as JSON, followed by the number, entry and message of each delivery. Every part is

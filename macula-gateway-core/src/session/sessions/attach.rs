@@ -28,7 +28,7 @@ impl Sessions {
         let charge = is_persistent.then(|| self.charge_session(client, &name)).transpose()?;
         let (attached, resumed) = self.attach_with(client.rights(), name, options).await;
         let mut state = attached.session.state.lock();
-        state.charges.session = charge;
+        state.charge = charge;
         state.set_credential(Some(client.proof.credential()));
         drop(state);
         Ok((attached, resumed))
@@ -37,7 +37,7 @@ impl Sessions {
     /// Charges a persistent session to the quota. A session that is already charged can always be resumed or replaced.
     fn charge_session(&self, client: &Client, name: &SessionName) -> Result<Charge, AttachError> {
         let account = self.host().quotas().sessions.address(client.user(), client.from);
-        if self.known(name).is_some_and(|session| session.state.lock().charges.session.is_some()) {
+        if self.known(name).is_some_and(|session| session.state.lock().charge.is_some()) {
             return Ok(account.charge(1));
         }
         account.try_charge(1).map_err(AttachError::Full)
@@ -77,7 +77,7 @@ impl Sessions {
         state.permissions.replace(rights.clone());
         // Force a policy check, since subscriptions and messages may have come from a gateway with a different policy.
         let subscriptions = self.host().quotas().subscriptions.user(rights.user());
-        state.charges.subscriptions = Some(subscriptions.charge(state.subscriptions.len() as u64));
+        state.subscriptions.set_charge(Some(subscriptions.charge(0)));
         state.expires_after = self.host().allowed_expiry(options.expires_after);
         state.promise = options.promise;
         state.will = options.will.map(|will| Box::new(will.named()));

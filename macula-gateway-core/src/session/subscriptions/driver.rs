@@ -28,26 +28,17 @@ impl SessionState {
         if let Some(pending) = self.pending.allocated() {
             pending.withdrawn.remove(&place);
         }
-        let replaced = self.subscriptions.insert(place, subscribed);
-        self.count_subscriptions();
-        replaced
+        self.subscriptions.insert(place, subscribed)
     }
 
     /// Removes a subscription from memory and from disk.
     pub(in crate::session) fn unsubscribe(&mut self, place: &Place) -> Option<Subscribed> {
-        let removed = self.subscriptions.by_place.remove(place)?;
+        let removed = self.subscriptions.remove(place)?;
         self.update_series(&removed.subscription, false);
         if let Some(writer) = &self.stored.writer {
             writer.unsubscribed(place);
         }
-        self.count_subscriptions();
         Some(removed)
-    }
-
-    fn count_subscriptions(&self) {
-        if let Some(charge) = &self.charges.subscriptions {
-            charge.set(self.subscriptions.len() as u64);
-        }
     }
 
     /// Notifies the replicas that a subscription was added or removed.
@@ -190,7 +181,7 @@ impl SessionState {
             return;
         }
         let provenance = self.subscriptions.get(&place).map_or(provenance, |known| known.provenance);
-        let interest = match self.subscriptions.by_place.remove(&place) {
+        let interest = match self.subscriptions.remove(&place) {
             Some(Subscribed { interest: Some(interest @ Interest::Plain { .. }), .. }) => Some(interest),
             known => {
                 changes.gone.extend(known);

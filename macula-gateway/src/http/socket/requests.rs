@@ -8,7 +8,7 @@ use std::task::Poll;
 use futures_util::future::BoxFuture;
 use macula::HandlerError;
 use macula_gateway_core::client::Client;
-use macula_gateway_core::delivery::{RetainedWanted, Subscription};
+use macula_gateway_core::delivery::{SendRetained, Subscription};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::offers::IncomingCall;
 use macula_gateway_core::session::Attached;
@@ -259,7 +259,7 @@ impl Requests {
     async fn subscribe(&mut self, command: Command<'_>) -> Result<(), Failure> {
         let id = command.required_id()?;
         let Subscribe { pattern: text, group, retained } = command.rest()?;
-        let retained = if retained { RetainedWanted::Always } else { RetainedWanted::No };
+        let retained = if retained { SendRetained::Always } else { SendRetained::Never };
         let wanted = Subscription { identifier: Some(id), ..subscription(&text, group, retained)? };
         self.session.adopt_spelling(self.hub.node.operator().spelling_for(&text));
         let session = self.session.clone();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use macula::Name;
 use macula::pubsub::Pattern;
-use macula_gateway_core::delivery::{RetainedWanted, Subscription};
+use macula_gateway_core::delivery::{SendRetained, Subscription};
 use macula_mqtt::QoS;
 use macula_mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, SubscriptionRequest, Version};
 use macula_mqtt::topics::{self, TopicError};
@@ -74,10 +74,10 @@ impl Machine {
             )));
         }
         let retained = match request.retained {
-            _ if group.is_some() => RetainedWanted::No,
-            RetainHandling::Always => RetainedWanted::Always,
-            RetainHandling::IfNew => RetainedWanted::IfNew,
-            RetainHandling::Never => RetainedWanted::No,
+            _ if group.is_some() => SendRetained::Never,
+            RetainHandling::Always => SendRetained::Always,
+            RetainHandling::IfNew => SendRetained::IfNew,
+            RetainHandling::Never => SendRetained::Never,
         };
         let wanted = Subscription {
             pattern,
