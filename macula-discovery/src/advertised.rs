@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use macula_proto::erase::boxed;
-use macula_proto::{Events, report};
+use macula_proto::{Backoff, Events, report};
 use macula_transport::{find_ticket, is_global};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -188,7 +188,7 @@ impl Advertiser {
                 biased;
                 () = self.changed.notified() => RETRY_MIN,
                 is_complete = round, if !is_idle => {
-                    if is_complete { RETRY_MIN } else { (retry * 2).min(REFRESH_INTERVAL) }
+                    if is_complete { RETRY_MIN } else { Backoff::new(RETRY_MIN, REFRESH_INTERVAL).after(retry) }
                 }
             };
         }

@@ -100,7 +100,7 @@ impl SyncSchedule {
         self.next = now + self.pause.mul_f64(rng.random_range(0.75..1.25));
         let is_catching_up = self.pause < self.config.sync_interval;
         let is_first = self.pause <= self.config.protocol_period;
-        self.pause = (self.pause * 2).min(self.pause_max(topology.roster()));
+        self.pause = Backoff::new(Duration::ZERO, self.pause_max(topology.roster())).after(self.pause);
         self.version = topology.roster().version();
         let mut neighbours = topology.overlay().neighbours().to_vec();
         neighbours.retain(|id| is_catching_up || !topology.is_hub(id));

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use macula_proto::{NodeId, Realm};
+use macula_proto::{Backoff, NodeId, Realm};
 use macula_transport::Transport;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -21,9 +21,8 @@ use crate::placement::COPIES_MIN;
 /// Maximum number of blobs that are transferred at once.
 const TRANSFERS_MAX: usize = 4;
 
-/// Delay before a failed transfer is retried. It doubles with each failure, up to `DOUBLINGS_MAX` times.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-const DOUBLINGS_MAX: u32 = 5;
+/// Delay before a failed transfer is retried.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 
 /// Number of failed attempts after which a blob counts as under-replicated.
 const FAILURES_TOLERATED: u32 = 3;
@@ -40,8 +39,7 @@ struct BlobProgress {
 
 impl BlobProgress {
     fn note_attempt(&mut self, is_ok: bool) {
-        self.retry_at =
-            (!is_ok).then(|| Instant::now() + RETRY_DELAY * 2_u32.pow(self.failures.min(DOUBLINGS_MAX)));
+        self.retry_at = (!is_ok).then(|| Instant::now() + RETRY.nth(self.failures));
         self.failures = if is_ok { 0 } else { self.failures.saturating_add(1) };
     }
 }

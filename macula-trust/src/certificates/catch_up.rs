@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use macula_proto::{Contact, Timestamp};
+use macula_proto::{Backoff, Contact, Timestamp};
 use tokio::task::JoinSet;
 
 use super::CertificateManager;
@@ -86,8 +86,8 @@ impl CatchUpPlan {
     fn on_request(&mut self, now: Timestamp, was_futile: bool) {
         self.last_request = Some(now);
         self.has_hint = false;
-        self.hint_interval =
-            if was_futile { (self.hint_interval * 2).min(ALONE_INTERVAL) } else { HINT_INTERVAL };
+        let backoff = Backoff::new(HINT_INTERVAL, ALONE_INTERVAL);
+        self.hint_interval = if was_futile { backoff.after(self.hint_interval) } else { backoff.min };
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use macula_proto::{NodeId, Timestamp};
+use macula_proto::{Backoff, NodeId, Timestamp};
 use macula_transport::Transport;
 
 use crate::LogStore;
@@ -48,7 +48,7 @@ impl Refresh {
                 return;
             }
         }
-        self.interval = (self.interval * 2).min(REFRESH_INTERVAL_MAX);
+        self.interval = Backoff::new(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX).after(self.interval);
     }
 }
 
