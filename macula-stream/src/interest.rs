@@ -22,7 +22,7 @@ mod reconcile;
 pub(crate) mod registry;
 mod table;
 
-pub(crate) use self::adoption::adoption_sums;
+pub(crate) use self::adoption::adoption_versions;
 #[cfg(feature = "testing")]
 pub(crate) use self::announcement::Amendment;
 pub(crate) use self::announcement::Announcement;

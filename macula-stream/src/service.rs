@@ -23,7 +23,7 @@ use crate::boundary::Boundary;
 use crate::clock::MessageClock;
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
-use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_sums};
+use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_versions};
 use crate::live_copies::LiveCopies;
 use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
@@ -74,8 +74,8 @@ pub(crate) struct Shared {
     pub(crate) liveness: Arc<dyn Liveness>,
     /// Must be locked before the ledger.
     pub(crate) table: Mutex<Table>,
-    /// The [`adoption_sums`] of the directives that have been applied.
-    pub(crate) adoption_sums: watch::Sender<BTreeMap<u64, u64>>,
+    /// The [`adoption_versions`] of the directives that have been applied.
+    pub(crate) adoption_versions: watch::Sender<BTreeMap<u64, u64>>,
     pub(crate) store: Arc<Store>,
     pub(crate) matcher: Matcher,
     /// Index of the last message that this node has queued for its own proxy. Changed while the ledger is locked.
@@ -138,7 +138,7 @@ impl<T: Transport> Durable<T> {
             authorizer: Authorizer::new(transport.local().id, gate.clone()),
             gate,
             liveness,
-            adoption_sums: watch::Sender::new(adoption_sums(&table)),
+            adoption_versions: watch::Sender::new(adoption_versions(&table)),
             table: Mutex::new(table),
             store,
             matcher: Matcher::new(Boundary(config.scope)),

@@ -86,8 +86,7 @@ pub struct GoAway {
 }
 /// A liveness probe, sent as a datagram. QUIC's acknowledgement is the only response.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Ping {
-}
+pub struct Ping {}
 /// One SWIM datagram: the header of the frame kinds SWIM_PING, SWIM_ACK, SWIM_PING_REQ, SWIM_NACK and
 /// SWIM_GOSSIP. The whole frame has at most 1150 bytes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -707,8 +706,7 @@ pub struct RetainedIndex {
 
 /// CALLS. Opens a stream of numbered calls.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Calls {
-}
+pub struct Calls {}
 /// NUMBERED_CALL. The frame's payload is the request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NumberedCall {
@@ -780,8 +778,7 @@ pub struct Call {
 }
 /// CALL_PART. The frame's payload is one part of the request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CallPart {
-}
+pub struct CallPart {}
 /// RESULT. The frame's payload is the handler's answer, or one part of its progress.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CallResult {
@@ -974,7 +971,7 @@ pub struct SiteAsk {
 /// SITE_TOLD
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SiteTold {
-    /// the responder's policy forbids the query; all other fields are empty
+    /// the responder's policy or `admin.remote` forbids the query; all other fields are empty
     #[prost(bool, tag = "1")]
     pub is_refused: bool,
     /// 0: healthy, 1: degraded, 2: unhealthy
@@ -1533,8 +1530,7 @@ pub struct LogAppended {
     pub repeated: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ObjectDone {
-}
+pub struct ObjectDone {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectRefusal {
     #[prost(uint32, tag = "1")]
@@ -2851,8 +2847,7 @@ pub struct PathDialBack {
 }
 /// PATH_RESERVE: asks a relay to keep this connection open while it is idle. Answered by a PathAnswer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PathReserve {
-}
+pub struct PathReserve {}
 /// PATH_PUNCH: starts hole punching, on a relayed or tunnelled connection. The response is also a PathPunch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PathPunch {
@@ -2994,7 +2989,7 @@ pub struct DurableGroup {
 /// The payload of DURABLE_ANNOUNCE, whose header is empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableAnnouncement {
-    /// an encoded `Signed` of at most 256 KiB
+    /// an encoded `Signed` of at most 1,000 KiB
     #[prost(bytes = "bytes", tag = "1")]
     pub signed: ::prost::bytes::Bytes,
     /// how long the sender has seen the list's node absent
@@ -3037,7 +3032,7 @@ pub struct DurableOpen {
     #[prost(uint64, tag = "5")]
     pub adoption: u64,
 }
-/// DURABLE_BATCH. A batch is a sequence of length-delimited DurableEntry messages, of at most 2 MiB.
+/// DURABLE_BATCH. A batch is a sequence of length-delimited DurableEntry messages, of at most 17 MiB.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableBatch {
     /// the batch is compressed as in RFC 1951

@@ -165,10 +165,10 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Builds an acknowledgement. `reported` is the sum of adoptions that this stream has last reported.
+    /// Builds an acknowledgement. `reported` is the adoption version that this stream has last reported.
     fn stored(&self, batches: u64, reported: &mut u64) -> Result<Frame, SessionError> {
-        let sum = self.adoption_sum();
-        let adoptions = if std::mem::replace(reported, sum) == sum { 0 } else { sum };
+        let version = self.adoption_version();
+        let adoptions = if std::mem::replace(reported, version) == version { 0 } else { version };
         let unix_ms = if batches == 0 { self.shared.message_clock.reference() } else { 0 };
         let keeps_live_copies = batches == 0 && self.live_copies.is_some();
         Ok(Frame::new(
@@ -178,12 +178,12 @@ impl<'a> Receiver<'a> {
         )?)
     }
 
-    fn adoption_sum(&self) -> u64 {
-        if self.is_proxy { self.shared.own_adoption_sum() } else { 0 }
+    fn adoption_version(&self) -> u64 {
+        if self.is_proxy { self.shared.own_adoption_version() } else { 0 }
     }
 
     /// Stores batches until the stream ends or the queue is full, and reports the running count of stored batches.
-    /// `invited` is the sum of adoptions with which the stream began.
+    /// `invited` is the adoption version with which the stream began.
     async fn store_batches(
         &self,
         rx: &mut impl StreamRx,
@@ -206,7 +206,7 @@ impl<'a> Receiver<'a> {
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
             // The batch may lack the messages of sessions that have moved here, which a new stream merges in order.
             // Every stream stores a batch, so that frequent moves cannot stop the publisher.
-            let is_outdated = self.adoption_sum() != invited && *batches.borrow() > 0;
+            let is_outdated = self.adoption_version() != invited && *batches.borrow() > 0;
             if is_outdated || !self.store_entries(entries)? {
                 break;
             }

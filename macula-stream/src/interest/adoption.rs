@@ -5,7 +5,7 @@
 //! new proxy a copy of that backlog, and each of the two drains on its own.
 //!
 //! The backlog must not drain before the publisher knows the directive. Each proxy therefore reports the
-//! [sum](adoption_sums) of the directives that concern it, and the publisher waits until its own table has caught up.
+//! [version](adoption_versions) of the directives that concern it, and the publisher waits until its own table has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,18 +53,19 @@ impl Table {
     }
 }
 
-/// Returns the sum of the numbers of the ADOPT directives by or about each node, by [key](node_key).
-pub(crate) fn adoption_sums(table: &Table) -> BTreeMap<u64, u64> {
-    let mut sums = BTreeMap::<u64, u64>::new();
+/// Returns a version for each node, by [key](node_key), that grows with each ADOPT directive by or about it. It is the sum
+/// of their numbers.
+pub(crate) fn adoption_versions(table: &Table) -> BTreeMap<u64, u64> {
+    let mut versions = BTreeMap::<u64, u64>::new();
     for issuer in table.iter().map(|announcement| node_key(announcement.owner.as_bytes())) {
         for (adopted, number) in table.adoptions_of(issuer) {
             for node in [issuer, adopted] {
-                let sum = sums.entry(node).or_default();
+                let sum = versions.entry(node).or_default();
                 *sum = sum.saturating_add(number);
             }
         }
     }
-    sums
+    versions
 }
 
 impl Shared {
@@ -87,16 +88,16 @@ impl Shared {
         self.table.lock().get(&self.me).map_or(0, |own| own.list.version).saturating_add(1)
     }
 
-    /// Returns the [sum](adoption_sums) of the directives that concern this node.
-    pub(crate) fn own_adoption_sum(&self) -> u64 {
-        self.adoption_sums.borrow().get(&node_key(self.me.as_bytes())).copied().unwrap_or(0)
+    /// Returns the [version](adoption_versions) of the directives that concern this node.
+    pub(crate) fn own_adoption_version(&self) -> u64 {
+        self.adoption_versions.borrow().get(&node_key(self.me.as_bytes())).copied().unwrap_or(0)
     }
 
-    /// Waits until this node has applied the directives whose [sum](adoption_sums) `proxy` has reported.
-    pub(crate) async fn await_adoptions(&self, proxy: &NodeId, sum: u64) {
+    /// Waits until this node has applied the directives whose [version](adoption_versions) `proxy` has reported.
+    pub(crate) async fn await_adoptions(&self, proxy: &NodeId, version: u64) {
         let key = node_key(proxy.as_bytes());
-        let mut sums = self.adoption_sums.subscribe();
-        let applied = sums.wait_for(|sums| sums.get(&key).copied().unwrap_or(0) >= sum);
+        let mut versions = self.adoption_versions.subscribe();
+        let applied = versions.wait_for(|versions| versions.get(&key).copied().unwrap_or(0) >= version);
         if timeout(DIRECTIVES_TIMEOUT, applied).await.is_err() {
             tracing::debug!(peer = %proxy.short(), "stopped waiting for the moves of a gateway's sessions");
         }
@@ -117,9 +118,9 @@ impl Shared {
             });
             self.store.wake_reader(heir);
         }
-        let sums = adoption_sums(table);
-        if *self.adoption_sums.borrow() != sums {
-            self.adoption_sums.send_replace(sums);
+        let versions = adoption_versions(table);
+        if *self.adoption_versions.borrow() != versions {
+            self.adoption_versions.send_replace(versions);
         }
     }
 }

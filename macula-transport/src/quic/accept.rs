@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::addresses::canonical;
 use super::codes::refusal_of;
+use super::dial::identify;
 use super::handshake::{Handshake, Purpose};
 use super::handshake_limit::{HandshakeLimiter, source};
 use super::hello::{HelloError, PeerHello, accept_hello};
@@ -22,7 +23,7 @@ use super::link::Link;
 use super::path::PathKind;
 use super::transport::{Inner, Origin};
 use crate::metrics::Dropped;
-use crate::{CloseReason, Refusal, TransportError};
+use crate::{CloseReason, Refusal, TransportError, TransportMetrics};
 
 /// Maximum number of connections outside the pool, as a multiple of `half_open_max`.
 const UNPOOLED_PER_HALF_OPEN: usize = 2;
@@ -158,7 +159,7 @@ impl Inner {
             Err(error) => Err(error),
         };
         let connection = connected.map_err(|error| {
-            self.note_failed_handshake(&error);
+            note_failed_handshake(&self.metrics, &error);
             refused(error.to_string());
         })?;
         match handshake.purpose() {
@@ -166,7 +167,7 @@ impl Inner {
             Purpose::Certificate => return self.certify(&connection, from).await.map_err(refused),
             Purpose::Introduction => return self.introduce(connection, remote, slot).await.map_err(refused),
         }
-        let peer = self.identify(&connection).map_err(|refusal| refused(refusal.to_string()))?;
+        let peer = identify(&connection).map_err(|refusal| refused(refusal.to_string()))?;
         if !self.paths.may_be_at(peer, remote) {
             refused("the peer's id differs from the id that its relay reported".into());
             return Err(());
@@ -204,27 +205,10 @@ impl Inner {
                 Ok(())
             }
             Err(error) => {
-                self.note_failed_hello(&error);
+                note_failed_hello(&self.metrics, &error);
                 refused(format!("{error:?}"));
                 Err(())
             }
-        }
-    }
-
-    /// Counts a handshake that failed due to a version or ALPN mismatch. The certificate verifier counts
-    /// other refusals itself.
-    fn note_failed_handshake(&self, error: &ConnectionError) {
-        let is_own = matches!(error, ConnectionError::TransportError(_) | ConnectionError::VersionMismatch);
-        if let Some(refusal) = refusal_of(error).filter(|_| is_own) {
-            self.metrics.refused(&refusal);
-        }
-    }
-
-    fn note_failed_hello(&self, error: &HelloError) {
-        match error {
-            HelloError::Refusing(refusal) => self.metrics.refused(refusal),
-            HelloError::Protocol(_) => self.metrics.dropped(Dropped::BadFrame),
-            HelloError::Refused(_) | HelloError::Connection(_) => {}
         }
     }
 
@@ -264,6 +248,23 @@ impl Drop for SourceSlot {
                 counts.remove(&self.source);
             }
         }
+    }
+}
+
+/// Counts a handshake that failed due to a version or ALPN mismatch. The certificate verifier counts
+/// other refusals itself.
+fn note_failed_handshake(metrics: &TransportMetrics, error: &ConnectionError) {
+    let is_own = matches!(error, ConnectionError::TransportError(_) | ConnectionError::VersionMismatch);
+    if let Some(refusal) = refusal_of(error).filter(|_| is_own) {
+        metrics.refused(&refusal);
+    }
+}
+
+fn note_failed_hello(metrics: &TransportMetrics, error: &HelloError) {
+    match error {
+        HelloError::Refusing(refusal) => metrics.refused(refusal),
+        HelloError::Protocol(_) => metrics.dropped(Dropped::BadFrame),
+        HelloError::Refused(_) | HelloError::Connection(_) => {}
     }
 }
 

@@ -200,7 +200,7 @@ impl Inner {
             link = dialled_by_peer => return Ok(link),
         };
         let addr = self.paths.next_hop(dialled);
-        let id = self.identify(&connection).map_err(|refusal| TransportError::Refused { addr, refusal })?;
+        let id = identify(&connection).map_err(|refusal| TransportError::Refused { addr, refusal })?;
         if id == self.id() {
             return Err(self.greet_own_key(&connection, addr).await);
         }
@@ -240,15 +240,6 @@ impl Inner {
             Err(HelloError::Refused(Refusal::Crossed)) => Ok(self.linked(target, id).await),
             Err(error) => Err(self.hello_failed(error, id, addr, begun)),
         }
-    }
-
-    /// Returns the node id in the peer's certificate, which the handshake has already verified.
-    pub(crate) fn identify(&self, connection: &Connection) -> Result<NodeId, Refusal> {
-        let chain = peer_chain(connection);
-        let leaf = chain
-            .first()
-            .ok_or_else(|| Refusal::BadCertificate("the peer presented no certificate".into()))?;
-        key_and_subject(leaf).map(|(key, _)| key.node_id())
     }
 
     fn hello_failed(
@@ -293,4 +284,12 @@ impl Drop for DialDone {
             }
         }
     }
+}
+
+/// Returns the node id in the peer's certificate, which the handshake has already verified.
+pub(super) fn identify(connection: &Connection) -> Result<NodeId, Refusal> {
+    let chain = peer_chain(connection);
+    let leaf =
+        chain.first().ok_or_else(|| Refusal::BadCertificate("the peer presented no certificate".into()))?;
+    key_and_subject(leaf).map(|(key, _)| key.node_id())
 }

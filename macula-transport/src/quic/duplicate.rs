@@ -137,7 +137,7 @@ impl Inner {
         if self.duplicates.lock().instances.get(&peer) == Some(&theirs.instance) {
             return None;
         }
-        let mut elsewhere = self.addresses_of(&peer);
+        let mut elsewhere = self.book.addrs(&peer);
         elsewhere.retain(|addr| !theirs.contact.addrs.contains(addr) && *addr != from);
         if elsewhere.is_empty() {
             return None;

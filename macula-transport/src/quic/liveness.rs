@@ -32,7 +32,7 @@ impl QuicTransport {
     pub async fn probe(&self, id: NodeId, only_at: &[SocketAddr]) -> Result<(), TransportError> {
         let inner = &self.inner;
         let relays = only_at.is_empty().then_some(RelaySearch::Any);
-        let addrs = if only_at.is_empty() { inner.addresses_of(&id) } else { only_at.to_vec() };
+        let addrs = if only_at.is_empty() { inner.book.addrs(&id) } else { only_at.to_vec() };
         let attempt = Attempt::new(inner, Some(id));
         // Relays and tunnels join the race late.
         let waited = inner.config.handshake_timeout * 3 / 2;
@@ -70,7 +70,7 @@ impl Inner {
     /// Returns whether a new TLS handshake succeeds. The connection is closed before its hello, so the peer
     /// never adds it to its pool.
     async fn is_reachable_by_handshake(self: &Arc<Self>, id: NodeId) -> bool {
-        let race = Attempt::new(self, Some(id)).race(self.addresses_of(&id));
+        let race = Attempt::new(self, Some(id)).race(self.book.addrs(&id));
         let raced = tokio::select! {
             raced = timeout(self.config.handshake_timeout, race) => raced,
             () = self.stopping.cancelled() => return false,

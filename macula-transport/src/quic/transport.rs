@@ -204,7 +204,9 @@ impl Transport for QuicTransport {
             Target::Contact(contact) if contact.id == self.inner.id => {
                 return Err(self.inner.probe_duplicate(contact.addrs).await);
             }
-            Target::Contact(contact) => self.inner.link_at(contact.id, contact.addrs).await?,
+            Target::Contact(contact) => {
+                self.inner.link_for(DialTarget::Peer, contact.id, contact.addrs).await?
+            }
             Target::Addr(addr) => self.inner.link_to_addr(addr).await?,
         };
         Ok(link.info())
@@ -347,10 +349,6 @@ impl Inner {
         }
     }
 
-    pub(crate) fn addresses_of(&self, id: &NodeId) -> Vec<SocketAddr> {
-        self.book.addrs(id)
-    }
-
     pub(crate) fn transport_config_for(&self, remote: SocketAddr) -> Arc<TransportConfig> {
         if is_virtual(remote) { &self.paths.transport_config } else { &self.transport_config }.clone()
     }
@@ -360,11 +358,7 @@ impl Inner {
             return Ok(link);
         }
         // Box the dial, to keep this future small in the common case of an existing connection.
-        Box::pin(self.link_at(id, self.book.addrs(&id))).await
-    }
-
-    pub(crate) async fn link_at(self: &Arc<Self>, id: NodeId, addrs: Vec<SocketAddr>) -> Outcome {
-        self.link_for(DialTarget::Peer, id, addrs).await
+        Box::pin(self.link_for(DialTarget::Peer, id, self.book.addrs(&id))).await
     }
 
     async fn link_for(

@@ -41,7 +41,7 @@ impl Inner {
 
     async fn fall_back(self: &Arc<Self>, link: &Arc<Link>) -> Option<()> {
         let failed = link.remote();
-        let mut direct = self.addresses_of(&link.id);
+        let mut direct = self.book.addrs(&link.id);
         direct.retain(|addr| {
             *addr != failed && self.paths.can_send_to(*addr) && self.paths.may_lead_to_private(*addr)
         });

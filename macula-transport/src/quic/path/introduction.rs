@@ -30,7 +30,7 @@ use crate::quic::addresses::canonical;
 use crate::quic::attempt::Attempt;
 use crate::quic::certificate::peer_chain;
 use crate::quic::certify;
-use crate::quic::dial::DialTarget;
+use crate::quic::dial::{DialTarget, identify};
 use crate::quic::transport::Inner;
 use crate::{CloseReason, Refusal, TransportError};
 
@@ -177,7 +177,7 @@ impl Inner {
 
     async fn request_introduction(self: Arc<Self>, issuer: NodeId, addr: SocketAddr) -> Option<Introduction> {
         let (relay, _) = Attempt::new(&self, None).with_alpn(ALPN).any_path(vec![addr], None).await.ok()?;
-        if self.identify(&relay).ok()? == issuer {
+        if identify(&relay).ok()? == issuer {
             return None;
         }
         let request =

@@ -161,7 +161,7 @@ impl Inner {
     }
 
     async fn connect_or_pause(self: Arc<Self>, target: DialTarget, id: NodeId) {
-        match self.dial(target, self.addresses_of(&id)).await {
+        match self.dial(target, self.book.addrs(&id)).await {
             Ok(_) => {}
             Err(TransportError::Refused { .. } | TransportError::WrongPeer { .. }) => {
                 sleep(REFUSED_DELAY).await;

@@ -190,13 +190,13 @@ impl QuicTransport {
         let own = if issuer == inner.id() {
             inner.paths.advertised_addrs.read().addrs()
         } else {
-            inner.addresses_of(&issuer)
+            inner.book.addrs(&issuer)
         };
         let mut relays = inner.paths.members.lock().relays_of(issuer);
         relays.extend(inner.paths.relays.lock().iter());
         let addr_of = |relay: &NodeId| {
             let dialled = inner.pool.lock().current(relay).and_then(|link| link.dialled);
-            dialled.filter(|addr| !is_virtual(*addr)).or_else(|| inner.addresses_of(relay).first().copied())
+            dialled.filter(|addr| !is_virtual(*addr)).or_else(|| inner.book.addrs(relay).first().copied())
         };
         let (public, private): (Vec<_>, Vec<_>) = own.into_iter().partition(|addr| is_global(addr.ip()));
         first_distinct(public.into_iter().chain(relays.iter().filter_map(addr_of)).chain(private))
