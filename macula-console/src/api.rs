@@ -27,6 +27,8 @@ mod events;
 pub mod forwarded;
 mod groups;
 mod health;
+pub mod latest;
+mod legacy;
 mod live;
 mod mesh;
 mod network;
@@ -43,8 +45,7 @@ pub use authz::{
     DeployPolicy, Explanation, PolicyDeployment, PolicyPreview, PolicyRule, PolicyStatus, PreviewPolicy,
 };
 pub use calls::{
-    Call, CallEvent, CallParts, CallResult, Provider, Registration, ServeEvent, ServePart, ServeReply,
-    Strategy,
+    Call, CallEvent, CallParts, CallResult, Provider, Registration, ServePart, ServeReply, Strategy,
 };
 pub use clients::{
     ClientPattern, ClientWill, Disconnect, DisconnectInMesh, Disconnected, GatewayClient, GatewayListener,
@@ -54,16 +55,17 @@ pub use config::{ConfigState, Restarting, UnsetKeys};
 pub use deprecated::*;
 pub use discovery::{Check, CheckResult, Seed};
 pub use durable::{
-    Backlog, BacklogDiscarded, BacklogState, DurableAssignment, DurableBatch, DurableDeleted, DurableMove,
-    DurableMoved, DurablePull, Loss, Outbox, WhenFull,
+    Backlog, BacklogDiscarded, BacklogState, DurableAssignment, DurableDeleted, DurableMove, DurableMoved,
+    DurablePull, Loss, Outbox, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
 pub use groups::{
-    Abandoned, Append, AppendFenced, Appended, CapturedMessage, Election, ElectionEvent, ElectionView,
-    Foreign, Group, InRealm, Lock, LockEvent, Log, LogEntry, LogLimits, Manage, Recover, Recovered, Resigned,
-    RetainLog, TailLine,
+    Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
+    InRealm, Lock, LockEvent, Log, LogLimits, Manage, Recover, Recovered, Resigned, RetainLog,
 };
 pub use health::{Health, HealthCheck, HealthCheckStatus, HealthStatus, Liveness, Readiness};
+pub use latest::History;
+pub use legacy::*;
 pub use live::*;
 pub use macula_http::durable::Pull;
 pub use macula_http::history::{CSV_HEADER, csv_row};
@@ -73,8 +75,8 @@ pub use mesh::*;
 pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, Usage, WithPath};
 pub use plugins::{DeployPlugin, HIDDEN_SETTING, Plugin, PluginCondition, PluginRemoved, TracedPlugin};
 pub use queues::{
-    Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, History, Job, JobBatch, JobReceipt,
-    OpenConsumer, StartCapture, StopCapture,
+    Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, JobReceipt, OpenConsumer, StartCapture,
+    StopCapture,
 };
 pub use sites::{RetireSite, RetiredSubscription, ScrapeTarget, Site, SiteBacklog, SiteRetired};
 pub use state::*;

@@ -31,7 +31,7 @@ pub(crate) async fn pull(
     request: Request,
     Path(name): Path<String>,
     Body(params): Body<api::DurablePull>,
-) -> Document<api::DurableBatch> {
+) -> Document<api::latest::DurableBatch> {
     request.cancel_if_client_leaves();
     let realm = request.realm(params.realm.as_deref())?;
     let adjust = |mut options: DurableOptions| {
@@ -49,7 +49,7 @@ pub(crate) async fn pull(
         admitted.check()?;
     }
     let spelling = request.node.operator().spelling_for(&params.pull.pattern);
-    json(api::DurableBatch {
+    json(api::latest::DurableBatch {
         gap: batch.gap,
         messages: batch.messages.iter().map(|message| messages::to_api(message, spelling)).collect(),
     })

@@ -17,7 +17,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::answer::{Document, LINES_MAX, LineSender, Stream, done, json, lines, send};
-use crate::api::{self, ElectionEvent, ErrorCode, LockEvent, TailLine};
+use crate::api::latest::TailLine;
+use crate::api::{self, ElectionEvent, ErrorCode, LockEvent};
 use crate::failure::Failure;
 use crate::input::{Body, Query};
 use crate::request::{Request, millis};
@@ -470,28 +471,33 @@ impl From<macula::coordination::LogInfo> for api::Log {
     }
 }
 
-pub(crate) fn entry(entry: &macula::coordination::LogEntry, spelling: Spelling) -> api::LogEntry {
+pub(crate) fn entry(entry: &macula::coordination::LogEntry, spelling: Spelling) -> api::latest::LogEntry {
     let offset = entry.offset.0;
     let at_ms = entry.stamp.0;
     let Some(message) = entry.message() else {
-        return api::LogEntry { offset, at_ms, message: None, entry: api::Payload::show(&entry.entry, "") };
+        return api::latest::LogEntry {
+            offset,
+            at_ms,
+            message: None,
+            entry: api::Payload::show(&entry.entry, ""),
+        };
     };
     let payload = api::Payload::show(&message.payload, &message.content_type);
     let headers = message.headers.into_iter();
-    let message = api::CapturedMessage {
+    let message = api::latest::CapturedMessage {
         topic: spelling.apply(message.topic.as_str()).into_owned(),
         publisher: message.publisher.to_string(),
         content_type: message.content_type,
         time: message.time.into(),
         headers: headers.map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect(),
     };
-    api::LogEntry { offset, at_ms, message: Some(Box::new(message)), entry: payload }
+    api::latest::LogEntry { offset, at_ms, message: Some(Box::new(message)), entry: payload }
 }
 
 pub(crate) async fn read(
     request: Request,
     Query(LogQuery { name, realm, from }): Query<LogQuery>,
-) -> Document<Vec<api::LogEntry>> {
+) -> Document<Vec<api::latest::LogEntry>> {
     let page = log(&request, &name, realm.as_deref())?.read(LogOffset(from)).await?;
     if page.log.is_none() {
         let hint = "`macula_ctl log list` lists the logs";

@@ -17,7 +17,8 @@ use tokio::sync::mpsc::WeakSender;
 use tokio::time::timeout;
 
 use crate::answer::{Document, LINES_MAX, LineSender, Stream, json, line, send};
-use crate::api::{self, SubscribeEvent};
+use crate::api;
+use crate::api::latest::SubscribeEvent;
 use crate::failure::Failure;
 use crate::fields::texts;
 use crate::input::{Body, Query};
@@ -285,8 +286,8 @@ impl Drop for PendingMessage {
     }
 }
 
-pub(crate) fn to_api(message: &Message, spelling: Spelling) -> api::Message {
-    api::Message {
+pub(crate) fn to_api(message: &Message, spelling: Spelling) -> api::latest::Message {
+    api::latest::Message {
         topic: spelling.apply(message.topic.as_str()).into_owned(),
         realm: message.realm.to_string(),
         publisher: message.publisher.to_string(),

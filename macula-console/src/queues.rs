@@ -106,7 +106,10 @@ pub(crate) async fn open_consumer(
     json(consumer_to_api(&params.log, &info))
 }
 
-pub(crate) async fn pull(request: Request, Body(params): Body<api::ConsumerPull>) -> Document<api::JobBatch> {
+pub(crate) async fn pull(
+    request: Request,
+    Body(params): Body<api::ConsumerPull>,
+) -> Document<api::latest::JobBatch> {
     request.cancel_if_client_leaves();
     let consumer = log(&request, &params.log, params.realm.as_deref())?.consumer(&params.consumer)?;
     let wait = Duration::from_millis(params.wait_ms.unwrap_or(0)).min(WAIT_MAX);
@@ -117,7 +120,7 @@ pub(crate) async fn pull(request: Request, Body(params): Body<api::ConsumerPull>
     }
     let spelling = request.node.operator().spelling();
     let jobs = batch.jobs.iter().map(|job| job_to_api(job, spelling)).collect();
-    json(api::JobBatch { jobs, missed: batch.missed })
+    json(api::latest::JobBatch { jobs, missed: batch.missed })
 }
 
 pub(crate) async fn settle(request: Request, Body(params): Body<api::ConsumerSettle>) -> Document<()> {
@@ -160,8 +163,8 @@ fn consumer_to_api(log: &str, info: &ConsumerInfo) -> api::Consumer {
     }
 }
 
-fn job_to_api(job: &Job, spelling: Spelling) -> api::Job {
+fn job_to_api(job: &Job, spelling: Spelling) -> api::latest::Job {
     let JobReceipt { consumer, offset, attempt } = job.receipt;
     let receipt = api::JobReceipt { consumer_id: consumer.to_string(), offset: offset.0, attempt };
-    api::Job { entry: entry(&job.entry, spelling), receipt }
+    api::latest::Job { entry: entry(&job.entry, spelling), receipt }
 }

@@ -22,7 +22,8 @@ use serde::Deserialize;
 use tokio::sync::oneshot;
 
 use crate::answer::{Document, LINES_MAX, LineSender, Stream, done, line, lines, send};
-use crate::api::{Payload, ServeEvent, ServePart, ServeReply};
+use crate::api::latest::ServeEvent;
+use crate::api::{Payload, ServePart, ServeReply};
 use crate::failure::Failure;
 use crate::input::{Body, Path, Query};
 use crate::request::{Request, millis};

@@ -154,47 +154,6 @@ pub enum CallEvent {
     Failed(ErrorInfo),
 }
 
-/// One line of `GET /v1/serve`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase", tag = "event")]
-pub enum ServeEvent {
-    /// The procedure is registered.
-    Registered {
-        /// Registration id for `POST /v1/serve/{id}`.
-        id: u64,
-        /// The procedure's name.
-        procedure: String,
-    },
-    /// An incoming call.
-    Call {
-        /// Call id for the [`ServeReply`].
-        call: u64,
-        /// The caller's node id.
-        caller: String,
-        /// The user of the gateway client that calls.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        user: Option<String>,
-        /// Milliseconds left until the caller's deadline.
-        timeout_ms: u64,
-        /// Arguments, in base64.
-        arguments: String,
-        /// The call's headers.
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        headers: BTreeMap<String, String>,
-        /// Whether the caller accepts partial results.
-        #[serde(default)]
-        streamed: bool,
-        /// Whether request parts are available from `GET /v1/serve/{id}/{call}/parts`.
-        #[serde(default)]
-        parts: bool,
-    },
-    /// The caller cancelled a call. The client should stop working on it.
-    Cancelled {
-        /// Call id.
-        call: u64,
-    },
-}
-
 /// One line of `GET /v1/serve/{id}/{call}/parts`. The stream ends after the last part and can be requested
 /// only once.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

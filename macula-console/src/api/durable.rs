@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Message, Pull};
+use super::Pull;
 
 /// The messages that the node holds for one durable subscription. An element of `GET /v1/durable`, and a row
 /// of the live view `durable`.
@@ -169,13 +169,4 @@ pub struct DurablePull {
     /// The subscription's options, and the messages to acknowledge and to return.
     #[serde(flatten)]
     pub pull: Pull,
-}
-
-/// Response to `POST /v1/durable/{name}/messages`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct DurableBatch {
-    /// Number of messages that were dropped before the first of `messages`, which may be empty.
-    pub gap: u64,
-    /// The oldest unacknowledged messages, in order. They are returned again until `after` acknowledges them.
-    pub messages: Vec<Message>,
 }

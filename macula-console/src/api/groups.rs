@@ -1,7 +1,5 @@
 //! Groups, elections, locks and logs.
 
-use std::collections::BTreeMap;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -284,53 +282,4 @@ pub struct RetainLog {
     pub bytes: Option<u64>,
     /// Maximum age of an entry in milliseconds.
     pub age_ms: Option<u64>,
-}
-
-/// One line of `GET /v1/logs/tail`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged)]
-pub enum TailLine {
-    /// The next entry.
-    Entry(LogEntry),
-    /// Entries that were already sent have been lost, and the stream resumes at an earlier offset.
-    Rewound {
-        /// The cause and the offset at which the stream resumes.
-        rewound: String,
-    },
-    /// An error occurred. This ends the stream.
-    Failed {
-        /// The error.
-        failed: ErrorInfo,
-    },
-}
-
-/// One element of `GET /v1/logs/read`, and one line of `GET /v1/logs/tail`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct LogEntry {
-    /// The entry's offset in the log.
-    pub offset: u64,
-    /// Append time in Unix milliseconds, by the group leader's clock.
-    pub at_ms: u64,
-    /// The origin of a captured message. Absent for an entry that was appended directly.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub message: Option<Box<CapturedMessage>>,
-    /// The entry's content, or the payload of a captured message.
-    #[serde(flatten)]
-    pub entry: Payload,
-}
-
-/// The metadata of a captured message in a [`LogEntry`].
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct CapturedMessage {
-    /// The topic on which the message was published.
-    pub topic: String,
-    /// Id of the publishing node.
-    pub publisher: String,
-    /// Media type of the payload. May be empty.
-    pub content_type: String,
-    /// Application-defined headers, as text.
-    pub headers: BTreeMap<String, String>,
-    /// The time of publication.
-    #[serde(flatten)]
-    pub time: super::MessageTime,
 }

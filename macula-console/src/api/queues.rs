@@ -3,8 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::LogEntry;
-
 /// Body of `POST /v1/logs/captures`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StartCapture {
@@ -40,17 +38,6 @@ pub struct Capture {
     pub stored: u64,
     /// Number of matching messages that were lost before they reached the log.
     pub missed: u64,
-}
-
-/// Response to `GET /v1/logs/history`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct History {
-    /// The matching entries, in the order of the log. There may be none even if more follow.
-    pub entries: Vec<LogEntry>,
-    /// The parameter `from` for the next page.
-    pub next: u64,
-    /// The end of the log. There are more pages while `next` is lower.
-    pub end: u64,
 }
 
 /// Body of `POST /v1/logs/consumers`. Omitted settings of an existing consumer are left unchanged.
@@ -110,25 +97,6 @@ pub struct ConsumerPull {
     pub max: Option<usize>,
     /// Time to wait for an entry, in milliseconds. Defaults to 0, and is limited to one minute.
     pub wait_ms: Option<u64>,
-}
-
-/// Response to `POST /v1/logs/consumers/pull`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct JobBatch {
-    /// The entries to process, sorted by offset.
-    pub jobs: Vec<Job>,
-    /// Number of entries that retention removed before they were processed.
-    pub missed: u64,
-}
-
-/// An entry that a worker has to process.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Job {
-    /// The entry.
-    #[serde(flatten)]
-    pub entry: LogEntry,
-    /// Identifies this delivery in `POST /v1/logs/consumers/settle`.
-    pub receipt: JobReceipt,
 }
 
 /// Identifies one delivery of an entry.

@@ -294,61 +294,6 @@ pub struct MessagePreview {
     pub headers: BTreeMap<String, String>,
 }
 
-/// One line of `GET /v1/subscribe`. The first line is `subscribed`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase", tag = "event")]
-pub enum SubscribeEvent {
-    /// The subscription was announced and receives messages published from now on.
-    Subscribed {
-        /// The subscribed topic or pattern.
-        pattern: String,
-        /// Number of nodes that store the announcement.
-        holders: usize,
-        /// Number of retained values that follow, if requested.
-        #[serde(default)]
-        retained: usize,
-        /// Number of retained values that did not fit in the queue.
-        #[serde(default)]
-        retained_lost: u64,
-        /// Number of lookups of retained values that failed or timed out.
-        #[serde(default)]
-        retained_failed: usize,
-    },
-    /// A message.
-    Message(Message),
-    /// Messages were dropped because the client reads too slowly.
-    Lagged {
-        /// Number of messages dropped since the previous line.
-        lost: u64,
-    },
-}
-
-/// A delivered message.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Message {
-    /// The message's topic.
-    pub topic: String,
-    /// The message's realm.
-    pub realm: String,
-    /// The publisher's node id.
-    pub publisher: String,
-    /// Sequence number per publisher and topic. For a durable subscription, it counts the subscription's
-    /// messages from 1.
-    pub sequence: u64,
-    /// Whether this is a retained value from before the subscription started.
-    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
-    pub retained: bool,
-    /// The message's content.
-    #[serde(flatten)]
-    pub payload: Payload,
-    /// The message's headers, by name.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
-    pub headers: BTreeMap<String, String>,
-    /// The time of publication.
-    #[serde(flatten)]
-    pub time: super::MessageTime,
-}
-
 /// An active topic: a row of the live view `topics REALM PATTERN`, keyed by topic.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopicInUse {

@@ -6,9 +6,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
 use macula::pubsub::spelling::{Spelling, canonical};
+use macula_console::api::latest::DurableBatch;
 use macula_console::api::{
-    Backlog, BacklogDiscarded, BacklogState, DurableAssignment, DurableBatch, DurableDeleted, DurableMove,
-    DurableMoved, DurablePull, Loss, Outbox, Pull, WhenFull,
+    Backlog, BacklogDiscarded, BacklogState, DurableAssignment, DurableDeleted, DurableMove, DurableMoved,
+    DurablePull, Loss, Outbox, Pull, WhenFull,
 };
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -1,7 +1,8 @@
 //! `log history`: prints captured messages by topic and time.
 
 use macula::pubsub::UnixMillis;
-use macula_console::api::{CSV_HEADER, History, LogEntry, MessageTime, csv_row, format_time};
+use macula_console::api::latest::LogEntry;
+use macula_console::api::{CSV_HEADER, History, MessageTime, csv_row, format_time};
 use serde::Serialize;
 
 use super::messages::{query, shown};

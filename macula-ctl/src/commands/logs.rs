@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hyper::Method;
 use macula::config;
 use macula::coordination::Refusal;
-use macula_console::api::{Log, LogEntry, LogLimits, RetainLog, TailLine};
+use macula_console::api::latest::{LogEntry, TailLine};
+use macula_console::api::{Log, LogLimits, RetainLog};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -9,9 +9,10 @@ use std::time::Duration;
 use hyper::Method;
 use macula::config::decoded;
 use macula::pubsub::spelling::{Spelling, canonical};
+use macula_console::api::latest::{Message, SubscribeEvent};
 use macula_console::api::{
-    Acknowledged, ConfigEntry, Encoding, Mesh, Message, Payload, Publish, PublishAcknowledged, Published,
-    Sent, SilentNode, Status, SubscribeEvent,
+    Acknowledged, ConfigEntry, Encoding, Mesh, Payload, Publish, PublishAcknowledged, Published, Sent,
+    SilentNode, Status,
 };
 
 use super::lines::{is_text_char, other_text};

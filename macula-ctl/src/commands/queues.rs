@@ -5,9 +5,10 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use hyper::Method;
 use macula::pubsub::spelling::readable;
+use macula_console::api::latest::{Job, JobBatch};
 use macula_console::api::{
-    Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, ErrorCode, Job, JobBatch, OpenConsumer,
-    StartCapture, StopCapture,
+    Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, ErrorCode, OpenConsumer, StartCapture,
+    StopCapture,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use hyper::Method;
-use macula_console::api::{ServeEvent, ServePart, ServeReply};
+use macula_console::api::latest::ServeEvent;
+use macula_console::api::{ServePart, ServeReply};
 use macula_proto::erase::boxed;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -16,10 +17,9 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::messages::query;
 use super::program::{Caller, Program};
-use crate::cli;
 use crate::client::Client;
 use crate::error::CliError;
-use crate::{output, signals};
+use crate::{cli, output, signals};
 
 /// Time after the call's deadline at which the program is killed, in case the node sends no cancellation.
 const GRACE: Duration = Duration::from_secs(1);

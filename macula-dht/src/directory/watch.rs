@@ -34,6 +34,9 @@ struct Shared {
     changed: Notify,
 }
 
+// No panic can leave `status` inconsistent, because no caller's code runs under its lock.
+impl std::panic::RefUnwindSafe for Shared {}
+
 #[derive(Debug)]
 struct Status {
     /// Whether any lookup has succeeded.
