@@ -84,6 +84,7 @@ pub use publish::{Placement, Recorded};
 pub use series::Series;
 pub use service::{Durable, Environment};
 pub use spans::{Span, SpanSet, SpanTracker};
+pub use store::LossJournal;
 #[cfg(feature = "testing")]
 pub use store::MemoryDisk;
 pub use subscription::{Delivery, DurableSubscription, Gap};

@@ -26,7 +26,7 @@ use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_versions};
 use crate::live_copies::LiveCopies;
 use crate::series::SeriesTracker;
-use crate::store::{Destination, Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
+use crate::store::{Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, Store};
 use crate::{
     Backlog, DropReason, DurableConfig, DurableError, DurableMetrics, DurableSubscription,
     GATEWAY_SUBSCRIPTION, GroupMessage, Limits, LogUsage, Loss, Outgoing, Recorded, Storage,
@@ -632,9 +632,20 @@ impl<T: Transport> Durable<T> {
         self.shared.store.ledger().losses.add(name, &bytes::Bytes::new(), reason, messages);
     }
 
-    /// Reverses [`record_loss`](Self::record_loss) for messages that have been recovered.
-    pub fn retract_loss(&self, name: &str, reason: DropReason, messages: u64) {
-        self.shared.store.ledger().losses.retract(name, reason, messages);
+    /// Like [`record_loss`](Self::record_loss), for a queue that stores `journal`. A negative `change` is for messages that
+    /// have been recovered.
+    pub fn adjust_loss(&self, name: &str, reason: DropReason, change: i64, journal: &mut LossJournal) {
+        self.shared.store.ledger().losses.adjust(name, reason, change, journal);
+    }
+
+    /// Repeats the changes in `journal` that a crash has kept from being saved. Call this once, after loading it.
+    pub fn replay_losses(&self, name: &str, journal: &mut LossJournal) {
+        self.shared.store.ledger().losses.replay(name, journal);
+    }
+
+    /// Returns how often the list of losses has been cleared. Earlier losses must not be retracted from it.
+    pub fn loss_list_generation(&self) -> u64 {
+        self.shared.store.ledger().losses.clears()
     }
 
     /// Returns the losses and forgets them, because an operator has seen them.

@@ -54,6 +54,7 @@ pub(crate) use self::disk::{Directory, Disk};
 use self::files::Files;
 pub(crate) use self::ids::hash_id;
 pub(crate) use self::ledger::{IDLE_SAVE_SECS, Ledger, TIMELINE_KEY};
+pub use self::losses::LossJournal;
 pub(crate) use self::losses::StoredLoss;
 pub use self::memory::MemoryDisk;
 pub(crate) use self::read::Position;

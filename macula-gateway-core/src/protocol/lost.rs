@@ -5,13 +5,17 @@
 //! [completed](Completed) spans. A message that is completed and not lost was delivered. When copies merge, a delivery
 //! overrides a loss, and of two reporters the one with the lower id remains.
 
+use macula::NodeId;
 use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
 
 use super::runs::{RUNS_MAX, Runs};
 use super::spans::{Completed, uncovered};
 
-/// A gateway that lists losses for its operator, identified by the first bytes of its node id.
+/// Number of reporters beyond which a new generation begins.
+const REPORTERS_MAX: usize = 32;
+
+/// One gateway's copy of a session, until an operator clears that gateway's list of losses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Reporter(u64);
 
@@ -27,9 +31,10 @@ pub(crate) struct LostMessages {
     settled: u64,
 }
 
-impl From<macula::NodeId> for Reporter {
-    fn from(id: macula::NodeId) -> Self {
-        Self(u64::from_be_bytes(std::array::from_fn(|at| id.as_bytes()[at])))
+impl Reporter {
+    pub(crate) fn new(id: NodeId, session_id: u64, list_generation: u64) -> Self {
+        let node = u64::from_be_bytes(std::array::from_fn(|at| id.as_bytes()[at]));
+        Self(node ^ session_id.rotate_left(32) ^ list_generation)
     }
 }
 
@@ -71,9 +76,11 @@ impl LostMessages {
         messages.messages()
     }
 
-    /// Records that the messages within `span` were delivered, and returns how many of them `me` has to retract.
-    pub(crate) fn recover(&mut self, me: Reporter, span: Span) -> u64 {
-        self.remove(me, span, None)
+    /// Records that the messages within `span` were delivered, and returns the change in the number that `me` reports.
+    pub(crate) fn recover(&mut self, me: Reporter, span: Span) -> i64 {
+        let before = self.reported_by(me);
+        self.remove(span, None);
+        self.reported_by(me) - before
     }
 
     /// Returns the part that has to accompany the completed `spans`.
@@ -85,15 +92,15 @@ impl LostMessages {
         excerpt
     }
 
-    /// Merges another copy, and returns the number of messages that `me` has to retract. `completed` must not include
-    /// `other_completed` yet.
+    /// Merges another copy, and returns the change in the number that `me` reports. It rises only if `me` has lost writes in
+    /// a crash. `completed` must not include `other_completed` yet.
     pub(crate) fn merge(
         &mut self,
         me: Reporter,
         completed: &Completed,
         other: &Self,
         other_completed: &[Span],
-    ) -> u64 {
+    ) -> i64 {
         if other.generation < self.generation {
             return 0;
         }
@@ -102,22 +109,23 @@ impl LostMessages {
             self.generation = other.generation;
         }
         self.settled = self.settled.max(other.settled);
-        let mut retracted = 0_u64;
+        let before = self.reported_by(me);
         for (reporter, runs) in &other.reports {
             let mut accepted = runs.clone();
             for span in runs.spans() {
                 self.overriding(*reporter, span, completed)
                     .into_iter()
                     .for_each(|it| _ = accepted.remove(it));
-                retracted = retracted.saturating_add(self.remove(me, span, Some(*reporter)));
+                self.remove(span, Some(*reporter));
             }
             self.insert(*reporter, &accepted);
         }
         for delivered in other_completed.iter().flat_map(|span| other.gaps(*span)) {
-            retracted = retracted.saturating_add(self.recover(me, delivered));
+            self.remove(delivered, None);
         }
+        let change = self.reported_by(me) - before;
         self.settle_if_full();
-        retracted
+        change
     }
 
     /// Returns the parts of `span` that were delivered, or have a lower reporter than `reporter`.
@@ -148,21 +156,24 @@ impl LostMessages {
         }
     }
 
-    /// Removes `span` from the reporters `above` the given one, or from all. Returns the number that `me` had there.
-    fn remove(&mut self, me: Reporter, span: Span, above: Option<Reporter>) -> u64 {
-        let mut own = 0;
+    /// Removes `span` from the reporters `above` the given one, or from all.
+    fn remove(&mut self, span: Span, above: Option<Reporter>) {
         self.reports.retain_mut(|(reporter, runs)| {
-            let removed = if Some(*reporter) > above { runs.remove(span) } else { 0 };
-            if *reporter == me {
-                own = removed;
+            if Some(*reporter) > above {
+                runs.remove(span);
             }
             !runs.is_empty()
         });
-        own
+    }
+
+    fn reported_by(&self, me: Reporter) -> i64 {
+        let own = self.reports.iter().find(|(reporter, _)| *reporter == me);
+        own.map_or(0, |(_, runs)| runs.messages().try_into().unwrap_or(i64::MAX))
     }
 
     fn settle_if_full(&mut self) {
-        if self.reports.iter().map(|(_, runs)| runs.len()).sum::<usize>() > RUNS_MAX {
+        let runs: usize = self.reports.iter().map(|(_, runs)| runs.len()).sum();
+        if runs > RUNS_MAX || self.reports.len() > REPORTERS_MAX {
             *self = Self {
                 reports: Vec::new(),
                 generation: self.generation.saturating_add(1),
@@ -186,7 +197,7 @@ mod tests {
         id: Reporter,
         lost: LostMessages,
         completed: Completed,
-        reported: u64,
+        reported: i64,
     }
 
     impl Gateway {
@@ -195,7 +206,7 @@ mod tests {
         }
 
         fn presume(&mut self, span: Span) {
-            self.reported += self.lost.add(self.id, Runs::single(span));
+            self.reported += self.lost.add(self.id, Runs::single(span)).cast_signed();
         }
 
         fn discard(&mut self, span: Span) {
@@ -204,12 +215,12 @@ mod tests {
         }
 
         fn deliver(&mut self, span: Span) {
-            self.reported -= self.lost.recover(self.id, span);
+            self.reported += self.lost.recover(self.id, span);
             self.completed.insert(span);
         }
 
         fn apply(&mut self, lost: &LostMessages, completed: Vec<Span>) {
-            self.reported -= self.lost.merge(self.id, &self.completed, lost, &completed);
+            self.reported += self.lost.merge(self.id, &self.completed, lost, &completed);
             self.completed.extend(completed);
         }
 
@@ -227,8 +238,19 @@ mod tests {
         assert!(new.lost.reports.is_empty());
         new.merge(&old);
         old.merge(&new);
-        assert_eq!((old.reported, new.reported), (1, RUNS_MAX as u64));
+        assert_eq!((old.reported, new.reported), (1, RUNS_MAX as i64));
         assert_eq!((old.lost.total(), &old.lost), (RUNS_MAX as u64 + 1, &new.lost));
+    }
+
+    #[test]
+    fn a_gateway_reports_the_losses_that_only_its_replica_has_stored() {
+        let [mut owner, mut replica] = [0, 1].map(Gateway::new);
+        owner.discard(Span::at(0, 1));
+        let mut restarted = owner.clone();
+        owner.discard(Span::at(0, 2));
+        replica.merge(&owner);
+        restarted.merge(&replica);
+        assert_eq!((restarted.reported, replica.reported), (2, 0));
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! Counts the messages that have not reached a session, and reports them to the operator.
 
 use macula::Node;
-use macula::pubsub::durable::{DropReason, Span};
+use macula::pubsub::durable::{DropReason, LossJournal, Span};
 
 use super::stored::Stored;
 use crate::delivery::SessionName;
@@ -21,6 +21,7 @@ pub(super) struct Losses {
     tracked: LazyBox<LostMessages>,
     /// Number of other messages that they have dropped.
     untracked: u64,
+    journal: Option<Box<LossJournal>>,
     /// Whether the replicas have yet to learn of a change in `tracked`.
     has_tracked_news: bool,
     has_untracked_news: bool,
@@ -70,11 +71,8 @@ impl Losses {
         (!self.tracked.is_empty()).then(|| Box::new(self.tracked().clone()))
     }
 
-    pub(super) fn restore(&mut self, record: &SavedSession) {
-        self.inherit(record);
-        if let Some(lost) = &record.lost {
-            (*self.tracked).clone_from(lost);
-        }
+    pub(super) fn journal(&self) -> Option<Box<LossJournal>> {
+        self.journal.clone()
     }
 
     /// Adopts the number of untracked messages in another copy's record, if it is higher.
@@ -106,6 +104,17 @@ impl Losses {
 }
 
 impl LossCounter<'_> {
+    pub(super) fn restore(&mut self, record: &SavedSession) {
+        self.losses.inherit(record);
+        if let Some(lost) = &record.lost {
+            (*self.losses.tracked).clone_from(lost);
+        }
+        self.losses.journal.clone_from(&record.loss_journal);
+        if let Some(journal) = &mut self.losses.journal {
+            self.node.operator().proxy().replay_losses(&self.name.label(), journal);
+        }
+    }
+
     /// Counts and lists acknowledged messages that are not tracked by position.
     pub(super) fn lose(&mut self, count: usize, reason: DropReason) {
         if !self.is_replica {
@@ -124,11 +133,10 @@ impl LossCounter<'_> {
     }
 
     /// Adds to the losses that the node lists for its operator.
-    pub(super) fn list(&self, messages: u64, reason: DropReason) {
+    pub(super) fn list(&mut self, messages: u64, reason: DropReason) {
         if messages > 0 && self.is_persistent && !self.is_replica {
             tracing::debug!(client = %self.name.label(), messages, ?reason, "lost acknowledged messages");
-            self.node.operator().record_loss(&self.name.label(), reason, messages);
-            self.stored.changed();
+            self.changed(reason, 0_i64.saturating_add_unsigned(messages));
         }
     }
 
@@ -136,9 +144,9 @@ impl LossCounter<'_> {
     pub(super) fn recover(&mut self, span: Span) {
         if self.losses.tracked.overlaps(span) {
             let me = self.me();
-            let retracted = self.losses.tracked.recover(me, span);
+            let change = self.losses.tracked.recover(me, span);
             self.losses.has_tracked_news = true;
-            self.changed(retracted);
+            self.changed(DropReason::Full, change);
         }
     }
 
@@ -155,21 +163,26 @@ impl LossCounter<'_> {
         if !other.is_empty() || !self.losses.tracked.is_empty() {
             let me = self.me();
             let before = self.losses.tracked.counts();
-            let retracted = self.losses.tracked.merge(me, completed, other, other_completed);
-            if retracted > 0 || self.losses.tracked.counts() != before {
-                self.changed(retracted);
+            let change = self.losses.tracked.merge(me, completed, other, other_completed);
+            if change != 0 || self.losses.tracked.counts() != before {
+                self.changed(DropReason::Full, change);
             }
         }
     }
 
-    fn changed(&self, retracted: u64) {
-        if retracted > 0 {
-            self.node.operator().retract_loss(&self.name.label(), DropReason::Full, retracted);
+    fn changed(&mut self, reason: DropReason, change: i64) {
+        if change != 0 {
+            let journal = self.losses.journal.get_or_insert_default();
+            self.node.operator().proxy().adjust_loss(&self.name.label(), reason, change, journal);
         }
         self.stored.changed();
     }
 
     fn me(&self) -> Reporter {
-        self.node.node_id().into()
+        Reporter::new(
+            self.node.node_id(),
+            self.stored.id.0,
+            self.node.operator().proxy().loss_list_generation(),
+        )
     }
 }

@@ -109,7 +109,7 @@ impl Sessions {
         self.replication().observe_epoch(record.epoch());
         state.ownership = Ownership::unconfirmed(record.claim(), record.is_copy);
         state.expires_after = expires_after;
-        state.losses.restore(&record);
+        state.loss_counter().restore(&record);
         state.presence = Presence::offline_for(away);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         let provenance = if record.is_original { Provenance::Client } else { Provenance::Earlier };

@@ -132,7 +132,7 @@ impl Session {
             queue,
             spill,
             promise: Promise::Queued,
-            stored: Stored::new(me.clone()),
+            stored: Stored::new(id, me.clone()),
             subscriptions: Subscriptions::default(),
             revisions: LazyBox::new(),
             starts: LazyBox::new(),
@@ -202,6 +202,7 @@ impl Session {
             credential: state.credential,
             shortfall: state.queue.backlog().and_then(|backlog| backlog.shortfall().saved()),
             lost: state.losses.saved(),
+            loss_journal: state.losses.journal(),
             fetching_from: state.pending.transfers.awaited().iter().map(NodeId::to_string).collect(),
             ..state.head()
         })
@@ -415,6 +416,7 @@ impl SessionState {
             fetching_from: Vec::new(),
             shortfall: None,
             lost: None,
+            loss_journal: None,
             has_recounted: false,
         }
     }

@@ -49,6 +49,7 @@ impl LazyStore {
 
 /// The stored form of one session: all of it, only its will, or nothing.
 pub(super) struct Stored {
+    pub(super) id: SessionId,
     pub(super) session: Weak<dyn StoredSession>,
     /// Set if the session is persisted.
     pub(super) writer: Option<SessionWriter>,
@@ -64,8 +65,8 @@ impl Stored {
         self.writer.as_ref().is_some_and(SessionWriter::is_writable)
     }
 
-    pub(super) const fn new(session: Weak<dyn StoredSession>) -> Self {
-        Self { session, writer: None, will_writer: None, is_will_under_way: false }
+    pub(super) const fn new(id: SessionId, session: Weak<dyn StoredSession>) -> Self {
+        Self { id, session, writer: None, will_writer: None, is_will_under_way: false }
     }
 
     pub(super) const fn has_record(&self) -> bool {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use macula::Name;
+use macula::pubsub::durable::LossJournal;
 use macula::pubsub::{Pattern, Payload, Turn};
 use macula_mqtt::QoS;
 use serde::{Deserialize, Serialize};
@@ -91,6 +92,9 @@ pub struct SavedSession {
     /// Stored, and sent in snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost: Option<Box<LostMessages>>,
+    /// Not sent to other gateways.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) loss_journal: Option<Box<LossJournal>>,
     /// Whether the owner's [`lost`](Self::lost) messages have changed in a way that no other note describes. Never stored.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) has_recounted: bool,

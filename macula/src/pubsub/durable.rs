@@ -11,8 +11,8 @@ pub use macula_stream::{
     Loss, Parked, SUBSCRIPTIONS_MAX, WhenFull,
 };
 // For the gateway.
-#[doc(hidden)]
-pub use macula_stream::{DurableCopy, OutboxPosition, Series, Span, SpanSet, SpanTracker};
+#[doc(no_inline)]
+pub use macula_stream::{DurableCopy, LossJournal, OutboxPosition, Series, Span, SpanSet, SpanTracker};
 
 #[cfg(doc)]
 use crate::Error;
@@ -176,11 +176,6 @@ impl Operator<'_> {
     /// Adds to the [losses](Self::losses), for a queue that a gateway or the application holds.
     pub fn record_loss(self, name: &str, reason: DropReason, messages: u64) {
         self.node.inner.core.durable.record_loss(name, reason, messages);
-    }
-
-    /// Reverses [`record_loss`](Self::record_loss) for messages that have been recovered.
-    pub fn retract_loss(self, name: &str, reason: DropReason, messages: u64) {
-        self.node.inner.core.durable.retract_loss(name, reason, messages);
     }
 
     /// Like [`discard_backlog`](Self::discard_backlog), for all subscriptions of `owner` that have not moved.

@@ -10,7 +10,7 @@ use macula_membership::{Member, Membership as _};
 use macula_proto::{Access, Action, Gate as _, Key, Name, NodeId};
 use macula_pubsub::{Group, Pattern, Scope};
 use macula_rpc::{Handler, RegisterOptions, Registration};
-use macula_stream::DurableSubscription;
+use macula_stream::{DropReason, DurableSubscription, LossJournal};
 
 use crate::gateway::SESSIONS_PROCEDURE;
 use crate::node::wiring::scope::ScopeTag;
@@ -218,6 +218,22 @@ impl Proxy<'_> {
     pub fn outbox_marks(self, successor: NodeId) -> Answer<Vec<u8>> {
         let durable = self.node.inner.core.durable.clone();
         self.node.on_node(async move { Ok(durable.outbox_marks(successor).await) })
+    }
+
+    /// Like [`record_loss`](crate::Operator::record_loss), for a queue that stores `journal`. A negative `change` is for messages that
+    /// have been recovered.
+    pub fn adjust_loss(self, name: &str, reason: DropReason, change: i64, journal: &mut LossJournal) {
+        self.node.inner.core.durable.adjust_loss(name, reason, change, journal);
+    }
+
+    /// Repeats the changes in `journal` that a crash has kept from being saved. Call this once, after loading it.
+    pub fn replay_losses(self, name: &str, journal: &mut LossJournal) {
+        self.node.inner.core.durable.replay_losses(name, journal);
+    }
+
+    /// Returns how often the list of losses has been cleared. Earlier losses must not be retracted from it.
+    pub fn loss_list_generation(self) -> u64 {
+        self.node.inner.core.durable.loss_list_generation()
     }
 
     /// Makes durable subscriptions get this node's later messages after the backlogs that another node has

@@ -335,3 +335,17 @@ async fn losses_are_exact_after_two_owners_have_crashed_in_turn() {
     let reported = [&first, &second, &third].map(losses);
     assert_eq!(received.len() as u32 + reported.iter().sum::<u32>(), 150, "{reported:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn recovering_a_cleared_loss_does_not_hide_a_later_one() {
+    let (sites, replica, _sensor) = overflow_after_a_crash().await;
+    sleep(MINUTE).await;
+    drain(&replica).await;
+    let operator = replica.node().operator();
+    let cleared = operator.clear_losses().remove(0);
+    operator.record_loss(&cleared.name, cleared.reason, 5);
+
+    let _owner = with_quota(&sites, 0, SMALL_QUOTA).await;
+    assert!(!drain(&replica).await.is_empty(), "no message was recovered");
+    assert_eq!(losses(&replica), 5);
+}
