@@ -330,6 +330,10 @@ async fn run_scenario(
     }
     for profile in PROFILES {
         world.recorder.record(profile.name, Event::Counted(world.cluster.dropped_for(profile.name)));
+        world.recorder.record(
+            profile.name,
+            Event::CountedOnLostDisk(world.cluster.dropped_on_lost_disks(profile.name)),
+        );
     }
     world.stop.cancel();
     clients.join_all().await;

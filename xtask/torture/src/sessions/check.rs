@@ -10,8 +10,7 @@
 //! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
 //!    old one is down and a replica has the session, QoS 2 deduplication does, unless the publisher keeps
 //!    repeating a packet identifier and a payload. Nor does order span a publisher's move
-//!    while an outage holds up its earlier messages. No message may be lost. Each side of a partition counts the messages that
-//!    it drops, although the other may deliver them.
+//!    while an outage holds up its earlier messages. No message may be lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,13 +26,11 @@ use crate::report::{ALLOWED, Report};
 pub(super) const VIOLATIONS: &str = "violations of kind";
 
 const COUNTED: &str = "a quota, messages that were counted as lost";
-const COUNTED_LATE: &str = "a quota, messages that were counted as lost and arrived late";
 const LOST_DISK: &str = "limit 1, messages on a destroyed disk";
 const LOST_STATUS: &str = "limit 1, statuses whose will or value was on a destroyed disk";
 const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
 const UNKNOWN_MOVE: &str = "limit 2, reorderings after a move that the publisher could not see";
 const STRANDED: &str = "limit 3, reorderings after a publisher's move during an outage";
-const COUNTED_TWICE: &str = "limit 3, losses counted on one side of a partition in excess";
 const ABSENT_SESSION: &str = "limit 3, moves without a session";
 const ACROSS_MOVE: &str = "limit 3, duplicates and reorderings across such a move";
 
@@ -42,9 +39,6 @@ const DISCONNECT_TIME: Duration = Duration::from_secs(10);
 
 /// Time within which a connected client gets its backlog.
 const DRAIN_TIME: Duration = Duration::from_secs(10);
-
-/// Minimum length of an outage, as recorded, in which a gateway is declared dead.
-const DETECTION_TIME: Duration = Duration::from_secs(6);
 
 /// Time for which subscribers wait for a backlog that a returning gateway has lost.
 const LOST_BACKLOG_TIME: Duration = Duration::from_secs(60);
@@ -97,8 +91,8 @@ pub(super) fn all(history: &History) -> (Report, Vec<Violation>) {
         checker.check_completeness(subscription);
         // A shared subscription promises no order.
         if !WORKERS.contains(&subscription.client) {
-            let counted_in_excess = checker.check_count(subscription);
-            checker.check_deliveries(subscription, counted_in_excess);
+            checker.check_count(subscription);
+            checker.check_deliveries(subscription);
         }
     }
     checker.check_clients();
@@ -126,7 +120,8 @@ impl<'a> Checker<'a> {
             facts.subscriptions.iter().filter(|it| WORKERS.contains(&client) && WORKERS.contains(&it.client));
         let deliveries = partners.chain([subscription]).flat_map(|it| &it.deliveries);
         let received: BTreeSet<MessageId> = deliveries.map(|it| it.message).collect();
-        let mut counted = if self.history.has_quota { subscription.counted } else { 0 };
+        let mut counted =
+            if self.history.has_quota { subscription.counted + subscription.counted_on_lost_disk } else { 0 };
         for (&id, message) in &facts.messages {
             if !message.is_acknowledged || received.contains(&id) || !is_sent_after(message, subscription) {
                 continue;
@@ -181,31 +176,21 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks that the gateways report no more losses than the client has had, and returns the excess.
-    fn check_count(&mut self, subscription: &Subscription) -> usize {
+    /// Checks that the gateways report no more losses than the client has had.
+    fn check_count(&mut self, subscription: &Subscription) {
         let received: BTreeSet<MessageId> = subscription.deliveries.iter().map(|it| it.message).collect();
         let messages = self.facts.messages.iter();
         let missing = messages
             .filter(|(id, it)| subscription.topics.contains(&it.topic) && !received.contains(id))
             .count();
-        // A replica stands in only for an owner that it has declared dead, or for a client that comes to it.
-        let may_have_had_two_owners = self.facts.moves.iter().any(|it| it.client == subscription.client)
-            || self.history.outages.iter().any(|outage| {
-                outage.cause == Cause::Network && outage.until.saturating_sub(outage.from) > DETECTION_TIME
-            });
-        let excess = subscription.counted.saturating_sub(missing);
-        if may_have_had_two_owners {
-            self.allow(COUNTED_TWICE, excess);
-        } else if excess > 0 {
+        if subscription.counted > missing {
             let text = format!("lacks {missing} messages, but {} were counted as lost", subscription.counted);
             self.report_client(Kind::Overcounted, subscription.client, Duration::MAX, text);
         }
-        excess
     }
 
-    /// Checks that no message is repeated at QoS 2, and that first deliveries are in each publisher's order. A number of
-    /// messages were `counted` as lost, and may be late.
-    fn check_deliveries(&mut self, subscription: &Subscription, mut counted: usize) {
+    /// Checks that no message is repeated at QoS 2, and that first deliveries are in each publisher's order.
+    fn check_deliveries(&mut self, subscription: &Subscription) {
         let facts = self.facts;
         let client = subscription.client;
         let mut seen = BTreeSet::new();
@@ -250,11 +235,6 @@ impl<'a> Checker<'a> {
             }
             if kind == Kind::Reordered && self.was_stranded(message, &facts.messages[&later], at) {
                 self.allow(STRANDED, 1);
-                continue;
-            }
-            if kind == Kind::Reordered && self.history.has_quota && counted > 0 {
-                counted -= 1;
-                self.allow(COUNTED_LATE, 1);
                 continue;
             }
             let mut moves = self.publisher_moves(id, later);

@@ -27,7 +27,7 @@ pub(crate) struct Cluster {
     has_scope: bool,
     mesh: TestMesh,
     sites: RefCell<Vec<Site>>,
-    /// The losses of all processes that have ended, less those that each process has found on its disk.
+    /// The losses on disks that were destroyed or restored, less those on their replacements.
     dropped: RefCell<Vec<(String, i64)>>,
     directory: TempDir,
     settings: Vec<(&'static str, &'static str)>,
@@ -40,6 +40,9 @@ struct Site {
     /// Number of stops so far. Each incarnation has its own copy of the data directory.
     incarnation: u32,
     running: Option<Running>,
+    /// The losses that the last process has listed.
+    losses: Vec<(String, i64)>,
+    is_disk_replaced: bool,
 }
 
 struct Running {
@@ -161,8 +164,12 @@ impl Cluster {
         let builder = builder.listen(&format!("10.0.0.{}:4000", index + 1));
         let gateway = Box::pin(self.mesh.gateway(builder)).await;
         let id = gateway.node().node_id();
-        self.dropped.borrow_mut().extend(dropped(&gateway).map(|(name, messages)| (name, -messages)));
         let mut sites = self.sites.borrow_mut();
+        let listed = std::mem::take(&mut sites[index].losses);
+        if std::mem::take(&mut sites[index].is_disk_replaced) {
+            let restored = dropped(&gateway).map(|(name, messages)| (name, -messages));
+            self.dropped.borrow_mut().extend(listed.into_iter().chain(restored));
+        }
         sites[index].id = Some(id);
         sites[index].running = Some(Running { gateway, disk, exited: CancellationToken::new() });
         id
@@ -181,7 +188,7 @@ impl Cluster {
         if timeout(delay_max, running.exited.cancelled()).await.is_err() {
             end();
         }
-        self.dropped.borrow_mut().extend(dropped(&running.gateway));
+        self.sites.borrow_mut()[index].losses = dropped(&running.gateway).collect();
         spawn_local(async move {
             running.gateway.node().shutdown().await;
             drop(running);
@@ -200,18 +207,20 @@ impl Cluster {
     pub(crate) async fn shut_down(&self, index: usize) {
         let Some(running) = self.take(index) else { return };
         running.gateway.node().shutdown().await;
-        self.dropped.borrow_mut().extend(dropped(&running.gateway));
+        self.sites.borrow_mut()[index].losses = dropped(&running.gateway).collect();
         self.ending(index, &running, Unsynced::Kept)();
     }
 
-    /// Returns the number of a client's messages that the gateways have reported as dropped for lack of room.
+    /// Returns the number of a client's messages that the gateways list as dropped for lack of room.
     pub(crate) fn dropped_for(&self, client: &str) -> usize {
-        let mut all = self.dropped.borrow().clone();
-        all.extend(
-            self.sites.borrow().iter().flat_map(|site| &site.running).flat_map(|it| dropped(&it.gateway)),
-        );
-        all.retain(|(name, _)| name.starts_with(&format!("client {client} ")));
-        all.iter().map(|(_, messages)| messages).sum::<i64>().try_into().unwrap_or(0)
+        let sites = self.sites.borrow();
+        let running = sites.iter().flat_map(|site| &site.running).flat_map(|it| dropped(&it.gateway));
+        total_for(client, sites.iter().flat_map(|site| site.losses.clone()).chain(running).collect())
+    }
+
+    /// Like [`dropped_for`](Self::dropped_for), for the lists that were lost with their disks.
+    pub(crate) fn dropped_on_lost_disks(&self, client: &str) -> usize {
+        total_for(client, self.dropped.borrow().clone())
     }
 
     /// Returns the age of the oldest message that a running gateway has stored for other nodes.
@@ -227,6 +236,12 @@ impl Cluster {
     /// Returns the directory that a gateway is using, or will use at its next start.
     pub(crate) fn data_dir(&self, index: usize) -> PathBuf {
         self.directory.path().join(format!("{index}-{}", self.sites.borrow()[index].incarnation))
+    }
+
+    /// Returns the directory of a stopped gateway, whose content the caller is going to replace.
+    pub(crate) fn replace_data_dir(&self, index: usize) -> PathBuf {
+        self.sites.borrow_mut()[index].is_disk_replaced = true;
+        self.data_dir(index)
     }
 
     fn builder(&self, name: &str, data_dir: PathBuf) -> NodeBuilder {
@@ -264,4 +279,9 @@ impl Cluster {
 fn dropped(gateway: &TestGateway) -> impl Iterator<Item = (String, i64)> + use<> {
     let losses = gateway.node().operator().losses().into_iter();
     losses.filter(|loss| loss.reason == DropReason::Full).map(|loss| (loss.name, loss.messages.cast_signed()))
+}
+
+fn total_for(client: &str, mut losses: Vec<(String, i64)>) -> usize {
+    losses.retain(|(name, _)| name.starts_with(&format!("client {client} ")));
+    losses.iter().map(|(_, messages)| messages).sum::<i64>().try_into().unwrap_or(0)
 }

@@ -88,6 +88,7 @@ fn line(entry: &Entry) -> String {
         }
         Event::Status { gateway, payload } => format!("has the status {payload:?} on g{gateway}"),
         Event::Counted(count) => format!("has {count} messages counted as lost"),
+        Event::CountedOnLostDisk(count) => format!("had {count} messages counted on lost disks"),
         Event::OpenConnections(count) => format!("has {count} open connections"),
     };
     format!("{:8.3} {:9} {text}", entry.at.as_secs_f64(), entry.client)

@@ -47,6 +47,7 @@ pub(super) struct Subscription {
     pub(super) topics: BTreeSet<Topic>,
     /// Number of messages that were reported as lost.
     pub(super) counted: usize,
+    pub(super) counted_on_lost_disk: usize,
     pub(super) deliveries: Vec<Delivery>,
     /// The times at which a persistent client changed its gateway, and the new ones.
     pub(super) arrivals: Vec<(Duration, usize)>,
@@ -168,6 +169,7 @@ impl Facts {
                     }
                 }
                 Event::Counted(count) => subscription.counted = count,
+                Event::CountedOnLostDisk(count) => subscription.counted_on_lost_disk = count,
                 Event::Unsubscribing(topic) => _ = subscription.starts.remove(&topic),
                 Event::Delivered { message, qos, .. } => {
                     subscription.deliveries.push(Delivery { at, message, qos });

@@ -132,7 +132,7 @@ impl Injector {
             _ => cluster.kill(victim).await,
         }
         if is_replaced {
-            fs::remove_dir_all(cluster.data_dir(victim)).expect("the directory should be deleted");
+            fs::remove_dir_all(cluster.replace_data_dir(victim)).expect("the directory should be deleted");
         }
         sleep(fault.length).await;
         self.start_machine(fault, outage).await;
@@ -149,7 +149,7 @@ impl Injector {
         if cluster.running().contains(&victim) {
             let outage = self.begin_outage(fault, Cause::DiskLost);
             cluster.kill(victim).await;
-            let current = cluster.data_dir(victim);
+            let current = cluster.replace_data_dir(victim);
             fs::remove_dir_all(&current)
                 .and_then(|()| fs::rename(image, current))
                 .expect("the image should be restored");
@@ -179,7 +179,7 @@ impl Injector {
                 self.note("the wall clock falls behind".to_owned());
                 step_wall_clock(-CLOCK_STEP_MAX_MS);
             }
-            let directory = cluster.data_dir(victim);
+            let directory = cluster.replace_data_dir(victim);
             fs::remove_dir_all(&directory).expect("the directory should be deleted");
             BackupReader::open(backup.as_slice())
                 .and_then(|reader| reader.restore(&directory, RestoreOptions::default()))

@@ -95,6 +95,8 @@ pub(super) enum Event {
     OpenConnections(usize),
     /// The number of the client's messages that the gateways have reported as dropped for lack of room.
     Counted(usize),
+    /// The same on disks that were destroyed or restored. A restored gateway may list them again.
+    CountedOnLostDisk(usize),
 }
 
 #[derive(Clone, Debug)]
