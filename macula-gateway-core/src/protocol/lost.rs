@@ -253,6 +253,30 @@ mod tests {
         assert_eq!((restarted.reported, replica.reported), (2, 0));
     }
 
+    #[test]
+    fn counts_name_only_the_gateways_that_report_something() {
+        let [mut low, mut high] = [0, 1].map(Gateway::new);
+        assert!(low.lost.is_empty());
+        low.presume(Span::at(0, 1));
+        high.merge(&low);
+        high.discard(Span::at(0, 1));
+        assert!(!high.lost.is_empty());
+        assert_eq!(high.lost.counts(), [(Some(low.id), 1), (None, 0)]);
+    }
+
+    #[test]
+    fn too_many_reporters_begin_a_new_generation() {
+        let mut lost = LostMessages::NONE;
+        for clears in 0..=REPORTERS_MAX as u64 {
+            assert_eq!(lost.reports.len() as u64, clears);
+            lost.add(
+                Reporter::new(NodeId::from_bytes([7; 32]), 1, clears),
+                Runs::single(Span::at(0, clears)),
+            );
+        }
+        assert_eq!(lost.counts(), [(None, REPORTERS_MAX as u64 + 1)]);
+    }
+
     proptest! {
         #[test]
         fn gateways_never_report_too_few_and_converge_on_the_exact_number(

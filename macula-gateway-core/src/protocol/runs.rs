@@ -225,6 +225,26 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn every_count_is_exact_up_to_the_limit() {
+        let spans = series((0..EXACT_RUNS as u64).map(|number| 1 + number % 2 * 9));
+        let runs = runs(&spans);
+        assert!(spans.iter().all(|span| runs.within(*span).messages() == 1));
+    }
+
+    #[test]
+    fn runs_are_joined_and_encoded_by_source() {
+        let mut runs = Runs::from(vec![(1, vec![[1, 6, 2]]), (2, vec![[20, 20, 1]])]);
+        runs.merge(&Runs::from(vec![(1, vec![[7, 15, 3], [16, 19, 2]])]));
+        assert_eq!(EncodedRuns::from(runs), [(1, vec![[1, 15, 5], [16, 19, 2]]), (2, vec![[20, 20, 1]])]);
+    }
+
+    #[test]
+    fn a_message_is_at_the_end_of_its_span() {
+        let runs = Runs::single(Span { source: 1, first: 5, last: 7 });
+        assert_eq!([5, 6, 7].map(|at| runs.within(Span::at(1, at)).messages()), [0, 0, 1]);
+    }
+
+    #[test]
     fn damaged_input_is_skipped() {
         let encoded = vec![(1, vec![[5, 4, 1], [5, 9, 5], [9, 12, 4]]), (2, vec![[0, u64::MAX, u64::MAX]])];
         let mut runs = Runs::from(encoded);

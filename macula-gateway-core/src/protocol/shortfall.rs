@@ -113,6 +113,15 @@ mod tests {
     }
 
     #[test]
+    fn nothing_is_stored_once_a_repeated_message_is_completed() {
+        let mut shortfall = Shortfall::default();
+        shortfall.add(7, Span::at(1, 1));
+        shortfall.add(7, Span::at(1, 2));
+        shortfall.remove_key(7);
+        assert_eq!(shortfall.saved(), None);
+    }
+
+    #[test]
     fn each_message_is_listed_or_counted() {
         let mut shortfall = Shortfall::default();
         (0..5_000).for_each(|key| shortfall.add(key, Span::at(key, 1)));
