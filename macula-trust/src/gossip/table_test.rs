@@ -328,3 +328,40 @@ fn a_recent_sum_identifies_the_notices_that_a_peer_has_missed() {
     site.accept(NOW, &revoked(&authority, 6, 3)).unwrap();
     assert!(server.added_since(site.sum()).is_empty(), "only a full comparison finds the site's notice");
 }
+
+#[test]
+fn a_revoked_node_is_no_member_but_stays_enrolled() {
+    let authority = Authority::generate("home");
+    let mut table = table(&authority);
+    let notice = certificate(&authority, 1, 0, &realm("a"));
+    table.accept(NOW, &notice).unwrap();
+    assert_eq!(table.members(), [(id(1), Arc::new(realm("a")))]);
+    assert_eq!((table.hashes(), table.expires(&id(1))), (vec![notice.hash()], Some(at(30 * 24 * 3_600))));
+    table.accept(NOW, &revoked(&authority, 5, 1)).unwrap();
+    assert_eq!((table.members(), table.enrolled()), (Vec::new(), vec![id(1)]));
+}
+
+#[test]
+fn a_certificate_changes_the_admission_rules_only_if_it_ends_a_revocation() {
+    let authority = Authority::generate("home");
+    let mut table = table(&authority);
+    table.accept(NOW, &revoked(&authority, 5, 1)).unwrap();
+    let mut changes_of = |issued, name| {
+        let before = table.changes();
+        table.accept(NOW, &certificate(&authority, 1, issued, &realm(name))).unwrap();
+        (table.changes().statuses > before.statuses, table.changes().rules > before.rules)
+    };
+    assert_eq!(changes_of(6, "a"), (true, true));
+    assert_eq!(changes_of(7, "a"), (false, false));
+    assert_eq!(changes_of(8, "b"), (true, false));
+}
+
+#[test]
+fn replacing_the_anchors_counts_as_a_change_of_everything() {
+    let authority = Authority::generate("home");
+    let mut table = table(&authority);
+    assert!(table.has_had(&fingerprint(authority.certificate())) && !table.has_no_authority());
+    table.set_anchors(NOW, TrustAnchors::of(Trust::Open)).unwrap();
+    assert!(!table.has_had(&fingerprint(authority.certificate())) && table.has_no_authority());
+    assert_eq!(table.changes(), Changes { notices: 1, statuses: 1, rules: 1, authorities: 1 });
+}
