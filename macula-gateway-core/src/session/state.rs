@@ -517,7 +517,7 @@ impl SessionState {
                     match given_up {
                         Some(incoming) => self.drop_unqueued(&incoming.message),
                         None if is_final && qos > QoS::AtMostOnce => {
-                            self.loss_counter().lose(1, DropReason::Full)
+                            self.loss_counter().lose(1, DropReason::Full);
                         }
                         None => self.losses.add(usize::from(!self.ownership.is_copy())),
                     }
