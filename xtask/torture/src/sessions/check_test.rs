@@ -239,11 +239,11 @@ fn explanation_shows_the_history_of_the_message() {
 }
 
 #[test]
-fn a_message_may_be_late_only_if_it_was_counted_as_lost() {
+fn a_late_message_is_not_excused_by_counting_it_as_lost() {
     let late = |counted| {
         let history = persistent(&[deliver(&[3, 1, 2]), vec![("sub", Event::Counted(counted))]]);
         kinds(&History { has_quota: true, ..isolated(history, 1, 4) })
     };
-    assert!(late(2).is_empty());
-    assert_eq!(late(1), [Kind::Reordered]);
+    assert_eq!(late(0), [Kind::Reordered, Kind::Reordered]);
+    assert_eq!(late(2), [Kind::Overcounted, Kind::Reordered, Kind::Reordered]);
 }
