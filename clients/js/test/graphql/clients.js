@@ -117,6 +117,28 @@ for (const transport of TRANSPORTS) {
       assert.equal(await changes.event(), null);
     });
 
+    test('registers, sets and maps are read through the fields of their kind', async (context) => {
+      const client = connect(context);
+      const name = `${own}.room`;
+      const change = (kind, how, text) =>
+        client.data(`mutation { changeState(name: "${name}", kind: ${kind}, change: ${how}, content: { text: "${text}" }) { created } }`);
+      const fields = 'kind value { text } values { text } count elements { text } fields { name value { text } }';
+      const read = async (kind) => (await client.data(`{ state(name: "${name}", kind: ${kind}) { ${fields} } }`)).state;
+      const unset = { value: null, values: null, count: null, elements: null, fields: null };
+
+      await mesh.nodes[0].run('state', 'set', name, 'green', '--field', 'colour');
+      await change('LWW', 'SET', 'warm');
+      await change('MV', 'SET', 'bright');
+      await change('SET', 'ADD', 'desk');
+      await change('SET', 'ADD', 'ceiling');
+      await change('SET', 'REMOVE', 'desk');
+
+      assert.deepEqual(await read('LWW'), { ...unset, kind: 'LWW', value: { text: 'warm' } });
+      assert.deepEqual(await read('MV'), { ...unset, kind: 'MV', value: { text: 'bright' }, values: [{ text: 'bright' }] });
+      assert.deepEqual(await read('SET'), { ...unset, kind: 'SET', elements: [{ text: 'ceiling' }] });
+      assert.deepEqual(await read('MAP'), { ...unset, kind: 'MAP', fields: [{ name: 'colour', value: { text: 'green' } }] });
+    });
+
     test('log entries are appended and read in pages', async (context) => {
       const client = connect(context);
       const query = `query ($from: Long) { log(name: "${own}.orders", from: $from, first: 1) { entries { offset content { text } } next end } }`;
