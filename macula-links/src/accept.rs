@@ -19,7 +19,8 @@ use macula_proto::report;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout};
 
 use crate::calls::Procedures;
 use crate::context::LinkContext;
@@ -34,7 +35,7 @@ use crate::{Links, subscriptions};
 /// Time allowed for the dialling side to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a disconnected link is kept if its queue is in memory, or if it has no [id](Hello::link_id) and
+/// How long a disconnected link is kept if it has no queue on disk, or if it has no [id](Hello::link_id) and
 /// so cannot be recognized after a restart. Other links are kept for `durable.expiry`.
 const SHORT_EXPIRY: Duration = Duration::from_secs(60 * 60);
 
@@ -361,10 +362,7 @@ async fn serve(
         if next.is_some() {
             continue;
         }
-        let is_persistent = !link.is_transient && (end.outbox.is_durable() || link.scope.sent.is_empty());
-        let expiry =
-            if is_persistent { link.hub.node.operator().config().durable.expiry } else { SHORT_EXPIRY };
-        let arrival = link.hub.stop.run_until_cancelled(timeout(expiry, arriving.recv()));
+        let arrival = link.hub.stop.run_until_cancelled(reconnection(&link, &mut arriving));
         let arrival = end.outbox.while_down(arrival).await;
         next = match arrival {
             None => return,
@@ -373,6 +371,28 @@ async fn serve(
         };
     }
     end.inbox.forget();
+}
+
+/// Waits for the next connection of a link until the link expires. Its [`expiry`] may grow in the meantime.
+async fn reconnection(
+    link: &LinkContext,
+    arriving: &mut mpsc::Receiver<IncomingConnection>,
+) -> Result<Option<IncomingConnection>, Elapsed> {
+    let down_since = Instant::now();
+    let remaining = || expiry(link).saturating_sub(down_since.elapsed());
+    loop {
+        let arrival = timeout(remaining(), arriving.recv()).await;
+        if arrival.is_ok() || remaining().is_zero() {
+            return arrival;
+        }
+    }
+}
+
+/// Returns how long a disconnected link is kept. A parked queue counts, although the link queues in memory meanwhile.
+fn expiry(link: &LinkContext) -> Duration {
+    let has_stored_queue = link.hub.node.operator().local_backlog(&link.realm, &link.name).is_some();
+    let is_persistent = !link.is_transient && (has_stored_queue || link.scope.sent.is_empty());
+    if is_persistent { link.hub.node.operator().config().durable.expiry } else { SHORT_EXPIRY }
 }
 
 /// Deletes an expired link's queue, unless the link has just been replaced or a new connection has arrived.
