@@ -1,6 +1,7 @@
 //! Links between meshes of real nodes.
 
 mod bridges;
+mod expiry;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

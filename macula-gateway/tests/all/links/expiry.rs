@@ -1,0 +1,99 @@
+//! Expiry of an accepted link whose dialling side stays away.
+
+use std::time::Duration;
+
+use macula::pubsub::durable::DropReason;
+use macula_gateway::testing::TestGateway;
+use macula_testkit::wait_until;
+use tokio::time;
+
+use super::{Site, drained, next_stored};
+use crate::support::{Gateway, local_node};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Moves the clock forward, and lets the timers that are due take effect.
+async fn skip(duration: Duration) {
+    time::pause();
+    time::advance(duration).await;
+    for _ in 0..100 {
+        time::advance(Duration::from_millis(10)).await;
+    }
+    time::resume();
+}
+
+/// Starts a site whose timers follow [`skip`]. An ordinary gateway has a runtime and a clock of its own.
+async fn start_on_this_runtime(site: &Site) -> Gateway {
+    let builder = local_node().set("gateway.http", site.addr.to_string().as_str());
+    let node = builder.data_dir(site.directory.path()).on_this_runtime().start().await.unwrap();
+    TestGateway::start(node.clone()).await;
+    Gateway { node, addr: site.addr, directory: tempfile::tempdir().unwrap() }
+}
+
+/// Stops `dialler`, and waits until `acceptor` has noticed.
+async fn disconnect(dialler: Gateway, acceptor: &Gateway) {
+    dialler.node.shutdown().await;
+    wait_until("the link to go down", || acceptor.links().iter().all(|link| link.trouble.is_some())).await;
+}
+
+/// Starts `house` with a link that receives from `garden`, whose gateway is `acceptor`.
+async fn connect(house: &Site, garden: &Site, acceptor: &Gateway) -> Gateway {
+    house.dial(garden, "receive = ['garden.#']");
+    let dialler = house.start().await;
+    drop(dialler.archive("garden.#").await);
+    drained(&dialler, acceptor).await;
+    dialler
+}
+
+#[tokio::test]
+async fn expired_queue_is_deleted_and_counted() {
+    let house = Site::new();
+    let garden = Site::new();
+    let acceptor = start_on_this_runtime(&garden).await;
+    let dialler = connect(&house, &garden, &acceptor).await;
+    disconnect(dialler, &acceptor).await;
+    acceptor.publish_stored("garden.pump", "on").await;
+
+    skip(29 * 24 * HOUR).await;
+    assert!(acceptor.node.operator().losses().is_empty());
+    skip(25 * HOUR).await;
+    wait_until("the link to expire", || acceptor.links().is_empty()).await;
+    let losses = Vec::from_iter(acceptor.node.operator().losses().iter().map(|it| (it.reason, it.messages)));
+    assert_eq!(losses, [(DropReason::Expired, 1)]);
+}
+
+#[tokio::test]
+async fn parked_queue_outlives_the_expiry_of_a_queue_in_memory() {
+    let house = Site::new();
+    let garden = Site::new();
+    let acceptor = start_on_this_runtime(&garden).await;
+    let dialler = connect(&house, &garden, &acceptor).await;
+    acceptor.allow("subscribe = ['garden.#']");
+    acceptor.nth_event("link_not_durable", 1).await;
+    acceptor.nth_event("link_up", 2).await;
+    disconnect(dialler, &acceptor).await;
+
+    skip(2 * HOUR).await;
+    assert_eq!(acceptor.link_queues(), 1);
+}
+
+#[tokio::test]
+async fn queue_that_becomes_durable_during_an_outage_gets_the_full_expiry() {
+    let house = Site::new();
+    let garden = Site::new();
+    let acceptor = start_on_this_runtime(&garden).await;
+    acceptor.allow("subscribe = ['garden.#']");
+    let dialler = connect(&house, &garden, &acceptor).await;
+    disconnect(dialler, &acceptor).await;
+    assert_eq!(acceptor.link_queues(), 0);
+
+    acceptor.node.operator().set_policy(None);
+    wait_until("the queue to be created", || acceptor.link_queues() == 1).await;
+    acceptor.node.publish("garden.pump", "on").await.unwrap();
+    wait_until("the message to be queued", || acceptor.links()[0].waiting == 1).await;
+    skip(2 * HOUR).await;
+
+    assert!(acceptor.node.operator().losses().is_empty());
+    let dialler = house.start().await;
+    assert_eq!(next_stored(&mut dialler.archive("garden.#").await).await, "on");
+}
