@@ -12,6 +12,10 @@ use crate::{clients, web};
 /// Paths of the library sources, excluding their tests.
 const LIBRARIES: [&str; 2] = ["clients/js/macula.js", "clients/python/macula"];
 
+/// A test of the releases before `b024921c`. Since that release, a publisher waits only for a member of a queue group,
+/// and its successor test checks that.
+const SUPERSEDED: &str = "tests/test_client.py::test_a_publisher_waits_until_its_message_is_handled";
+
 pub(super) fn run(root: &Path, released: &Path, binary: &Path) -> Result<(), String> {
     web::need(&clients::missing())?;
     let restore = || {
@@ -42,6 +46,6 @@ fn test(sources: &Path, binary: &Path) -> Result<(), String> {
     let python = sources.join("clients/python");
     let tools = clients::python(&sources.join("target"), &python)?;
     let mut pytest = Command::new(tools.join("pytest"));
-    pytest.arg("--quiet").current_dir(python).env("MACULA_CTL", binary);
+    pytest.args(["--quiet", "--deselect", SUPERSEDED]).current_dir(python).env("MACULA_CTL", binary);
     watch(pytest, |_| ())
 }
