@@ -12,6 +12,8 @@ use crate::{clients, web};
 /// Paths of the library sources, excluding their tests.
 const LIBRARIES: [&str; 2] = ["clients/js/macula.js", "clients/python/macula"];
 
+const SCHEMA: &str = "docs/schema.graphql";
+
 /// A test of the releases before `b024921c`. Since that release, a publisher waits only for a member of a queue group,
 /// and its successor test checks that.
 const SUPERSEDED: &str = "tests/test_client.py::test_a_publisher_waits_until_its_message_is_handled";
@@ -19,10 +21,13 @@ const SUPERSEDED: &str = "tests/test_client.py::test_a_publisher_waits_until_its
 pub(super) fn run(root: &Path, released: &Path, binary: &Path) -> Result<(), String> {
     web::need(&clients::missing())?;
     let restore = || {
-        output(git(released, &[&["checkout", "--quiet", "--"][..], &LIBRARIES].concat()))?;
+        output(git(released, &[&["checkout", "--quiet", "--", "docs"][..], &LIBRARIES].concat()))?;
         output(git(released, &[&["clean", "--quiet", "-dfx", "--"][..], &LIBRARIES].concat()))
     };
     restore()?;
+    if released.join(SCHEMA).exists() {
+        upgrade_schema(root, released)?;
+    }
     println!("clients: released libraries");
     test(released, binary)?;
 
@@ -36,6 +41,19 @@ pub(super) fn run(root: &Path, released: &Path, binary: &Path) -> Result<(), Str
     let outcome = test(released, binary);
     restore()?;
     outcome
+}
+
+/// Checks that the GraphQL schema has no breaking changes. Then replaces the release's copy, which its tests expect to
+/// equal the gateway's.
+fn upgrade_schema(root: &Path, released: &Path) -> Result<(), String> {
+    let js = root.join("clients/js");
+    web::install(&js)?;
+    let earlier = released.join(SCHEMA);
+    let current = root.join(SCHEMA);
+    let mut compare = Command::new("node");
+    compare.arg("test/graphql/compatible.js").args([&earlier, &current]).current_dir(js);
+    watch(compare, |_| ())?;
+    std::fs::copy(current, &earlier).map(drop).map_err(|cause| format!("{}: {cause}", earlier.display()))
 }
 
 fn test(sources: &Path, binary: &Path) -> Result<(), String> {
