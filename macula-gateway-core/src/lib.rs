@@ -34,7 +34,6 @@ pub mod message;
 pub mod metrics;
 pub mod namespace;
 pub mod offers;
-pub mod progress;
 pub mod properties;
 pub mod protocol;
 pub mod publish;

@@ -11,13 +11,12 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use macula::Node;
 use macula::pubsub::LARGE_PAYLOAD_BYTES_MAX;
+use macula_http::progress::Progress;
 use macula_http::{Failure, Stream};
 use macula_proto::erase::boxed;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
-
-use crate::progress::Progress;
 
 /// Maximum size of a link's WebSocket messages. It does not depend on the configuration, because the two meshes may
 /// have different limits, and an oversized message would close the connection each time that it is resent.

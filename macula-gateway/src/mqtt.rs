@@ -22,9 +22,9 @@ use std::time::Duration;
 use macula_gateway_core::client_log::Claimed;
 use macula_gateway_core::connection::{Connection, Peer};
 use macula_gateway_core::hub::Hub;
-use macula_gateway_core::progress::Progress;
 use macula_gateway_core::statistics::Statistics;
 use macula_http::Stream;
+use macula_http::progress::Progress;
 use macula_mqtt::codec::{Fault, Reason};
 use tokio::time::timeout;
 

@@ -37,7 +37,7 @@ use macula::testing::MemoryNetwork;
 use macula::{Node, NodeBuilder, NodeId, WeakNode};
 use macula_gateway_core::connection::Peer;
 use macula_gateway_core::hub::Hub;
-use macula_gateway_core::progress::Progress;
+use macula_http::progress::Progress;
 use macula_proto::erase::boxed;
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::{sleep, timeout};

@@ -28,6 +28,7 @@ mod node_names;
 pub mod openapi;
 mod payload;
 mod port;
+pub mod progress;
 mod proxy;
 mod received;
 pub mod retained;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
 use macula::pubsub::PAYLOAD_BYTES_MAX;
-use macula_gateway_core::progress::Progress;
 use macula_gateway_core::websocket::WebSocket;
 use macula_http::SHUTDOWN_GRACE;
+use macula_http::progress::Progress;
 use prost::Message as _;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::{Error, Message};
@@ -190,7 +190,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn partial_frame_resets_idle_timeout() {
         let (near, mut far) = duplex(1024);
         let progress = Progress::default();
@@ -201,7 +201,7 @@ mod tests {
         let message = [&[0x82, encoded.len() as u8][..], &encoded].concat();
         let (last, others) = message.split_last().unwrap();
         for byte in others {
-            progress.backdate(IDLE_TIMEOUT * 2);
+            tokio::time::advance(IDLE_TIMEOUT * 2).await;
             far.write_all(&[*byte]).await.unwrap();
             assert!(reader.next().now_or_never().is_none());
             assert!(progress.last_read().elapsed() < IDLE_TIMEOUT);
@@ -209,7 +209,7 @@ mod tests {
         far.write_all(&[*last]).await.unwrap();
         assert_eq!(reader.next().await, Ok(frame));
 
-        progress.backdate(IDLE_TIMEOUT);
+        tokio::time::advance(IDLE_TIMEOUT).await;
         assert_eq!(reader.next().await, Err("the other end has been silent for 20s".into()));
     }
 }

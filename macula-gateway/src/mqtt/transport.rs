@@ -7,8 +7,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
-use macula_gateway_core::progress::Progress;
 use macula_http::Stream;
+use macula_http::progress::Progress;
 use macula_mqtt::codec::{Fault, Frame, Framer, Outbox};
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
@@ -133,16 +133,15 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn reads_continue_during_write_backlog() {
         const IDLE: Duration = Duration::from_secs(60);
         let (near, mut client) = duplex(1024);
-        let progress = Progress::default();
-        let mut transport = Transport::new(Box::new(near), progress.clone());
+        let mut transport = Transport::new(Box::new(near), Progress::default());
         while transport.out.len() < 2 * OUT_BYTES_MAX {
             transport.out.refuse(Version::V5, Reason::ServerBusy, "any packet will do");
         }
-        progress.backdate(IDLE);
+        tokio::time::advance(IDLE).await;
         assert!(transport.turn(true).now_or_never().is_none());
         assert!(transport.can_read() && transport.last_read().elapsed() >= IDLE, "silence is noticed");
 

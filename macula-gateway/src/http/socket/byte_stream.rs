@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::Bytes;
 use futures_util::{Sink, Stream};
-use macula_gateway_core::progress::Progress;
 use macula_gateway_core::websocket::WebSocket;
+use macula_http::progress::Progress;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -105,18 +105,17 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn partial_message_counts_as_progress_but_ping_does_not() {
         const IDLE: Duration = Duration::from_secs(60);
         let (near, mut client) = duplex(1024);
         let reads = Progress::default();
         let socket = WebSocket::from_raw_socket(reads.watch(Box::new(near)), Role::Server, None).await;
-        let mut stream = ByteStream::new(socket, reads.clone());
+        let mut stream = ByteStream::new(socket, reads);
         let ping = &b"\x89\x80\0\0\0\0"[..];
         let incomplete = &b"\x82\x85\0\0\0\0ab"[..];
         for (bytes, is_progress) in [(ping, false), (incomplete, true)] {
-            reads.backdate(IDLE);
-            stream.progress().backdate(IDLE);
+            tokio::time::advance(IDLE).await;
             client.write_all(bytes).await.unwrap();
             assert!(stream.read_u8().now_or_never().is_none());
             assert_eq!(stream.progress().last_read().elapsed() < IDLE, is_progress);

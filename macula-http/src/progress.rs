@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use macula_http::Stream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, timeout_at};
+
+use crate::stream::Stream;
 
 /// The time at which bytes last arrived on a connection. Clones share it.
 #[derive(Clone, Debug)]
@@ -36,6 +37,7 @@ impl Progress {
         *self.0.lock() = Instant::now();
     }
 
+    /// Returns the time at which bytes last arrived.
     pub fn last_read(&self) -> Instant {
         *self.0.lock()
     }
@@ -110,13 +112,5 @@ impl<F: Unpin> AsyncWrite for Observed<F> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.stream).poll_shutdown(context)
-    }
-}
-
-#[cfg(feature = "testing")]
-impl Progress {
-    /// Pretends that the last byte arrived `idle` ago.
-    pub fn backdate(&self, idle: Duration) {
-        *self.0.lock() = Instant::now() - idle;
     }
 }
