@@ -47,6 +47,8 @@ pub(crate) struct Queue {
     backlog: Option<Box<SessionBacklog>>,
     /// The last delivery to send on this connection. Set when the message after it was lost.
     last_before_gap: Option<u64>,
+    /// Number of handovers that may still bring older messages.
+    pauses: u32,
 }
 
 /// The deliveries that are sent ahead of the others, or held back.
@@ -130,6 +132,7 @@ impl Queue {
             occupancy,
             backlog: None,
             last_before_gap: None,
+            pauses: 0,
         }
     }
 
@@ -355,6 +358,7 @@ impl Queue {
         number == 0
             || (has_room
                 && has_packet
+                && self.pauses == 0
                 && !self.out_of_turn.unwritten.contains(&number)
                 && !self.out_of_turn.unreplicated.contains(&number))
     }
@@ -404,6 +408,15 @@ impl Queue {
     /// Returns the newest pending QoS 1 or 2 delivery.
     pub(crate) fn newest(&self) -> Option<&Delivery> {
         self.reliable.back().map(|(_, delivery)| delivery)
+    }
+
+    /// Holds back all unsent QoS 1 and 2 deliveries until a matching [`resume`](Self::resume).
+    pub(super) const fn pause(&mut self) {
+        self.pauses += 1;
+    }
+
+    pub(super) const fn resume(&mut self) {
+        self.pauses -= 1;
     }
 
     /// Holds a delivery back until it is on disk.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use macula::NodeId;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
@@ -38,7 +39,7 @@ struct Acquisition {
     adopted: BTreeSet<NodeId>,
     /// The gateways that may have further messages.
     holders: Vec<NodeId>,
-    /// Whether this gateway's spill is paused, because the holders may have older messages.
+    /// Whether this gateway's spill is paused for the holders' older messages. Otherwise its queue is.
     has_spill: bool,
     /// Whether an owner that lacked nothing has answered.
     has_owner: bool,
@@ -103,9 +104,15 @@ impl Sessions {
         // This includes the messages that have arrived between the snapshots and the subscriptions.
         let sessions = self.clone();
         let fetching = tokio::spawn(boxed(async move {
-            sessions.finish_handover(&session, &holders, shortfall, has_owner).await;
+            let handover = boxed(sessions.finish_handover(&session, &holders, shortfall, has_owner));
             if has_spill {
-                session.state.lock().end_fetching(&holders);
+                handover.await;
+                return session.state.lock().end_fetching(&holders);
+            }
+            let outcome = select(handover, boxed(sessions.replication().until_unreachable(&holders))).await;
+            session.resume_queue();
+            if let Either::Right(((), handover)) = outcome {
+                handover.await;
             }
         }));
         if !has_spill {
@@ -165,9 +172,11 @@ impl Sessions {
         // The client's own gateway and a complete replica lack only messages that are on their way.
         holders
             .retain(|holder| changes.are_new || !(is_at_home || (is_complete && Some(*holder) == followed)));
-        match has_spill {
-            true => state.pending.transfers.await_spills(&holders),
-            false => state.resume_spill(),
+        if has_spill {
+            state.pending.transfers.await_spills(&holders);
+        } else {
+            state.queue.pause();
+            state.resume_spill();
         }
         if let Some(will) = &mut state.will {
             will.delay = will.delay.max(ATTACH_TIMEOUT);
@@ -382,6 +391,14 @@ pub(super) fn leave_groups(mut state: MutexGuard<'_, SessionState>) {
     // A group locks its sessions while it selects a member.
     drop(state);
     drop(memberships);
+}
+
+impl Session {
+    fn resume_queue(&self) {
+        let mut state = self.state.lock();
+        state.queue.resume();
+        state.presence.wake();
+    }
 }
 
 impl SessionState {

@@ -55,6 +55,18 @@ impl Replication {
         ask(&self.0.node, holder, &request).await
     }
 
+    /// Probes the `gateways` until one of them does not answer.
+    pub(crate) async fn until_unreachable(&self, gateways: &[NodeId]) {
+        loop {
+            sleep(PEER_TIMEOUT).await;
+            for id in gateways {
+                if !peer::notify(&self.0.node, *id, &[]).await {
+                    return;
+                }
+            }
+        }
+    }
+
     /// Notifies the owner that this replica has messages the owner is missing, and returns whether it has answered.
     pub(crate) async fn offer(&self, owner: NodeId, name: &SessionName, is_unknown: bool) -> bool {
         self.tell_owner(owner, Request::More { of: name.into(), is_unknown }).await

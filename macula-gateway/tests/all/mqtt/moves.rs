@@ -549,6 +549,40 @@ async fn a_copy_of_a_queue_on_disk_resumes_after_a_restart_and_an_outage() {
     expect_nothing(&mut client).await;
 }
 
+/// Moves the session to the publisher's gateway while the silent client of a full session holds up `0..8` on the server.
+/// Returns the client that has moved, and the silent one.
+async fn move_past_held_messages() -> (Mesh, Probe, Probe) {
+    let mesh =
+        Mesh::with(&[("gateway.queue_messages_max", "20"), ("gateway.queue_disk_bytes_max", "0")]).await;
+    let silent = subscriber(&mesh.server, "silent", &["bulk"]).await;
+    drop(subscriber(&mesh.server, "mover", &["even/#", "odd/#"]).await);
+    sleep(MINUTE).await;
+    mesh.publish_bulk().await;
+    mesh.publish(0..8).await;
+    sleep(2 * SECOND).await;
+    let client = resume(&mesh.publisher.gateway).await;
+    (mesh, client, silent)
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_messages_wait_for_a_slow_handover() {
+    let (mesh, mut client, _silent) = move_past_held_messages().await;
+    mesh.publish(8..12).await;
+    expect(&mut client, 0..12).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_ends_the_wait_for_a_handover() {
+    let (mesh, mut client, _silent) = move_past_held_messages().await;
+    mesh.publisher.disconnect();
+    mesh.publish(8..12).await;
+    timeout(5 * SECOND, expect(&mut client, 8..12)).await.unwrap();
+    mesh.publisher.reconnect();
+    expect(&mut client, 0..8).await;
+    expect_nothing(&mut client).await;
+}
+
 /// A client with a persistent session, which subscribes again when it gets a new one.
 struct Roamer {
     id: &'static str,
