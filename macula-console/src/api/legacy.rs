@@ -1,4 +1,6 @@
-//! The documents that have gained fields since release 0.2. Programs construct and match them, so these types cannot.
+//! Release 0.2's types for the documents that have since gained fields.
+//!
+//! Adding a field to one of these types would break the programs that construct or match it.
 
 #![expect(missing_docs, reason = "their namesakes in `latest` describe the fields")]
 
