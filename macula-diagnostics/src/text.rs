@@ -27,6 +27,13 @@ pub(crate) fn rough_duration(duration: Duration) -> String {
     }
 }
 
+/// Describes a queue that has been unused for `idle`, as in `expires with 5 messages in 7 days`. Returns `None` if it is
+/// empty, or outside the last quarter of its `expiry`.
+pub fn expiry_forecast(messages: u64, idle: Duration, expiry: Duration) -> Option<String> {
+    let left = expiry.checked_sub(idle).filter(|left| *left < expiry / 4 && messages > 0)?;
+    Some(format!("expires with {} in {}", count(messages, "message", "messages"), rough_duration(left)))
+}
+
 /// Describes a queue that has grown to `used` of its `limit` within `age`, as in `is at 80 % of its limit, and will
 /// reach it in about 3 hours`. Returns `None` below three quarters of the limit.
 pub fn fill_forecast(used: u64, limit: u64, age: Duration) -> Option<String> {

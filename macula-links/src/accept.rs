@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::authorization::{Principal, Right};
+use macula::diagnostics::expiry_forecast;
 use macula::gateway::MeshLink;
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::{Backlog, DropReason};
@@ -312,6 +313,19 @@ impl Accepted {
             running.push(link.status.clone());
         }
         running.iter().map(|status| status.info()).chain(stored.iter().filter_map(stored_link)).collect()
+    }
+
+    /// Describes the stored queues that will soon expire with their disconnected links. The node's own check misses them,
+    /// because a link that waits for a connection still counts as a consumer.
+    pub(crate) fn expiring(&self, node: &Node) -> Vec<String> {
+        let expiry = node.operator().config().durable.expiry;
+        let describe = |backlog: Backlog| {
+            let status = self.links.lock().get(&backlog.name)?.status.clone();
+            let down_for = Some(status.info()).filter(|link| link.trouble.is_some())?.since;
+            let forecast = expiry_forecast(backlog.messages, down_for, expiry)?;
+            Some(format!("the link from `{}` is down, and its queue {forecast}", status.name()))
+        };
+        subscriptions::local(node).into_iter().filter_map(describe).collect()
     }
 }
 

@@ -138,7 +138,8 @@ impl Links {
     }
 
     /// Returns a message and a fix for an invalid links file, for each dialled link or bridge that is down,
-    /// for each queue without a link, for settings that a broker has refused, and for a policy that prevents failover.
+    /// for each queue that has no link or will soon expire, for settings that a broker has refused, and for a policy that
+    /// prevents failover.
     pub fn troubles(&self, node: &Node) -> Vec<(String, String)> {
         let dialled = self.dialled.lock();
         let file = dialled
@@ -171,7 +172,10 @@ impl Links {
             );
             (message, fix)
         });
+        let expiring = self.accepted.expiring(node).into_iter();
+        let expiring = expiring.map(|message| (message, "reconnect the mesh that dials this link".into()));
         file.into_iter()
+            .chain(expiring)
             .chain(down)
             .chain(warnings)
             .chain(misspelled)

@@ -309,12 +309,12 @@ impl Outbox {
 
     async fn collect_in_memory(&mut self) -> Infallible {
         self.lookup = None;
+        // Decline held messages, so that publishers do not wait for a link that may be down for hours.
+        let sent = self.sent.values_mut().map(|sent| &mut sent.original);
+        sent.chain(&mut self.waiting).filter(|held| !held.is_stored).for_each(|held| held.message.decline());
         if self.is_durable() {
             return std::future::pending().await;
         }
-        // Decline held messages, so that publishers do not wait for a link that may be down for hours.
-        let sent = self.sent.values_mut().map(|sent| &mut sent.original);
-        sent.chain(&mut self.waiting).for_each(|held| held.message.decline());
         loop {
             let mut fetched = self.source.fetch().await;
             fetched.iter_mut().for_each(|held| held.message.decline());

@@ -18,7 +18,7 @@ use macula_proto::NodeId;
 pub use macula_proto::Severity;
 pub use macula_transport::disk_writes;
 
-pub use macula_diagnostics::text::fill_forecast;
+pub use macula_diagnostics::text::{expiry_forecast, fill_forecast};
 
 pub use self::checkup::{Check, Subject, Verdict};
 pub use self::health::{Health, HealthCheck, HealthReport};

@@ -6,7 +6,7 @@ use macula_proto::NodeId;
 
 use super::{HealthFinding, name};
 use crate::Finding;
-use crate::text::{count, fill_forecast, list, rough_duration};
+use crate::text::{count, expiry_forecast, fill_forecast, list, rough_duration};
 
 /// Age above which a backlog for another node is reported.
 const OUTBOX_AGE_MAX: Duration = Duration::from_secs(3_600);
@@ -148,9 +148,7 @@ fn filling(backlog: &BacklogOutlook) -> Option<String> {
 }
 
 fn expiring(backlog: &BacklogOutlook) -> Option<String> {
-    let left = backlog.expiry.checked_sub(backlog.idle).filter(|left| *left < backlog.expiry / 4)?;
-    let messages = count(backlog.facts.messages, "message", "messages");
-    (backlog.facts.messages > 0).then(|| format!("expires with {messages} in {}", rough_duration(left)))
+    expiry_forecast(backlog.facts.messages, backlog.idle, backlog.expiry)
 }
 
 /// Reports subscriptions apart from sessions, since their remedies differ.

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use macula::Publish;
 use macula::pubsub::durable::DropReason;
 use macula_gateway::testing::TestGateway;
 use macula_testkit::wait_until;
 use tokio::time;
 
-use super::{Site, drained, next_stored};
+use super::{Site, TIMEOUT, drained, next_stored};
 use crate::support::{Gateway, local_node};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -54,7 +55,11 @@ async fn expired_queue_is_deleted_and_counted() {
     disconnect(dialler, &acceptor).await;
     acceptor.publish_stored("garden.pump", "on").await;
 
-    skip(29 * 24 * HOUR).await;
+    let health = || format!("{:?}", acceptor.node.operator().health());
+    skip(22 * 24 * HOUR).await;
+    assert!(!health().contains("expires with"), "{}", health());
+    skip(7 * 24 * HOUR).await;
+    assert!(health().contains("expires with 1 message in 23 hours"), "{}", health());
     assert!(acceptor.node.operator().losses().is_empty());
     skip(25 * HOUR).await;
     wait_until("the link to expire", || acceptor.links().is_empty()).await;
@@ -96,4 +101,26 @@ async fn queue_that_becomes_durable_during_an_outage_gets_the_full_expiry() {
     assert!(acceptor.node.operator().losses().is_empty());
     let dialler = house.start().await;
     assert_eq!(next_stored(&mut dialler.archive("garden.#").await).await, "on");
+}
+
+#[tokio::test]
+async fn publishers_do_not_wait_for_a_disconnected_link_whose_queue_moves_to_disk() {
+    let house = Site::new();
+    let garden = Site::new();
+    let acceptor = start_on_this_runtime(&garden).await;
+    acceptor.allow("subscribe = ['garden.#']");
+    let dialler = connect(&house, &garden, &acceptor).await;
+    disconnect(dialler, &acceptor).await;
+
+    acceptor.node.operator().set_policy(None);
+    let until_stored = async {
+        loop {
+            let message = Publish::new("garden.pump", "on").unwrap();
+            let outcome = acceptor.node.publish_acknowledged(message, HOUR).await.unwrap();
+            if outcome.is_complete() {
+                break;
+            }
+        }
+    };
+    time::timeout(TIMEOUT, until_stored).await.unwrap();
 }
