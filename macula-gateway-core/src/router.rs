@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use macula::authorization::{Access, Action, Principal, Right};
 use macula::directory::DirectoryError;
-use macula::pubsub::durable::{DurableCopy, OutboxPosition};
+use macula::pubsub::durable::{DurableCopy, GATEWAY_SUBSCRIPTION, OutboxPosition};
 use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, SubscribeError, SubscribeOptions};
 use macula::{Error, Message, Name, Node};
 use macula_proto::erase::boxed;
@@ -68,6 +68,9 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Time without a wait for a session after which the durable subscription counts as caught up.
 const CATCH_UP_TIME: Duration = Duration::from_millis(100);
+
+/// Time without progress after which the durable subscription is not waited for, as when the disk is full.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queue limits for messages that await routing. `session/overflow.rs` handles the loss of QoS 1 and 2 messages.
 const FEED: SubscribeOptions = SubscribeOptions {
@@ -241,9 +244,21 @@ impl Router {
         }
     }
 
-    /// Waits until no session holds up the durable subscription.
+    /// Waits until no session holds up the durable subscription, and its current messages are routed or have stalled.
     pub(crate) async fn caught_up(&self) {
-        while self.resumed_at.lock().is_none_or(|at| at.elapsed() < CATCH_UP_TIME) {
+        let backlog = || self.node.operator().local_backlog(&self.node.realm(), GATEWAY_SUBSCRIPTION);
+        let end = backlog().map_or(0, |backlog| backlog.matched);
+        let mut last_position = 0;
+        let mut progressed_at = Moment::now();
+        loop {
+            let position = backlog().map_or(end, |backlog| backlog.delivered);
+            let is_held_up = self.resumed_at.lock().is_none_or(|at| at.elapsed() < CATCH_UP_TIME);
+            if std::mem::replace(&mut last_position, position) != position || is_held_up {
+                progressed_at = Moment::now();
+            }
+            if !is_held_up && (position >= end || progressed_at.elapsed() >= STALL_TIMEOUT) {
+                return;
+            }
             sleep(CATCH_UP_TIME).await;
         }
     }
