@@ -262,8 +262,11 @@ fn combine(snapshots: &[Snapshot]) -> (Vec<SavedDelivery>, Vec<SavedDelivery>) {
         unsent.map(|saved| (saved.delivery.number, saved.delivery.message.key())).collect();
     let mut keys = BTreeSet::new();
     let mut unacknowledged = BTreeMap::new();
-    // One replica may know a delivery's number before the other.
-    for saved in snapshots.iter().filter(has_numbers).flat_map(|it| &it.queue) {
+    // One replica may know a delivery's number before the other. The missing end of an owner's queue was never sent.
+    let is_rest_unsent =
+        first.is_prefix && first.ends_with_unsent() && !first.record.is_copy && !first.may_be_stale;
+    let numbered = if is_rest_unsent { &snapshots[..1] } else { snapshots };
+    for saved in numbered.iter().filter(has_numbers).flat_map(|it| &it.queue) {
         let Delivery { number, message, repeated, .. } = &saved.delivery;
         let may_be_known = saved.is_received || (*repeated && !unsent.contains(&(*number, message.key())));
         if may_be_known && !unacknowledged.contains_key(number) && keys.insert(message.key()) {
@@ -345,5 +348,16 @@ mod tests {
     fn delivery_numbers_of_a_restored_replica_are_ignored() {
         let (unacknowledged, waiting) = combine(&[Snapshot { may_be_stale: true, ..snapshot(7, &[(1, 4)]) }]);
         assert_eq!((unacknowledged.len(), sequences(&waiting)), (0, vec![1]));
+    }
+
+    #[test]
+    fn numbers_beyond_the_prefix_of_an_owner_s_queue_were_never_used() {
+        let mut owner = Snapshot { is_prefix: true, ..snapshot(1, &[(1, 11), (2, 12)]) };
+        owner.record.is_copy = false;
+        owner.queue[1].delivery.repeated = false;
+        let replica = Snapshot { is_own: true, ..snapshot(1, &[(1, 11), (2, 12), (3, 13)]) };
+        let (sent, waiting) = combine(&[owner, replica]);
+        assert_eq!(sequences(&sent), [1]);
+        assert_eq!(sequences(&waiting), [2, 3]);
     }
 }

@@ -72,7 +72,7 @@ impl Sessions {
         let known = self.known(&name);
         let is_complete =
             known.as_ref().is_some_and(|session| session.state.lock().ownership.is_complete_replica());
-        let (found, have_all_answered) = self.replication().find(&name, known.is_some(), is_complete).await;
+        let (found, have_all_answered) = self.replication().find(&name, known.is_some()).await;
         self.adopt(&name, is_complete, found).await;
         have_all_answered
     }

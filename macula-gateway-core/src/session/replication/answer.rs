@@ -15,8 +15,8 @@ use crate::store::SavedDelivery;
 /// Maximum number of unknown callers that are remembered between two reviews.
 const UNKNOWN_CALLERS_MAX: usize = 1_024;
 
-/// Maximum size of one chunk of a snapshot.
-const PART_BYTES: usize = 256 * 1024;
+/// Maximum size of one chunk of a snapshot. The receiver can use the first chunks before a slow link has carried the rest.
+const PART_BYTES: usize = 16 * 1024;
 
 /// Handles a request from another gateway.
 pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, HandlerError> {

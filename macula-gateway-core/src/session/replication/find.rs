@@ -9,8 +9,9 @@ use macula::gateway::SESSIONS_PROCEDURE;
 use macula::rpc::CallError;
 use macula::{CallRequest, Error, Node, NodeId};
 use macula_proto::erase::boxed;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::note::{Note, Request, WireName};
@@ -28,8 +29,17 @@ pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a session before probing whether the gateway is reachable.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 
-/// Timeout for transferring a session.
+/// How long a client waits for one gateway's snapshot. It leaves time to use an incomplete one within [`FIND_TIMEOUT`].
+const TAKE_TIMEOUT: Duration = Duration::from_secs(9);
+
+/// Interval at which an incomplete snapshot is checked for whether it suffices to resume the session.
+const PREFIX_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Timeout for an answer, and for each part of a snapshot.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Timeout for a whole snapshot whose parts keep arriving.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Delay before retrying a request.
 const RETRY: Duration = Duration::from_millis(200);
@@ -168,13 +178,8 @@ impl Replication {
     /// Takes a session over from the other gateways, because its client has connected here. Returns their
     /// ids and snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
     ///
-    /// `is_known` means that this gateway has the session, and `is_complete` that its replica is up to date.
-    pub(crate) async fn find(
-        &self,
-        name: &SessionName,
-        is_known: bool,
-        is_complete: bool,
-    ) -> (Vec<(NodeId, Snapshot)>, bool) {
+    /// `is_known` means that this gateway has the session.
+    pub(crate) async fn find(&self, name: &SessionName, is_known: bool) -> (Vec<(NodeId, Snapshot)>, bool) {
         let mut begun = Instant::now();
         let mut discovered = self.0.has_discovered.subscribe();
         let arrives_within =
@@ -207,9 +212,8 @@ impl Replication {
             let has_replicas = |id: &NodeId| !self.0.ranking.lock().replicas_for(id).is_empty();
             let is_nowhere =
                 !is_known && found.is_empty() && silent.len() == 1 && silent.iter().all(has_replicas);
-            let is_enough = is_complete
-                || is_nowhere
-                || found.iter().any(|(_, found)| !found.may_be_stale && !found.is_partial);
+            // A replica does not suffice, because it may not know the latest deliveries of an owner that is only slow.
+            let is_enough = is_nowhere || found.iter().any(|(_, found)| found.is_settled());
             let time_limit = if is_enough { PEER_TIMEOUT } else { FIND_TIMEOUT };
             tokio::select! {
                 Some(Ok((id, answer))) = asked.join_next() => {
@@ -246,24 +250,34 @@ impl Replication {
 }
 
 /// Asks for a session until there is an answer, or until the gateway turns out to be unreachable.
+///
+/// A long queue takes longer to cross a slow link than a client waits. The result is then the part that has arrived, and
+/// the handover's transfer fetches the rest.
 async fn take(node: Node, id: NodeId, of: WireName) -> (NodeId, Result<Option<Snapshot>, Unanswered>) {
     let request = Request::Take { of };
+    let received = Mutex::new(Vec::new());
     let answer = async {
         loop {
-            match ask(&node, id, &request).await {
+            match ask_into(&node, id, &request, &received).await {
                 Ok(found) => return found,
                 Err(Unanswered) => sleep(RETRY).await,
             }
         }
     };
-    let is_unreachable = async {
+    let prefix = || Snapshot::read_prefix(received.lock().clone().into());
+    let stop_waiting = async {
         sleep(PROBE_AFTER).await;
-        !peer::notify(&node, id, &[]).await
+        if !peer::notify(&node, id, &[]).await && received.lock().is_empty() {
+            return;
+        }
+        sleep(PREFIX_INTERVAL).await;
+        while !prefix().is_some_and(|prefix| prefix.ends_with_unsent()) {
+            sleep(PREFIX_INTERVAL).await;
+        }
     };
-    let mut answer = std::pin::pin!(answer);
     tokio::select! {
-        found = &mut answer => (id, Ok(found)),
-        is_unreachable = is_unreachable => (id, if is_unreachable { Err(Unanswered) } else { Ok(answer.await) }),
+        found = answer => (id, Ok(found)),
+        _ = timeout(TAKE_TIMEOUT, stop_waiting) => (id, prefix().map(Some).ok_or(Unanswered)),
     }
 }
 
@@ -274,14 +288,29 @@ pub(super) fn request_to(node: &Node, id: NodeId, payload: Bytes) -> CallRequest
 
 /// Requests a snapshot from a gateway. Returns `None` if it has no such session.
 pub(super) async fn ask(node: &Node, id: NodeId, request: &Request) -> Result<Option<Snapshot>, Unanswered> {
-    let request = request_to(node, id, request.to_bytes().into()).timeout(TRANSFER_TIMEOUT);
-    let mut parts = node.call_stream(request).await.map_err(|_| Unanswered)?;
-    let mut bytes = Vec::new();
-    while let Some(part) = parts.next().await.map_err(|_| Unanswered)? {
-        bytes.extend_from_slice(&part.payload);
+    ask_into(node, id, request, &Mutex::default()).await
+}
+
+/// Like [`ask`], and keeps the bytes that have arrived so far in `received`.
+async fn ask_into(
+    node: &Node,
+    id: NodeId,
+    request: &Request,
+    received: &Mutex<Vec<u8>>,
+) -> Result<Option<Snapshot>, Unanswered> {
+    let request = request_to(node, id, request.to_bytes().into()).timeout(SNAPSHOT_TIMEOUT);
+    let mut parts = unless_stalled(node.call_stream(request)).await?;
+    received.lock().clear();
+    while let Some(part) = unless_stalled(parts.next()).await? {
+        received.lock().extend_from_slice(&part.payload);
     }
+    let bytes = std::mem::take(&mut *received.lock());
     if bytes.is_empty() {
         return Ok(None);
     }
     Snapshot::read(bytes.into()).map(Some).ok_or(Unanswered)
+}
+
+async fn unless_stalled<T, E>(step: impl Future<Output = Result<T, E>>) -> Result<T, Unanswered> {
+    timeout(TRANSFER_TIMEOUT, step).await.map_err(|_| Unanswered)?.map_err(|_| Unanswered)
 }

@@ -23,6 +23,9 @@ pub(crate) struct Snapshot {
     /// Whether other gateways may have messages that it lacks.
     #[serde(default)]
     pub(crate) is_partial: bool,
+    /// Whether the end of `queue` has not arrived.
+    #[serde(skip)]
+    pub(crate) is_prefix: bool,
     #[serde(skip)]
     pub queue: Vec<SavedDelivery>,
     /// The last delivery number that was assigned. Zero from older releases.
@@ -87,9 +90,9 @@ impl Snapshot {
         self.queue.iter().map(|saved| saved.delivery.message.key()).collect()
     }
 
-    /// Returns whether the snapshot is that of an owner which lacks no messages.
+    /// Returns whether the snapshot is whole, and from an owner that lacks no messages.
     pub(crate) const fn is_settled(&self) -> bool {
-        !self.record.is_copy && !self.may_be_stale && !self.is_partial
+        !self.record.is_copy && !self.may_be_stale && !self.is_partial && !self.is_prefix
     }
 
     /// Returns whether the snapshot accounts for all messages of its gateway.
@@ -125,20 +128,42 @@ impl Snapshot {
     }
 
     /// Decodes a snapshot. Returns `None` if it is malformed or truncated.
-    pub(super) fn read(mut bytes: Bytes) -> Option<Self> {
+    pub(super) fn read(bytes: Bytes) -> Option<Self> {
+        Self::decode(bytes, false)
+    }
+
+    /// Decodes the beginning of a snapshot. Returns `None` if that ends before the queue.
+    pub(super) fn read_prefix(bytes: Bytes) -> Option<Self> {
+        Self::decode(bytes, true)
+    }
+
+    /// Returns whether `queue` reaches beyond the deliveries that the client may have seen, which come first.
+    pub(crate) fn ends_with_unsent(&self) -> bool {
+        self.queue.last().is_some_and(|saved| !saved.delivery.repeated && !saved.is_received)
+    }
+
+    fn decode(mut bytes: Bytes, is_prefix: bool) -> Option<Self> {
         let mut take = || {
             let len = bytes.try_get_u32_le().ok()? as usize;
             (len <= bytes.len()).then(|| bytes.split_to(len))
         };
         let mut snapshot: Self = serde_json::from_slice(&take()?).ok()?;
         while let Some(mut number) = take() {
-            let entry = take()?;
-            let message = take()?;
+            let rest = take().and_then(|entry| Some((entry, take()?)));
+            if rest.is_none() && is_prefix {
+                break;
+            }
+            let (entry, message) = rest?;
             let message = std::sync::Arc::new(legacy::identified(read_message(message)?));
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;
             snapshot.queue.push(saved);
         }
+        snapshot.is_prefix = is_prefix;
         if snapshot.record.revisions.is_none() {
+            if is_prefix {
+                // An older release's ranges may include messages from the rest of its queue.
+                snapshot.completed = Completed::default();
+            }
             let queue = snapshot.queue.iter().map(|saved| &*saved.delivery.message);
             snapshot.completed = legacy::certain_spans(&snapshot.completed, queue);
             snapshot.dropped.merge(std::mem::take(&mut snapshot.shortfall).into());

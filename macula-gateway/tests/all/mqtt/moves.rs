@@ -8,10 +8,11 @@ use macula::testing::{Injected, LineFaults, MemoryUdp, Router};
 use macula::{Node, NodeBuilder};
 use macula_gateway::testing::TestGateway;
 use macula_testkit::{scaled, wait_until};
+use macula_transport::Bottleneck;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::outages::{MINUTE, SECOND, clean, expect_nothing, persistent};
 use super::probe::{Probe, block, text};
@@ -21,6 +22,7 @@ const SERVER: &str = "203.0.113.1:4000";
 /// A public server, and homes of which none replicates the sessions of another site.
 struct Mesh {
     server: TestGateway,
+    server_faults: LineFaults,
     home: Home,
     publisher: Home,
     internet: MemoryUdp,
@@ -42,8 +44,9 @@ struct Home {
     faults: LineFaults,
 }
 
-fn builder(network: &MemoryUdp, line_faults: Option<LineFaults>, setup: &Setup, name: &str) -> NodeBuilder {
-    let injected = Injected { network: Some(network.clone()), line_faults, ..Injected::default() };
+fn builder(network: &MemoryUdp, faults: LineFaults, setup: &Setup, name: &str) -> NodeBuilder {
+    let injected =
+        Injected { network: Some(network.clone()), line_faults: Some(faults), ..Injected::default() };
     let builder = Node::builder().name(name).data_dir(setup.directory.path().join(name)).injected(injected);
     setup.settings.iter().fold(builder, |builder, (key, value)| builder.set(key, *value)).on_this_runtime()
 }
@@ -56,7 +59,7 @@ impl Home {
 
     async fn start_on(network: MemoryUdp, setup: &Setup, host: u8) -> Self {
         let faults = LineFaults::default();
-        let builder = builder(&network, Some(faults.clone()), setup, &format!("home{host}"));
+        let builder = builder(&network, faults.clone(), setup, &format!("home{host}"));
         let node =
             builder.set("node.metered", "true").listen("192.168.1.2:0").seed(SERVER).start().await.unwrap();
         Self { gateway: TestGateway::start(node).await, network, faults }
@@ -85,21 +88,28 @@ impl Mesh {
     async fn with(settings: &'static [(&'static str, &'static str)]) -> Self {
         let internet = MemoryUdp::default();
         let setup = Setup { directory: tempfile::tempdir().unwrap(), settings };
-        let server = builder(&internet, None, &setup, "server").listen(SERVER).start().await.unwrap();
-        let server = TestGateway::start(server).await;
+        let server_faults = LineFaults::default();
+        let server = builder(&internet, server_faults.clone(), &setup, "server").listen(SERVER);
+        let server = TestGateway::start(server.start().await.unwrap()).await;
         let home = Home::start(&internet, &setup, 1).await;
         let publisher = Home::start(&internet, &setup, 2).await;
         let all = [&server, &home.gateway, &publisher.gateway];
         wait_until("the gateways to meet", || all.iter().all(|it| it.other_gateways() == 2)).await;
         sleep(MINUTE).await;
-        Self { server, home, publisher, internet, setup }
+        Self { server, server_faults, home, publisher, internet, setup }
     }
 
     /// Publishes at QoS 2 on the [topics](topic) of `numbers`.
     async fn publish(&self, numbers: Range<u32>) {
+        self.publish_sized(numbers, 0).await;
+    }
+
+    /// Like [`publish`](Self::publish), with incompressible payloads.
+    async fn publish_sized(&self, numbers: Range<u32>, bytes: usize) {
         let mut sensor = clean("sensor").to(&self.publisher.gateway).await;
         for number in numbers {
-            sensor.send(0x34, &[text(&topic(number)), vec![0, 7], block(5, &[])].concat()).await;
+            let payload = rand::random_iter().take(bytes).collect();
+            sensor.send(0x34, &[text(&topic(number)), vec![0, 7], block(5, &[]), payload].concat()).await;
             assert_eq!(sensor.next().await[0], 0x50, "PUBREC for {number}");
             sensor.send(0x62, &[0, 7]).await;
             assert_eq!(sensor.next().await[0], 0x70, "PUBCOMP for {number}");
@@ -124,6 +134,14 @@ impl Mesh {
             rand::fill(&mut payload[..]);
             sensor.send(0x32, &[&text("bulk")[..], &[0, 7], &block(5, &[]), &payload].concat()).await;
             assert_eq!(sensor.next().await[0], 0x40, "PUBACK");
+        }
+    }
+
+    /// Limits the server's traffic to each site to 128 kbit/s.
+    fn throttle(&self) {
+        let link = Bottleneck { delay: SECOND / 50, bytes_per_sec: 16_000, queue: SECOND / 2, loss: 0.0 };
+        for peer in self.server.node().operator().peers() {
+            self.server_faults.narrow(peer.remote, link);
         }
     }
 
@@ -189,7 +207,8 @@ async fn receive(client: &mut Probe, count: usize) -> Vec<String> {
             client.send(0x70, &packet[2..4]).await;
             unreleased.remove(&packet[2..4]);
         } else {
-            let (topic, rest) = packet[4..].split_at(packet[3].into());
+            let body = &packet[2 + packet[1..].iter().take_while(|length| **length >= 0x80).count()..];
+            let (topic, rest) = body[2..].split_at(body[1].into());
             received.push(String::from_utf8_lossy(topic).into_owned());
             unreleased.insert(rest[..2].to_vec());
             client.send(0x50, &rest[..2]).await;
@@ -580,6 +599,40 @@ async fn an_outage_ends_the_wait_for_a_handover() {
     timeout(5 * SECOND, expect(&mut client, 8..12)).await.unwrap();
     mesh.publisher.reconnect();
     expect(&mut client, 0..8).await;
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_moves_although_its_queue_takes_minutes_to_cross_the_uplink() {
+    let mesh = Mesh::start().await;
+    drop(subscriber(&mesh.server, "mover", &["even/#", "odd/#"]).await);
+    sleep(MINUTE).await;
+    mesh.publish_sized(0..200, 10_000).await;
+    sleep(MINUTE).await;
+    mesh.throttle();
+    let moved_at = Instant::now();
+    let mut client = timeout(10 * SECOND, resume(&mesh.publisher.gateway)).await.unwrap();
+    mesh.publish(200..204).await;
+    expect(&mut client, 0..204).await;
+    assert!(moved_at.elapsed() > 2 * MINUTE, "the uplink was not slow");
+    expect_nothing(&mut client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_returns_over_a_slow_uplink_repeats_no_message() {
+    let mesh = Mesh::start().await;
+    drop(subscriber(&mesh.publisher.gateway, "mover", &["even/#", "odd/#"]).await);
+    sleep(MINUTE).await;
+    mesh.publish(0..4).await;
+    drop(resume(&mesh.server).await);
+    sleep(5 * SECOND).await;
+    expect(&mut resume(&mesh.server).await, 0..4).await;
+    sleep(SECOND).await;
+    mesh.publish_sized(4..24, 10_000).await;
+    sleep(2 * SECOND).await;
+    mesh.throttle();
+    let mut client = resume(&mesh.publisher.gateway).await;
+    expect(&mut client, 4..24).await;
     expect_nothing(&mut client).await;
 }
 
