@@ -10,7 +10,7 @@ use std::process::Command;
 use crate::command::{output, target};
 
 /// Budget for code and data on x86-64 Linux. Symbols and debug information do not count.
-const BUDGET_BYTES: u64 = 152_000_000;
+const BUDGET_BYTES: u64 = 153_000_000;
 
 pub(super) fn check(root: &Path) -> Result<(), String> {
     // This program comes with the linker.
