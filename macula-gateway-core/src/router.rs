@@ -69,7 +69,7 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 /// Time without a wait for a session after which the durable subscription counts as caught up.
 const CATCH_UP_TIME: Duration = Duration::from_millis(100);
 
-/// Time without progress after which the durable subscription is not waited for, as when the disk is full.
+/// Maximum wait for a durable subscription that makes no progress, for example because the disk is full.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queue limits for messages that await routing. `session/overflow.rs` handles the loss of QoS 1 and 2 messages.

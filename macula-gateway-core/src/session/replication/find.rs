@@ -32,7 +32,7 @@ const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// How long a client waits for one gateway's snapshot. It leaves time to use an incomplete one within [`FIND_TIMEOUT`].
 const TAKE_TIMEOUT: Duration = Duration::from_secs(9);
 
-/// Interval at which an incomplete snapshot is checked for whether it suffices to resume the session.
+/// Interval between attempts to resume a session from an incomplete snapshot.
 const PREFIX_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Timeout for an answer, and for each part of a snapshot.

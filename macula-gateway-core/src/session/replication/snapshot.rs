@@ -97,7 +97,7 @@ impl Snapshot {
 
     /// Returns whether the snapshot accounts for all messages of its gateway.
     pub(crate) const fn lists_all(&self) -> bool {
-        self.summary.is_some() || self.spilled == 0
+        self.summary.is_some() || (self.spilled == 0 && !self.is_prefix)
     }
 
     /// See [`Summary::is_self_sufficient`].
@@ -132,7 +132,7 @@ impl Snapshot {
         Self::decode(bytes, false)
     }
 
-    /// Decodes the beginning of a snapshot. Returns `None` if that ends before the queue.
+    /// Decodes the beginning of a snapshot. Returns `None` if its header is incomplete.
     pub(super) fn read_prefix(bytes: Bytes) -> Option<Self> {
         Self::decode(bytes, true)
     }
