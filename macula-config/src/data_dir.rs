@@ -28,6 +28,7 @@
 //!  ├── groups.redb.made       marks that both were created, so that their loss is detected
 //!  ├── groups.redb.stamp      records their version, so that a restored backup is detected
 //!  ├── groups.redb.reserve    empty space that is released when the disk is full
+//!  ├── groups.backed-up       marks the time of their last backup
 //!  ├── state.redb             shared state, including replicas held for other nodes
 //!  ├── state.redb.journal     recent writes; empty after a graceful stop
 //!  ├── state.blobs/           the payloads of large retained values
@@ -61,7 +62,7 @@ use macula_transport::file::{adopt, create_adopted, replace_own};
 use macula_transport::sys::DiskSpace;
 use macula_trust::last_good::LastGood;
 
-pub use self::transient::{BACKUP_SCRATCH, RESTORE_SCRATCH, is_transient};
+pub use self::transient::{BACKUP_SCRATCH, GROUPS_BACKUP_MARKER, RESTORE_SCRATCH, is_transient};
 use crate::Sections;
 #[allow(deprecated)]
 pub use crate::deprecated::Places;

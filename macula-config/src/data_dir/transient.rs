@@ -8,16 +8,20 @@ use macula_transport::sys::{rename, sync_directory};
 /// The scratch directory of a backup in progress.
 pub const BACKUP_SCRATCH: &str = "backup.tmp";
 
+/// An empty file, which is rewritten after each backup that includes Raft groups.
+pub const GROUPS_BACKUP_MARKER: &str = "groups.backed-up";
+
 /// The directory into which a restore extracts files that it has not verified yet.
 pub const RESTORE_SCRATCH: &str = "restore.tmp";
 
 /// The name of that directory once it is complete, while its entries are moved up.
 const RESTORE_VERIFIED: &str = "restore.verified";
 
-const NAMES: [&str; 7] = [
+const NAMES: [&str; 8] = [
     "lock",
     "lost+found",
     BACKUP_SCRATCH,
+    GROUPS_BACKUP_MARKER,
     RESTORE_SCRATCH,
     RESTORE_VERIFIED,
     "durable/reserve",
