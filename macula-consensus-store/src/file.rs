@@ -203,8 +203,10 @@ pub(crate) fn journal(location: &StoreLocation, is_needed: bool) -> Result<Journ
     adopt(&journal);
     // Sync even if the journal existed, since an earlier attempt may have stopped right after creating it.
     sync_directory(&location.path).map_err(|cause| open_error(&cause))?;
+    let handle = file.try_clone().map_err(|cause| open_error(&cause))?;
     let backend = StoreFile::new(file).map_err(|cause| open_error(&cause))?;
     Ok(JournalFile {
+        handle: Some(handle),
         name: journal.display().to_string(),
         backend: Box::new(Region::with_reserve(&location.reserve, backend)),
     })

@@ -47,6 +47,6 @@ fn read_journal(content: &[u8]) -> Option<Vec<Changes>> {
         .set_len(content.len() as u64)
         .and_then(|()| backend.write(0, content))
         .expect("in-memory writes succeed");
-    let file = JournalFile { name: String::new(), backend: Box::new(backend) };
+    let file = JournalFile { name: String::new(), backend: Box::new(backend), handle: None };
     journal::read(&file, START).ok().map(|(changes, _)| changes)
 }

@@ -28,9 +28,7 @@ impl InlineWriter {
         while let Some(batches) = writer.queue.try_take() {
             writer.write(batches);
         }
-        if let Some(stamper) = writer.stamper.as_mut().filter(|stamper| stamper.due_in().is_some()) {
-            stamper.catch_up(writer.journal.end());
-        }
+        writer.stamp();
     }
 
     /// Writes the final checkpoint. The queue must be closed.

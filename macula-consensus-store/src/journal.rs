@@ -8,15 +8,18 @@
 //! The tables (`tables.rs`) store the number of the first record to replay. Records are numbered
 //! consecutively and may be anywhere in the file, because one half is written while a checkpoint flushes the
 //! other. Unused space is filled with zeros in advance, so that a sync does not have to update file metadata.
+//! A small record never crosses a page boundary, so that its sync writes a single page.
 //!
 //! Each half starts with an empty record, and the tables only refer to records that are already durable. A
 //! journal that lacks the referenced record is therefore damaged or belongs to another store, and an empty,
 //! zeroed or truncated file is never mistaken for a new journal.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 
 use bytes::Bytes;
+use macula_storage::evict_cached_pages;
 use macula_storage::journal::{SECTOR_BYTES, journal_id_at};
 use redb::StorageBackend;
 
@@ -30,6 +33,9 @@ const RECORD_BUFFER_MAX: usize = 256 * 1024;
 
 /// Number of bytes to zero-fill past a record that extends the initialized area.
 const GROWTH_BYTES: u64 = 256 * 1024;
+
+/// The unit in which file systems write to their device.
+const PAGE_BYTES: u64 = 4096;
 
 /// Position of a record in a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +62,8 @@ pub(crate) struct JournalFile {
     /// Name to use in error messages.
     pub name: String,
     pub backend: Box<dyn StorageBackend>,
+    /// The backend's file, if it has one.
+    pub handle: Option<File>,
 }
 
 /// The writing side of the journal.
@@ -151,17 +159,29 @@ impl Journal {
     pub(crate) fn write(&mut self) -> io::Result<()> {
         let half = &mut self.halves[self.half];
         let from = self.half as u64 * self.half_bytes;
-        let end = half.written + self.record.len() as u64;
+        let page_end = |at: u64| ((from + at).next_multiple_of(PAGE_BYTES) - from).min(self.half_bytes);
+        let length = self.record.len() as u64;
+        let next_page = page_end(half.written);
+        let needs_new_page = half.written + length > next_page;
+        let is_moved = needs_new_page && length <= PAGE_BYTES && next_page + length <= self.half_bytes;
+        let start = if is_moved { next_page } else { half.written };
+        let end = start + length;
         if let Some(file) = &self.file {
+            if needs_new_page {
+                file.handle.iter().for_each(evict_cached_pages);
+                // The kernel would have to read a page that is only partly overwritten.
+                self.record.resize((page_end(end) - start) as usize, 0);
+            }
             if end > half.prepared {
-                let prepared = (end + GROWTH_BYTES).min(self.half_bytes);
+                let prepared = page_end(end + GROWTH_BYTES);
                 if file.backend.len()? < from + prepared {
                     file.backend.set_len(from + prepared)?;
                 }
-                file.backend.write(from + end, &vec![0; (prepared - end) as usize])?;
+                let unused = start + self.record.len() as u64;
+                file.backend.write(from + unused, &vec![0; (prepared - unused) as usize])?;
                 half.prepared = prepared;
             }
-            file.backend.write(from + half.written, &self.record)?;
+            file.backend.write(from + start, &self.record)?;
             file.backend.sync_data()?;
         }
         half.written = end;

@@ -37,6 +37,7 @@ mod runs;
 mod staleness;
 mod stamp;
 mod tables;
+mod upkeep;
 mod writer;
 
 use std::fmt;
@@ -140,8 +141,8 @@ pub struct Batch {
     pub group: GroupId,
     /// The changes, in the order in which they are applied.
     pub writes: Vec<Write>,
-    /// Whether to sync the batch as soon as possible. Otherwise it is written with a later batch, or after a
-    /// short delay.
+    /// Whether to sync the batch as soon as possible. Otherwise it is written with a later batch, or within
+    /// two seconds.
     pub urgent: bool,
     /// Called when this batch and all earlier ones are durable.
     pub done: Option<Done>,

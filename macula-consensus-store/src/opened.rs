@@ -18,6 +18,7 @@ use crate::region::split;
 use crate::reserve::Reserve;
 use crate::staleness::SuspectGroups;
 use crate::tables::Tables;
+use crate::upkeep::UpkeepBudget;
 use crate::writer::Writer;
 use crate::{Batch, StoreError, StoreMetrics, StoreOptions, Write, failure, file};
 
@@ -108,6 +109,7 @@ impl OpenStore {
             checkpoint: None,
             watch,
             stamper,
+            upkeep: UpkeepBudget::new(now()),
             reserve: reserve.clone(),
             checked_at: now(),
         };
@@ -178,7 +180,9 @@ fn recover(
     let replay_from = tables.start()?;
     let file = match journal_location {
         JournalLocation::Beside(location) => Some(file::journal(&location, replay_from.is_some())?),
-        JournalLocation::At(backend, _) => Some(JournalFile { name: "the journal".into(), backend }),
+        JournalLocation::At(backend, _) => {
+            Some(JournalFile { name: "the journal".into(), backend, handle: None })
+        }
         JournalLocation::Nowhere => None,
     };
     let (missing, next) = match (replay_from, &file) {

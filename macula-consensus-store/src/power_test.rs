@@ -130,3 +130,37 @@ async fn small_batch_needs_one_sync_and_oversized_batch_is_durable() {
     assert_eq!(after.slot(GROUPS[0], Slot::Image).unwrap(), Some(long));
     assert_eq!(after.slot(GROUPS[0], Slot::Vote).unwrap(), Some(Bytes::from_static(b"short")));
 }
+
+/// Raft follows each append with batches that are not urgent: the commit index and the applied entry.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn small_append_writes_about_one_page() {
+    const APPENDS: u64 = 400;
+    let folder = tempfile::tempdir().unwrap();
+    let metrics = StoreMetrics::default();
+    let path = folder.path().join("groups.redb");
+    let store = RedbStore::open(&path, StoreOptions::default(), metrics.clone()).unwrap();
+    write_durably(&store, GROUPS[0], vote("first")).await.unwrap();
+    // A backup fills the page cache with large folios.
+    std::fs::read(folder.path().join("groups.redb.journal")).unwrap();
+    let before = bytes_written_by_writer(&store).await;
+    for index in 0..APPENDS {
+        let entry = Bytes::from(vec![7; 250]);
+        write_durably(&store, GROUPS[0], vec![Write::Append(index, entry.clone())]).await.unwrap();
+        let writes = vec![Write::LogPut { log: 1, offset: index, entry }];
+        store.write(Batch { group: GROUPS[0], writes, urgent: false, done: None }).unwrap();
+    }
+    let per_append = (bytes_written_by_writer(&store).await - before) / APPENDS;
+    assert!(per_append <= 8_000, "{per_append} bytes");
+    assert!(metrics.syncs.get() < APPENDS + APPENDS / 10, "{} syncs", metrics.syncs.get());
+}
+
+/// Returns the kernel's count for the writer thread, on which the callbacks run.
+#[cfg(target_os = "linux")]
+async fn bytes_written_by_writer(store: &RedbStore) -> u64 {
+    let (sender, counters) = tokio::sync::oneshot::channel();
+    let done: Done = Box::new(move |_| drop(sender.send(std::fs::read_to_string("/proc/thread-self/io"))));
+    store.write(Batch { group: GROUPS[0], writes: Vec::new(), urgent: true, done: Some(done) }).unwrap();
+    let counters = counters.await.unwrap().unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")).unwrap().parse().unwrap()
+}

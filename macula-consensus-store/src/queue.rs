@@ -1,19 +1,21 @@
 //! The queue of batches for the writer thread.
 //!
-//! The writer collects batches until one is urgent or [`LINGER`] has passed, and then takes them all. Most
-//! batches are not urgent, and do not wake it while it is collecting. After a period without batches it
-//! becomes idle, and the next batch of any kind wakes it to collect again.
+//! The writer collects batches until one is urgent or [`LINGER`] has passed, and then takes them all. Batches
+//! that are not urgent thus share the sync of the next urgent one.
 
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use crate::clock::now;
 use crate::{Batch, StoreError};
 
 /// Maximum delay before a batch that is not urgent is written.
-const LINGER: Duration = Duration::from_millis(50);
+const LINGER: Duration = Duration::from_secs(2);
+
+/// Size of the waiting batches from which they are written without a delay.
+const LINGER_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct Queue {
@@ -28,17 +30,24 @@ pub(crate) struct Queue {
 struct State {
     waiting: Vec<Batch>,
     is_urgent: bool,
-    /// Whether the writer is idle and must be woken by any batch.
-    is_idle: bool,
+    waiting_bytes: usize,
     closed: bool,
+}
+
+impl State {
+    fn take(&mut self) -> Vec<Batch> {
+        self.is_urgent = false;
+        self.waiting_bytes = 0;
+        std::mem::take(&mut self.waiting)
+    }
 }
 
 /// The writer's next action.
 #[derive(Debug)]
 pub(crate) enum Next {
     Write(Vec<Batch>),
-    /// The timeout passed without a batch.
-    Idle,
+    /// No urgent batch has arrived for [`LINGER`]. These are the others, if any.
+    Idle(Vec<Batch>),
     /// The queue is closed, and these are its last batches.
     End(Vec<Batch>),
 }
@@ -61,10 +70,12 @@ impl Queue {
         if state.closed {
             return Err(StoreError::Closed);
         }
-        self.bytes.send_modify(|bytes| *bytes += batch.bytes());
-        state.is_urgent |= batch.urgent;
+        let bytes = batch.bytes();
+        self.bytes.send_modify(|all| *all += bytes);
+        state.waiting_bytes += bytes;
+        state.is_urgent |= batch.urgent || state.waiting_bytes >= LINGER_BYTES_MAX.min(self.bytes_max);
         state.waiting.push(batch);
-        let wakes = state.is_urgent || state.is_idle;
+        let wakes = state.is_urgent;
         drop(state);
         if wakes {
             self.wakes.notify_one();
@@ -86,7 +97,7 @@ impl Queue {
     /// Closes the queue, drops its batches and wakes all waiting callers.
     pub(crate) fn abandon(&self) {
         self.close();
-        let waiting = std::mem::take(&mut self.state.lock().waiting);
+        let waiting = self.state.lock().take();
         drop(waiting);
         self.bytes.send_replace(0);
     }
@@ -98,40 +109,21 @@ impl Queue {
     /// Takes the queued batches, if there are any.
     #[cfg(feature = "testing")]
     pub(crate) fn try_take(&self) -> Option<Vec<Batch>> {
-        Some(std::mem::take(&mut self.state.lock().waiting)).filter(|batches| !batches.is_empty())
-    }
-
-    /// Waits for batches, or until the queue has been idle for `idle_timeout`.
-    pub(crate) fn next(&self, idle_timeout: Option<Duration>) -> Next {
-        let mut state = self.state.lock();
-        loop {
-            self.collect(&mut state);
-            if state.closed {
-                return Next::End(std::mem::take(&mut state.waiting));
-            }
-            if !state.waiting.is_empty() {
-                state.is_urgent = false;
-                return Next::Write(std::mem::take(&mut state.waiting));
-            }
-            state.is_idle = true;
-            let is_over = match idle_timeout {
-                Some(idle_timeout) => self.wakes.wait_for(&mut state, idle_timeout).timed_out(),
-                None => {
-                    self.wakes.wait(&mut state);
-                    false
-                }
-            };
-            state.is_idle = false;
-            if is_over && state.waiting.is_empty() && !state.closed {
-                return Next::Idle;
-            }
-        }
+        Some(self.state.lock().take()).filter(|batches| !batches.is_empty())
     }
 
     /// Waits until a batch is urgent, the queue is closed or [`LINGER`] has passed.
-    fn collect(&self, state: &mut MutexGuard<'_, State>) {
+    pub(crate) fn next(&self) -> Next {
+        let mut state = self.state.lock();
         let until = now() + LINGER;
-        while !state.is_urgent && !state.closed && !self.wakes.wait_until(state, until).timed_out() {}
+        while !state.is_urgent && !state.closed && !self.wakes.wait_until(&mut state, until).timed_out() {}
+        if state.closed {
+            Next::End(state.take())
+        } else if state.is_urgent {
+            Next::Write(state.take())
+        } else {
+            Next::Idle(state.take())
+        }
     }
 }
 

@@ -7,30 +7,26 @@
 //! - If an older stamp is restored, the generation in it differs from that of the file.
 //! - If the stamp is not restored with the other files, it refers to an id or a record that the backup lacks.
 //!
+//! A restore goes undetected if it loses only the writes since the last stamp. The store is therefore stamped at its
+//! first write, once a minute while it is busy, when it becomes idle and when it is closed.
+//!
 //! Stamps are not synced. A power loss may leave an older stamp, which is also valid, or an empty one, which
 //! is ignored.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use macula_storage::{discard_staged, staging_path, with_suffix};
 use macula_transport::sys::{file_generation, sync_all};
 
 use crate::clock::now;
 use crate::journal::JournalPosition;
+use crate::upkeep::UPKEEP_INTERVAL;
 
 /// Suffix of the stamp file.
 const STAMP: &str = ".stamp";
-
-/// Minimum interval between stamps. Kept short, because a restore goes undetected if it loses only writes
-/// made since the last stamp.
-const INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 50 });
-
-/// Minimum interval between stamps, as a multiple of the time that writing the last stamp took. Limits the
-/// load on a busy disk.
-const INTERVAL_FACTOR: u32 = 50;
 
 /// Explanation in the file, for operators.
 const TEXT: &str = "This file is used to detect a backup that was copied over newer files.";
@@ -124,7 +120,7 @@ pub fn mark_restored(store: &Path) -> io::Result<()> {
 pub(crate) struct Stamper {
     path: PathBuf,
     opening: u64,
-    /// Earliest time for the next stamp.
+    /// Time from which a write causes a stamp.
     next: Instant,
     /// Whether batches were written since the last stamp.
     is_behind: bool,
@@ -143,19 +139,20 @@ impl Stamper {
         }
     }
 
-    /// Returns the time until the next stamp is due, or `None` if the stamp is up to date.
-    pub(crate) fn due_in(&self) -> Option<Duration> {
-        self.is_behind.then(|| self.next.saturating_duration_since(now()))
+    pub(crate) const fn is_behind(&self) -> bool {
+        self.is_behind
     }
 
-    /// Writes a stamp. A failure is retried after the next batch.
+    /// Writes a stamp, unless the last one is up to date.
     pub(crate) fn catch_up(&mut self, record: u64) {
-        let begun = now();
+        if !self.is_behind {
+            return;
+        }
         if let Err(cause) = self.write(record) {
             tracing::debug!(path = %self.path.display(), %cause, "failed to write the store's stamp file");
         }
         self.is_behind = false;
-        self.next = now() + (begun.elapsed() * INTERVAL_FACTOR).max(INTERVAL_MIN);
+        self.next = now() + UPKEEP_INTERVAL;
     }
 
     fn write(&self, record: u64) -> io::Result<()> {

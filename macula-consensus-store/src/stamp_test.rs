@@ -146,3 +146,16 @@ async fn stamp_failure_does_not_affect_the_store() {
         assert_eq!(doubt(&live), None);
     }
 }
+
+#[tokio::test]
+async fn write_just_before_closing_is_stamped() {
+    let folder = tempfile::tempdir().unwrap();
+    let (live, _) = backed_up(folder.path(), false).await;
+    let store = open(&live).unwrap();
+    write(&live, &store, "second").await;
+    let backup = copy(&live, folder.path().join("running"));
+    write_durably(&store, GROUPS[0], part("third")).await.unwrap();
+    drop(store);
+    copy_over(&backup, &live, &[TABLES, JOURNAL, STAMP]);
+    assert!(doubt(&live).is_some());
+}

@@ -19,10 +19,8 @@ use crate::queue::{Next, Queue};
 use crate::reserve::Reserve;
 use crate::stamp::Stamper;
 use crate::tables::Tables;
+use crate::upkeep::UpkeepBudget;
 use crate::{Batch, Done, StoreError, StoreMetrics, failure};
-
-/// Idle time after which a checkpoint starts, so that an idle store does not depend on its journal.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval between checks of the store's files and reserve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 2_000 });
@@ -44,6 +42,7 @@ pub(crate) struct Writer {
     /// `None` unless the store is backed by files.
     pub watch: Option<FileWatch>,
     pub stamper: Option<Stamper>,
+    pub upkeep: UpkeepBudget,
     pub reserve: Option<Arc<Reserve>>,
     pub checked_at: Instant,
 }
@@ -52,9 +51,12 @@ impl Writer {
     /// Writes batches until the queue is closed.
     pub(crate) fn run(mut self) {
         loop {
-            match self.queue.next(self.idle_timeout()) {
+            match self.queue.next() {
                 Next::Write(waiting) => attributed(|| self.write(waiting)),
-                Next::Idle => drop(attributed(|| self.unless_failed(Self::on_idle))),
+                Next::Idle(waiting) => attributed(|| {
+                    self.write(waiting);
+                    drop(self.unless_failed(Self::on_idle));
+                }),
                 Next::End(waiting) => {
                     self.write(waiting);
                     return drop(self.unless_failed(Self::close));
@@ -63,32 +65,25 @@ impl Writer {
         }
     }
 
-    /// Returns how long to wait for batches before doing maintenance.
-    fn idle_timeout(&self) -> Option<Duration> {
-        if self.tables.failed.get().is_some() {
-            return None;
+    /// Checks the files, stamps the store, and starts a checkpoint so that it does not depend on its journal.
+    fn on_idle(&mut self) -> Result<(), StoreError> {
+        self.check_files()?;
+        let is_behind = self.journal.is_needed() || self.stamper.as_ref().is_some_and(Stamper::is_behind);
+        // Deleted entries free their space only in a checkpoint.
+        let needs_space = self.reserve.as_deref().is_some_and(Reserve::is_depleted);
+        let is_due = is_behind && (needs_space || self.upkeep.try_spend(now()));
+        if is_due || should_compact(&self.tables, self.reserve.as_deref()) {
+            self.stamp();
+            self.begin_checkpoint()?;
         }
-        if let Some(due) = self.stamper.as_ref().and_then(Stamper::due_in) {
-            return Some(due);
-        }
-        if self.journal.is_needed() {
-            Some(IDLE_TIMEOUT)
-        } else {
-            self.reserve.as_ref().map(|_| CHECK_INTERVAL)
-        }
+        Ok(())
     }
 
-    /// Runs idle-time maintenance: writes a pending stamp, or else checks the files and starts a checkpoint
-    /// if needed.
-    fn on_idle(&mut self) -> Result<(), StoreError> {
-        if let Some(stamper) = self.stamper.as_mut().filter(|stamper| stamper.due_in().is_some()) {
-            // The wait ended because the stamp is due, so no other maintenance is due yet.
+    /// Brings the stamp up to date.
+    pub(crate) fn stamp(&mut self) {
+        if let Some(stamper) = &mut self.stamper {
             stamper.catch_up(self.journal.end());
-            return Ok(());
         }
-        self.check_files()?;
-        let is_needed = self.journal.is_needed() || should_compact(&self.tables, self.reserve.as_deref());
-        if is_needed { self.begin_checkpoint() } else { Ok(()) }
     }
 
     /// Refills the reserve and checks the files, at most once per [`CHECK_INTERVAL`].
@@ -201,6 +196,7 @@ impl Writer {
 
     /// Writes a final checkpoint, after which the journal is no longer needed.
     fn close(&mut self) -> Result<(), StoreError> {
+        self.stamp();
         self.end_checkpoint()?;
         flush(&self.tables, &self.metrics, &self.tables.freeze(), None);
         Ok(())

@@ -28,4 +28,4 @@ pub use self::file::{
     commit_staged, discard_staged, quarantine, quarantine_path, staging_path, sync_directory, with_suffix,
 };
 pub use self::reserve::{ReservedSpace, SpareSpace, disk_space, reserve_file_for};
-pub use self::sys::{DISK_FULL_CODE, UNREADABLE_CODES, allocated_bytes};
+pub use self::sys::{DISK_FULL_CODE, UNREADABLE_CODES, allocated_bytes, evict_cached_pages};

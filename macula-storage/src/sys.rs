@@ -39,6 +39,17 @@ pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     file.set_len(bytes)
 }
 
+/// Drops a file's clean pages from the page cache, on Linux.
+///
+/// Large writes and readahead leave folios of up to 2 MiB there. A small write then dirties a whole folio, which some
+/// file systems write back in full.
+pub fn evict_cached_pages(file: &File) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    #[cfg(not(target_os = "linux"))]
+    let _ = file;
+}
+
 /// Returns the start of the range to lock in place of one that begins at `start`.
 ///
 /// Locks are mandatory on Windows, so a lock on a database's content would keep a snapshot from reading it. redb's
