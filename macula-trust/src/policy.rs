@@ -20,6 +20,7 @@ mod parser;
 mod principal;
 mod rights;
 mod rule_set;
+mod service;
 mod source;
 mod template;
 
@@ -32,6 +33,7 @@ use macula_proto::Realm;
 use self::cover::{Name, PLUS, Rule, uncovered};
 use self::parser::{Parsed, Parser};
 use self::rule_set::{Resolved, RuleSet};
+use self::service::DottedService;
 use self::template::{Effect, Template};
 use grant::{Digest, Grant, GrantNumber, Section, Subject, digest};
 
@@ -187,6 +189,9 @@ impl Policy {
         right: Right,
         name: &str,
     ) -> bool {
+        if right == Right::Connect {
+            return self.explain(principal, roles, realm, Request::To(right, name)).is_allowed;
+        }
         if name.contains(['*', '#']) || name.starts_with(PLUS) {
             let rules = self.rule_set(principal, roles, realm, right);
             return rules.denying(name).is_none() && rules.missing(name).is_none();
@@ -246,6 +251,16 @@ impl Policy {
             }
         };
         let rules = self.rule_set(principal, roles, realm, right);
+        if right == Right::Connect
+            && let Some(service) = DottedService::parse(names)
+        {
+            if let Some(deny) = rules.deny.iter().find(|it| service.is_matched_by(&it.rule, Effect::Deny)) {
+                return Decision::denied_by(self.matched(deny, right.deny_key()));
+            }
+            let allow = rules.allow.iter().find(|it| service.is_matched_by(&it.rule, Effect::Allow));
+            let matched = allow.map_or_else(Vec::new, |allow| vec![self.matched(allow, right.key())]);
+            return Decision::of(self.path(), request, matched, None, &sections);
+        }
         let mut decision = match (rules.denying(names), rules.missing(names)) {
             (Some(deny), _) => Decision::denied_by(self.matched(deny, right.deny_key())),
             (None, None) => {

@@ -24,6 +24,37 @@ fn may(policy: &Policy, who: &str, roles: &[&str], query: &str) -> bool {
 }
 
 #[test]
+fn dots_in_the_name_of_a_site_do_not_escape_its_rules() {
+    for (rule, site, allows, denies) in [
+        ("*.ssh", "shop.berlin", true, true),
+        ("*.ssh", "a..b.", true, true),
+        ("*.*", "10.0.0.1", true, true),
+        ("+/ssh", "shop.berlin", true, true),
+        ("{scope}.ssh", "shop.berlin", true, true),
+        ("shop.berlin/ssh", "shop.berlin", true, true),
+        ("shop.berlin.ssh", "shop.berlin", true, true),
+        ("shop.berlin.ssh", "shop-_2eberlin", true, true),
+        ("shop.berlin.#", "shop.berlin", true, true),
+        ("shop.*.ssh", "shop.berlin", true, true),
+        ("shop.#.*", "shop.berlin", true, true),
+        ("shop.#", "shop.berlin", false, true),
+        ("shop.*", "shop.berlin", false, false),
+        ("*.web", "shop.web", false, false),
+    ] {
+        let connects = |rules: String| {
+            let policy = parse(&format!("[all_nodes]\n{rules}"));
+            may(&policy, &format!("node:{ID}"), &["scope.shop.berlin"], &format!("connect {site}.ssh"))
+        };
+        assert_eq!(connects(format!("connect = ['{rule}']")), allows, "{rule} for {site}");
+        assert_eq!(
+            connects(format!("connect = ['#']\ndeny_connect = ['{rule}']")),
+            !denies,
+            "{rule} for {site}"
+        );
+    }
+}
+
+#[test]
 fn unlisted_actions_are_denied() {
     let policy = parse(&format!(
         "[everybody]\nsubscribe = \"weather.#\"\n\
