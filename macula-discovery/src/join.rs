@@ -164,6 +164,9 @@ impl<M: Mesh> Joiner<M> {
         loop {
             if tokio::time::Instant::now() >= review_at {
                 review_at = tokio::time::Instant::now() + REVIEW_INTERVAL;
+                if are_anchors_stale {
+                    plan.on_missing_servers(self.shared.clock.now(), &self.missing_servers());
+                }
                 if self.review_uplink(std::mem::take(&mut are_anchors_stale)) {
                     save_at = save_at.min(review_at);
                 }
@@ -207,6 +210,7 @@ impl<M: Mesh> Joiner<M> {
                 }
                 () = sleep_until(save_at) => {
                     self.review_uplink(true);
+                    plan.on_missing_servers(self.shared.clock.now(), &self.missing_servers());
                     self.save().await;
                     save_at = tokio::time::Instant::now() + SAVE_INTERVAL;
                 }
@@ -392,6 +396,10 @@ impl<M: Mesh> Joiner<M> {
             BootstrapTarget::Nearby(addr) => (addr.to_string(), Target::Addr(*addr)),
         };
         let hub = if let Target::Id(id) = target { self.hub_contact(id) } else { None };
+        let accepts_successor = self.mesh().is_closed()
+            && (hub.is_some()
+                || self.is_alone()
+                || matches!(target, Target::Id(id) if self.missing_servers().contains(&id)));
         let connected = match hub {
             // The transport's own backoff would delay the return of the uplink.
             Some(hub) => self.mesh().transport().reconnect(hub).await,
@@ -404,6 +412,13 @@ impl<M: Mesh> Joiner<M> {
                 if found == self.mesh().transport().local().id =>
             {
                 Err(JoinError::Connect { addr, cause: TransportError::NoAddress(expected) })
+            }
+            // A server that was rebuilt from the authority's key has its old address and a new id.
+            Err(cause @ TransportError::WrongPeer { found, addr: at, .. }) if accepts_successor => {
+                match self.mesh().transport().reconnect(Contact::new(found, at)).await {
+                    Ok(_) => self.sync(&addr, found).await,
+                    Err(_) => Err(JoinError::Connect { addr, cause }),
+                }
             }
             Err(cause) => Err(JoinError::Connect { addr, cause }),
         }
@@ -511,6 +526,12 @@ impl<M: Mesh> Joiner<M> {
             if is_news {
                 tracing::info!(%error, "could not join through a member's host name; retrying");
             }
+        } else if plan.is_missing_server(target)
+            && self.is_settled()
+            && (error.is_unanswered() || !self.is_alone())
+        {
+            // The membership has reported its absence.
+            tracing::debug!(%error, "could not reach a missing server; retrying");
         } else if error.is_own_address() {
             // If all nodes share one seed list, the first node to start finds only itself. Clear any earlier
             // failure of this seed, such as a new pod's name that did not resolve at first.

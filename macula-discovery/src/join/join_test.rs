@@ -13,6 +13,8 @@ struct FakeMesh {
     peers: Mutex<BTreeSet<NodeId>>,
     /// The nodes that are anchors while they are peers.
     anchors: Mutex<Vec<Anchor>>,
+    is_closed: AtomicBool,
+    missing_servers: Mutex<Vec<NodeId>>,
 }
 
 impl Mesh for FakeMesh {
@@ -43,6 +45,14 @@ impl Mesh for FakeMesh {
     fn anchors(&self) -> Vec<Anchor> {
         let peers = self.peers.lock();
         self.anchors.lock().iter().filter(|anchor| peers.contains(&anchor.contact.id)).cloned().collect()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    fn missing_servers(&self) -> Vec<NodeId> {
+        self.missing_servers.lock().clone()
     }
 
     fn subscribe(&self) {}
@@ -81,7 +91,13 @@ async fn start_transport(network: &MemoryNetwork, n: u8) -> MemoryTransport {
 fn joiner(transport: MemoryTransport, seeds: &[Seed], files: Option<SavedFiles>) -> Joiner<FakeMesh> {
     let sources = PeerSources::default();
     sources.seeds.lock().replace(SeedOrigin::Config, seeds);
-    let mesh = FakeMesh { transport, peers: Mutex::default(), anchors: Mutex::default() };
+    let mesh = FakeMesh {
+        transport,
+        peers: Mutex::default(),
+        anchors: Mutex::default(),
+        is_closed: AtomicBool::new(false),
+        missing_servers: Mutex::default(),
+    };
     Joiner::new(mesh, sources, files, Arc::new(TokioClock::default()), Events::default(), 1)
 }
 
@@ -277,6 +293,39 @@ async fn saved_host_name_leads_to_a_hub_that_has_moved() {
     let node = restart_with_neighbour(&network, dir.path(), hub).await;
     sleep(Duration::from_secs(15)).await;
     assert_eq!((node.mesh().peer_count(), node.cut_off().is_some()), (2, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_closed_mesh_accepts_another_node_at_the_address_of_its_hub() {
+    for is_closed in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let network = MemoryNetwork::new(1);
+        let rebuilt = start_transport(&network, 1).await.local();
+        let lost = Contact::new(NodeId::from_bytes([7; 32]), rebuilt.addrs[0]);
+        let node =
+            restart_with_neighbour(&network, dir.path(), Anchor { is_hub: true, ..Anchor::new(lost) }).await;
+        node.mesh().is_closed.store(is_closed, Ordering::Relaxed);
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(node.mesh().peers.lock().contains(&rebuilt.id), is_closed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_members_and_no_seeds_finds_a_rebuilt_server() {
+    let network = MemoryNetwork::new(1);
+    let lost = Contact { id: NodeId::from_bytes([7; 32]), ..MemoryNetwork::new(1).node(1).local() };
+    let node = joiner(start_transport(&network, 2).await, &[], None);
+    let mesh = node.mesh();
+    mesh.is_closed.store(true, Ordering::Relaxed);
+    mesh.peers.lock().insert(NodeId::from_bytes([8; 32]));
+    mesh.address_book().learn(&lost);
+    mesh.missing_servers.lock().push(lost.id);
+    tokio::spawn(node.clone().run(CancellationToken::new()));
+    sleep(Duration::from_secs(3_600)).await;
+
+    let rebuilt = start_transport(&network, 1).await;
+    sleep(PlanConfig::default().joined_interval).await;
+    assert!(mesh.peers.lock().contains(&rebuilt.local().id));
 }
 
 #[test]

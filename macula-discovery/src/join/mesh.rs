@@ -33,6 +33,17 @@ pub trait Mesh: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns whether the transport connects only to certified members. A node that answers at a lost peer's address is
+    /// then accepted in its place.
+    fn is_closed(&self) -> bool {
+        false
+    }
+
+    /// Returns the absent members whose addresses are retried like seeds, because a rebuilt node there would know no peers.
+    fn missing_servers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     /// Returns the live members that are reachable from the internet. They are saved in preference to other
     /// peers, since a node behind a NAT may be unable to reach any others after a restart.
     fn public_peers(&self) -> Vec<Contact> {

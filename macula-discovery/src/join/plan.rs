@@ -151,6 +151,8 @@ pub struct BootstrapPlan {
     uplink: Uplink,
     /// The hubs to dial, which are none unless the uplink is lost.
     lost_hubs: Vec<BootstrapTarget>,
+    /// The peers that are retried even while the node has members.
+    missing_servers: Vec<BootstrapTarget>,
     /// Time at which the first seed was added.
     first_seed_at: Option<Timestamp>,
     has_seed_answered: bool,
@@ -180,6 +182,7 @@ impl BootstrapPlan {
             shrunk_since: None,
             uplink: Uplink::Unknown,
             lost_hubs: Vec::new(),
+            missing_servers: Vec::new(),
             first_seed_at: None,
             has_seed_answered: false,
             rng: StdRng::seed_from_u64(seed),
@@ -239,6 +242,19 @@ impl BootstrapPlan {
         self.lost_hubs = lost_hubs;
     }
 
+    /// Reports the absent servers. Like saved peers, they stay in the plan after they have returned.
+    pub(super) fn on_missing_servers(&mut self, now: Timestamp, servers: &[NodeId]) {
+        self.missing_servers.clear();
+        for &id in servers {
+            self.add(now, BootstrapTarget::Peer(id));
+            self.missing_servers.push(BootstrapTarget::Peer(id));
+        }
+    }
+
+    pub(super) fn is_missing_server(&self, target: &BootstrapTarget) -> bool {
+        self.missing_servers.contains(target)
+    }
+
     /// Records a successful attempt and schedules the next one.
     pub fn on_success(&mut self, now: Timestamp, target: &BootstrapTarget) {
         let delay = match self.mesh_state() {
@@ -276,9 +292,9 @@ impl BootstrapPlan {
         let in_flight = self.targets.values().filter_map(|attempts| attempts.in_flight);
         let in_flight = in_flight.filter(|since| holds_slot(*since)).count();
         let mesh_state = self.mesh_state();
-        let lost_hubs = &self.lost_hubs;
+        let sought = [&self.lost_hubs[..], &self.missing_servers];
         let is_due = |target: &BootstrapTarget, attempts: &TargetState| {
-            attempts.in_flight.is_none() && attempts.due <= now && worth_trying(mesh_state, lost_hubs, target)
+            attempts.in_flight.is_none() && attempts.due <= now && worth_trying(mesh_state, sought, target)
         };
         let mut due: Vec<_> =
             self.targets.iter_mut().filter(|(target, attempts)| is_due(target, attempts)).collect();
@@ -301,7 +317,8 @@ impl BootstrapPlan {
         let slot_free_at = latest.map_or(Timestamp::ZERO, |since| *since + self.config.attempt_patience);
         let timed_out = in_flight.iter().map(|since| *since + self.config.attempt_timeout);
         let waiting = self.targets.iter().filter(|(target, attempts)| {
-            attempts.in_flight.is_none() && worth_trying(mesh_state, &self.lost_hubs, target)
+            attempts.in_flight.is_none()
+                && worth_trying(mesh_state, [&self.lost_hubs, &self.missing_servers], target)
         });
         let normal = self.shrunk_since.map(|since| since + self.config.shrunk_for);
         waiting.map(|(_, attempts)| attempts.due.max(slot_free_at)).chain(timed_out).chain(normal).min()
@@ -389,10 +406,10 @@ impl BootstrapPlan {
     }
 }
 
-/// Returns whether `target` should be dialed in this state. Other saved peers than hubs are useful only
+/// Returns whether `target` should be dialed in this state. Saved peers that are not `sought` are useful only
 /// while the node is alone, because the membership layer has newer information after a join.
-fn worth_trying(mesh_state: MeshState, lost_hubs: &[BootstrapTarget], target: &BootstrapTarget) -> bool {
-    mesh_state == MeshState::Alone || !is_peer(target) || lost_hubs.contains(target)
+fn worth_trying(mesh_state: MeshState, sought: [&[BootstrapTarget]; 2], target: &BootstrapTarget) -> bool {
+    mesh_state == MeshState::Alone || !is_peer(target) || sought.iter().any(|peers| peers.contains(target))
 }
 
 fn is_seed(target: &BootstrapTarget) -> bool {

@@ -95,6 +95,12 @@ impl<M: Mesh> Joiner<M> {
         hosts.chain(hubs).collect()
     }
 
+    /// Returns the absent servers to look for. A node that depends on hubs leaves that to them, and saves the traffic.
+    pub(super) fn missing_servers(&self) -> Vec<NodeId> {
+        let has_hub = self.shared.anchors.lock().hubs().next().is_some();
+        if has_hub && self.mesh().needs_hub() { Vec::new() } else { self.mesh().missing_servers() }
+    }
+
     /// Returns whether `target` is the host name of an anchor, and not also a seed.
     pub(super) fn is_remembered_host(&self, target: &BootstrapTarget) -> bool {
         let BootstrapTarget::Seed(seed) = target else { return false };

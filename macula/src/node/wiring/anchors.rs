@@ -57,6 +57,19 @@ pub(crate) fn status(core: &Core, id: NodeId) -> AnchorStatus {
     if is_connected && !is_silent { AnchorStatus::Reachable } else { AnchorStatus::Unreachable }
 }
 
+/// Returns the absent holders of the authority's key, except those whose address a member has taken over.
+pub(crate) fn missing_key_holders(core: &Core) -> Vec<NodeId> {
+    let members = core.membership.members();
+    let mut holders = core.peer_view.trust_store.key_holders();
+    holders.retain(|id| {
+        let is_vacant = |addr| !members.iter().any(|member| member.contact.addrs.contains(&addr));
+        !core.membership.is_member(id)
+            && status(core, *id) == AnchorStatus::Unreachable
+            && core.book.addrs(id).first().copied().is_some_and(is_vacant)
+    });
+    holders
+}
+
 /// Returns whether this node is cut off without a hub. A public node is not, unless it is behind a NAT and has lost
 /// all members outside its site as well.
 pub(crate) fn needs_hub(core: &Core) -> bool {

@@ -255,6 +255,14 @@ impl Mesh for Layers {
         self.core.peer_view.trust_store.key_holders().into_iter().collect()
     }
 
+    fn is_closed(&self) -> bool {
+        self.core.peer_view.trust_store.is_closed()
+    }
+
+    fn missing_servers(&self) -> Vec<NodeId> {
+        if self.is_closed() { anchors::missing_key_holders(&self.core) } else { Vec::new() }
+    }
+
     fn public_peers(&self) -> Vec<Contact> {
         let local = self.core.transport.local().id;
         let members = self.core.membership.members();
