@@ -158,7 +158,7 @@ impl<T: Transport> SharedState<T> {
 
     /// Fetches and stores a blob. Returns whether that succeeded.
     async fn pull_blob(&self, realm: &Realm, realm_state: &RealmState, record: &BlobRecord) -> bool {
-        if !self.make_room(realm_state, record).await {
+        if !self.make_room(realm_state, record).await || !realm_state.is_within_share(record, None) {
             return false;
         }
         let Some(content) = self.fetch_blob(realm, realm_state, record).await else { return false };

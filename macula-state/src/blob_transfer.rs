@@ -234,6 +234,9 @@ impl<T: Transport> SharedState<T> {
         let is_superseded = realm_state.replica.lock().is_superseded(self.inner.now(), &record.id, written);
         if !is_superseded && !realm_state.blobs.contains(record.key) {
             self.admit_blob(realm_state, record).await?;
+            if !realm_state.is_within_share(record, Some(&written.by)) {
+                return Err(TransferError::Full);
+            }
             let _buffer = self.inner.transfers.reserve(record.blob).await?;
             send_reply(tx, READY).await?;
             let content = receive_content(rx, Some(&mut *tx), record.blob).await?;

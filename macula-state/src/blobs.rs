@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use macula_proto::{Name, Realm};
+use macula_proto::{Name, NodeId, Realm};
 use macula_transport::Transport;
 use macula_transport::sys::DiskBytes;
 use tokio::time::{Instant, timeout_at};
@@ -28,6 +28,7 @@ use super::sealed::{SEAL_TIMEOUT, Written};
 use super::service::{RealmState, SharedState};
 use crate::content::Kind;
 use crate::error::{Result, StateError};
+use crate::site_shares::{author, share};
 
 /// Maximum size of a blob, in bytes.
 pub(super) const BLOB_BYTES_MAX: usize = 16 << 20;
@@ -38,6 +39,33 @@ struct Copies {
     stored: usize,
     /// Whether a holder refused the blob for lack of space.
     is_full: bool,
+}
+
+impl RealmState {
+    /// Returns whether a blob fits into the share of the site that has written it. Without a `writer`, that is the author
+    /// of the register's current value.
+    pub(super) fn is_within_share(&self, record: &BlobRecord, writer: Option<&NodeId>) -> bool {
+        let added = record.blob.bytes as DiskBytes;
+        if self.blobs.bytes() + added <= share(self.blobs.bytes_max(), 0) {
+            return true;
+        }
+        let mut stored = self.replica.lock().blobs.others(&record.id);
+        stored.retain(|other| self.blobs.contains(other.key));
+        let replica = self.replica.lock();
+        let author_of = |id: &ObjectId| replica.get(id)?.object.author();
+        let writer = writer.map(author).or_else(|| author_of(&record.id));
+        let Some(site) = writer.and_then(|writer| replica.sites.site_of(writer)) else { return true };
+        let mut own = added;
+        let mut others = 0;
+        for other in stored {
+            if site.iter().any(|node| author_of(&other.id) == Some(author(node))) {
+                own += other.blob.bytes as DiskBytes;
+            } else {
+                others += other.blob.bytes as DiskBytes;
+            }
+        }
+        own <= share(self.blobs.bytes_max(), others)
+    }
 }
 
 impl<T: Transport> SharedState<T> {

@@ -65,6 +65,11 @@ impl CausalContext {
         self.actors
     }
 
+    /// Returns the author of the first dot.
+    pub(crate) fn author(&self) -> Option<u64> {
+        self.spans.first().map(|span| span.actor.node)
+    }
+
     pub(crate) fn contains(&self, dot: &Dot) -> bool {
         let at = self.spans.partition_point(|span| (span.actor, span.last) < (dot.actor, dot.number));
         self.spans.get(at).is_some_and(|span| span.actor == dot.actor && span.first <= dot.number)

@@ -95,6 +95,11 @@ impl Counter {
         self.up.of.dots.len() + self.down.of.dots.len()
     }
 
+    /// Returns the author of the first total.
+    pub(crate) fn author(&self) -> Option<u64> {
+        self.up.of.dots.keys().next().or_else(|| self.down.of.dots.keys().next()).map(|actor| actor.node)
+    }
+
     /// Returns the sum of the absolute values of all increments and decrements made by one run of a node.
     pub(crate) fn count_of(&self, run: &Actor) -> u64 {
         self.up.count_of(run).saturating_add(self.down.count_of(run))

@@ -25,7 +25,7 @@ use crate::now::Now;
 use crate::object_table::ObjectTable;
 use crate::peer_queues::PeerQueues;
 use crate::placement::Placement;
-use crate::shard::Shard;
+use crate::shard::{SHARDS, Shard};
 
 /// Timeout of a follow request, after which the next replica is tried. It doubles after each pass over the
 /// replicas, up to 32 times its initial value.
@@ -63,6 +63,8 @@ pub(crate) struct Follows {
     following: Vec<BTreeMap<ObjectId, Following>>,
     /// Followed objects with an outstanding request.
     unanswered: BTreeSet<ObjectId>,
+    /// Number of refused objects in each shard at its last sweep.
+    refused: [usize; SHARDS],
 }
 
 #[derive(Debug)]
@@ -92,6 +94,17 @@ struct Following {
     save: Option<u64>,
     /// Whether this node may have updates that no replica has.
     has_own_changes: bool,
+    acceptance: Acceptance,
+}
+
+/// The fate of this node's updates to an object. A replica sends no refusals, so they are inferred from its digests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Acceptance {
+    Presumed,
+    /// A replica lacked the updates at this time, and they were sent again.
+    Resent(Timestamp),
+    /// They were still missing after [`REFRESH_INTERVAL`].
+    Refused,
 }
 
 impl Following {
@@ -111,19 +124,44 @@ impl Following {
             saved_at: BTreeSet::new(),
             save: None,
             has_own_changes,
+            acceptance: Acceptance::Presumed,
         }
     }
 
+    /// Records whether a replica's answer shows that it lacks this node's updates.
+    fn note_answer(&mut self, now: Timestamp, lacks_updates: bool) {
+        self.acceptance = match self.acceptance {
+            _ if !lacks_updates => Acceptance::Presumed,
+            Acceptance::Presumed => Acceptance::Resent(now),
+            Acceptance::Resent(at) if now.since(at) >= REFRESH_INTERVAL => Acceptance::Refused,
+            unchanged => unchanged,
+        };
+    }
+
     fn is_answer_old(&self, now: Timestamp, is_frugal: bool) -> bool {
-        let doublings_max =
-            if is_frugal && self.failures == 0 { PRIVATE_DOUBLINGS_MAX } else { DOUBLINGS_MAX };
+        let is_settled = self.failures == 0 && self.acceptance == Acceptance::Presumed;
+        let doublings_max = if is_frugal && is_settled { PRIVATE_DOUBLINGS_MAX } else { DOUBLINGS_MAX };
         backoff::is_due(now, self.requested_at, REFRESH_INTERVAL, self.answers.min(doublings_max))
     }
 }
 
 impl Follows {
     pub(crate) fn new() -> Self {
-        Self { following: Shard::all().map(|_| BTreeMap::new()).collect(), unanswered: BTreeSet::new() }
+        Self {
+            following: Shard::all().map(|_| BTreeMap::new()).collect(),
+            unanswered: BTreeSet::new(),
+            refused: [0; SHARDS],
+        }
+    }
+
+    /// Returns the number of objects whose local updates the replicas do not accept.
+    pub(crate) fn refused(&self) -> usize {
+        self.refused.iter().sum()
+    }
+
+    fn count_refused(&mut self, shard: Shard) {
+        let followed = self.following[shard.index()].values();
+        self.refused[shard.index()] = followed.filter(|it| it.acceptance == Acceptance::Refused).count();
     }
 
     pub(crate) fn contains(&self, id: &ObjectId) -> bool {
@@ -219,6 +257,7 @@ impl Follows {
         following.save = None;
         if std::mem::replace(&mut following.digest, digest) != digest {
             following.saved_at.clear();
+            following.acceptance = Acceptance::Presumed;
         }
         following.is_caught_up |= others > 0 && tried >= others;
         if let Some(left) = left {

@@ -16,6 +16,7 @@ mod access;
 mod actor;
 mod anti_entropy;
 mod author;
+mod authorship;
 mod backoff;
 mod blob_index;
 mod blob_maintenance;
@@ -69,6 +70,7 @@ mod sealed;
 mod search;
 mod service;
 mod shard;
+mod site_shares;
 mod spares;
 mod stamp;
 mod status;
@@ -86,7 +88,7 @@ pub use limits::{DEPTH_MAX, ELEMENT_BYTES_MAX, FIELD_BYTES_MAX, VALUE_BYTES_MAX}
 pub use listing::{ObjectInfo, ObjectList};
 #[cfg(any(test, feature = "testing"))]
 pub use machine::{StateDisk, StateMachine};
-pub use metrics::{StateMetrics, StateStatus};
+pub use metrics::{SiteUsage, StateMetrics, StateStatus};
 pub use object::ObjectId;
 pub use placement::{REPLICATION_FACTOR, ReplicaNode};
 pub use sealed::{Proofs, SealedValue, Written};

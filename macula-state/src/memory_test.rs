@@ -180,3 +180,75 @@ fn sealed_value_is_collected_early_if_it_hides_no_older_one() {
     net.settle(5);
     assert!(!is_there(&mut net, "new"), "the returning node must not resurrect the value");
 }
+
+/// Returns a mesh of a server with 100 kB for state, and a site that is no replica.
+fn server_and_site() -> (Net, NodeId, NodeId) {
+    let mut net = Net::new(2, 3);
+    let server = net.ids()[0];
+    let site = net.ids()[1];
+    net.standby = Some(site);
+    limit_site(&mut net, server, site);
+    (net, server, site)
+}
+
+fn limit_site(net: &mut Net, server: NodeId, site: NodeId) {
+    net.replica(server).table.bytes_max = 100_000;
+    net.replica(server).sites = SiteShares(vec![vec![site]]);
+    net.settle(5);
+}
+
+#[test]
+fn site_cannot_fill_a_server_with_any_kind_of_data() {
+    let writes: [fn(usize) -> (ObjectId, Edit); 4] = [
+        |number| (id(Kind::Lww, &format!("reading.{number}")), Edit::Write(text(number))),
+        |number| (id(Kind::Counter, &format!("count.{number}")), Edit::Count(1)),
+        |number| (id(Kind::Set, "readings"), Edit::Insert(vec![text(number)])),
+        |number| {
+            (
+                id(Kind::Map, "counts"),
+                Edit::Field(number.to_string(), Kind::Counter, Box::new(Edit::Count(1))),
+            )
+        },
+    ];
+    for write in writes {
+        let (mut net, server, site) = server_and_site();
+        let lamp = id(Kind::Lww, "lamp");
+        net.edit(site, &lamp, Edit::Write(text("on")));
+        for (object, edit) in (0..800).map(write) {
+            assert!(net.edit(site, &object, edit));
+            net.flow();
+        }
+        net.settle(3);
+        net.kill(server);
+        net.start(server);
+        limit_site(&mut net, server, site);
+
+        let replica = net.replica(server);
+        let bytes = replica.table.bytes();
+        assert!((70_000..76_000).contains(&bytes), "{}: {bytes}", write(0).0);
+        assert_eq!(replica.sites.largest(&replica.table).unwrap().bytes, bytes);
+        assert!(net.edit(server, &id(Kind::Lww, "picture"), Edit::Write(vec![7; 20_000].into())));
+        net.edit(site, &lamp, Edit::Write(text("off")));
+        net.flow();
+        assert_eq!(net.view(server, &lamp), Some(View::Lww(Some(text("off")))));
+    }
+}
+
+#[test]
+fn site_keeps_and_reports_refused_data_until_its_share_has_room() {
+    let (mut net, server, site) = server_and_site();
+    let first = id(Kind::Lww, "first");
+    let second = id(Kind::Lww, "second");
+    for object in [&first, &second] {
+        net.edit(site, object, Edit::Write(vec![7; 45_000].into()));
+        net.flow();
+    }
+    net.settle(400);
+    assert_eq!(net.view(server, &second), None);
+    assert_eq!(net.replica(site).follows.refused(), 1);
+
+    net.delete(site, &first);
+    net.settle(2_200);
+    assert!(net.view(server, &second).is_some());
+    assert_eq!(net.replica(site).follows.refused(), 0);
+}

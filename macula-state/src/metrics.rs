@@ -127,4 +127,20 @@ pub struct StateStatus {
     pub under_replicated_blobs: usize,
     /// The peers whose release is too old for the blobs or the long names that this node has.
     pub outdated: Vec<NodeId>,
+    /// The other site whose data takes the most memory on this replica.
+    pub largest_site: Option<SiteUsage>,
+    /// Number of objects whose local changes the replicas have repeatedly not accepted.
+    pub refused: usize,
+}
+
+/// The memory that the data of one site takes on a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SiteUsage {
+    /// A node of the site.
+    pub node: NodeId,
+    /// Approximate size of the data that the site's nodes have written.
+    pub bytes: usize,
+    /// The limit for `bytes`, which shrinks as other data grows.
+    pub bytes_max: usize,
 }

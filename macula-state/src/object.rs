@@ -117,6 +117,16 @@ impl Object {
             }
     }
 
+    /// Returns the node that is charged for the object apart from its rows, or `None` if it was never modified.
+    pub(crate) fn author(&self) -> Option<u64> {
+        let of_content = match &self.content {
+            Content::Register(register) => register.stamp().author(),
+            Content::Counter(counter) => counter.author(),
+            Content::Rows(rows) => rows.context().author(),
+        };
+        of_content.or_else(|| self.epoch.author())
+    }
+
     /// Estimates by how many bytes a delta would grow the object. The result is negative if it would shrink.
     pub(crate) fn growth(&self, change: &Delta) -> i64 {
         if change.epoch < self.epoch {
@@ -308,6 +318,24 @@ impl Delta {
             DeltaPayload::Counter(counter) => counter.bytes(),
             DeltaPayload::Rows(rows) => rows.bytes(),
         }
+    }
+
+    /// Returns whether `author` would be charged for a part of the delta.
+    pub(crate) fn has_author(&self, author: u64) -> bool {
+        let first = match &self.part {
+            DeltaPayload::Register(register) => register.stamp().author(),
+            DeltaPayload::Counter(counter) => counter.author(),
+            DeltaPayload::Rows(RowsDelta::Changed(rows)) => {
+                return rows.values().any(|change| change.row.author() == author);
+            }
+            DeltaPayload::Rows(RowsDelta::Range { rows, .. }) if !rows.is_empty() => {
+                return rows.values().any(|row| row.author() == author);
+            }
+            DeltaPayload::Rows(RowsDelta::Range { context, .. } | RowsDelta::Seen(context)) => {
+                context.author()
+            }
+        };
+        first.or_else(|| self.epoch.author()) == Some(author)
     }
 
     /// Returns whether the delta only removes data.

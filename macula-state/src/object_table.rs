@@ -7,6 +7,7 @@ use bytes::Bytes;
 use macula_proto::UnixMillis;
 
 use super::actor::{Actor, mix};
+use super::authorship::BytesByAuthor;
 use super::codec::{DecodeError, Encode as _};
 use super::edit::{Edit, EditError, shed};
 use super::object::{Delta, Joined, Object, ObjectId};
@@ -57,6 +58,7 @@ pub(crate) struct ObjectTable {
     objects: Vec<BTreeMap<ObjectId, ObjectEntry>>,
     sums: [u64; SHARDS],
     bytes: usize,
+    authors: BytesByAuthor,
     /// Number of live objects in each shard.
     alive: [usize; SHARDS],
     unsaved: BTreeMap<ObjectId, Unsaved>,
@@ -73,6 +75,7 @@ impl ObjectTable {
             objects,
             sums: [0; SHARDS],
             bytes: 0,
+            authors: BytesByAuthor::default(),
             alive: [0; SHARDS],
             unsaved: BTreeMap::new(),
             queue: BTreeSet::new(),
@@ -93,6 +96,16 @@ impl ObjectTable {
     /// Returns the approximate memory size of all objects.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the part of [`bytes`](Self::bytes) that one node has written.
+    pub(crate) fn bytes_by(&self, author: u64) -> usize {
+        self.authors.get(author)
+    }
+
+    /// Returns the size of an object, or zero if it has never been modified.
+    pub(crate) fn bytes_of(&self, id: &ObjectId) -> usize {
+        self.get(id).filter(|entry| entry.digest != 0).map_or(0, |entry| entry.bytes)
     }
 
     /// Returns the digest of a shard.
@@ -149,12 +162,36 @@ impl ObjectTable {
             return;
         }
         self.objects[shard.index()].insert(id.clone(), ObjectEntry::of(object));
+        self.attribute(shard, &id, BytesByAuthor::add);
         self.count(shard, &id);
     }
 
     /// Returns an object's entry, creating an empty one if necessary.
     fn make(&mut self, shard: Shard, id: &ObjectId) -> &mut ObjectEntry {
         self.objects[shard.index()].entry(id.clone()).or_insert_with(|| ObjectEntry::of(Object::new(id.kind)))
+    }
+
+    /// Modifies an object, which is created if necessary, and updates the usage of its authors.
+    fn modify<R>(&mut self, shard: Shard, id: &ObjectId, change: impl FnOnce(&mut Object) -> R) -> R {
+        self.attribute(shard, id, BytesByAuthor::subtract);
+        let result = change(&mut self.make(shard, id).object);
+        self.attribute(shard, id, BytesByAuthor::add);
+        result
+    }
+
+    /// Calls `book` with each author's part of an object's size.
+    fn attribute(&mut self, shard: Shard, id: &ObjectId, book: fn(&mut BytesByAuthor, u64, usize)) {
+        let Some(ObjectEntry { object, .. }) = self.objects[shard.index()].get(id) else { return };
+        let mut rest = entry_bytes(id, object);
+        if let Content::Rows(rows) = object.content() {
+            for &(author, bytes) in rows.authors().entries() {
+                book(&mut self.authors, author, bytes);
+                rest -= bytes;
+            }
+        }
+        if let Some(author) = object.author() {
+            book(&mut self.authors, author, rest);
+        }
     }
 
     /// Removes an entry that is not open and has never been modified.
@@ -190,7 +227,7 @@ impl ObjectTable {
         let sum = &mut self.sums[shard.index()];
         *sum = sum.wrapping_sub(entry.digest).wrapping_add(digest);
         entry.digest = digest;
-        let bytes = entry.object.bytes() + 2 * id.name.as_str().len();
+        let bytes = entry_bytes(id, &entry.object);
         self.bytes = self.bytes - entry.bytes + bytes;
         entry.bytes = bytes;
         let is_alive = !entry.object.is_untouched();
@@ -232,7 +269,7 @@ impl ObjectTable {
         edit: Edit,
     ) -> Result<Delta, EditError> {
         let shard = id.shard();
-        match self.make(shard, id).object.edit(id.kind, now, actor, edit) {
+        match self.modify(shard, id, |object| object.edit(id.kind, now, actor, edit)) {
             Ok((change, joined)) => {
                 self.note(id, joined);
                 Ok(change)
@@ -246,7 +283,7 @@ impl ObjectTable {
 
     pub(crate) fn delete(&mut self, id: &ObjectId, now: UnixMillis, actor: Actor) -> Delta {
         let shard = id.shard();
-        let change = self.make(shard, id).object.delete(id.kind, now, actor);
+        let change = self.modify(shard, id, |object| object.delete(id.kind, now, actor));
         self.note(id, Joined { is_changed: true, is_new: true, rows: Vec::new() });
         change
     }
@@ -259,33 +296,32 @@ impl ObjectTable {
         change: &Delta,
     ) -> Result<(bool, Option<Delta>), DecodeError> {
         let shard = id.shard();
-        let joined = match self.make(shard, id).object.join(id.kind, change) {
+        let joined = match self.modify(shard, id, |object| object.join(id.kind, change)) {
             Ok(joined) if joined.is_changed => joined,
             other => {
                 self.drop_blank(shard, id);
                 return other.map(|_| (false, None));
             }
         };
-        let entry = self.make(shard, id);
-        let epoch = *entry.object.epoch();
-        let shed = match entry.object.content_mut() {
-            Content::Rows(rows) => shed(rows, &joined.rows),
-            Content::Register(_) | Content::Counter(_) => None,
-        };
+        let shed = self.modify(shard, id, |object| {
+            let Content::Rows(rows) = object.content_mut() else { return None };
+            let part = DeltaPayload::Rows(shed(rows, &joined.rows)?);
+            Some(Delta { epoch: *object.epoch(), part })
+        });
         self.note(id, joined);
-        Ok((true, shed.map(|part| Delta { epoch, part: DeltaPayload::Rows(part) })))
+        Ok((true, shed))
     }
 
     /// Discards a local value with a future timestamp in favour of `change`, which the caller joins next.
     pub(crate) fn discard_future_value(&mut self, id: &ObjectId, now: UnixMillis, change: &Delta) {
-        if let Some(entry) = self.get_mut(id) {
-            entry.object.discard_future_value(now, change);
+        if self.get(id).and_then(|entry| entry.object.stamp()).is_some_and(|stamp| stamp.is_ahead(now)) {
+            self.modify(id.shard(), id, |object| object.discard_future_value(now, change));
         }
     }
 
     /// Frees the bytes of an expired value.
     pub(crate) fn trim(&mut self, id: &ObjectId, now: UnixMillis) {
-        if self.get_mut(id).is_some_and(|entry| entry.object.trim(now)) {
+        if self.get(id).is_some() && self.modify(id.shard(), id, |object| object.trim(now)) {
             self.note(id, Joined { is_changed: true, ..Joined::default() });
         }
     }
@@ -293,6 +329,7 @@ impl ObjectTable {
     /// Removes an object and queues its removal from the disk.
     pub(crate) fn forget(&mut self, id: &ObjectId) {
         let shard = id.shard();
+        self.attribute(shard, id, BytesByAuthor::subtract);
         let Some(entry) = self.objects[shard.index()].remove(id) else { return };
         self.sums[shard.index()] = self.sums[shard.index()].wrapping_sub(entry.digest);
         self.bytes -= entry.bytes;
@@ -438,6 +475,10 @@ impl ObjectEntry {
     }
 }
 
+fn entry_bytes(id: &ObjectId, object: &Object) -> usize {
+    object.bytes() + 2 * id.name.as_str().len()
+}
+
 fn all_rows(object: &Object) -> BTreeSet<Key> {
     match object.content() {
         Content::Rows(rows) => rows.after(Bound::Unbounded).map(|(key, _)| key.clone()).collect(),
@@ -469,7 +510,7 @@ pub(super) const fn part_of(tag: u64) -> usize {
 
 /// Returns the maximum delta size that is exempt from the memory limit. Counters and sealed values carry more
 /// metadata than other kinds.
-const fn small_delta_bytes(kind: Kind) -> usize {
+pub(super) const fn small_delta_bytes(kind: Kind) -> usize {
     match kind {
         Kind::Sealed | Kind::Counter => 1_024,
         _ => 256,

@@ -44,6 +44,7 @@ use crate::peer_queues::PeerQueues;
 use crate::saved::{SaveNumber, Saved};
 use crate::saves::Saves;
 use crate::shard::Shard;
+use crate::site_shares::SiteShares;
 
 /// Handles for waiting until a local update is durable.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +70,7 @@ pub(crate) struct Replica {
     pub(super) cache: OfflineCache,
     /// The spare nodes in this node's site that receive its writes.
     pub(super) site_spares: Vec<NodeId>,
+    pub(super) sites: SiteShares,
     pub(super) pulls: BTreeMap<(ObjectId, NodeId), Pull>,
     pub(super) copies: WriteAcks,
     pub(super) sealed: Sealed,
@@ -103,6 +105,7 @@ impl Replica {
             follows: Follows::new(),
             cache: OfflineCache::default(),
             site_spares: Vec::new(),
+            sites: SiteShares::default(),
             pulls: BTreeMap::new(),
             copies: WriteAcks::default(),
             sealed: Sealed::default(),
@@ -151,7 +154,8 @@ impl Replica {
         wants_copies: bool,
     ) -> Result<LocalWrite, EditError> {
         let freed = self.table.get(id).map_or(0, |entry| entry.object.value_bytes());
-        if edit.adds() && self.table.bytes() + edit.bytes() > self.table.bytes_max.saturating_add(freed) {
+        let adds = edit.adds() || matches!(edit, Edit::Count(_)) && self.table.digest_of(id) == 0;
+        if adds && self.table.bytes() + edit.bytes() > self.table.bytes_max.saturating_add(freed) {
             return Err(EditError::Full { bytes_max: self.table.bytes_max });
         }
         let actor = self.author.for_change(id, self.table.get(id).map(|entry| &entry.object));
@@ -386,7 +390,12 @@ impl Replica {
             self.wall_clock.defer(from, id, change, register.stamp().unix());
             return self.refuse(from);
         }
-        if !self.table.has_room(now, id, change) {
+        let is_within_share = self.sites.admits(&self.table, now, &from, id, change);
+        // The shard stays complete unless another replica has the refused data.
+        if !is_within_share && !self.placement.is_live(&from) {
+            return self.refuse(from);
+        }
+        if !is_within_share || !self.table.has_room(now, id, change) {
             self.anti_entropy.shard(id.shard()).mark_memory_full();
             return self.refuse(from);
         }

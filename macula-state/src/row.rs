@@ -46,6 +46,11 @@ impl Row {
         self.0.iter().map(|(dot, _)| *dot)
     }
 
+    /// Returns the author of the first entry.
+    pub(crate) fn author(&self) -> u64 {
+        self.0.first().map_or(0, |(dot, _)| dot.actor.node)
+    }
+
     pub(crate) fn has(&self, dot: &Dot) -> bool {
         self.0.binary_search_by_key(dot, |(dot, _)| *dot).is_ok()
     }

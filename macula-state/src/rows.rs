@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::actor::{Actor, Dot};
+use super::authorship::BytesByAuthor;
 use super::buckets::{BUCKETS, Buckets, bucket_of};
 use super::context::CausalContext;
 use super::counter::{Count, OutOfRange, check_range};
@@ -40,6 +41,8 @@ pub(crate) struct Rows {
     settled: Generation,
     digest: u64,
     bytes: usize,
+    /// The sizes of the rows, each under the author of its first entry.
+    authors: BytesByAuthor,
 }
 
 impl Rows {
@@ -87,6 +90,10 @@ impl Rows {
     /// Returns the approximate size in memory.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes + self.context.bytes()
+    }
+
+    pub(crate) const fn authors(&self) -> &BytesByAuthor {
+        &self.authors
     }
 
     /// Returns the rows starting at a lower bound, in key order.
@@ -256,12 +263,14 @@ impl Rows {
         if let Some(old) = self.rows.get(&key) {
             self.digest = self.digest.wrapping_sub(old.digest());
             self.bytes -= old.bytes(&key);
+            self.authors.subtract(old.author(), old.bytes(&key));
         }
         if row.0.is_empty() {
             self.rows.remove(&key);
         } else {
             self.digest = self.digest.wrapping_add(row.digest());
             self.bytes += row.bytes(&key);
+            self.authors.add(row.author(), row.bytes(&key));
             self.rows.insert(key, row);
         }
     }

@@ -31,6 +31,7 @@ use super::store::StateStore;
 use crate::content::{Content, Kind};
 use crate::error::{HandoverCause, HandoverError, Result, StateError};
 use crate::now::Now;
+use crate::site_shares::SiteShares;
 
 /// How long opening an object waits for its replicas.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,6 +66,11 @@ pub trait StatePeers: Send + Sync + 'static {
     /// replica only if the others do not answer.
     fn is_in_other_site(&self, _node: &NodeId) -> bool {
         false
+    }
+
+    /// Returns the nodes of each site other than this node's. A replica lets one site take only a share of its capacity.
+    fn other_sites(&self) -> Vec<Vec<NodeId>> {
+        Vec::new()
     }
 
     /// Returns whether this node is behind a NAT and does not offer to be a replica of the realm.
@@ -418,6 +424,9 @@ impl<T: Transport> SharedState<T> {
             realm_state.replica.lock().site_spares = site_spares;
             let is_standby = self.inner.peers.is_standby(realm);
             realm_state.replica.lock().set_standby(is_standby);
+            let serves_sites = !is_standby && !self.inner.peers.is_private(realm);
+            let sites = if serves_sites { self.inner.peers.other_sites() } else { Vec::new() };
+            realm_state.replica.lock().sites = SiteShares(sites);
             realm_state.replica.lock().tick(self.inner.now(), &replica_nodes);
             realm_state.notify_watchers();
             realm_state.activity.send_modify(|activity| *activity += 1);

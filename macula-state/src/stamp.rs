@@ -61,6 +61,11 @@ impl Stamp {
         &self.actor
     }
 
+    /// Returns the actor's node, or `None` for the default stamp.
+    pub(crate) const fn author(&self) -> Option<u64> {
+        if self.is_none() { None } else { Some(self.actor.node) }
+    }
+
     /// Returns a hash of the stamp, which is 0 for the default stamp.
     pub(crate) const fn digest(&self) -> u64 {
         if self.time == 0 { 0 } else { mix(mix(mix(self.time) ^ self.actor.node) ^ self.actor.run) }

@@ -3,13 +3,15 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use macula_proto::Realm;
+use macula_proto::{Name, Realm};
 use macula_transport::Transport;
 use prometheus_client::registry::Registry;
 
 use super::service::{RealmState, SharedState};
+use crate::content::Kind;
 use crate::error::Result;
 use crate::metrics::StateStatus;
+use crate::object::ObjectId;
 
 /// Seconds without any reachable replica node before a warning is logged. A node that has just started needs
 /// time to discover its peers.
@@ -33,6 +35,13 @@ impl<T: Transport> SharedState<T> {
         Ok(self.status_of(self.realm_state(realm)?))
     }
 
+    /// Returns the approximate memory size of this node's copies of the objects with this name.
+    pub fn memory_bytes(&self, realm: &Realm, name: &Name) -> usize {
+        let Ok(realm_state) = self.realm_state(realm) else { return 0 };
+        let replica = realm_state.replica.lock();
+        Kind::ALL.into_iter().map(|kind| replica.table.bytes_of(&ObjectId { name: name.clone(), kind })).sum()
+    }
+
     fn status_of(&self, realm_state: &RealmState) -> StateStatus {
         let trouble = realm_state.saved.borrow().disk_error.clone();
         let replica = realm_state.replica.lock();
@@ -54,6 +63,8 @@ impl<T: Transport> SharedState<T> {
             blob_bytes_max: realm_state.blobs.bytes_max(),
             under_replicated_blobs: realm_state.under_replicated_blobs.load(Relaxed),
             outdated: replica.peers_missing_values(),
+            largest_site: replica.sites.largest(&replica.table),
+            refused: replica.follows.refused(),
         }
     }
 

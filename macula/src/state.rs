@@ -8,9 +8,10 @@ mod objects;
 use std::time::Duration;
 
 use macula_platform::node;
+pub use macula_platform::state::VALUE_BYTES_MAX;
 pub use macula_platform::{
-    Edit, EditError, HandoverCause, HandoverError, Kind, KindError, ObjectId, ObjectInfo, ObjectList,
-    StateError, StateStatus, View,
+    DEPTH_MAX, ELEMENT_BYTES_MAX, Edit, EditError, FIELD_BYTES_MAX, HandoverCause, HandoverError, Kind,
+    KindError, ObjectId, ObjectInfo, ObjectList, SiteUsage, StateError, StateStatus, View,
 };
 use macula_proto::{Name, Realm};
 use tokio::sync::watch;
@@ -168,6 +169,11 @@ impl State {
         let prefix = prefix.to_owned();
         let layer = node.inner.groups.state.clone();
         node.on_node(async move { Ok(layer.object_list(&realm, &prefix, content_max).await?) })
+    }
+
+    /// Returns the approximate memory size of this node's copies of the objects with this name, without opening them.
+    pub fn memory_bytes(&self, name: &Name) -> usize {
+        self.node.inner.groups.state.memory_bytes(&self.realm, name)
     }
 
     /// Returns statistics about this node's share of the realm's state.

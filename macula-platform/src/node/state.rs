@@ -42,6 +42,7 @@ impl SharedState {
         is_sealed_ahead(at: UnixMillis) -> bool;
         has_other_sealed_replicas(realm: &Realm, name: &Name) -> bool;
         lost(node: &NodeId) -> ();
+        memory_bytes(realm: &Realm, name: &Name) -> usize;
         metrics() -> &StateMetrics;
         check_blob_room(realm: &Realm, name: &Name, bytes: usize) -> Result<(), StateError>;
         on_frame(from: NodeId, frame: &Frame) -> bool;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use macula_proto::NodeId;
 
-use super::{EXPIRY_GRACE, FOLLOWS_MAX, Following, IDLE_MAX, TOMBSTONE_RETENTION};
+use super::{Acceptance, EXPIRY_GRACE, FOLLOWS_MAX, Following, IDLE_MAX, TOMBSTONE_RETENTION};
 use crate::anti_entropy::ShardSync;
 use crate::content::Kind;
 use crate::message::{FollowStatus, Message};
@@ -131,6 +131,7 @@ impl Replica {
             // Local updates since the request may have been dropped from a full outbox.
             let is_same = is_same && following.digest == digest;
             following.has_own_changes &= !is_same;
+            following.note_answer(now.clock, following.has_own_changes && following.digest == digest);
             self.follows.unanswered.remove(&id);
             if is_same && !is_used {
                 let save = self.peers.post(from, Outbox::want_saved);
@@ -227,6 +228,7 @@ impl Replica {
         if !self.placement.is_mine(shard) {
             self.sweep_followed(now, shard);
         }
+        self.follows.count_refused(shard);
     }
 
     fn sweep_followed(&mut self, now: Now, shard: Shard) {
@@ -243,7 +245,11 @@ impl Replica {
             let is_used = self.is_needed(&id);
             let Some(following) = self.follows.get_mut(&id) else { continue };
             let (Some(at), true) = (following.at, following.is_answered) else { continue };
-            if is_used || now.clock.since(following.used) < IDLE_MAX {
+            // Each request sends a refused object again, so they back off.
+            if is_used
+                || following.acceptance == Acceptance::Refused
+                || now.clock.since(following.used) < IDLE_MAX
+            {
                 let is_misplaced = near > 0 && self.placement.in_other_sites.contains(&at);
                 if following.is_answer_old(now.clock, self.cache.is_enabled && !is_misplaced) {
                     let next = following.tried + 1;

@@ -1,6 +1,8 @@
 //! Collects the facts for the health check of shared state.
 
-use macula_diagnostics::health::{HealthFinding, StateFacts, shared_state};
+use macula_diagnostics::Finding;
+use macula_diagnostics::health::{HealthFinding, StateFacts, name, shared_state};
+use macula_diagnostics::text::count;
 use macula_proto::Realm;
 
 use crate::Node;
@@ -15,7 +17,11 @@ impl Node {
             .chain(of_scope)
             .filter_map(|realm| self.state_facts(realm))
             .collect();
-        shared_state(&realms, self.members().len() < 2)
+        let finding = shared_state(&realms, self.members().len() < 2);
+        if finding.is_problem() {
+            return finding;
+        }
+        realms.iter().find_map(|facts| share_problem(self, &facts.realm)).unwrap_or(finding)
     }
 
     fn state_facts(&self, realm: Realm) -> Option<StateFacts> {
@@ -37,4 +43,27 @@ impl Node {
             outdated: status.outdated.iter().map(|node| self.operator().with_names(&node.short())).collect(),
         })
     }
+}
+
+/// Reports a site that has used three quarters of its share of this node, or local changes that the replicas refuse.
+fn share_problem(node: &Node, realm: &Realm) -> Option<HealthFinding> {
+    let status = node.state_in(realm.clone()).status().ok()?;
+    if let Some(site) = status.largest_site.filter(|site| site.bytes > site.bytes_max / 4 * 3) {
+        let message = format!(
+            "the site of {} takes {} of the {} KiB that it may use for shared state and retained values in realm \
+             `{realm}`; further data stays at the site",
+            node.operator().with_names(&site.node.short()),
+            site.bytes >> 10,
+            site.bytes_max >> 10
+        );
+        let advice = "delete some of that site's objects, or raise `state.memory_max`";
+        return Some(Finding::warning(name::STATE, message, advice));
+    }
+    (status.refused > 0).then(|| {
+        let objects = count(status.refused, "object", "objects");
+        let message = format!("the replicas do not accept this node's changes to {objects} in realm `{realm}`");
+        let advice = "run `macula_ctl health` on the servers, and check their `state.memory_max`, the policy and this \
+                      node's clock";
+        Finding::warning(name::STATE, message, advice)
+    })
 }

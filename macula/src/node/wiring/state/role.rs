@@ -32,7 +32,7 @@ use crate::config::{Config, Origin};
 use crate::data_dir::DataDir;
 use crate::node::core::{Core, PeerView};
 use crate::node::wiring::discovery::Discovery;
-use crate::node::wiring::scope::ScopeMember;
+use crate::node::wiring::scope::{ScopeMember, ScopeTag};
 use crate::node::wiring::tags::{self, STANDBY_TAG};
 
 /// Interval between reviews of the role.
@@ -344,6 +344,27 @@ impl StatePeers for ReplicaRole {
         let members = self.peers.membership.members();
         let member = members.iter().find(|member| member.id() == *node);
         member.is_some_and(|member| is_behind_nat(member) && site_of(member) != self.own_network().site)
+    }
+
+    /// Treats each scope as a site, and so each node without one that is behind another NAT.
+    fn other_sites(&self) -> Vec<Vec<NodeId>> {
+        let members = self.peers.membership.members();
+        let local = self.peers.membership.local();
+        let own_scope = ScopeTag::of(&local).map(|tag| tag.identity);
+        let own_site = site_of(&local);
+        let mut scopes = BTreeMap::<&str, Vec<NodeId>>::new();
+        let mut sites = Vec::new();
+        for member in self.others(&members) {
+            if let Some(tag) = ScopeTag::of(member) {
+                if Some(tag.identity) != own_scope {
+                    scopes.entry(tag.identity).or_default().push(member.id());
+                }
+            } else if is_behind_nat(member) && (own_site.is_none() || site_of(member) != own_site) {
+                sites.push(vec![member.id()]);
+            }
+        }
+        sites.extend(scopes.into_values());
+        sites
     }
 
     /// Also true after a restart without an uplink, when the transport cannot tell.
