@@ -1,24 +1,28 @@
 //! The handler that connects a local program to a TCP service of another node.
 
+use std::io;
+
 use axum::http::StatusCode;
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
-use hyper::upgrade::OnUpgrade;
+use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use macula::NodeId;
-use macula::forward::ServiceError;
+use macula::forward::{ServiceError, ServiceStream};
 use macula_http::answer::Answer;
 use macula_http::openapi::Operation;
 use macula_proto::erase::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tokio::io::split;
+use tokio::io::{AsyncWriteExt as _, sink, split};
 
 use crate::api::{ErrorCode, SignedInBy, forwarded};
 use crate::failure::Failure;
 use crate::input::Query;
 use crate::request::Request;
+
+const CLIENT_GONE: &str = "the client has disconnected";
 
 /// Query of `GET /v1/forward`.
 #[derive(Deserialize, JsonSchema)]
@@ -30,11 +34,13 @@ pub(crate) struct ForwardQuery {
 }
 
 /// The response after which the connection carries the [service's bytes](forwarded).
-pub(crate) struct Switched;
+pub(crate) struct Switched {
+    protocol: &'static str,
+}
 
 impl Answer for Switched {
     fn respond(self) -> Response {
-        (StatusCode::SWITCHING_PROTOCOLS, [(CONNECTION, "upgrade"), (UPGRADE, "tcp")]).into_response()
+        (StatusCode::SWITCHING_PROTOCOLS, [(CONNECTION, "upgrade"), (UPGRADE, self.protocol)]).into_response()
     }
 
     fn describe(operation: &mut Operation<'_>) {
@@ -60,17 +66,45 @@ pub(crate) async fn connect(
         return Err(Failure::invalid("that site is this node, so connect to the service directly"));
     }
     let connected = request.node.operator().connect_service(site, &service).await;
-    let stream = connected.map_err(|error| failure(&request, site, &service, &error))?;
+    let mut stream = connected.map_err(|error| failure(&request, site, &service, &error))?;
+    let offered = request.head.headers.get(UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let sends_records = offered.split(',').any(|protocol| protocol.trim() == forwarded::RECORDS_PROTOCOL);
     tokio::spawn(boxed(async move {
-        let Ok(client) = upgrade.await else { return };
-        let (mut from_client, mut to_client) = split(TokioIo::new(client));
-        let (mut from_service, mut to_service) = split(stream);
-        let send = forwarded::pass_on(&mut from_client, &mut to_service).map(Ok);
-        if let Err(error) = tokio::try_join!(send, forwarded::encode(&mut from_service, &mut to_client)) {
+        let Ok(client) = upgrade.await else { return stream.abort(CLIENT_GONE) };
+        if let Err(error) = relay(client, &mut stream, sends_records).await {
             tracing::info!(site = %site.short(), service, %error, "a forwarded connection ended early");
+            stream.abort(CLIENT_GONE);
         }
     }));
-    Ok(Switched)
+    Ok(Switched { protocol: if sends_records { forwarded::RECORDS_PROTOCOL } else { "tcp" } })
+}
+
+/// Copies between the client and the service until both directions have ended, or either side has failed.
+async fn relay(client: Upgraded, stream: &mut ServiceStream, sends_records: bool) -> io::Result<()> {
+    let closed = stream.closed();
+    let (mut from_client, mut to_client) = split(TokioIo::new(client));
+    let (mut from_service, mut to_service) = split(stream);
+    if !sends_records {
+        let upload = forwarded::pass_on(&mut from_client, &mut to_service).map(Ok);
+        return tokio::try_join!(upload, forwarded::encode(&mut from_service, &mut to_client)).map(drop);
+    }
+    let until_disconnected = async {
+        // If a write fails, the download reports the cause after the service's last bytes.
+        let _ = forwarded::decode(&mut from_client, &mut to_service).await;
+        forwarded::pass_on(&mut from_client, &mut sink()).await;
+    };
+    let download = async {
+        forwarded::encode(&mut from_service, &mut to_client).await?;
+        let outcome = closed.await;
+        let last = outcome.as_ref().map_or_else(forwarded::error_record, |()| forwarded::record(&[]));
+        to_client.write_all(&last).await.and(outcome)
+    };
+    tokio::select! {
+        // The client's last bytes count even if it no longer reads.
+        biased;
+        () = until_disconnected => Err(io::Error::other(CLIENT_GONE)),
+        outcome = download => outcome,
+    }
 }
 
 fn failure(request: &Request, site: NodeId, service: &str, error: &ServiceError) -> Failure {

@@ -13,10 +13,10 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
-use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use macula::data_dir::SOCKET_PATH_BYTES_MAX;
+use macula_console::api::forwarded::RECORDS_PROTOCOL;
 use macula_console::api::{ErrorBody, ErrorCode, Group, INCOMPLETE_HEADER, REMOTE_PREFIX, Status};
 use macula_console::selection::Selected;
 use macula_proto::erase::{BoxFuture, boxed};
@@ -121,10 +121,9 @@ impl Client {
         Ok(self.request(Method::GET, path, Bytes::new()).await?.into_body())
     }
 
-    /// Connects to the TCP service that `query` selects.
-    pub(crate) async fn forward(&self, query: &str) -> Result<TokioIo<Upgraded>, CliError> {
-        let response = self.request(Method::GET, &format!("{FORWARD_ROUTE}{query}"), Bytes::new()).await?;
-        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(CliError::broken)
+    /// Connects to the TCP service that `query` selects, and returns the response to upgrade.
+    pub(crate) async fn forward(&self, query: &str) -> Result<Response<Incoming>, CliError> {
+        self.request(Method::GET, &format!("{FORWARD_ROUTE}{query}"), Bytes::new()).await
     }
 
     /// Sends a GET request and returns the streaming NDJSON response.
@@ -241,7 +240,8 @@ impl Client {
             .header(hyper::header::HOST, "node")
             .header(CONTENT_TYPE, "application/json");
         if path.starts_with(FORWARD_ROUTE) {
-            request = request.header(CONNECTION, "upgrade").header(UPGRADE, "tcp");
+            request =
+                request.header(CONNECTION, "upgrade").header(UPGRADE, format!("{RECORDS_PROTOCOL}, tcp"));
         }
         for (variable, header) in TRACE_VARIABLES {
             let value = std::env::var(variable).ok().and_then(|value| HeaderValue::try_from(value).ok());

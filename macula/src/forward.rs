@@ -14,6 +14,7 @@
 
 mod caller;
 mod copy;
+mod departure;
 mod pipe;
 mod site;
 mod window;
@@ -21,6 +22,7 @@ mod window;
 use macula_proto::NodeId;
 
 pub use self::caller::ServiceError;
+use self::departure::Departures;
 pub use self::pipe::ServiceStream;
 use crate::{BoxFuture, Operator};
 
@@ -37,7 +39,9 @@ impl Operator<'_> {
         site: NodeId,
         service: &str,
     ) -> BoxFuture<'static, Result<ServiceStream, ServiceError>> {
-        let connecting = caller::connect(self.node.inner.core.transport.clone(), site, service.to_owned());
+        let core = &self.node.inner.core;
+        let connecting =
+            caller::connect(core.transport.clone(), site, service.to_owned(), Departures::new(core, site));
         let connected = self.node.on_node(async { Ok(connecting.await) });
         Box::pin(async { connected.await.map_err(|error| ServiceError::Unreachable(error.to_string()))? })
     }

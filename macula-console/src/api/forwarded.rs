@@ -1,24 +1,43 @@
 //! The bytes after the upgrade of `GET /v1/forward`.
 //!
-//! The client sends its bytes as they are. The node sends records, so that the client can tell the service's last byte from a
-//! failure. Each has a big-endian `i32` and that many bytes. Zero is the end, and a negative length precedes an error message.
+//! The node sends records, so that the client can tell the service's last byte from a failure. Each has a big-endian `i32`
+//! and that many bytes. Zero is the end, and a negative length precedes an error message.
+//!
+//! The client's direction depends on the protocol in the response's `Upgrade` header:
+//!
+//! - With [`RECORDS_PROTOCOL`], it sends records too, and aborts the connection by disconnecting. After the service's end,
+//!   the node sends one more record: another end once the site has passed on all of the client's bytes, or else an error.
+//! - With `tcp`, it sends its bytes as they are.
 
 use std::io::{self, ErrorKind};
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, copy_buf};
 
+/// The protocol with records in both directions.
+pub const RECORDS_PROTOCOL: &str = "macula-records";
+
 /// Maximum length of a record's bytes.
-const RECORD_BYTES_MAX: usize = 128 * 1024;
+pub const RECORD_BYTES_MAX: usize = 128 * 1024;
 
 const HEADER_BYTES: usize = size_of::<i32>();
 
 type Reader<'a> = &'a mut (dyn AsyncRead + Send + Unpin);
 type Writer<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
-/// Copies the client's bytes and their end. It ignores errors, which must not cut the other direction short.
+/// Copies the client's plain bytes and their end. It ignores errors, which must not cut the other direction short.
 pub async fn pass_on(from: Reader<'_>, to: Writer<'_>) {
     let _ = copy_buf(&mut BufReader::with_capacity(RECORD_BYTES_MAX, from), to).await;
     let _ = to.shutdown().await;
+}
+
+/// Returns the record for at most [`RECORD_BYTES_MAX`] bytes, which is the end if there are none.
+pub fn record(bytes: &[u8]) -> Vec<u8> {
+    [&(bytes.len() as i32).to_be_bytes(), bytes].concat()
+}
+
+pub(crate) fn error_record(error: &io::Error) -> Vec<u8> {
+    let text = error.to_string();
+    [&(-(text.len() as i32)).to_be_bytes(), text.as_bytes()].concat()
 }
 
 /// Writes the service's bytes as records, followed by their end or the error.
@@ -28,8 +47,7 @@ pub(crate) async fn encode(service: Reader<'_>, client: Writer<'_>) -> io::Resul
         let length = match service.read(&mut record[HEADER_BYTES..]).await {
             Ok(length) => length,
             Err(error) => {
-                let text = error.to_string();
-                client.write_all(&[&(-(text.len() as i32)).to_be_bytes(), text.as_bytes()].concat()).await?;
+                client.write_all(&error_record(&error)).await?;
                 return Err(error);
             }
         };
@@ -41,7 +59,7 @@ pub(crate) async fn encode(service: Reader<'_>, client: Writer<'_>) -> io::Resul
     }
 }
 
-/// Copies the service's bytes from the node's records to `output`, and shuts that down at their end.
+/// Copies the bytes of records to `output`, and shuts that down at their end.
 ///
 /// # Errors
 /// The reason why the connection has ended early, or the error of a write.

@@ -1,18 +1,19 @@
 //! `forward`: connects a local port, or standard input and output, to a TCP service of a site.
 
-use std::future::pending;
-use std::io::{self, ErrorKind};
+mod tunnel;
+
+use std::io::{self, ErrorKind, IsTerminal as _};
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::time::Duration;
 
-use macula_console::api::forwarded;
 use macula_proto::erase::boxed;
 use serde_json::json;
-use tokio::io::{split, stdin, stdout};
+use tokio::io::{stdin, stdout};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
+use self::tunnel::Tunnel;
 use super::ids;
 use super::messages::query;
 use crate::client::Client;
@@ -35,7 +36,7 @@ pub(crate) async fn forward(client: &Client, args: &cli::Forward) -> Result<(), 
     let listener = listener.map_err(CliError::io(format!("cannot listen on port {}", args.port)))?;
     let address = listener.local_addr().map_err(CliError::io("the local port"))?;
     // Report a wrong name or a missing right now, where a client would only see its connection close.
-    drop(client.forward(&target).await?);
+    Tunnel::open(client, &target).await?.close().await;
     let mut stop = pin!(signals::stop_requested());
     output::next(&json!({ "listen": address, "site": site.id, "service": args.service }), || {
         format!("forwarding {address} to `{}` on {site}", args.service)
@@ -59,36 +60,23 @@ pub(crate) async fn forward(client: &Client, args: &cli::Forward) -> Result<(), 
 }
 
 async fn forward_socket(client: Client, target: String, mut socket: TcpStream) {
-    let (mut from_node, mut to_node) = match client.forward(&target).await {
-        Ok(connection) => split(connection),
+    // The client gets a reset unless it has been sent the service's last byte, even if this process is killed.
+    let _ = socket.set_zero_linger();
+    let _ = socket.set_nodelay(true);
+    let tunnel = match Tunnel::open(&client, &target).await {
+        Ok(tunnel) => tunnel,
         Err(error) => return output::say(&format!("warning: {error}")),
     };
-    let _ = socket.set_nodelay(true);
-    let (mut input, mut output) = socket.split();
-    let send = async {
-        forwarded::pass_on(&mut input, &mut to_node).await;
-        Ok(())
-    };
-    if let Err(error) = tokio::try_join!(send, forwarded::decode(&mut from_node, &mut output))
+    if let Err(error) = tunnel.connect_socket(&mut socket).await
         && error.kind() == ErrorKind::ConnectionAborted
     {
         output::say(&format!("warning: {}", ended_early(&error)));
     }
 }
 
-/// Runs until the service has ended its direction. The end of the input only ends the other one.
 async fn forward_stdio(client: &Client, target: &str) -> Result<(), CliError> {
-    let (mut from_node, mut to_node) = split(client.forward(target).await?);
-    let send = async {
-        forwarded::pass_on(&mut stdin(), &mut to_node).await;
-        pending().await
-    };
-    let mut output = stdout();
-    let received = tokio::select! {
-        never = send => never,
-        received = forwarded::decode(&mut from_node, &mut output) => received,
-    };
-    match received {
+    let tunnel = Tunnel::open(client, target).await?;
+    match tunnel.connect_pipes(&mut stdin(), &mut stdout(), io::stdin().is_terminal()).await {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(ended_early(&error)),
         _ => Ok(()),
     }

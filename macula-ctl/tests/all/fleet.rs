@@ -28,7 +28,7 @@ fn a_service_is_reached_through_a_port_or_a_pipe_once_the_site_allows_it() {
     let service = format!("upper={}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut socket in listener.incoming().flatten() {
-            let request = std::io::read_to_string(&socket).unwrap();
+            let Ok(request) = std::io::read_to_string(&socket) else { continue };
             socket.write_all(request.to_uppercase().as_bytes()).unwrap();
         }
     });
@@ -60,7 +60,7 @@ fn a_service_is_reached_through_a_port_or_a_pipe_once_the_site_allows_it() {
         events.to_string().matches("service_connected").count() == 4
     });
     assert_eq!(set(&["forward.services", ""]), 0);
-    assert!(open.read_exact(&mut [0]).is_err());
+    assert_eq!(open.read_exact(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
     #[cfg(unix)]
     {
         forward.signal("INT");

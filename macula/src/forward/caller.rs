@@ -1,5 +1,6 @@
 //! The caller's side: opens a connection, and a new stream for it whenever the path changes.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use macula_proto::wire::Forward;
 use macula_transport::{AnyTransport, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::departure::Departures;
 use super::pipe::{self, Carrier, Leg, RESUME_TIMEOUT, ServiceStream};
 use crate::node::wiring::admin::printable;
 
@@ -46,6 +48,7 @@ struct Route {
     transport: AnyTransport,
     site: NodeId,
     connection: u64,
+    departures: Departures,
 }
 
 /// Opens a connection. Must run on the node's thread.
@@ -53,11 +56,12 @@ pub(super) async fn connect(
     transport: AnyTransport,
     site: NodeId,
     service: String,
+    departures: Departures,
 ) -> Result<ServiceStream, ServiceError> {
     if !(1..=NAME_BYTES_MAX).contains(&service.len()) {
         return Err(ServiceError::NotOffered("the name of the service is empty or too long".into()));
     }
-    let route = Route { transport, site, connection: rand::random() };
+    let route = Route { transport, site, connection: rand::random(), departures };
     let leg = route.open(Forward { service, ..Forward::default() }).await?;
     let (stream, carrier) = pipe::new();
     tokio::spawn(boxed(route.run(carrier, leg)));
@@ -65,7 +69,16 @@ pub(super) async fn connect(
 }
 
 impl Route {
-    async fn run(self, carrier: Carrier, mut leg: Leg) {
+    async fn run(self, carrier: Carrier, leg: Leg) {
+        let mut carrying = pin!(self.carry(&carrier, leg));
+        tokio::select! {
+            () = &mut carrying => return,
+            () = self.departures.own() => carrier.abort("the caller's node is shutting down"),
+        }
+        carrying.await;
+    }
+
+    async fn carry(&self, carrier: &Carrier, mut leg: Leg) {
         loop {
             let pause = sleep(RETRY_INTERVAL);
             // A connection drains when a better path replaces it.
@@ -74,7 +87,11 @@ impl Route {
                 return;
             }
             pause.await;
-            leg = match self.resume(&carrier).await {
+            let resumed = tokio::select! {
+                resumed = self.resume(carrier) => resumed,
+                () = self.departures.of_peer() => return carrier.fail("the site has stopped"),
+            };
+            leg = match resumed {
                 Ok(next) => next,
                 Err(error) => return carrier.fail(&error.to_string()),
             };

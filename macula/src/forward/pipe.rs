@@ -13,7 +13,8 @@ use macula_transport::{AnyRx, AnyTx, StreamRx as _, StreamTx as _};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::window::{CHUNK_BYTES_MAX, Window};
 use crate::node::wiring::admin::printable;
@@ -21,7 +22,10 @@ use crate::node::wiring::admin::printable;
 /// Time for which a connection without a stream waits for the next one.
 pub(super) const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Minimum time in which a service can read the last bytes of a caller that is gone.
+/// The reason of a regular close. Peers compare it, so it is part of the protocol.
+const REGULAR_CLOSE: &str = "the other side has closed the connection";
+
+/// Time in which a service can read the last bytes of a caller that is gone.
 const LINGER: Duration = Duration::from_secs(30);
 
 /// Silence after which a half-closed connection ends. TCP does not tell whether its client is still listening.
@@ -34,6 +38,7 @@ const COPY_BYTES_MAX: usize = CHUNK_BYTES_MAX / 4;
 ///
 /// It survives changes of the path, and outages of up to two minutes. Writes wait while the other side has yet to read 512 KiB.
 /// `shutdown` ends only the sending direction. Dropping the stream ends both, after the written bytes have been sent.
+/// If those are incomplete, use [`abort`](Self::abort) instead.
 ///
 /// A connection that fails returns [`ErrorKind::ConnectionAborted`] with the cause, and never a premature end.
 #[derive(Debug)]
@@ -53,6 +58,8 @@ pub(super) struct Leg {
 struct Pipe {
     state: Mutex<PipeState>,
     has_frames: Notify,
+    /// Cancelled when the state gets its `failure`.
+    failed: CancellationToken,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +69,7 @@ struct PipeState {
     closed_here: Option<String>,
     /// The reason why nothing more will arrive or be sent.
     failure: Option<String>,
+    has_read_end: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -87,17 +95,30 @@ impl ServiceStream {
         self.0.state.lock().window.received_bytes()
     }
 
+    /// Waits until the site has closed the connection, which it does once both directions have ended.
+    ///
+    /// # Errors
+    /// [`ErrorKind::ConnectionAborted`] if the site may not have passed all written bytes on to the service.
+    pub fn closed(&self) -> impl Future<Output = io::Result<()>> + Send + use<> {
+        let pipe = self.0.clone();
+        async move {
+            pipe.failed.cancelled().await;
+            let state = pipe.state.lock();
+            if state.is_closed_regularly() { Ok(()) } else { state.check() }
+        }
+    }
+
+    /// Closes the connection without a regular end. The service gets a reset, and the site logs `reason`.
+    pub fn abort(self, reason: &str) {
+        self.0.close(reason);
+    }
+
     /// Completes with a reason once the peer is gone, or has ended its direction and got nothing for a long time.
     pub(super) fn abandoned(&self) -> impl Future<Output = String> + use<> {
         let pipe = self.0.clone();
         async move {
             let mut progress = (0, Instant::now());
-            loop {
-                let failure = pipe.state.lock().failure.clone();
-                sleep(LINGER).await;
-                if let Some(reason) = failure {
-                    return reason;
-                }
+            while timeout(LINGER, pipe.failed.cancelled()).await.is_err() {
                 let window = &pipe.state.lock().window;
                 if !window.is_awaited() || window.written_bytes() != progress.0 {
                     progress = (window.written_bytes(), Instant::now());
@@ -105,12 +126,11 @@ impl ServiceStream {
                     return "the service has been silent since the caller's last byte".into();
                 }
             }
+            if pipe.state.lock().must_linger() {
+                sleep(LINGER).await;
+            }
+            pipe.state.lock().failure.clone().unwrap_or_default()
         }
-    }
-
-    /// Closes the connection without a regular end, so that the peer's reads fail with `reason`.
-    pub(super) fn abort(self, reason: String) {
-        self.0.state.lock().closed_here = Some(reason);
     }
 }
 
@@ -126,6 +146,7 @@ impl AsyncRead for ServiceStream {
             state.reader = Some(context.waker().clone());
             return Poll::Pending;
         };
+        state.has_read_end |= bytes.is_empty() && buffer.remaining() > 0;
         buffer.put_slice(&bytes);
         while let Some(more) = state.window.read(buffer.remaining()).filter(|more| !more.is_empty()) {
             buffer.put_slice(&more);
@@ -161,7 +182,11 @@ impl AsyncWrite for ServiceStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.state.lock().window.write(Bytes::new());
+        let mut state = self.0.state.lock();
+        if !state.window.is_shut_down() && state.closed_here.is_some() {
+            return Poll::Ready(state.check());
+        }
+        state.window.write(Bytes::new());
         self.0.has_frames.notify_one();
         Poll::Ready(Ok(()))
     }
@@ -172,7 +197,7 @@ impl Drop for ServiceStream {
         let mut state = self.0.state.lock();
         if state.closed_here.is_none() {
             state.window.write(Bytes::new());
-            state.closed_here = Some("the other side has closed the connection".into());
+            state.closed_here = Some(REGULAR_CLOSE.into());
         }
         self.0.has_frames.notify_one();
     }
@@ -198,10 +223,16 @@ impl Carrier {
         self.0.state.lock().failure.is_some()
     }
 
+    /// Aborts the connection, unless its user has closed it.
+    pub(super) fn abort(&self, reason: &str) {
+        self.0.close(reason);
+    }
+
     pub(super) fn fail(&self, reason: &str) {
         let mut state = self.0.state.lock();
         state.failure.get_or_insert_with(|| printable(reason.as_bytes()));
         state.wake();
+        self.0.failed.cancel();
         self.0.has_frames.notify_one();
     }
 
@@ -244,6 +275,17 @@ impl Drop for Carrier {
     }
 }
 
+impl Pipe {
+    fn close(&self, reason: &str) {
+        let mut state = self.state.lock();
+        // On the wire, an empty reason is no close.
+        let reason = Some(printable(reason.as_bytes())).filter(|reason| !reason.is_empty());
+        state.closed_here.get_or_insert_with(|| reason.unwrap_or_else(|| "aborted".into()));
+        state.wake();
+        self.has_frames.notify_one();
+    }
+}
+
 impl PipeState {
     /// Returns the next frame. A side that learns of the peer's close confirms it with its own.
     fn next_frame(&mut self) -> Option<(Forward, Bytes)> {
@@ -255,9 +297,17 @@ impl PipeState {
     }
 
     fn check(&self) -> io::Result<()> {
-        self.failure
-            .clone()
-            .map_or(Ok(()), |reason| Err(io::Error::new(ErrorKind::ConnectionAborted, reason)))
+        let reason = self.closed_here.as_deref().or(self.failure.as_deref());
+        reason.map_or(Ok(()), |reason| Err(io::Error::new(ErrorKind::ConnectionAborted, reason)))
+    }
+
+    fn is_closed_regularly(&self) -> bool {
+        self.failure.as_deref() == Some(REGULAR_CLOSE)
+    }
+
+    /// Returns whether the user may still be passing on the complete data of a peer that is gone.
+    fn must_linger(&self) -> bool {
+        self.is_closed_regularly() || self.window.has_peer_ended() && !self.has_read_end
     }
 
     fn wake(&mut self) {
@@ -267,9 +317,21 @@ impl PipeState {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::timeout;
-
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_aborted_connection_lingers_only_for_complete_unread_data() {
+        for (is_end, is_read, lingers) in [(false, false, false), (true, false, true), (true, true, false)] {
+            let (mut stream, carrier) = new();
+            let header = Forward { is_end, ..Forward::default() };
+            stream.0.state.lock().window.on_frame(&header, Bytes::new()).unwrap();
+            if is_read {
+                tokio::io::AsyncReadExt::read_u8(&mut stream).await.unwrap_err();
+            }
+            carrier.fail("gone");
+            assert_eq!(timeout(LINGER / 2, stream.abandoned()).await.is_err(), lingers);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_half_closed_connection_ends_when_it_is_silent() {

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::copy::copy_both_ways;
+use super::departure::Departures;
 use super::pipe::{self, Carrier, Leg, RESUME_TIMEOUT, ServiceStream};
 use crate::config::ServiceSetting;
 use crate::layers::reject_stream;
@@ -41,7 +41,6 @@ const NAMED_MAX: usize = 10;
 struct Services {
     node: WeakNode,
     events: Events,
-    closed: CancellationToken,
     /// The open connections, by caller and id.
     connections: Mutex<HashMap<(NodeId, u64), Connection>>,
 }
@@ -58,7 +57,6 @@ impl Node {
         let services = Arc::new(Services {
             node: self.downgrade(),
             events: self.inner.core.events.clone(),
-            closed: self.closed(),
             connections: Mutex::default(),
         });
         self.inner.core.forwarding.get_or_init(|| {
@@ -131,8 +129,11 @@ impl Services {
         let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&service.address)).await;
         match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(socket) => {
+                let departures = self.node.upgrade().map(|node| Departures::new(&node.inner.core, caller));
+                let Some(departures) = departures else { return };
                 let (stream, carrier) = pipe::new();
-                tokio::join!(self.relay(caller, &service, socket, stream), carry(carrier, leg, &mut legs));
+                let relaying = self.relay(caller, &service, socket, stream, &departures);
+                tokio::join!(relaying, carry(carrier, leg, &mut legs, &departures));
             }
             Err(error) => {
                 refuse(leg, refusal(format!("the site cannot connect to {}: {error}", service.address)))
@@ -148,6 +149,7 @@ impl Services {
         service: &ServiceSetting,
         socket: TcpStream,
         mut stream: ServiceStream,
+        departures: &Departures,
     ) {
         let name = self.node.upgrade().and_then(|node| node.operator().name_of(&caller)).unwrap_or_default();
         report!(
@@ -164,10 +166,12 @@ impl Services {
         let _ = socket.set_nodelay(true);
         let abandoned = stream.abandoned();
         let outcome = tokio::select! {
-            copied = copy_both_ways(socket, &mut stream) => copied.map_err(|error| error.to_string()),
+            // The bytes that precede an abort are passed on, as far as the service takes them at once.
+            biased;
+            () = departures.own() => Err("the site is shutting down".into()),
             reason = self.review(caller, service) => Err(reason),
+            copied = copy_both_ways(socket, &mut stream) => copied.map_err(|error| error.to_string()),
             reason = abandoned => Err(reason),
-            () = self.closed.cancelled() => Err("the site is shutting down".into()),
         };
         report!(
             self.events,
@@ -183,7 +187,7 @@ impl Services {
             outcome = outcome.as_ref().err().map_or("closed", String::as_str),
         );
         if let Err(reason) = outcome {
-            stream.abort(reason);
+            stream.abort(&reason);
         }
     }
 
@@ -213,7 +217,7 @@ fn authorize(node: &Node, caller: NodeId, service: &str) -> Result<(), String> {
 }
 
 /// Carries a connection on the caller's latest stream, until it is closed or no stream follows.
-async fn carry(carrier: Carrier, first: Leg, legs: &mut mpsc::Receiver<Leg>) {
+async fn carry(carrier: Carrier, first: Leg, legs: &mut mpsc::Receiver<Leg>, departures: &Departures) {
     let mut next = Some(first);
     while let Some(mut leg) = next {
         let carried = async {
@@ -221,7 +225,7 @@ async fn carry(carrier: Carrier, first: Leg, legs: &mut mpsc::Receiver<Leg>) {
                 carrier.carry(leg).await;
             }
             if !carrier.is_closed() {
-                sleep(RESUME_TIMEOUT).await;
+                let _ = timeout(RESUME_TIMEOUT, departures.of_peer()).await;
             }
         };
         next = tokio::select! {

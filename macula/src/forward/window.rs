@@ -117,6 +117,10 @@ impl Window {
         self.on_frame(greeting, Bytes::new())
     }
 
+    pub(super) const fn has_peer_ended(&self) -> bool {
+        self.incoming.has_ended
+    }
+
     /// Returns whether the peer has ended its direction, and this side is free to send.
     pub(super) const fn is_awaited(&self) -> bool {
         self.incoming.has_ended && self.has_room()

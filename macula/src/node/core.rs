@@ -86,6 +86,8 @@ pub(crate) struct Core {
     pub(crate) site_queries: Arc<OnceLock<Streams>>,
     /// Serves connections to the node's TCP services.
     pub(crate) forwarding: Arc<OnceLock<Streams>>,
+    /// Tells the forwarded connections to close. Each holds a receiver until it has.
+    pub(crate) is_forwarding_stopped: tokio::sync::watch::Sender<bool>,
     pub(crate) peer_view: Arc<PeerView>,
     pub(crate) names: Arc<Names>,
     /// Serialises changes to this node's tags, which several tasks make.
@@ -296,6 +298,7 @@ impl Core {
             admin: AdminService::new(),
             site_queries: Arc::default(),
             forwarding: Arc::default(),
+            is_forwarding_stopped: tokio::sync::watch::Sender::new(false),
             peer_view,
             names,
             tags_lock: Arc::default(),

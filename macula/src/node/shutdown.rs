@@ -37,11 +37,13 @@ pub(crate) async fn shutdown(node: &Node) {
             node.session_handover_timeout() + STAGE_TIMEOUT,
             node.hand_over_sessions(),
         )
-        // Disconnect gateway clients while the layers that they use are still running.
+        // Disconnect gateway clients and forwarded connections while the layers that they use are still running.
         .stage("close listeners", STAGE_TIMEOUT, async {
+            core.is_forwarding_stopped.send_replace(true);
             if let Some(gateway) = inner.gateway.get() {
                 gateway.close().await;
             }
+            core.is_forwarding_stopped.closed().await;
         })
         .stage("stop plugins", STAGE_TIMEOUT, async {
             if let Some(plugins) = inner.plugins.get() {

@@ -61,6 +61,7 @@ async fn each_direction_ends_separately_and_the_site_logs_the_bytes() {
     let mut response = Vec::new();
     in_time("the response", stream.read_to_end(&mut response)).await.unwrap();
     assert!(response == request[1..]);
+    in_time("the confirmation", stream.closed()).await.unwrap();
 
     let parts = ["service_disconnected", "server", "web", "3000000", "2999999"];
     let is_record = |event: String| parts.iter().all(|part| event.contains(part));
@@ -128,5 +129,46 @@ async fn a_connection_ends_with_its_service_its_right_or_its_caller_s_certificat
         assert!(in_time("the service's end", service.read_u8()).await.is_err());
         let error = in_time(cause, stream.read_u8()).await.unwrap_err();
         assert!(error.kind() == ErrorKind::ConnectionAborted && error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_is_passed_on_in_both_directions() {
+    let fleet = Fleet::start().await;
+    let (stream, mut service) = fleet.connect(&fleet.server, &fleet.van).await.unwrap();
+    stream.abort("");
+    assert_eq!(in_time("the reset", service.read_u8()).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+
+    // During an upload, the site learns of the reset from a write.
+    let (mut stream, mut service) = fleet.connect(&fleet.server, &fleet.van).await.unwrap();
+    tokio::spawn(async move {
+        service.read_exact(&mut vec![0; 1_000_000]).await.unwrap();
+        service.set_zero_linger().unwrap();
+    });
+    in_time("the failure", tokio::io::copy(&mut tokio::io::repeat(7), &mut stream)).await.unwrap_err();
+    assert_eq!(stream.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionAborted);
+
+    // The service ends its direction, and then refuses the upload.
+    let (mut stream, service) = fleet.connect(&fleet.server, &fleet.van).await.unwrap();
+    drop(service);
+    assert_eq!(stream.read_u8().await.unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    let writing = async { while stream.write_all(b"unread").await.is_ok() {} };
+    in_time("the refusal", writing).await;
+    assert!(stream.closed().await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_orderly_stop_of_either_node_ends_the_connection_at_once() {
+    for is_site in [false, true] {
+        let fleet = Fleet::start().await;
+        let (mut stream, mut service) = fleet.connect(&fleet.server, &fleet.van).await.unwrap();
+        let stopped = if is_site { &fleet.van } else { &fleet.server };
+        stopped.shutdown().await;
+        assert_eq!(
+            in_time("the reset", service.read_u8()).await.unwrap_err().kind(),
+            ErrorKind::ConnectionReset
+        );
+        let error = in_time("the error", stream.read_u8()).await.unwrap_err();
+        assert!(error.to_string().contains("shutting down"), "{error}");
     }
 }
