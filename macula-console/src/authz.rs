@@ -52,10 +52,9 @@ pub(crate) async fn deploy(request: Request, Body(params): Body<api::DeployPolic
     // The deployment itself reports an invalid policy.
     if !params.force
         && let Ok(policy) = Policy::parse("", &params.text)
-        && let [first, others @ ..] = &operator.disruptions(&policy)[..]
+        && let disruptions @ [_, ..] = &operator.disruptions(&policy)[..]
     {
-        let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
-        let why = format!("the policy would stop messages: {first}{more}");
+        let why = format!("the policy would stop messages: {}", disruptions.join(";\n  "));
         return Err(Failure::invalid(why).hint(Some("add the missing rights, or deploy it with `--force`")));
     }
     operator.deploy_policy(&params.text, params.force).await.map_err(deploy_failure)?;

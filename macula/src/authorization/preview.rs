@@ -1,12 +1,13 @@
 //! Predicts what a policy would stop, before it is deployed.
 
+mod subscriptions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use macula_membership::Membership as _;
 use macula_proto::spelling::{canonical, readable};
 use macula_proto::{AllowAll, Events, NodeId, Realm};
-use macula_stream::GATEWAY_SUBSCRIPTION;
 use macula_trust::policy::NodeGate;
 
 use super::{Policy, Principal, Right};
@@ -20,28 +21,12 @@ const NAMED_MAX: usize = 5;
 
 /// The effects of a policy that is not in force yet.
 impl Operator<'_> {
-    /// Returns a description of each way in which `policy` would stop messages that flow now: a durable subscription
-    /// that it forbids, or a scope or the clients of gateways that it leaves without rights.
+    /// Returns a description of each way in which `policy` would stop messages that flow now: a capture or durable
+    /// subscription that it forbids, or a scope or the clients of gateways that it leaves without rights.
     pub fn disruptions(self, policy: &Policy) -> Vec<String> {
         let inner = &self.node.inner;
         let preview = Preview::new(self, policy);
-        let mut found = Vec::new();
-        for backlog in
-            inner.core.durable.backlogs().iter().filter(|it| it.parked.is_none() && it.group.is_none())
-        {
-            let needs_durable = backlog.name != GATEWAY_SUBSCRIPTION || policy.uses_durable();
-            let allows = |right, pattern| {
-                preview.allows_some(&Principal::Node(backlog.owner), &backlog.realm, right, pattern)
-            };
-            let forbidden = backlog.patterns.iter().find(|pattern| {
-                !allows(Right::Subscribe, pattern.as_str())
-                    || needs_durable && !allows(Right::Durable, pattern.as_str())
-            });
-            found.extend(forbidden.map(|pattern| {
-                let owner = backlog.owner.short();
-                format!("`{}` of node {owner} needs `subscribe` and `durable` for `{pattern}`", backlog.name)
-            }));
-        }
+        let mut found = subscriptions::effects(self.node, &preview.gate, policy).stopped;
         let users = policy.principals().cloned().chain([Principal::User("any".into())]);
         let mut clients = users.filter_map(|user| user.with_client("any"));
         let has_rights = |client: Principal| {
@@ -76,14 +61,17 @@ impl Operator<'_> {
         found
     }
 
-    /// Returns a warning for each of `plugins` that `policy` would stop on any node, and for the procedures and gateway
-    /// users of this node that it would stop. [`PluginHost::list`](plugin::PluginHost::list) returns the mesh's plugins.
+    /// Returns a warning for each of `plugins` that `policy` would stop on any node, for the procedures and gateway users of
+    /// this node that it would stop, and for each durable subscription that it would leave only some topics.
+    /// [`PluginHost::list`](plugin::PluginHost::list) returns the mesh's plugins.
     pub fn policy_warnings(self, policy: &Policy, plugins: &[PluginInfo]) -> Vec<String> {
         let preview = Preview::new(self, policy);
         let mut warnings: Vec<String> = plugins.iter().flat_map(|plugin| preview.plugin(plugin)).collect();
         warnings.extend(preview.plugin_updates(plugins));
         warnings.extend(preview.procedures());
         warnings.extend(preview.users());
+        let narrowed = subscriptions::effects(self.node, &preview.gate, policy).narrowed;
+        warnings.extend(narrowed.iter().map(|warning| self.with_names(warning)));
         warnings
     }
 }
