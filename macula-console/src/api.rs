@@ -69,7 +69,7 @@ pub use legacy::*;
 pub use live::*;
 pub use macula_http::durable::Pull;
 pub use macula_http::history::{CSV_HEADER, csv_row};
-pub use macula_http::times::{MessageTime, format_time, parse_time};
+pub use macula_http::times::{MessageTime, WrittenTime, format_time, parse_time};
 pub use macula_http::{Encoding, ErrorBody, ErrorCode, ErrorInfo, JSON, Payload, PayloadError};
 pub use mesh::*;
 pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, Usage, WithPath};

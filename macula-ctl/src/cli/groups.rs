@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use macula::pubsub::UnixMillis;
-use macula_console::api::parse_time;
+use macula_console::api::WrittenTime;
 
 use super::RealmArg;
 use super::values::{age, canonical_topic, duration, path, size, text, wait};
@@ -50,8 +49,8 @@ pub(crate) enum LogCommand {
     },
     /// Print captured messages by topic and time of publication
     ///
-    /// A time is an age such as 2h, a date such as 2026-03-01 or 2026-03-01T14:30+01:00 (UTC by default), or a Unix time.
-    /// Messages are printed in the order of their arrival.
+    /// A time is now, an age such as 2h or "2 hours ago", a date such as today, yesterday, 2026-03-01 or
+    /// 2026-03-01T14:30+01:00 (UTC by default), or a Unix time. Messages are printed in the order of their arrival.
     History(LogHistory),
     /// Show or change a log's retention limits
     ///
@@ -131,11 +130,11 @@ pub(crate) struct LogHistory {
     #[arg(value_parser = canonical_topic, default_value = "#")]
     pub(crate) pattern: String,
     /// Omit messages that were published earlier
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub(crate) since: Option<UnixMillis>,
+    #[arg(long, value_name = "TIME")]
+    pub(crate) since: Option<WrittenTime>,
     /// Omit messages that were published then or later
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub(crate) until: Option<UnixMillis>,
+    #[arg(long, value_name = "TIME")]
+    pub(crate) until: Option<WrittenTime>,
     /// Print CSV, for a spreadsheet or a database
     #[arg(long)]
     pub(crate) csv: bool,

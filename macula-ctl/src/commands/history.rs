@@ -21,7 +21,10 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
     }
     let mut path = format!("/v1/logs/history?{}&pattern={}", args.named.query(), query(&args.pattern));
     for (name, time) in [("since", args.since), ("until", args.until)] {
-        path.extend(time.map(|time| format!("&{name}={}", format_time(time))));
+        path.extend(time.map(|time| format!("&{name}={}", format_time(time.at))));
+        if let Some(note) = time.and_then(|time| time.note(&format!("--{name}"))) {
+            output::say(&format!("note: {note}"));
+        }
     }
     let mut page: History = client.get(&path).await?;
     // A fast writer must not keep the command running.
