@@ -11,6 +11,7 @@ use crate::RawConfig;
 use crate::constraint::{CONSTRAINTS, Constraint};
 use crate::error::{ConfigError, Origin};
 use crate::hint::nearest;
+use crate::ineffective::{self, IneffectiveSetting};
 use crate::schema::field::NodeIdSetting;
 use crate::schema::key::{Change, Key};
 use crate::schema::{KEYS, Sections, key_index};
@@ -213,6 +214,17 @@ impl Config {
         &self.warnings
     }
 
+    /// Returns the settings that have no effect at the moment. `certified_scope` is the scope in the node's certificate.
+    pub fn ineffective_settings(&self, certified_scope: Option<&str>) -> Vec<IneffectiveSetting> {
+        let origin = |key: &str| {
+            let at = key_index(key).expect("the rules name only keys of the schema");
+            let Setting { value, origin } = &self.settings[at];
+            (*origin != Origin::Default && *value != KEYS[at].default_value()).then(|| origin.clone())
+        };
+        let is_scope_chosen = self.entry("scope.enabled").is_ok_and(|entry| entry.origin != Origin::Default);
+        ineffective::find(&self.sections, &origin, is_scope_chosen, certified_scope)
+    }
+
     /// Validates raw values, substituting the default for each invalid one, and returns all errors.
     pub(crate) fn from_raw(
         raw: Vec<Option<(Raw, Origin)>>,
@@ -238,8 +250,10 @@ impl Config {
         }
         let sections = sections(&settings);
         errors.extend(violations(&sections, &settings, &failed));
-        warnings.extend(unused_settings(&sections, &settings));
-        (Self { sections, settings, warnings, files }, errors)
+        let mut config = Self { sections, settings, warnings, files };
+        let ineffective = config.ineffective_settings(None);
+        config.warnings.extend(ineffective.into_iter().map(|setting| setting.message));
+        (config, errors)
     }
 
     fn find(&self, key: &str) -> Result<usize, ConfigError> {
@@ -291,37 +305,6 @@ fn read(key: &Key, raw: &Raw, origin: &Origin, warnings: &mut Vec<String>) -> Re
 
 fn sections(settings: &[Setting]) -> Sections {
     Sections::from_values(settings.iter().map(|setting| &setting.value))
-}
-
-/// Returns warnings about security settings that have no effect. They are not errors, because a listener can
-/// be opened later and an unused certificate lifetime is harmless.
-fn unused_settings(all: &Sections, settings: &[Setting]) -> Vec<String> {
-    const NO_LISTENER: &str = "no listener uses it yet, such as `gateway.mqtt_tls` or `gateway.http_tls`";
-    const NO_SCOPE: &str = "all topics belong to the whole mesh unless `scope.enabled` is true";
-    let gateway = &all.gateway;
-    let has_gateway = !gateway.all_listeners().is_empty();
-    let has_https = all.admin.http.is_some() || has_gateway && gateway.cert_file.is_none();
-    let rules = [
-        ("gateway.cert_file", has_gateway, NO_LISTENER),
-        ("gateway.rsa_cert_file", has_gateway, NO_LISTENER),
-        ("gateway.client_ca_file", has_gateway, NO_LISTENER),
-        ("scope.name", all.scope.enabled, NO_SCOPE),
-        ("scope.export", all.scope.enabled, NO_SCOPE),
-        ("scope.import", all.scope.enabled, NO_SCOPE),
-        ("scope.shared", all.scope.enabled, NO_SCOPE),
-        ("admin.https_cert_file", has_https, "no listener uses it yet, such as `admin.http`"),
-        (
-            "security.certificate_life",
-            all.quic.cert_file.is_none(),
-            "a node with `quic.cert_file` issues no certificates",
-        ),
-    ];
-    let warning = |(key, is_used, why): (&str, bool, &str)| {
-        let Setting { value, origin } = &settings[key_index(key)?];
-        let is_set = *origin != Origin::Default && !matches!(value, Value::Unset);
-        (is_set && !is_used).then(|| format!("{origin}: `{key}` has no effect: {why}"))
-    };
-    rules.into_iter().filter_map(warning).collect()
 }
 
 /// Returns an error for each violated constraint, skipping those that involve a key in `failed`.

@@ -46,6 +46,7 @@ mod error;
 mod gateway;
 mod guard;
 mod hint;
+mod ineffective;
 pub mod policy;
 mod saved;
 mod schema;
@@ -56,6 +57,7 @@ mod value;
 
 pub use config::{Config, Entry};
 pub use error::{ConfigError, ConfigErrors, Origin};
+pub use ineffective::IneffectiveSetting;
 pub use schema::field::{
     Anonymous, ClockSetting, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting,
     RemoteAdmin, RoutingStrategy, TopicSpelling, WhenFull,

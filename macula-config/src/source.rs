@@ -21,7 +21,7 @@ use self::path::expanded;
 use crate::data_dir::BaseDirs;
 use crate::error::{ConfigError, Origin};
 use crate::hint::nearest;
-use crate::schema::key::from_text;
+use crate::schema::key::{from_text, raw};
 use crate::schema::{KEYS, SECTIONS, key_index};
 use crate::value::Raw;
 use crate::{Config, ConfigErrors};
@@ -314,21 +314,4 @@ fn corrected_value(line: &str) -> Option<String> {
         flag @ ("true" | "false") => flag.into(),
         _ => format!("{value:?}"),
     })
-}
-
-pub(crate) fn raw(value: &DeValue<'_>) -> Raw {
-    match value {
-        DeValue::String(text) => Raw::Text(text.clone().into_owned()),
-        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
-            .map_or_else(|_| Raw::Unusable(number.to_string()), Raw::Integer),
-        DeValue::Array(items) => items
-            .iter()
-            .map(|item| item.get_ref().as_str().map(String::from))
-            .collect::<Option<_>>()
-            .map_or_else(|| Raw::Unusable("a list with items that are not strings".into()), Raw::List),
-        DeValue::Boolean(flag) => Raw::Flag(*flag),
-        DeValue::Float(number) => Raw::Unusable(number.to_string()),
-        DeValue::Datetime(date) => Raw::Unusable(date.to_string()),
-        DeValue::Table(_) => Raw::Unusable("a table".into()),
-    }
 }

@@ -1,8 +1,7 @@
 //! The definition of a configuration key.
 
-use toml::de::DeTable;
+use toml::de::{DeTable, DeValue};
 
-use crate::source::raw;
 use crate::value::{Kind, Raw, Value, without_quotes};
 
 /// The definition of a configuration key.
@@ -95,5 +94,22 @@ pub(crate) fn from_text(text: &str) -> Raw {
         // Quotes left over from a shell or Compose file do not make the value a string.
         Some(Raw::Text(text)) => Raw::Plain(text),
         _ => Raw::Plain(without_quotes(bare).into()),
+    }
+}
+
+pub(crate) fn raw(value: &DeValue<'_>) -> Raw {
+    match value {
+        DeValue::String(text) => Raw::Text(text.clone().into_owned()),
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
+            .map_or_else(|_| Raw::Unusable(number.to_string()), Raw::Integer),
+        DeValue::Array(items) => items
+            .iter()
+            .map(|item| item.get_ref().as_str().map(String::from))
+            .collect::<Option<_>>()
+            .map_or_else(|| Raw::Unusable("a list with items that are not strings".into()), Raw::List),
+        DeValue::Boolean(flag) => Raw::Flag(*flag),
+        DeValue::Float(number) => Raw::Unusable(number.to_string()),
+        DeValue::Datetime(date) => Raw::Unusable(date.to_string()),
+        DeValue::Table(_) => Raw::Unusable("a table".into()),
     }
 }

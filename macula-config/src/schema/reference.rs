@@ -38,6 +38,9 @@ and all errors are reported together.
 `macula_ctl config check FILE` validates a file and the environment without starting a node. It also reads the files that
 they name: certificates, keys, the policy, users and links. Keys marked *live* can be changed while the node runs.
 
+A setting that has no effect, such as `tunnel.listen` while tunnels are off, gets a warning from `config check` and at startup.
+`health` lists it for as long as that is so.
+
 ## Saved values
 
 | Command | Effect |

@@ -1,4 +1,4 @@
-//! The health check of saved values and remote changes.
+//! The health check of saved values, remote changes and settings without effect.
 
 use macula_diagnostics::Finding;
 use macula_diagnostics::health::HealthFinding;
@@ -16,6 +16,31 @@ impl Node {
             findings
                 .push(Finding::ok(CONFIG, format!("a remote change of {} is on trial", ledger.trial_keys())));
         }
+        findings.extend(ineffective_settings(self));
         findings
     }
+}
+
+/// Lists the settings without effect. One that is merely unused does not degrade the node.
+fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
+    let core = &node.inner.core;
+    let config = node.operator().config();
+    let mut findings = Vec::new();
+    for setting in config.ineffective_settings(core.scope.as_ref().map(|own| own.scope.name())) {
+        findings.push(match setting.affects_routing {
+            true => Finding::warning(CONFIG, setting.message, "correct or remove it, and restart the node"),
+            false => Finding::ok(CONFIG, setting.message),
+        });
+    }
+    if core.transport.as_quic().is_some_and(|quic| quic.authorities().is_empty()) {
+        let message = |key| format!("`{key}` has no effect in an open mesh");
+        if !config.forward.services.is_empty() {
+            let advice = "close the mesh; see `macula_ctl mesh --help`";
+            findings.push(Finding::warning(CONFIG, message("forward.services"), advice));
+        }
+        if config.security.policy_from_mesh && node.operator().policy_deployment().is_none() {
+            findings.push(Finding::ok(CONFIG, message("security.policy_from_mesh")));
+        }
+    }
+    findings
 }
