@@ -304,6 +304,9 @@ impl Hub {
         let access = self.users.access();
         let has_several_users = access.users().nth(1).is_some() || config.gateway.client_ca_file.is_some();
         self.quotas.configure(&config.gateway, has_several_users);
+        self.quotas
+            .state_bytes
+            .configure(config.state.memory_max as u64, config.gateway.user_share_percent as u64);
         // Revoke connections first, so that a client has its close reason before its session is deleted.
         for client in self.clients.all() {
             // A client stops being local when its address becomes that of a trusted proxy.

@@ -1,5 +1,4 @@
-//! Limits on the resources that clients share: connections, sessions, subscriptions, and memory and disk
-//! space for queued messages.
+//! Limits on the resources that clients share.
 //!
 //! Each resource has a total limit. A user may take `gateway.user_share_percent` of the capacity that other
 //! users leave free, so a busy user can use most of the gateway without locking out the next one. The same
@@ -24,6 +23,19 @@ use tokio::time::Instant;
 /// Number of persistent sessions allowed for each of `gateway.clients_max`.
 const SESSIONS_PER_CLIENT: u64 = 10;
 
+/// Number of `gateway.subscriptions_max` for which one watch is allowed, since a watch takes far more memory.
+const SUBSCRIPTIONS_PER_WATCH: u64 = 50;
+const WATCHES_MIN: u64 = 2_000;
+
+/// Number of leases that a node can hold for others, and of logs that its group lets it create.
+const LEASES_MAX: u64 = 768;
+const LOGS_MAX: u64 = 200;
+
+/// Approximate memory size of a pending request without its payload.
+const REQUEST_BYTES: u64 = 4 << 10;
+/// Lower bound of the limit for all pending requests.
+const REQUEST_TOTAL_BYTES_MIN: u64 = 32 << 20;
+
 /// How long `health` reports a refusal, and the interval between log lines about refusals.
 pub const REFUSAL_REPORTED_FOR: Duration = Duration::from_secs(60);
 
@@ -38,6 +50,15 @@ pub enum Resource {
     QueueBytes,
     /// Messages that did not fit into their queue in memory.
     QueueDiskBytes,
+    /// Streams of shared objects, elections and logs. Each also counts as a subscription.
+    Watches,
+    /// Locks and candidacies, granted or not.
+    Leases,
+    Logs,
+    /// The total includes the objects that no client has written.
+    StateBytes,
+    /// Calls, and operations on shared state and logs, that await their result.
+    RequestBytes,
 }
 
 /// All quotas of a gateway.
@@ -47,6 +68,11 @@ pub struct Quotas {
     pub subscriptions: Quota,
     pub queue_bytes: Quota,
     pub(crate) queue_disk_bytes: Quota,
+    pub watches: Quota,
+    pub leases: Quota,
+    pub logs: Quota,
+    pub state_bytes: Quota,
+    pub request_bytes: Quota,
 }
 
 /// The limit and usage of one resource.
@@ -112,6 +138,11 @@ impl Quotas {
             subscriptions: Quota::new(Resource::Subscriptions),
             queue_bytes: Quota::new(Resource::QueueBytes),
             queue_disk_bytes: Quota::new(Resource::QueueDiskBytes),
+            watches: Quota::new(Resource::Watches),
+            leases: Quota::new(Resource::Leases),
+            logs: Quota::new(Resource::Logs),
+            state_bytes: Quota::new(Resource::StateBytes),
+            request_bytes: Quota::new(Resource::RequestBytes),
         };
         quotas.configure(config, true);
         Arc::new(quotas)
@@ -128,6 +159,25 @@ impl Quotas {
         self.subscriptions.configure(config.subscriptions_max as u64, share);
         self.queue_bytes.configure(config.queue_total_bytes_max as u64, share);
         self.queue_disk_bytes.configure(config.queue_disk_bytes_max as u64, share);
+        self.watches
+            .configure(WATCHES_MIN.max(config.subscriptions_max as u64 / SUBSCRIPTIONS_PER_WATCH), share);
+        self.leases.configure(LEASES_MAX, share);
+        self.logs.configure(LOGS_MAX, share);
+        self.request_bytes.configure(REQUEST_TOTAL_BYTES_MIN.max(config.queue_total_bytes_max as u64), share);
+    }
+
+    pub fn of(&self, resource: Resource) -> &Quota {
+        self.all()[resource as usize]
+    }
+
+    /// Charges a user for a watch.
+    pub fn watch(&self, user: &Arc<str>) -> Result<[Charge; 2], Exceeded> {
+        Ok([self.subscriptions.user(user).try_charge(1)?, self.watches.user(user).try_charge(1)?])
+    }
+
+    /// Charges a user for a pending request.
+    pub fn request(&self, user: &Arc<str>, payload_bytes: usize) -> Result<Charge, Exceeded> {
+        self.request_bytes.user(user).try_charge(REQUEST_BYTES + payload_bytes as u64)
     }
 
     /// Returns a message and a fix for each quota that is nearly exhausted or refused something recently.
@@ -155,8 +205,20 @@ impl Quotas {
         registry.register("gateway_quota_refused", "Requests and messages that exceeded a quota", refused);
     }
 
-    const fn all(&self) -> [&Quota; 5] {
-        [&self.connections, &self.sessions, &self.subscriptions, &self.queue_bytes, &self.queue_disk_bytes]
+    /// Returns the quotas in the order of [`Resource`].
+    const fn all(&self) -> [&Quota; 10] {
+        [
+            &self.connections,
+            &self.sessions,
+            &self.subscriptions,
+            &self.queue_bytes,
+            &self.queue_disk_bytes,
+            &self.watches,
+            &self.leases,
+            &self.logs,
+            &self.state_bytes,
+            &self.request_bytes,
+        ]
     }
 }
 
@@ -221,7 +283,10 @@ impl Quota {
     fn warning(&self) -> Option<(String, String)> {
         let resource = self.total.pool.resource;
         let is_nearly_full = |account: &Arc<Account>| {
-            account.used() > 0 && account.used() * 100 >= account.limit() * resource.warning_percent()
+            account.used() > 0
+                && resource
+                    .warning_percent()
+                    .is_some_and(|percent| account.used() * 100 >= account.limit() * percent)
         };
         let crowded = self.largest_user().into_iter().chain([self.total.clone()]).find(is_nearly_full);
         let refusal = self.total.pool.refusal.lock().clone();
@@ -230,21 +295,19 @@ impl Quota {
             (None, Some(account)) => format!("a limit is close: {}", account.usage(account.limit())),
             (None, None) => return None,
         };
-        let fix = "raise the limit, or find the client with `macula_ctl clients` and remove it with \
-                   `macula_ctl clients disconnect USER --client ID --forget`";
-        Some((message, fix.to_owned()))
+        Some((message, resource.advice().to_owned()))
     }
 }
 
 impl Account {
     /// Charges `amount` if the limit allows it.
-    pub(crate) fn try_charge(self: &Arc<Self>, amount: u64) -> Result<Charge, Exceeded> {
+    pub fn try_charge(self: &Arc<Self>, amount: u64) -> Result<Charge, Exceeded> {
         self.check(amount, 100)?;
         Ok(self.charge(amount))
     }
 
     /// Charges `amount` regardless of the limit.
-    pub(crate) fn charge(self: &Arc<Self>, amount: u64) -> Charge {
+    pub fn charge(self: &Arc<Self>, amount: u64) -> Charge {
         let charge = Charge { account: self.clone(), amount: AtomicU64::new(0) };
         charge.add(amount);
         charge
@@ -298,7 +361,7 @@ impl Account {
 
     /// Returns the accounts to which a charge on this one applies.
     fn booked(&self) -> impl Iterator<Item = &Self> {
-        let adds_up = self.pool.resource != Resource::QueueBytes;
+        let adds_up = !matches!(self.pool.resource, Resource::QueueBytes | Resource::StateBytes);
         std::iter::successors(Some(self), move |account| account.parent.as_deref().filter(|_| adds_up))
     }
 }
@@ -323,7 +386,7 @@ impl Charge {
         }
     }
 
-    pub(crate) fn amount(&self) -> u64 {
+    pub fn amount(&self) -> u64 {
         self.amount.load(Relaxed)
     }
 
@@ -360,7 +423,7 @@ impl fmt::Display for Exceeded {
             Holder::Address(user, from) => write!(f, "the user `{}` at {from}", user.escape_debug())?,
         }
         let Self { resource, used, limit, .. } = self;
-        write!(f, " has {used} of at most {limit} {} (`{}`", resource.unit(), resource.key())?;
+        write!(f, " has {used} of at most {limit} {} ({}", resource.unit(), resource.origin())?;
         if self.holder != Holder::Gateway {
             f.write_str(", `gateway.user_share_percent`")?;
         }
@@ -378,6 +441,11 @@ impl Resource {
             Self::Subscriptions => "subscriptions",
             Self::QueueBytes => "queue_bytes",
             Self::QueueDiskBytes => "queue_disk_bytes",
+            Self::Watches => "watches",
+            Self::Leases => "leases",
+            Self::Logs => "logs",
+            Self::StateBytes => "state_bytes",
+            Self::RequestBytes => "request_bytes",
         }
     }
 
@@ -388,24 +456,48 @@ impl Resource {
             Self::Subscriptions => "subscriptions",
             Self::QueueBytes => "bytes of queued messages",
             Self::QueueDiskBytes => "bytes of queued messages on disk, of which one session may use half",
+            Self::Watches => "watches",
+            Self::Leases => "locks and candidacies",
+            Self::Logs => "logs",
+            Self::StateBytes => "bytes of shared state",
+            Self::RequestBytes => "bytes of pending requests",
         }
     }
 
-    const fn key(self) -> &'static str {
+    /// Returns the source of the limit.
+    const fn origin(self) -> &'static str {
         match self {
-            Self::Connections | Self::Sessions => "gateway.clients_max",
-            Self::Subscriptions => "gateway.subscriptions_max",
-            Self::QueueBytes => "gateway.queue_total_bytes_max",
-            Self::QueueDiskBytes => "gateway.queue_disk_bytes_max",
+            Self::Connections | Self::Sessions => "`gateway.clients_max`",
+            Self::Subscriptions | Self::Watches => "`gateway.subscriptions_max`",
+            Self::QueueBytes | Self::RequestBytes => "`gateway.queue_total_bytes_max`",
+            Self::QueueDiskBytes => "`gateway.queue_disk_bytes_max`",
+            Self::StateBytes => "`state.memory_max`",
+            Self::Leases | Self::Logs => "the limit per node",
+        }
+    }
+
+    const fn advice(self) -> &'static str {
+        match self {
+            Self::Leases => {
+                "find the client with `macula_ctl lock list` and `macula_ctl clients`, and stop it"
+            }
+            Self::Logs => "delete some of the logs in `macula_ctl log list`",
+            Self::StateBytes => "delete some of the objects in `macula_ctl state list`, or raise the limit",
+            _ => {
+                "raise the limit, or find the client with `macula_ctl clients` and remove it with \
+                 `macula_ctl clients disconnect USER --client ID --forget`"
+            }
         }
     }
 
     /// Returns the usage at which `health` warns. It is lower for queues because long offline queues stop
     /// growing at 75 %.
-    const fn warning_percent(self) -> u64 {
+    const fn warning_percent(self) -> Option<u64> {
         match self {
-            Self::QueueBytes => 60,
-            _ => 80,
+            Self::QueueBytes => Some(60),
+            // The gateway learns of deleted logs only at the limit.
+            Self::Logs => None,
+            _ => Some(80),
         }
     }
 }

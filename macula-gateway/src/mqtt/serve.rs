@@ -432,6 +432,10 @@ impl ClientConnection {
         let mut work = InOrder::default();
         let mut for_statistics = Vec::new();
         for (index, wanted) in wanted.into_iter().enumerate() {
+            // One packet can hold 200,000 filters.
+            if (index + 1).is_multiple_of(WORK_MAX) {
+                tokio::task::yield_now().await;
+            }
             if work.len() >= WORK_MAX {
                 results.push(work.next().await);
             }
