@@ -46,6 +46,9 @@ const PATH_CHANGE_MAX: Duration = Duration::from_secs(3);
 const UPLINK_DIRECT_TIMEOUT: Duration = Duration::from_secs(2);
 const UPLINK_INDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time after which a probe counts as unanswered, for a node that hears only heartbeats.
+const UNANSWERED_MIN: Duration = Duration::from_secs(7);
+
 /// Maximum number of concurrent probes on behalf of other members.
 const RELAYS_MAX: usize = 128;
 
@@ -69,8 +72,8 @@ pub(crate) struct Prober {
     sequence: u64,
     round: u32,
     next_period: Timestamp,
-    /// Start of the first probe since the latest packet from any member.
-    unanswered_since: Option<Timestamp>,
+    /// Start of the first probe of each live member since the latest packet from any member.
+    unanswered_since: BTreeMap<NodeId, Timestamp>,
 }
 
 /// The inputs and outputs of one call of a [`Prober`].
@@ -142,7 +145,7 @@ impl Prober {
             sequence: 0,
             round: 0,
             next_period: first_period,
-            unanswered_since: None,
+            unanswered_since: BTreeMap::new(),
         }
     }
 
@@ -151,7 +154,7 @@ impl Prober {
         self.checks.clear();
         self.rtts.clear();
         self.next_period = first_period;
-        self.unanswered_since = None;
+        self.unanswered_since.clear();
     }
 
     /// Abandons all probes, and returns an unused sequence number for the pings that announce a leave.
@@ -165,6 +168,7 @@ impl Prober {
     pub(crate) fn forget(&mut self, id: &NodeId) {
         self.probes.retain(|_, probe| probe.target != *id);
         self.rtts.remove(id);
+        self.unanswered_since.remove(id);
     }
 
     pub(crate) fn cancel_dials(&mut self) {
@@ -181,8 +185,14 @@ impl Prober {
         self.health
     }
 
-    pub(crate) const fn unanswered_since(&self) -> Option<Timestamp> {
-        self.unanswered_since
+    /// Returns whether every hub and dependant has missed an occasion to be heard. One failed member proves nothing
+    /// about the others, which are silent between their heartbeats.
+    pub(crate) fn is_cut_off(&self, now: Timestamp, topology: &Topology) -> bool {
+        let is_unanswered =
+            |id: NodeId| self.unanswered_since.get(&id).is_some_and(|at| now.since(*at) >= UNANSWERED_MIN);
+        self.unanswered_since.keys().copied().any(is_unanswered)
+            && topology.hubs().all(is_unanswered)
+            && topology.dependants().all(|id| is_unanswered(id) || topology.is_heartbeat_overdue(now, &id))
     }
 
     pub(crate) fn queues(&self) -> [Queue; 4] {
@@ -197,7 +207,7 @@ impl Prober {
 
     /// Records a packet from any member.
     pub(crate) fn on_heard(&mut self, is_from_dependant: bool) {
-        self.unanswered_since = None;
+        self.unanswered_since.clear();
         if is_from_dependant {
             // A lone hub sends no probes that could restore its health.
             self.health.improve();
@@ -443,7 +453,7 @@ impl Prober {
         if !linked && !self.dial(target, cx) {
             return false;
         }
-        self.unanswered_since.get_or_insert(cx.now);
+        self.unanswered_since.entry(target).or_insert(cx.now);
         let sequence = self.next_sequence();
         let (phase, timeout) = if linked {
             (Phase::Direct, self.direct_timeout(cx.topology, &target) / 2)

@@ -42,9 +42,6 @@ const SILENT_PERIODS: u32 = 10;
 /// Lower bound for that time, so that a short protocol period does not turn a brief stall into an outage.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 
-/// Time after which unanswered probes mean lost contact, for a node that hears only heartbeats.
-const UNANSWERED_MIN: Duration = Duration::from_secs(7);
-
 /// A [`Membership`] that runs SWIM over a transport. Clones are cheap and refer to the same node.
 ///
 /// The caller must run a [`SwimDriver`] and forward inbound traffic to [`on_datagram`](Self::on_datagram),
@@ -231,7 +228,7 @@ impl<T: Transport> Swim<T> {
     /// Returns the time since this node last heard from any member, once that is at least ten protocol periods
     /// and 10 s. A node without other members hears nothing either.
     ///
-    /// A node that normally hears only heartbeats must also have probed a member in vain for 7 s.
+    /// A node that normally hears only heartbeats must also have missed them from all of its hubs or dependants.
     ///
     /// The member list shows an outage much later, because a node whose probes all fail assumes that it is at
     /// fault and slows its failure detector (Lifeguard §IV-A).
@@ -243,9 +240,8 @@ impl<T: Transport> Swim<T> {
             return None;
         }
         let machine = self.shared.machine.lock();
-        let is_unanswered =
-            machine.prober.unanswered_since().is_some_and(|at| now.since(at) >= UNANSWERED_MIN);
-        (is_unanswered || !machine.topology.relies_on_heartbeats()).then_some(silence)
+        let topology = &machine.topology;
+        (!topology.relies_on_heartbeats() || machine.prober.is_cut_off(now, topology)).then_some(silence)
     }
 
     /// Reports that `id` has left traffic or a dial unanswered. If either node is private and the member is

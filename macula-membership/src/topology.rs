@@ -190,6 +190,11 @@ impl Topology {
         self.tiers.next_heartbeats.get(id).map_or(Duration::ZERO, |due| due.since(now))
     }
 
+    /// Returns whether a dependant has missed a heartbeat, or has sent none yet.
+    pub(crate) fn is_heartbeat_overdue(&self, now: Timestamp, id: &NodeId) -> bool {
+        self.tiers.next_heartbeats.get(id).is_none_or(|due| now.since(*due) >= self.periods(OVERDUE_PERIODS))
+    }
+
     /// Returns the hubs of `member`, which are none unless it is private and the mesh is tiered.
     pub(crate) fn hubs_of(&self, member: &Statement) -> Vec<NodeId> {
         if self.is_tiered() && member.is_private() { self.core().hubs_of(member) } else { Vec::new() }

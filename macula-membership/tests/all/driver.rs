@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use macula_membership::conformance::Harness;
-use macula_membership::{Event, Member, Membership, Refused, RefusedLabel, StaticHub, StaticMembership};
-use macula_proto::{Contact, Frame, FrameKind, NodeId, wire};
+use macula_membership::{
+    Event, Member, Membership, Refused, RefusedLabel, StaticHub, StaticMembership, TIERS_TAG, Tags,
+};
+use macula_proto::{Contact, Frame, FrameKind, NETWORK_TAG, NodeId, wire};
 use macula_transport::memory::Faults;
 use macula_transport::{Target, Transport};
 use tokio_util::sync::CancellationToken;
@@ -162,4 +164,34 @@ async fn full_inbox_drops_and_counts_datagrams() {
     }
     let refused = one.metrics().refused.get_or_create(&RefusedLabel { reason: Refused::QueueFull }).get();
     assert_eq!(refused, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_failed_site_is_no_loss_of_contact_with_the_others() {
+    let cluster = SwimCluster::new(9);
+    let nodes = [1, 2, 3, 4].map(|n| cluster.node(n));
+    let [server, sites @ ..] = &nodes;
+    let tags =
+        |network: String| Tags::from([(NETWORK_TAG.into(), network), (TIERS_TAG.into(), String::new())]);
+    server.set_tags(tags("public relay".into())).unwrap();
+    for (n, site) in sites.iter().enumerate() {
+        site.set_tags(tags(format!("private metered site=8.8.8.{n}"))).unwrap();
+        site.join(vec![seed(server)]).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(300)).await;
+
+    cluster.kill(4);
+    for second in 0..120 {
+        // Commands wait for the failed site, on the server and later on another site.
+        server.probe(sites[2].local().id());
+        if second > 30 {
+            sites[0].probe(sites[2].local().id());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!([server.silence(), sites[0].silence()], [None; 2], "after {second} s");
+    }
+
+    cluster.network.partition_sides(&[server.local().id()], &[sites[0].local().id(), sites[1].local().id()]);
+    tokio::time::sleep(Duration::from_secs(72)).await;
+    assert!(server.silence().is_some() && sites[0].silence().is_some());
 }
