@@ -3,6 +3,7 @@
 use macula_testkit::scaled;
 
 use super::*;
+use crate::objects::limits::TTL_MAX;
 
 impl Mesh {
     /// Waits until all members have applied the same entries.
@@ -12,7 +13,7 @@ impl Mesh {
     }
 
     async fn token(&self, at: usize) -> FencingToken {
-        let guard = self.lock(at).acquire(TIMEOUT).await.unwrap();
+        let guard = self.lock(at).acquire(TTL_MAX + TIMEOUT).await.unwrap();
         let token = guard.token();
         guard.release().await.unwrap();
         token
@@ -150,6 +151,31 @@ async fn restored_sole_voter_resumes_with_larger_tokens() {
     mesh.start(0);
     assert!(mesh.token(0).await > token);
     assert_eq!(mesh.read_all(0).await, [Bytes::from("kept")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_voters_wait_for_leases_granted_since_the_backup() {
+    for voters in [&[0][..], &[0, 1, 2]] {
+        let mut mesh = match voters.len() {
+            1 => Mesh::founded(63, 0).await,
+            _ => Mesh::three_voters(63, 0).await,
+        };
+        mesh.append_all(0, &["kept"]).await;
+        mesh.until_caught_up().await;
+        let backups: Vec<_> = mesh.hosts.iter().map(|host| host.disk.copy()).collect();
+        mesh.token(0).await;
+        let last_renewal = Instant::now();
+        mesh.down(voters).await;
+        for (at, backup) in backups.into_iter().enumerate() {
+            mesh.hosts[at].disk = backup;
+            mesh.start(at);
+        }
+        mesh.until(|mesh| mesh.group_leader().is_some()).await;
+        mesh.append_all(0, &["new"]).await;
+        assert!(last_renewal.elapsed() < TTL_MAX, "logs must not wait");
+        mesh.token(0).await;
+        assert!(last_renewal.elapsed() >= TTL_MAX, "{voters:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -256,6 +256,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         }
         self.agent.change_replica(|replica| replica.starts.is_outdated = false).await?;
         store.trust(replica.key)?;
+        self.audit.note_resumed();
         Ok(None)
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use macula_proto::{Frame, FrameKind, NodeId, wire};
+use macula_proto::{Frame, FrameKind, NodeId, Timestamp, wire};
 use macula_transport::Transport;
 use parking_lot::Mutex;
 
@@ -21,6 +21,7 @@ use crate::group::member::replica::Replica;
 use crate::group::member::start_markers::{START_MARKER_INTERVAL, misses};
 use crate::group::wire::message::{Outcome, Reply, RequestBody, RequestEnvelope};
 use crate::group::wire::messenger::Messenger;
+use crate::objects::limits::TTL_MAX;
 use crate::objects::{Answer, Command, Epoch, Objects};
 use crate::raft::codec::position_in;
 use crate::raft::{Group, GroupError, GroupStatus, recovery};
@@ -39,12 +40,20 @@ pub(crate) struct DiskAudit<T: Transport, S: LogStore> {
     disks: Mutex<Disks>,
     /// Held while raising the epoch after a voter has resumed from an old copy.
     raising: tokio::sync::Mutex<()>,
+    /// Time at which this node resumed from an old copy.
+    resumed_at: Mutex<Option<Timestamp>>,
 }
 
 /// Exchange of durable state between voters.
 impl<T: Transport, S: LogStore> DiskAudit<T, S> {
     pub(crate) fn new(agent: Arc<Agent<T, S>>, messenger: Arc<Messenger<T, S>>) -> Arc<Self> {
-        Arc::new(Self { agent, messenger, disks: Mutex::default(), raising: tokio::sync::Mutex::default() })
+        Arc::new(Self {
+            agent,
+            messenger,
+            disks: Mutex::default(),
+            raising: tokio::sync::Mutex::default(),
+            resumed_at: Mutex::default(),
+        })
     }
 
     /// Exchanges durable state with the other voters.
@@ -292,6 +301,11 @@ impl<T: Transport, S: LogStore> DiskAudit<T, S> {
         member.group.propose(command).await
     }
 
+    /// Records that this node resumes from an old copy, because no voter has newer entries.
+    pub(crate) fn note_resumed(&self) {
+        *self.resumed_at.lock() = Some(self.agent.env.clock.now());
+    }
+
     fn had_copies(&self) -> bool {
         self.agent.state.lock().participation.replica().is_some_and(|replica| replica.starts.had_copies)
     }
@@ -306,17 +320,13 @@ impl<T: Transport, S: LogStore> DiskAudit<T, S> {
         let seconds = Epoch(self.agent.env.clock.unix().0 / 1_000);
         let epoch = group.with_objects(Objects::epoch).max(seconds);
         group.propose(&Command::Outgrow { epoch }).await?;
-        // That has applied all earlier commands.
-        let (counts, was_recovering) =
-            group.with_objects(|objects| (objects.counts(), objects.is_recovering()));
-        if group.status().voters.len() == 1 && counts.logs > 0 {
-            // No other voter has the entries that the copy lacks, so readers must learn that their offsets are reused.
+        let now = self.agent.env.clock.now();
+        let is_recent_copy = self.resumed_at.lock().is_some_and(|at| now.since(at) < TTL_MAX);
+        if is_recent_copy || group.status().voters.len() == 1 {
+            // The commands since the copy may be lost on all voters. As after a recovery, the leases that they granted
+            // must expire first, and readers must learn that offsets are reused.
             let epoch = Epoch(group.with_objects(Objects::epoch).0.saturating_add(1));
             group.propose(&Command::RaiseEpoch { epoch }).await?;
-            // Otherwise the leases of the sessions that this has ended must expire first.
-            if counts.locks + counts.elections == 0 && !was_recovering {
-                group.propose(&Command::Resume { epoch }).await?;
-            }
         }
         // If this write fails, the epoch is simply raised again.
         let _ = self.agent.change_replica(|replica| replica.starts.had_copies = false).await;
