@@ -1,5 +1,6 @@
 //! The replicated objects: sessions, elections, locks and logs.
 
+mod admission;
 mod age;
 mod answer;
 mod capture;

@@ -366,7 +366,7 @@ fn coordination(error: &CoordinationError) -> CodeAndHint {
         E::Refused(Refusal::ConsumerUnknown) => {
             (ErrorCode::NotFound, Some("`macula_ctl log consumers` lists the consumers"))
         }
-        E::Refused(Refusal::Fenced { .. }) => (ErrorCode::Conflict, None),
+        E::Refused(Refusal::Fenced { .. } | Refusal::TokenUnknown(_)) => (ErrorCode::Conflict, None),
         E::Refused(Refusal::Version { .. }) => (
             ErrorCode::Conflict,
             Some(

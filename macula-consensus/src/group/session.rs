@@ -8,3 +8,4 @@ pub(crate) mod query;
 pub(crate) mod search;
 pub(crate) mod watched;
 pub(crate) mod watching;
+pub(crate) mod writers;

@@ -3,6 +3,7 @@
 use macula_testkit::scaled;
 
 use super::*;
+use crate::LogStore as _;
 use crate::MemoryFaults;
 use crate::group::session::client::Client;
 use crate::group::wire::fields::NO_STORAGE;
@@ -66,6 +67,21 @@ async fn full_disk_refuses_only_appends() {
     mesh.log(0).delete().await.unwrap();
     mesh.hosts[0].disk.set_full(false);
     mesh.log(0).append("third").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_handles_reuse_a_writer_until_its_log_is_deleted() {
+    let mesh = Mesh::founded(45, 0).await;
+    let last_index =
+        || mesh.hosts[0].disk.bounds(mesh.hosts[0].disk.groups().unwrap()[0].0).unwrap().unwrap().1;
+    mesh.log(0).append("first").await.unwrap();
+    let before = last_index();
+    for offset in 1..=10 {
+        assert_eq!(mesh.log(0).append("next").await.unwrap(), LogOffset(offset));
+    }
+    assert_eq!(last_index() - before, 10, "each append must be one command");
+    mesh.log(0).delete().await.unwrap();
+    assert_eq!(mesh.log(0).append("again").await.unwrap(), LogOffset(0));
 }
 
 #[tokio::test(start_paused = true)]

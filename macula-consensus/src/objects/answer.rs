@@ -195,8 +195,8 @@ pub enum Refusal {
     DiskFull,
     /// Leases from before a recovery may still be valid.
     #[error(
-        "the group was recovered from a lost quorum. It grants elections and locks once all earlier leases have expired, which takes \
-         {TTL_MAX:?}"
+        "the group was recovered from a lost quorum or a backup. It grants elections and locks once all earlier leases have \
+         expired, which takes {TTL_MAX:?}"
     )]
     Recovering,
     /// The log has no capture.
@@ -217,4 +217,9 @@ pub enum Refusal {
          1,000,000 attempts"
     )]
     ConsumerOptions,
+    /// The fencing token was never issued, or its grant has ended while that of the log's last writer continues.
+    #[error(
+        "no lock or election of this realm is held with token {0}: pass the token that came with the grant"
+    )]
+    TokenUnknown(FencingToken),
 }

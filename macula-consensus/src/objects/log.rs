@@ -254,7 +254,7 @@ impl Logs {
 }
 
 impl Writer {
-    fn is(&self, owner: NodeId, nonce: Nonce) -> bool {
+    pub(super) fn is(&self, owner: NodeId, nonce: Nonce) -> bool {
         (self.owner, self.nonce) == (owner, nonce)
     }
 

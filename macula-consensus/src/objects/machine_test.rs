@@ -122,6 +122,29 @@ const ANNA: u8 = 1;
 const BERT: u8 = 2;
 
 #[test]
+fn only_the_current_holder_passes_a_fence_that_was_never_issued() {
+    let mut fixture = Fixture::default();
+    fixture.apply(Command::RaiseVersion { version: GroupVersion::NEWEST });
+    let writer = fixture.writer(ANNA, 1);
+    let made_up = token("1798761600.123");
+    let entries = vec![Bytes::new()];
+    fixture.ask(
+        ANNA,
+        Request::AppendFenced { token: made_up, log: log(), writer, sequence: WriterSequence(1), entries },
+    );
+    let session = fixture.open(ANNA, 7);
+    assert_eq!(fixture.acquire(ANNA, session, 1, LockMode::Exclusive, false), granted("0.5"));
+    assert_eq!(fixture.objects.admit_token(&log(), token("0.5")), Ok(made_up));
+    assert_eq!(fixture.objects.admit_token(&log(), made_up), Err(Refusal::TokenUnknown(made_up)));
+    fixture.release(ANNA, session, 1);
+    assert_eq!(
+        fixture.objects.admit_token(&log(), token("0.5")),
+        Ok(token("0.5")),
+        "the log then refuses it"
+    );
+}
+
+#[test]
 fn same_nonce_returns_the_same_open_session() {
     let mut fixture = Fixture::default();
     let first = fixture.open(ANNA, 7);

@@ -1,7 +1,7 @@
-//! Proposes commands, and refuses appends while a majority of the disks is full.
+//! Proposes commands, and refuses appends that have no space or an unknown fencing token.
 //!
 //! ```text
-//! command ── an append, and no quorum has space ──▶ refused, unless it is a duplicate
+//! command ── such an append ──▶ refused, unless it is a duplicate
 //!    └── otherwise ──▶ committed ──▶ applied ──▶ answered
 //! ```
 
@@ -41,7 +41,22 @@ impl<S: LogStore> Group<S> {
                     }
             );
             if is_for_entries && self.lacks_room() {
-                return self.refuse_entries(*by, request).await;
+                return self.refuse_entries(*by, request, Refusal::DiskFull).await;
+            }
+            match request {
+                Request::OpenWriter { log, nonce } if self.leader() == Some(self.me()) => {
+                    if let Some(opened) =
+                        self.with_objects(|objects| objects.reopened_writer(*by, log, *nonce))
+                    {
+                        return Ok(opened);
+                    }
+                }
+                Request::AppendFenced { log, token, .. }
+                    if self.with_objects(|objects| objects.admit_token(log, *token)) != Ok(*token) =>
+                {
+                    return Box::pin(self.propose_with_doubtful_token(command.clone())).await;
+                }
+                _ => {}
             }
         }
         self.commit(command).await
@@ -52,19 +67,42 @@ impl<S: LogStore> Group<S> {
         written.data.ok_or_else(|| GroupError::Stopped("the command produced no answer".into()))
     }
 
-    /// Refuses with `DiskFull`, unless the request is a retry of an append that succeeded.
-    async fn refuse_entries(&self, by: NodeId, request: &Request) -> Result<Answer, GroupError> {
+    /// Commits a no-op, so that all earlier proposals have been applied.
+    async fn apply_pending(&self) -> Result<(), GroupError> {
+        self.commit(&Command::Expire { sessions: Vec::new() }).await.map(drop)
+    }
+
+    /// Checks an append's token again on the latest state, since a follower can apply a grant before the leader does.
+    async fn propose_with_doubtful_token(&self, mut command: Command) -> Result<Answer, GroupError> {
+        self.apply_pending().await?;
+        if let Command::Asked { by, request, .. } = &mut command
+            && let Request::AppendFenced { log, token, .. } = request
+        {
+            match self.with_objects(|objects| objects.admit_token(log, *token)) {
+                Ok(admitted) => *token = admitted,
+                Err(refusal) => return self.refuse_entries(*by, request, refusal).await,
+            }
+        }
+        self.commit(&command).await
+    }
+
+    /// Answers with `refusal`, unless the request is a retry of an append that succeeded.
+    async fn refuse_entries(
+        &self,
+        by: NodeId,
+        request: &Request,
+        refusal: Refusal,
+    ) -> Result<Answer, GroupError> {
         if let Request::Append { log, writer, sequence, .. }
         | Request::AppendFenced { log, writer, sequence, .. } = request
         {
-            // Commit a no-op, so that all earlier proposals have been applied.
-            self.commit(&Command::Expire { sessions: Vec::new() }).await?;
+            self.apply_pending().await?;
             if let Some(appended) = self.with_objects(|objects| objects.appended(by, log, *writer, *sequence))
             {
                 return Ok(appended);
             }
         }
-        Ok(Refusal::DiskFull.into())
+        Ok(refusal.into())
     }
 
     /// Returns whether this member is the leader and too few voters have free disk space to form a quorum.

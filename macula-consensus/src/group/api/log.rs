@@ -17,6 +17,7 @@ use crate::group::session::client::Client;
 use crate::group::session::log_watch::{LogSnapshot, LogWatch, WatchedLog};
 use crate::group::session::query::{Query, QueryResult};
 use crate::group::session::search::Selection;
+use crate::group::session::writers::{Writer, WriterSlot};
 use crate::objects::limits::Bounded;
 use crate::objects::{
     Answer, Epoch, FencingToken, LogId, LogInfo, LogName, LogOffset, LogRecovery, Nonce, QueueOperation,
@@ -41,14 +42,7 @@ const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub struct Log<T: Transport, S: LogStore> {
     pub(super) name: LogName,
     pub(super) client: Arc<Client<T, S>>,
-    writer: Arc<Mutex<Option<Writer>>>,
-}
-
-/// This handle's writer id and last sequence number.
-#[derive(Clone, Copy, Debug, Default)]
-struct Writer {
-    id: WriterId,
-    sequence: WriterSequence,
+    writer: Arc<Mutex<WriterSlot>>,
 }
 
 impl<T: Transport, S: LogStore> Clone for Log<T, S> {
@@ -80,7 +74,8 @@ pub struct HistoryPage {
 
 impl<T: Transport, S: LogStore> Log<T, S> {
     pub(crate) fn new(client: Arc<Client<T, S>>, name: LogName) -> Self {
-        Self { name, client, writer: Arc::default() }
+        let writer = Arc::new(Mutex::new(client.idle_writers.slot(name.clone())));
+        Self { name, client, writer }
     }
 
     /// Returns the log's name.
@@ -114,8 +109,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// first append, not before.
     ///
     /// # Errors
-    /// [`Refusal::Fenced`] if the token is stale, or [`Refusal::Version`] while a member of the group runs a
-    /// release without fencing. Nothing is appended in either case. See also
+    /// [`Refusal::Fenced`] if the token is stale, [`Refusal::TokenUnknown`] if it belongs to no holder, or
+    /// [`Refusal::Version`] while a member of the group runs a release without fencing. Nothing is appended then. See also
     /// [`append_all`](Self::append_all).
     pub async fn append_fenced(&self, token: FencingToken, entry: impl Into<Bytes>) -> Result<LogOffset> {
         self.append_all_fenced(token, vec![entry.into()]).await
@@ -131,11 +126,12 @@ impl<T: Transport, S: LogStore> Log<T, S> {
 
     async fn append_with(&self, token: Option<FencingToken>, entries: Vec<Bytes>) -> Result<LogOffset> {
         let mut slot = self.writer.lock().await;
-        match self.append_as(&mut slot, token, entries.clone()).await {
+        let idle = if slot.writer.is_none() { self.client.idle_writers.take(&self.name) } else { None };
+        match self.append_as(&mut slot.writer, idle, token, entries.clone()).await {
             // A quorum-loss recovery dropped some of this writer's earlier appends. The refused append is not
             // in the log, so it is safe to retry with a new writer.
             Err(CoordinationError::Refused(Refusal::SequenceGap { .. })) => {
-                self.append_as(&mut slot, token, entries).await
+                self.append_as(&mut slot.writer, None, token, entries).await
             }
             other => other,
         }
@@ -144,6 +140,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     async fn append_as(
         &self,
         slot: &mut Option<Writer>,
+        idle: Option<Writer>,
         token: Option<FencingToken>,
         entries: Vec<Bytes>,
     ) -> Result<LogOffset> {
@@ -153,12 +150,12 @@ impl<T: Transport, S: LogStore> Log<T, S> {
             Some(writer) => writer,
             None => {
                 // Validate first, so that an invalid append does not create the log.
-                self.append_by(Writer::default(), token, entries.clone()).check()?;
-                self.open_writer().await?
+                self.append_by(WriterId::default(), WriterSequence(0), token, entries.clone()).check()?;
+                self.open_writer(idle).await?
             }
         };
         writer.sequence.0 += 1;
-        let append = self.append_by(writer, token, entries);
+        let append = self.append_by(writer.id, writer.sequence, token, entries);
         match self.client.requester.request(append, REQUEST_TIMEOUT).await {
             Ok(Answer::Appended { first, .. }) => {
                 *slot = Some(writer);
@@ -183,25 +180,34 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     #[cfg(test)]
     pub(crate) async fn append_losing_reply(&self, entry: &'static str) -> Result<LogOffset> {
         let mut slot = self.writer.lock().await;
-        let before = *slot;
-        let appended = self.append_as(&mut slot, None, vec![entry.into()]).await;
-        *slot = before;
+        let before = slot.writer;
+        let appended = self.append_as(&mut slot.writer, None, None, vec![entry.into()]).await;
+        slot.writer = before;
         appended
     }
 
-    fn append_by(&self, writer: Writer, token: Option<FencingToken>, entries: Vec<Bytes>) -> Request {
+    fn append_by(
+        &self,
+        writer: WriterId,
+        sequence: WriterSequence,
+        token: Option<FencingToken>,
+        entries: Vec<Bytes>,
+    ) -> Request {
         let log = self.name.clone();
-        let Writer { id: writer, sequence } = writer;
         match token {
             Some(token) => Request::AppendFenced { token, log, writer, sequence, entries },
             None => Request::Append { log, writer, sequence, entries },
         }
     }
 
-    async fn open_writer(&self) -> Result<Writer> {
-        let open = Request::OpenWriter { log: self.name.clone(), nonce: Nonce(self.client.agent.draw()) };
+    /// Returns `idle` if the log still tracks that writer, and a new one otherwise.
+    async fn open_writer(&self, idle: Option<Writer>) -> Result<Writer> {
+        let nonce = idle.map_or_else(|| Nonce(self.client.agent.draw()), |idle| idle.nonce);
+        let open = Request::OpenWriter { log: self.name.clone(), nonce };
         match self.client.requester.request(open, REQUEST_TIMEOUT).await? {
-            Answer::WriterOpened { writer, .. } => Ok(Writer { id: writer, sequence: WriterSequence(0) }),
+            Answer::WriterOpened { writer: id, .. } => Ok(idle
+                .filter(|idle| idle.id == id)
+                .unwrap_or(Writer { nonce, id, sequence: WriterSequence(0) })),
             other => Err(CoordinationError::Protocol(format!("{other:?}"))),
         }
     }

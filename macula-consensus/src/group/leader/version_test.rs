@@ -81,3 +81,17 @@ async fn consumers_need_support_from_all_members() {
         .await;
     assert_eq!(mesh.log(1).consumers().await.unwrap().len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn made_up_tokens_do_not_fence_off_the_holder() {
+    let mesh = Mesh::founded(42, 0).await;
+    let guard = mesh.lock(0).acquire(TIMEOUT).await.unwrap();
+    let held = guard.token();
+    append_fenced(&mesh, 0, held).await.unwrap();
+    for made_up in ["1798761600.123".into(), "0.1000000".into(), format!("0.{}", held.index.0 + 1)] {
+        let refused = append_fenced(&mesh, 0, made_up.parse().unwrap()).await;
+        assert!(matches!(refused, Err(CoordinationError::Refused(Refusal::TokenUnknown(_)))), "{refused:?}");
+        append_fenced(&mesh, 0, held).await.unwrap();
+    }
+    assert_eq!(mesh.log(0).read(LogOffset(0)).await.unwrap().entries.len(), 4);
+}

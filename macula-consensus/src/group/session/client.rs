@@ -22,6 +22,7 @@ use crate::group::member::agent::Agent;
 use crate::group::member::rollback::DiskAudit;
 use crate::group::member::run::Participant;
 use crate::group::session::watched::{Campaign, Watched};
+use crate::group::session::writers::IdleWriters;
 use crate::group::wire::client::Requester;
 use crate::group::wire::message::RequestBody;
 use crate::group::wire::messenger::Messenger;
@@ -75,6 +76,7 @@ pub(crate) struct Client<T: Transport, S: LogStore> {
     /// Error from the last attempt to open a session.
     unopened: watch::Sender<Option<CoordinationError>>,
     pub(crate) watched: Watched,
+    pub(crate) idle_writers: IdleWriters,
     pub(crate) delegated: Arc<Semaphore>,
 }
 
@@ -104,6 +106,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             used_until: Mutex::new(Instant::now()),
             unopened: watch::Sender::default(),
             watched: Watched::default(),
+            idle_writers: IdleWriters::default(),
             delegated: Arc::new(Semaphore::new(DELEGATED_MAX)),
         })
     }

@@ -127,6 +127,7 @@ impl Refusal {
             Self::CaptureReopened => (23, None, 0, 0),
             Self::ConsumerUnknown => (24, None, 0, 0),
             Self::ConsumerOptions => (25, None, 0, 0),
+            Self::TokenUnknown(token) => (26, Some(token.to_wire()), 0, 0),
         };
         wire::ObjectRefusal { code, place, number, bound, of }
     }
@@ -168,6 +169,7 @@ impl Refusal {
             23 => Self::CaptureReopened,
             24 => Self::ConsumerUnknown,
             25 => Self::ConsumerOptions,
+            26 => Self::TokenUnknown(FencingToken::from_wire(refusal.place)),
             _ => return Err(unknown),
         })
     }

@@ -1,0 +1,40 @@
+//! The leader's checks of log requests before it proposes them.
+//!
+//! They are not part of applying a command, whose result must be the same on members of all releases.
+
+use macula_proto::NodeId;
+
+use super::answer::{Answer, Refusal};
+use super::machine::Objects;
+use super::names::LogName;
+use super::position::{FencingToken, Nonce};
+
+impl Objects {
+    /// Returns the answer to opening a writer again, if the log tracks it and is not about to evict it.
+    pub(crate) fn reopened_writer(&self, by: NodeId, log: &LogName, nonce: Nonce) -> Option<Answer> {
+        let log = self.logs.by_name.get(log)?;
+        let (id, writer) = log.writers.iter().find(|(_, writer)| writer.is(by, nonce))?;
+        let used_since = log.writers.values().filter(|other| other.used > writer.used).count();
+        (used_since < self.limits.writers_of_node / 2)
+            .then_some(Answer::WriterOpened { log: log.id, writer: *id })
+    }
+
+    /// Returns the token with which to propose an append to `log`.
+    ///
+    /// # Errors
+    /// [`Refusal::TokenUnknown`] if `token` belongs to no holder, and would fence off the present or future ones.
+    pub(crate) fn admit_token(&self, log: &LogName, token: FencingToken) -> Result<FencingToken, Refusal> {
+        let fence = self.logs.by_name.get(log).map(|log| log.fence).unwrap_or_default();
+        if token > self.last || (token > fence && self.is_held(fence) && !self.is_held(token)) {
+            return Err(Refusal::TokenUnknown(token));
+        }
+        // An older release may have accepted a token that no grant will reach. Only current holders pass that fence.
+        Ok(if fence > self.last && self.is_held(token) { fence } else { token })
+    }
+
+    /// Returns whether a lock or an election is currently held with `token`.
+    fn is_held(&self, token: FencingToken) -> bool {
+        self.elections.by_name.values().any(|election| election.token == token)
+            || self.locks.by_name.values().any(|lock| lock.holders.iter().any(|hold| hold.token == token))
+    }
+}
