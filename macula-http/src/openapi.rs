@@ -184,6 +184,10 @@ impl<'d> Operation<'d> {
     /// Declares the path parameters.
     pub fn takes_path<P: JsonSchema>(&mut self) {
         let schema = P::json_schema(&mut self.schemas.requests);
+        self.add_path(schema);
+    }
+
+    fn add_path(&mut self, schema: Schema) {
         // A tuple has one schema per parameter.
         let schemas = match schema.get("prefixItems") {
             Some(Value::Array(schemas)) => schemas.clone(),
@@ -197,7 +201,11 @@ impl<'d> Operation<'d> {
 
     /// Declares one query parameter for each field of `Q`.
     pub fn takes_query<Q: JsonSchema>(&mut self) {
-        let mut schema = Q::json_schema(&mut self.schemas.requests);
+        let schema = Q::json_schema(&mut self.schemas.requests);
+        self.add_query(schema);
+    }
+
+    fn add_query(&mut self, mut schema: Schema) {
         let required = schema.remove("required").unwrap_or_default();
         let Some(Value::Object(fields)) = schema.remove("properties") else { return };
         for (name, mut schema) in fields {
@@ -220,6 +228,10 @@ impl<'d> Operation<'d> {
     /// Declares a JSON request body.
     pub fn takes_body<B: JsonSchema>(&mut self) {
         let schema = self.schemas.requests.subschema_for::<B>();
+        self.set_body(&schema);
+    }
+
+    fn set_body(&mut self, schema: &Schema) {
         self.accepted.body = AcceptedBody::Json(schema.clone().to_value());
         self.body =
             Some(json!({ "required": true, "content": { "application/json": { "schema": schema } } }));
@@ -245,6 +257,10 @@ impl<'d> Operation<'d> {
     /// Declares a response of type `T`. For a streaming media type, `T` is the type of each item.
     pub fn answers<T: JsonSchema>(&mut self, status: StatusCode, media_type: &str) {
         let schema = self.schemas.responses.subschema_for::<T>();
+        self.add_answer(status, media_type, &schema);
+    }
+
+    fn add_answer(&mut self, status: StatusCode, media_type: &str, schema: &Schema) {
         let about = match media_type {
             "application/json" => "One JSON document.",
             _ => "A stream of JSON documents, one per line. The schema describes a single document.",

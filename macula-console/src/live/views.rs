@@ -66,11 +66,12 @@ where
 pub(super) fn rows<K: ToString, R: Serialize>(
     items: impl IntoIterator<Item = (K, R)>,
 ) -> Result<Rows, Failure> {
-    let row = |(key, row): (K, R)| {
-        let json = to_raw_value(&row).expect("all map keys are strings");
-        (key.to_string(), json)
-    };
-    Ok(items.into_iter().map(row).collect())
+    // `collect` would instantiate a sort for each caller.
+    let mut rows = Rows::new();
+    for (key, row) in items {
+        rows.insert(key.to_string(), to_raw_value(&row).expect("all map keys are strings"));
+    }
+    Ok(rows)
 }
 
 /// Returns the view for `spec`, which is a name followed by space-separated arguments.
