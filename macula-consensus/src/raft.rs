@@ -24,6 +24,7 @@ mod types;
 pub(crate) use candidacy::Claim;
 pub use error::GroupError;
 pub use group::{Group, GroupStatus, Roles};
+pub(crate) use link::RecipientFilter;
 pub(crate) use log::DurableState;
 pub(crate) use panicked::Panicked;
 pub use state::LogEntry;

@@ -95,7 +95,7 @@ pub enum Subject {
     Network,
     /// The way in which packets travel to other nodes.
     Path,
-    /// Whether the authority's key survives the loss of this node's disk.
+    /// Whether the authority's key and the logs survive the loss of this node's disk.
     Backup,
 }
 

@@ -5,6 +5,8 @@
 //! implementation.
 
 mod preview;
+#[cfg(feature = "coordination")]
+mod voters;
 
 use std::sync::Arc;
 use std::time::Duration;

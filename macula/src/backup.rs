@@ -32,9 +32,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use macula_config::credentials;
-use macula_config::data_dir::{BACKUP_SCRATCH, is_transient};
+use macula_config::data_dir::{BACKUP_SCRATCH, GROUPS_BACKUP_MARKER, is_transient};
 use macula_platform::storage::snapshot::{Snapshot, SnapshotDraft};
 use macula_proto::erase::boxed;
+use macula_transport::file::replace_own;
 use macula_trust::{KeyVersion, MeshFiles};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -146,6 +147,12 @@ impl Backup {
         format::write(&self.manifest, &self.snapshot, &mut output)?;
         if let Some(key) = &self.key {
             MeshFiles::of(&self.manifest.data_dir).record_backup(key);
+        }
+        let directory = &self.manifest.data_dir;
+        if directory.join("groups.redb").exists()
+            && let Err(error) = replace_own(&directory.join(GROUPS_BACKUP_MARKER), b"")
+        {
+            tracing::debug!(%error, "could not record the time of the backup");
         }
         Ok(self.manifest)
     }

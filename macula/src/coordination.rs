@@ -3,6 +3,7 @@
 //! Each realm has a Raft group that stores them. Start with [`Node::election`], [`Node::lock`] or
 //! [`Node::log`].
 
+pub(crate) mod copies;
 mod election;
 mod history;
 mod leader_calls;

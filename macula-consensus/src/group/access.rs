@@ -5,7 +5,7 @@
 //! | a peer | discover the group | [`Action::Enter`] |
 //! | a peer | requests, queries and watches | [`Action::Coordinate`], and access to the named object |
 //! | a peer | vote, replicate, join or change the membership | [`Action::Govern`] |
-//! | a peer | change another node's capture or membership | also those in [`admin`](super::admin) |
+//! | a peer | change another node's capture, the members or the leader | also those in [`admin`](super::admin) |
 //! | this node | any of these | the same, checked locally before sending |
 //!
 //! Election leaders and lock holders are visible to every node that may coordinate. A log and its entries are
@@ -19,13 +19,14 @@ use macula_proto::{Access, Action, Forbidden, Frame, Gate, NodeId, Object, Permi
 use macula_transport::{ResetCode, StreamError, StreamRx};
 use parking_lot::Mutex;
 
-use crate::LogStore;
+use crate::group::admin::AdminChange;
 use crate::group::error::{CoordinationError, Result};
 use crate::group::session::feed::Interest;
 use crate::group::session::query::Query;
 use crate::group::wire::message::RequestBody;
 use crate::objects::{QueueOperation, Request, SessionId};
 use crate::raft::Group;
+use crate::{LogStore, VoterId};
 
 /// For each node, the generation of the access policy under which the leader last checked the node's
 /// elections and locks.
@@ -167,16 +168,49 @@ impl Guard {
         self.gate.check_further(self.access(node, Action::Govern)).is_ok()
     }
 
-    /// Returns whether `node` may send Raft traffic, and reports a refusal to the gate.
-    pub(crate) fn may_govern(&self, node: NodeId) -> bool {
-        self.gate.admit_further(self.access(node, Action::Govern)).is_ok()
+    /// Checks that `from` has the administrative right that `change` needs.
+    pub(crate) fn check_change(&self, from: NodeId, change: AdminChange<'_>) -> Result<(), Forbidden> {
+        let action = change.action(self.me);
+        self.gate
+            .check_further(self.access(from, action))
+            .map_err(|forbidden| change.explain(action, forbidden))
     }
 
-    /// Wraps a member's stream so that it fails once the member's permission is revoked.
-    pub(crate) fn frames_of_member<R: StreamRx>(&self, from: NodeId, rx: R) -> FromMember<R> {
+    /// Checks that `node` may recover the group, which takes the vote of `excluded`.
+    pub(crate) fn check_recovery(&self, node: NodeId, excluded: NodeId) -> Result<(), Forbidden> {
+        self.gate.check_further(self.access(node, Action::Govern))?;
+        self.check_change(node, AdminChange::Recover(excluded))
+    }
+
+    /// Returns whether `node` is one of `voters`, has lost the right to be one, and can leave the group to another
+    /// voter. It receives the log until its [eviction](super::leader::eviction), which may need its vote.
+    pub(crate) fn is_outgoing(&self, node: NodeId, voters: &[VoterId]) -> bool {
+        !self.may_be_member(node)
+            && self.may_enter(node)
+            && voters.iter().any(|voter| voter.node == node)
+            && voters.iter().any(|voter| self.may_be_member(voter.node))
+    }
+
+    /// Returns the permission under which `node` may send Raft traffic, or reports a refusal to the gate.
+    pub(crate) fn admit_member(&self, node: NodeId, voters: &[VoterId]) -> Option<Action<'static>> {
+        let remaining = voters.iter().filter(|voter| self.may_be_member(voter.node));
+        // A minority may lack committed entries, and then cannot elect a leader until an outgoing one has sent them.
+        if self.is_outgoing(node, voters) && remaining.count() * 2 <= voters.len() {
+            return Some(Action::Enter);
+        }
+        self.gate.admit_further(self.access(node, Action::Govern)).is_ok().then_some(Action::Govern)
+    }
+
+    /// Wraps a member's stream so that it fails once the member's permission for `action` is revoked.
+    pub(crate) fn frames_of_member<R: StreamRx>(
+        &self,
+        from: NodeId,
+        action: Action<'static>,
+        rx: R,
+    ) -> FromMember<R> {
         let gate = self.gate.clone();
         let realm = self.realm.clone();
-        FromMember { rx, from, gate, realm, permit: Permit::default() }
+        FromMember { rx, from, action, gate, realm, permit: Permit::default() }
     }
 }
 
@@ -184,6 +218,7 @@ impl Guard {
 pub(crate) struct FromMember<R> {
     rx: R,
     from: NodeId,
+    action: Action<'static>,
     gate: Arc<dyn Gate>,
     realm: Realm,
     permit: Permit,
@@ -192,7 +227,7 @@ pub(crate) struct FromMember<R> {
 impl<R: StreamRx> StreamRx for FromMember<R> {
     async fn recv(&mut self) -> Result<Option<Frame>, StreamError> {
         let frame = self.rx.recv().await?;
-        let access = Access { peer: self.from, realm: &self.realm, action: Action::Govern };
+        let access = Access { peer: self.from, realm: &self.realm, action: self.action };
         let verdict = self.permit.check(&*self.gate, || self.gate.check_further(access));
         verdict.map(|()| frame).map_err(|_| StreamError::Stopped(ResetCode::UNKNOWN))
     }

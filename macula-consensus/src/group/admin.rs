@@ -1,24 +1,28 @@
-//! The requests that change another node's capture or membership.
+//! The requests that change another node's capture, the members or the leader.
 //!
 //! The leader decides before it proposes a command. The state machine knows nothing of rights, so members of all releases
 //! apply the same commands alike.
 
 use std::fmt;
 
-use macula_proto::{Action, NodeId};
+use macula_proto::{Action, Forbidden, NodeId};
 
 use crate::LogStore;
 use crate::group::wire::message::{Manage, RequestBody};
 use crate::objects::{LogName, QueueOperation, Request};
 use crate::raft::Group;
 
-/// A request that is administrative if it affects a node other than the requester.
+/// A request that is administrative, unless the requester only gives up something of its own.
 #[derive(Clone, Copy)]
 pub(crate) enum AdminChange<'a> {
     StopCapture(&'a LogName),
     DeleteLog(&'a LogName),
     SetRetention(&'a LogName),
     RemoveMember(NodeId),
+    AddMember(NodeId),
+    Transfer(Option<NodeId>),
+    /// A recovery that excludes this node.
+    Recover(NodeId),
 }
 
 impl<'a> AdminChange<'a> {
@@ -31,26 +35,46 @@ impl<'a> AdminChange<'a> {
             RequestBody::Request(Request::DropLog { log }) => Some(Self::DeleteLog(log)),
             RequestBody::Request(Request::Retain { log, .. }) => Some(Self::SetRetention(log)),
             RequestBody::Manage(Manage::Remove(node)) => Some(Self::RemoveMember(*node)),
+            RequestBody::Manage(Manage::Add(node)) => Some(Self::AddMember(*node)),
+            RequestBody::Manage(Manage::Transfer(to)) => Some(Self::Transfer(*to)),
             _ => None,
         }
     }
 
-    pub(super) fn action(self) -> Action<'a> {
+    /// Returns the permission that the change needs. All changes of the members or the leader share one.
+    pub(super) fn action(self, leader: NodeId) -> Action<'a> {
         match self {
             Self::StopCapture(log) | Self::DeleteLog(log) | Self::SetRetention(log) => {
                 Action::ManageCapture(log.as_str())
             }
-            Self::RemoveMember(node) => Action::RemoveMember(node),
+            Self::RemoveMember(node) | Self::AddMember(node) | Self::Recover(node) => {
+                Action::RemoveMember(node)
+            }
+            Self::Transfer(_) => Action::RemoveMember(leader),
         }
     }
 
-    /// Returns the node that captures into the log, or the one to remove.
+    /// Rewords the refusal of a shared `action`, so that it names this change.
+    pub(super) fn explain(self, action: Action<'_>, mut forbidden: Forbidden) -> Forbidden {
+        if matches!(self, Self::AddMember(_) | Self::Transfer(_) | Self::Recover(_)) {
+            forbidden.action = forbidden.action.replace(&action.to_string(), &format!("run `{self}`"));
+        }
+        forbidden
+    }
+
+    /// Returns whether the affected node gains a vote or the leadership, which it cannot grant to itself.
+    pub(super) const fn is_promotion(self) -> bool {
+        matches!(self, Self::AddMember(_) | Self::Transfer(Some(_)))
+    }
+
+    /// Returns the node that captures into the log, or the one whose role changes.
     pub(super) fn affected<S: LogStore>(self, group: &Group<S>) -> Option<NodeId> {
         match self {
             Self::StopCapture(log) | Self::DeleteLog(log) | Self::SetRetention(log) => {
                 group.with_objects(|objects| objects.capture(log)).map(|capture| capture.owner)
             }
-            Self::RemoveMember(node) => Some(node),
+            Self::RemoveMember(node) | Self::AddMember(node) | Self::Recover(node) => Some(node),
+            Self::Transfer(to) => Some(to.unwrap_or(group.me().node)),
         }
     }
 }
@@ -62,6 +86,9 @@ impl fmt::Display for AdminChange<'_> {
             Self::DeleteLog(log) => write!(f, "log delete {log}"),
             Self::SetRetention(log) => write!(f, "log retain {log}"),
             Self::RemoveMember(node) => write!(f, "raft remove {}", node.short()),
+            Self::AddMember(node) => write!(f, "raft add {}", node.short()),
+            Self::Transfer(_) => f.write_str("raft transfer"),
+            Self::Recover(_) => f.write_str("raft recover"),
         }
     }
 }

@@ -67,3 +67,45 @@ async fn only_the_node_itself_or_an_operator_removes_a_member() {
     wait_for_within(TIMEOUT, "the leader is removed", async || remove(3, leader).await).await;
     mesh.until(|mesh| mesh.hosts[leader].member().is_none()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_an_operator_adds_transfers_or_recovers() {
+    let mut mesh = voters_and_operator(92).await;
+    let realm = Realm::default();
+    let leader = mesh.group_leader().unwrap();
+    let follower = (leader + 1) % 3;
+    let id = mesh.node(follower).me();
+    for change in
+        [Manage::Add(id), Manage::Add(mesh.node(3).me()), Manage::Transfer(Some(id)), Manage::Transfer(None)]
+    {
+        assert_forbidden(mesh.node(follower).manage(&realm, change).await);
+    }
+    assert_forbidden(mesh.node(follower).recover(&realm, true).await);
+    assert_eq!(mesh.group_leader(), Some(leader));
+
+    mesh.node(3).manage(&realm, Manage::Transfer(Some(id))).await.unwrap();
+    mesh.stop(follower).await;
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    assert!(mesh.group_leader().is_some(), "any leader hands over when it stops");
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_and_clients_ignore_a_recovery_at_an_ordinary_node() {
+    let mut mesh = Mesh::founded(93, 2).await;
+    mesh.until_three_vote().await;
+    mesh.add(CoordinationConfig { eligible: false, ..CoordinationConfig::default() });
+    mesh.log(3).append("before").await.unwrap();
+    let group = mesh.hosts[0].status().unwrap().group;
+    // The node does not refuse the recovery itself, like one of an older release.
+    let ordinary = mesh.node(2).me();
+    mesh.network.partition_sides(&[ordinary], &[0, 1, 3].map(|at| mesh.node(at).me()));
+    mesh.node(2).recover(&Realm::default(), true).await.unwrap();
+    *mesh.membership.ordinary.lock() = [ordinary].into();
+    mesh.network.heal_all();
+    tokio::time::sleep(TIMEOUT).await;
+    for at in [0, 1, 3] {
+        mesh.log(at).append("after").await.unwrap();
+        assert_eq!(mesh.hosts[at].status().unwrap().group, group);
+    }
+    assert_eq!(mesh.hosts[0].status().unwrap().foreign.unwrap().kinship, GroupLineage::Stranger);
+}

@@ -1,5 +1,6 @@
 //! The leader's responsibilities: sessions, membership and version upgrades.
 
+pub(super) mod eviction;
 mod idle;
 mod location;
 pub(crate) mod manage;

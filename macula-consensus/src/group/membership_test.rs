@@ -18,6 +18,8 @@ pub(super) struct Roster {
     pub(super) gone: Nodes,
     /// The nodes among `gone` that left gracefully.
     pub(super) left: Nodes,
+    /// The scoped or metered nodes.
+    pub(super) sites: Nodes,
     pub(super) networks: BTreeMap<NodeId, NetworkInfo>,
     /// The round-trip time between any two nodes.
     pub(super) round_trip: Option<Duration>,
@@ -77,6 +79,10 @@ impl Liveness for FakePeers {
 impl Peers for FakePeers {
     fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
         self.membership.roster.lock().networks.clone()
+    }
+
+    fn is_site(&self, id: &NodeId) -> bool {
+        self.membership.roster.lock().sites.contains(id)
     }
 
     fn round_trip(&self, _id: &NodeId) -> Option<Duration> {

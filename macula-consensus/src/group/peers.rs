@@ -16,6 +16,13 @@ pub trait Peers: Liveness {
         BTreeMap::new()
     }
 
+    /// Returns whether a node is a scoped or metered site. Such a node joins the group only at an operator's request, or
+    /// if the realm has no other kind of node. Defaults to `false`.
+    fn is_site(&self, id: &NodeId) -> bool {
+        let _ = id;
+        false
+    }
+
     /// Returns the round-trip time to a node, or zero if it has not been measured. The group's timeouts grow
     /// with it. The default, `None`, keeps the configured timing at any distance.
     fn round_trip(&self, id: &NodeId) -> Option<Duration> {

@@ -25,6 +25,7 @@ use crate::group::session::client::Client;
 use crate::group::session::feed::Interest;
 use crate::group::session::query::Query;
 use crate::group::wire::message::{Manage, RequestBody, RequestEnvelope};
+use crate::group::wire::messenger::DISCOVERY_TIMEOUT;
 use crate::objects::{
     ElectionInfo, ElectionName, LockInfo, LockName, LogInfo, LogName, SessionId, SessionInfo,
 };
@@ -218,10 +219,15 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// [`CoordinationError::Unreachable`] if the target of a transfer does not take over, in which case
     /// another voter may have.
     pub async fn manage(&self, realm: &Realm, change: Manage) -> Result<()> {
-        let reply =
-            self.client(realm)?.requester.call(RequestBody::Manage(change.clone()), REQUEST_TIMEOUT).await?;
+        let client = self.client(realm)?;
+        let reply = client.requester.call(RequestBody::Manage(change.clone()), REQUEST_TIMEOUT).await?;
         match change {
-            Manage::Transfer(Some(to)) => check_transfer(to, reply.leader()),
+            Manage::Transfer(Some(to)) => {
+                check_transfer(to, reply.leader())?;
+                // The former leader may lack the right to tell its successor that an operator chose it.
+                let _ = client.requester.call(RequestBody::Manage(change), DISCOVERY_TIMEOUT).await;
+                Ok(())
+            }
             Manage::Transfer(None) | Manage::Add(_) | Manage::Remove(_) => Ok(()),
         }
     }
@@ -261,7 +267,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError::NoMember`] if there is no replica. [`CoordinationError::Unwilling`] if the group
     /// has a leader or a running majority and `force` is not set. After [`CoordinationError::Store`], nothing
-    /// has changed.
+    /// has changed. [`CoordinationError::Forbidden`] if this node may not remove the other voters.
     pub async fn recover(&self, realm: &Realm, force: bool) -> Result<Recovered> {
         self.client(realm)?.participant.recover(force).await
     }
@@ -344,11 +350,14 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
                 Err(cause) => garbage(from, &cause),
             },
             _ => match Group::<S>::addressed_by(&first).and_then(|id| self.member(id)) {
-                Some((client, _)) if !client.agent.guard.may_govern(from) => ResetCode::UNKNOWN,
                 Some((client, group)) => {
+                    let Some(action) = client.agent.guard.admit_member(from, &group.lead().voters) else {
+                        tx.reset(ResetCode::UNKNOWN);
+                        return rx.stop(ResetCode::UNKNOWN);
+                    };
                     let may_answer = Box::pin(client.audit.may_answer(from, &first)).await;
                     if !matches!(may_answer, Ok(false)) {
-                        let rx = client.agent.guard.frames_of_member(from, rx);
+                        let rx = client.agent.guard.frames_of_member(from, action, rx);
                         return group.serve(from, first, tx, rx).await;
                     }
                     tracing::debug!(peer = %from, "refused a Raft stream because one side has or had an outdated disk");

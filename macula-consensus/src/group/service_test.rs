@@ -565,6 +565,9 @@ mod administration;
 #[path = "sites_test.rs"]
 mod sites;
 
+#[path = "admission_test.rs"]
+mod admission;
+
 #[path = "queue_test.rs"]
 mod queues;
 

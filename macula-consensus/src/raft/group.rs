@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::candidacy::{Claim, ElectionState};
 use super::error::GroupError;
-use super::link::LocalMember;
+use super::link::{LocalMember, RecipientFilter};
 use super::log::RaftLog;
 use super::network::{APPEND_TIMEOUT, Links, VOTE_TIMEOUT};
 use super::panicked::{PanicCell, Panicked};
@@ -182,7 +182,7 @@ impl<S: LogStore> Group<S> {
         store: Arc<S>,
         timing: Timing,
     ) -> Result<Self, GroupError> {
-        Self::open_under(id, id, me, transport, store, timing).await
+        Self::open_under(id, id, me, transport, store, timing, Box::new(|_, _| true)).await
     }
 
     /// Like [`open`](Self::open), for a recovered group that is still stored under its old id `key`.
@@ -193,6 +193,7 @@ impl<S: LogStore> Group<S> {
         transport: T,
         store: Arc<S>,
         timing: Timing,
+        recipients: RecipientFilter,
     ) -> Result<Self, GroupError> {
         let election_state = ElectionState::new(timing);
         let log = RaftLog::open(key, store.clone())?.noting(election_state.clone());
@@ -209,6 +210,7 @@ impl<S: LogStore> Group<S> {
             log_end: log.end(),
             metrics: OnceLock::new(),
             election_state: election_state.clone(),
+            recipients,
         });
         let config = Arc::new(config(id, timing)?);
         let raft = openraft::Raft::new(me, config, Links(local.clone()), log.clone(), state).await?;

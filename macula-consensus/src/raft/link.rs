@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use macula_proto::NodeId;
 use macula_transport::Transport;
 use openraft::RaftMetrics;
 use openraft::errors::{NetworkError, RPCError, Timeout};
@@ -18,6 +19,9 @@ use crate::{GroupId, LogStore};
 
 pub(super) type Rpc<T> = Result<T, RPCError<Types>>;
 
+/// A test of whether a node may receive the log, given the current voters.
+pub(crate) type RecipientFilter = Box<dyn Fn(NodeId, &[VoterId]) -> bool + Send + Sync>;
+
 /// The local member's state, shared by all of its links.
 pub(crate) struct LocalMember<T, S> {
     pub(crate) group: GroupId,
@@ -29,6 +33,7 @@ pub(crate) struct LocalMember<T, S> {
     /// The engine's metrics, set once it has started.
     pub(crate) metrics: OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>,
     pub(crate) election_state: ElectionState,
+    pub(crate) recipients: RecipientFilter,
 }
 
 /// The RPC client for one other member.

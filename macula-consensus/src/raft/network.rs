@@ -1,6 +1,7 @@
 //! The client side of Raft's RPCs, over mesh streams.
 
 use std::future::Future;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,6 +94,18 @@ impl<T: Transport, S: LogStore> Link<T, S> {
         metrics.replication.as_ref().is_none_or(|has| pace::is_first(self.to, self.local.me, members, has))
     }
 
+    /// Fails if the follower may no longer receive the log.
+    fn check_recipient(&self) -> Rpc<()> {
+        let voters: Vec<VoterId> = match self.local.metrics.get() {
+            Some(metrics) => metrics.borrow_watched().membership_config.membership().voter_ids().collect(),
+            None => Vec::new(),
+        };
+        if (self.local.recipients)(self.to.node, &voters) {
+            return Ok(());
+        }
+        Err(unreachable(io::Error::from(io::ErrorKind::PermissionDenied)))
+    }
+
     /// Sends one frame and waits for the response.
     async fn call(&self, action: RPCTypes, frame: Frame, timeout: Duration) -> Rpc<Frame> {
         let asking = async {
@@ -105,6 +118,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
     }
 
     pub(super) fn append_frame(&self, request: &AppendEntriesRequest<Types>) -> Rpc<Frame> {
+        self.check_recipient()?;
         let (group_high, group_low) = group_parts(self.local.group);
         let header = wire::RaftAppend {
             group_high,
@@ -194,6 +208,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
     }
 
     async fn send_part(&self, tx: &mut T::Tx, header: &wire::RaftSnapshotPart, payload: Bytes) -> Rpc<()> {
+        self.check_recipient()?;
         let frame = Frame::new(FrameKind::RAFT_SNAPSHOT_PART, header, payload).map_err(broken)?;
         match tokio::time::timeout(STALL_TIMEOUT, tx.send(frame)).await {
             Ok(sent) => sent.map_err(broken),

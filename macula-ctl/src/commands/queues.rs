@@ -7,14 +7,15 @@ use hyper::Method;
 use macula::pubsub::spelling::readable;
 use macula_console::api::latest::{Job, JobBatch};
 use macula_console::api::{
-    Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, ErrorCode, OpenConsumer, StartCapture,
-    StopCapture,
+    Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, ErrorCode, Group, OpenConsumer,
+    StartCapture, StopCapture,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
+use super::group_lookup::group_in;
 use super::messages::{millis, query};
 use super::program::{Caller, Program};
 use super::{logs, names};
@@ -39,9 +40,30 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn capture(client: &Client, named: Named, pattern: String) -> Result<(), CliError> {
-    let body = StartCapture { log: named.name, realm: named.scope.realm, pattern };
+    let body = StartCapture { log: named.name, realm: named.scope.realm.clone(), pattern };
     let _: Value = client.send(Method::POST, "/v1/logs/captures", &body).await?;
-    output::done(&body, &format!("capturing {} into log {}", readable(&body.pattern), body.log))
+    output::done(&body, &format!("capturing {} into log {}", readable(&body.pattern), body.log))?;
+    // The capture has started, so a failed lookup must not fail the command.
+    if output::is_human_readable()
+        && let Ok(Some(group)) = group_in(client, &named.scope).await
+    {
+        names::refresh(client).await;
+        output::say(&describe_copies(&group));
+    }
+    Ok(())
+}
+
+fn describe_copies(group: &Group) -> String {
+    let members: Vec<_> =
+        group.voters.iter().chain(&group.learners).map(|id| names::name_or_prefix(id)).collect();
+    // Only members know the learners.
+    let advice = match members.len() == 1 && group.role != "client" {
+        true => {
+            "; until another server joins the group, that is the only copy: save it with `macula_ctl backup FILE`"
+        }
+        false => "",
+    };
+    format!("the log is kept on {}{advice}", members.join(", "))
 }
 
 pub(super) async fn stop_capture(client: &Client, named: Named) -> Result<(), CliError> {

@@ -3,16 +3,20 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::{CheckupFinding, Subject};
-use crate::Finding;
 use crate::text::{count, list};
+use crate::{Finding, Severity};
 
 /// Size of the UDP buffers that the transport requests from the kernel, in bytes.
 pub const UDP_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Minimum number of voters, and of machines, needed to survive the loss of one.
 const VOTERS_MIN: usize = 3;
+
+/// Age beyond which a backup no longer protects the only copy of a group.
+const BACKUP_AGE_MAX: Duration = Duration::from_hours(7 * 24);
 
 const MIB: u64 = 1024 * 1024;
 
@@ -174,6 +178,26 @@ pub fn evaluate_with_backup(deployment: &Deployment, backup: KeyBackup) -> Vec<C
     findings.extend(deployment.buffer_bytes.map(buffers));
     findings.push(settings(&deployment.unsaved_keys));
     findings
+}
+
+/// Returns a warning for a node that has the only copy of the group of `realm`, unless it has a recent backup.
+pub fn single_copy(realm: &str, backup_age: Option<Duration>) -> Option<CheckupFinding> {
+    backup_age.is_none_or(|age| age > BACKUP_AGE_MAX).then(|| {
+        let message = format!(
+            "this node has the only copy of the logs of realm `{realm}`, and no backup of them from the last 7 days"
+        );
+        let advice = "run `macula_ctl backup FILE` regularly and keep the file on another machine, or add a server";
+        Finding::warning(Subject::Backup, message, advice)
+    })
+}
+
+/// Lowers a shortage of voters to a warning, for a mesh whose remaining nodes are scoped or metered sites.
+pub fn allow_for_sites(findings: &mut [CheckupFinding]) {
+    for finding in findings.iter_mut().filter(|it| it.subject == Subject::Voters && it.is_failure()) {
+        finding.severity = Severity::Warning;
+        finding.advice =
+            Some("add servers: scoped and metered sites vote only after `macula_ctl raft add`".into());
+    }
 }
 
 /// Estimates the number of machines from the addresses of each member.

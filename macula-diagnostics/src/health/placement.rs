@@ -7,6 +7,7 @@ use macula_proto::{NetworkInfo, Reachability, Realm};
 use super::HealthFinding;
 use super::name::GROUP;
 use crate::Finding;
+use crate::text::count;
 
 /// Advice for votes that the leader has not moved.
 const MOVE_ADVICE: &str = "the leader moves votes by itself to nodes that have a data directory and \
@@ -92,6 +93,28 @@ impl PlacementFacts {
     }
 }
 
+/// Names the scoped or metered `sites` among a group's `voters`, and the commands that remove them in that order. This is
+/// a problem unless the other voters are a majority, as with two servers and one site.
+pub fn site_voters(realm: &Realm, sites: &[String], voters: usize) -> Option<HealthFinding> {
+    if sites.is_empty() {
+        return None;
+    }
+    let option = if *realm == Realm::default() { String::new() } else { format!(" --realm {realm}") };
+    let add = (sites.len() == voters).then(|| format!("`macula_ctl raft add SERVER{option}`"));
+    let remove = sites.iter().map(|site| format!("`macula_ctl raft remove {site}{option}`"));
+    let commands: Vec<_> = add.into_iter().chain(remove).collect();
+    let message = format!(
+        "realm `{realm}` has a vote and a copy of all its logs at {} ({})",
+        count(sites.len(), "site", "sites"),
+        sites.join(", ")
+    );
+    let advice = format!("to keep them on the servers, run {}", commands.join(", then "));
+    Some(match sites.len() * 2 < voters {
+        true => Finding::ok(GROUP, format!("{message}; {advice}")),
+        false => Finding::warning(GROUP, message, advice),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,6 +136,14 @@ mod tests {
         assert_eq!(message(&[HOME, HOME, HOME], &[OFFICE], false), "");
         assert!(message(&[SERVER, HOME, OFFICE], &[SERVER], false).contains("the same relay"));
         assert_eq!(message(&[SERVER, HOME, OFFICE], &[], false), "");
+    }
+
+    #[test]
+    fn voting_sites_are_a_problem_if_the_majority_needs_them() {
+        let check = |voters| site_voters(&"farm".parse().unwrap(), &["van".into()], voters).unwrap();
+        assert!(check(1).advice.unwrap().contains("raft add SERVER --realm farm"));
+        assert!(check(2).advice.unwrap().ends_with("run `macula_ctl raft remove van --realm farm`"));
+        assert!(!check(3).is_problem() && check(3).message.contains("raft remove van"));
     }
 
     #[test]

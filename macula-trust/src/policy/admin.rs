@@ -6,7 +6,7 @@
 
 use macula_proto::{NodeId, Realm};
 
-use super::{AdminLevel, Policy, Principal};
+use super::{AdminLevel, Policy, Principal, Right, certified_scope};
 use crate::authority::AUTHORITY_ROLE;
 use crate::{NodeStatus, StatusSource};
 
@@ -32,11 +32,14 @@ pub enum AdminRequest {
     DeployPolicy,
     /// Any other use of an administrative right throughout the mesh, such as deploying a plugin.
     AtLevel(AdminLevel),
-    /// Stopping another node's capture, deleting or trimming its log, or removing another node from a Raft group. A
-    /// policy decides these by its rights to the log or the group, which the caller must check as well.
+    /// Stopping another node's capture, or deleting or trimming its log. A policy decides these by its rights to the
+    /// log, which the caller must check as well.
     ManageGroup,
     /// Connecting to a TCP service as an operator. The node consents by offering it.
     UseService,
+    /// Changing the members or the leader of a Raft group, or recovering it. The caller must check the right to vote as
+    /// well.
+    ManageVoters,
 }
 
 /// The requests about itself to which a node consents.
@@ -85,6 +88,9 @@ enum Standing {
     RoleIfClosed,
     /// The same, but the policy's grant is not needed, because its ordinary rights cover the request.
     RoleIfUnregulated,
+    /// In a closed mesh, a role, the policy's grant, or the right to all logs for a node without a scope. The right to
+    /// vote is not enough, because a policy that does not mention logs gives it to every node.
+    RoleOrAllLogs,
     /// A certificate, and a role unless there is a policy.
     Certified,
     /// The same, and a closed mesh.
@@ -114,6 +120,7 @@ impl AdminRequest {
             Self::ChangeApi => (Operator, Standing::ClosedMesh, Consent::Change),
             Self::ManageBacklogs => (Operator, Standing::RoleIfClosed, Consent::Off),
             Self::ManageGroup => (Operator, Standing::RoleIfUnregulated, Consent::Off),
+            Self::ManageVoters => (Operator, Standing::RoleOrAllLogs, Consent::Off),
             Self::UseService => (Operator, Standing::ClosedMesh, Consent::Off),
             Self::DeployPolicy => (Operator, Standing::Role, Consent::Off),
             Self::AtLevel(level) => (level, Standing::Certified, Consent::Off),
@@ -140,7 +147,10 @@ impl Authorizer<'_> {
             NodeStatus::Open
                 if matches!(
                     standing,
-                    Standing::Member | Standing::RoleIfClosed | Standing::RoleIfUnregulated
+                    Standing::Member
+                        | Standing::RoleIfClosed
+                        | Standing::RoleIfUnregulated
+                        | Standing::RoleOrAllLogs
                 ) =>
             {
                 Default::default()
@@ -150,21 +160,33 @@ impl Authorizer<'_> {
         let has_role = |role: &str| claims.roles.iter().any(|own| own == role);
         let needs_role = match standing {
             Standing::Member => false,
-            Standing::RoleIfClosed | Standing::RoleIfUnregulated => self.policy.is_none() && is_closed,
+            Standing::RoleIfClosed | Standing::RoleIfUnregulated | Standing::RoleOrAllLogs => {
+                self.policy.is_none() && is_closed
+            }
             Standing::Certified | Standing::ClosedMesh => self.policy.is_none(),
             Standing::Role => true,
         };
-        if needs_role
-            && ![AUTHORITY_ROLE, AdminLevel::Operator.word(), level.word()].into_iter().any(has_role)
-        {
+        let has_admin_role =
+            [AUTHORITY_ROLE, AdminLevel::Operator.word(), level.word()].into_iter().any(has_role);
+        if needs_role && !has_admin_role {
             return Err(AdminRefusal::NoRole(level));
         }
         let is_granted = |policy: &Policy| {
             realm.is_none_or(|realm| claims.is_in(realm))
                 && !policy.admin(&Principal::Node(node), &claims.roles, level).is_empty()
         };
-        let is_exempt = standing == Standing::RoleIfUnregulated
-            || (standing == Standing::Role && has_role(AUTHORITY_ROLE));
+        let has_all_logs = |(policy, realm): (&Policy, &Realm)| {
+            certified_scope(&claims.roles).is_none()
+                && policy.allows(&Principal::Node(node), &claims.roles, realm, Right::Log, "#")
+        };
+        let is_exempt = match standing {
+            Standing::RoleIfUnregulated => true,
+            Standing::RoleOrAllLogs => {
+                !is_closed || has_admin_role || self.policy.zip(realm).is_some_and(has_all_logs)
+            }
+            Standing::Role => has_role(AUTHORITY_ROLE),
+            _ => false,
+        };
         if !is_exempt && !self.policy.is_none_or(is_granted) {
             return Err(AdminRefusal::NoRight(level));
         }
@@ -214,6 +236,26 @@ mod tests {
 
     fn member(role: &str) -> NodeStatus {
         NodeStatus::Member(Arc::new(Claims { roles: vec![role.into()], ..Claims::default() }))
+    }
+
+    #[test]
+    fn right_to_vote_does_not_let_a_site_change_the_voters() {
+        for (status, rule, is_allowed) in [
+            (member("sensor"), "publish = ['#']", false),
+            (member("sensor"), "lock = ['door']", false),
+            (member("sensor"), "log = ['#']", true),
+            (member("scope.van"), "log = ['#']", false),
+            (member("scope.van"), "admin = 'operator'", true),
+            (member(AUTHORITY_ROLE), "publish = ['#']", true),
+            (NodeStatus::Open, "publish = ['#']", true),
+        ] {
+            let policy = Policy::parse("", &format!("[all_nodes]\n{rule}\n")).unwrap();
+            let authorizer =
+                Authorizer { statuses: &Mesh(status.clone()), policy: Some(&policy), consent: None };
+            let verdict =
+                authorizer.authorize(NodeId::from_bytes([1; 32]), Some(&Realm::default()), ManageVoters);
+            assert_eq!(verdict.is_ok(), is_allowed, "{status:?}, {rule}");
+        }
     }
 
     #[test]

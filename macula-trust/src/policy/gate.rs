@@ -519,7 +519,8 @@ impl<'a> Query<'a> {
             Action::SubscribeAs { user, pattern } => Self::SubscribeAs { user, pattern },
             Action::PublishWithin(pattern) => Self::PublishWithin(pattern),
             Action::Operate => Self::Admin(AdminRequest::ManageBacklogs),
-            Action::ManageCapture(_) | Action::RemoveMember(_) => Self::Admin(AdminRequest::ManageGroup),
+            Action::ManageCapture(_) => Self::Admin(AdminRequest::ManageGroup),
+            Action::RemoveMember(_) => Self::Admin(AdminRequest::ManageVoters),
             _ => Self::Other,
         }
     }

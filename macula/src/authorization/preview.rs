@@ -27,6 +27,8 @@ impl Operator<'_> {
         let inner = &self.node.inner;
         let preview = Preview::new(self, policy);
         let mut found = subscriptions::effects(self.node, &preview.gate, policy).stopped;
+        #[cfg(feature = "coordination")]
+        found.extend(super::voters::losses(self.node, &preview.gate).fatal);
         let users = policy.principals().cloned().chain([Principal::User("any".into())]);
         let mut clients = users.filter_map(|user| user.with_client("any"));
         let has_rights = |client: Principal| {
@@ -70,6 +72,8 @@ impl Operator<'_> {
         warnings.extend(preview.plugin_updates(plugins));
         warnings.extend(preview.procedures());
         warnings.extend(preview.users());
+        #[cfg(feature = "coordination")]
+        warnings.extend(super::voters::losses(self.node, &preview.gate).survivable);
         let narrowed = subscriptions::effects(self.node, &preview.gate, policy).narrowed;
         warnings.extend(narrowed.iter().map(|warning| self.with_names(warning)));
         warnings

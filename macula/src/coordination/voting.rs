@@ -8,6 +8,7 @@ use macula_diagnostics::health::placement::PlacementFacts;
 use macula_platform::{CoordinationError, Peers as _, RealmStatus};
 use macula_proto::NodeId;
 
+use super::copies;
 use crate::bootstrap::REJOIN_ADVICE;
 use crate::config::GroupTiming;
 use crate::{Node, Operator};
@@ -27,6 +28,15 @@ impl Node {
         if !groups.is_problem() {
             groups =
                 statuses.iter().find_map(|status| self.placement_facts(status).problem()).unwrap_or(groups);
+        }
+        for sites in statuses.iter().filter_map(|status| copies::site_voters(self, status)) {
+            if groups.is_problem() {
+                let advice: Vec<_> =
+                    [groups.advice, Some(sites.message), sites.advice].into_iter().flatten().collect();
+                groups.advice = Some(advice.join("; "));
+            } else {
+                groups = sites;
+            }
         }
         vec![disk, store, groups, self.state_check()]
     }

@@ -19,6 +19,8 @@ pub(crate) mod restoration;
 mod retained;
 pub(crate) mod saved_members;
 pub(crate) mod scope;
+#[cfg(feature = "coordination")]
+mod site_classifier;
 pub(crate) mod sites;
 #[cfg(feature = "coordination")]
 pub(crate) mod state;

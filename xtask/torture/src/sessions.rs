@@ -247,7 +247,7 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
     let world = Rc::new(World {
         cluster: Cluster::new(seed, gateways).with_settings(settings).with_scope(has_scope),
         recorder: recorder.clone(),
-        records: RefCell::default(),
+        records: RefCell::new(Records { has_scope, ..Records::default() }),
         phase: Cell::new(Phase::Setup),
         faults,
         took_effect: RefCell::default(),

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::placement::Step;
 use super::request::{ManageError, ReplySender};
 use super::task::TRANSFER_TIMEOUT;
+use crate::group::admin::AdminChange;
 use crate::group::leader::planner::Unwilling;
 use crate::group::leader::task::{Done, LeaderTask, apply_step};
 use crate::group::wire::message::{Manage, RequestBody};
@@ -37,6 +38,9 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let peers = self.agent.env.peers.clone();
         let planned = if status.is_leader() {
             match manage {
+                Manage::Add(node) if peers.is_present(&node) && !self.agent.guard.may_be_member(node) => {
+                    Err(Unwilling::Barred(node).into())
+                }
                 Manage::Add(node) => {
                     let is_there = peers.others(&self.agent.realm).contains(&node);
                     self.messenger.prompt(node, RequestBody::Discover);
@@ -148,7 +152,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let is_member =
             |node: &NodeId| status.voters.iter().chain(&status.learners).any(|member| member.node == *node);
         let mut others = self.agent.env.peers.others(&self.agent.realm);
-        others.retain(|node| !is_member(node));
+        others.retain(|node| !is_member(node) && !self.is_excluded(*node, &status));
         for other in self.agent.sample(&others, PROMPTED_MAX) {
             self.messenger.prompt(other, RequestBody::Discover);
         }
@@ -170,9 +174,10 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         };
         let group = self.group.clone();
         let messenger = self.messenger.clone();
+        let may_repeat = self.agent.guard.check_change(status.me.node, AdminChange::Transfer(to)).is_ok();
         self.work.spawn(boxed(async move {
             let transferred = group.transfer(successor, TRANSFER_TIMEOUT).await;
-            if let Some(to) = to.filter(|_| transferred.is_ok()) {
+            if let Some(to) = to.filter(|_| may_repeat && transferred.is_ok()) {
                 // Repeat the request to the new leader, to mark it as chosen by an operator.
                 messenger.prompt(to, RequestBody::Manage(Manage::Transfer(Some(to))));
             }

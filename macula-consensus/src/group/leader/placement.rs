@@ -11,6 +11,8 @@
 //! | one server, two or more homes | the server and one node each of two homes |
 //! | one server, one home | the server alone |
 //!
+//! Scoped and metered sites are candidates only if they already vote, or if there is no other kind of node.
+//!
 //! Nodes that report no location count as one site. They fill vacancies, but never displace a live voter.
 //!
 //! Votes move only if the rating strictly improves, so rebalancing terminates.
@@ -108,6 +110,8 @@ pub(super) struct Placement {
     pub(super) candidates: Vec<Candidate>,
     /// Maximum number of voters.
     pub(super) wanted: usize,
+    /// Number of voters that are scoped or metered sites.
+    pub(super) site_voters: usize,
 }
 
 impl Placement {
@@ -122,6 +126,10 @@ impl Placement {
         };
         let target = self.best(|node| node.votes() || (node.seat == Seat::Ready && is_welcome(node)))?;
         let incoming: Vec<_> = target.iter().filter(|candidate| !candidate.votes()).copied().collect();
+        // Sites hand the group over in one step, because it does not shrink once they share it with a server.
+        if self.site_voters == voters.len() && incoming.len() == target.len() {
+            return Some(Step::SetVoters(ids(&target)));
+        }
         let outgoing = voters.iter().filter(|voter| !target.contains(voter) && voter.seat != Seat::Leader);
         let swaps = outgoing.flat_map(|old| incoming.iter().map(move |new| (old, new)));
         let swap = swaps.map(|(old, new)| -> Vec<_> {
@@ -162,8 +170,9 @@ impl Placement {
         let available: Vec<_> = self.candidates.iter().copied().filter(is_available).collect();
         let pinned = voters.iter().filter(|voter| voter.must_vote()).count();
         // Shrinking the voter set reduces redundancy, so allow it only if the group depends on a private
-        // site.
-        let may_shrink = present.exposure >= Exposure::PrivateSite;
+        // site. A scoped or metered site that votes beside a server would not get its vote back.
+        let is_mixed = (1..voters.len()).contains(&self.site_voters);
+        let may_shrink = present.exposure >= Exposure::PrivateSite && !is_mixed;
         let sizes = (1..=self.wanted.min(available.len())).step_by(2);
         let sizes = sizes.filter(|size| *size >= pinned && (may_shrink || *size >= voters.len()));
         let rearranged = sizes.clone().filter_map(|size| {

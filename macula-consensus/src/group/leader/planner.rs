@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Two rules keep the group safe. A node becomes a voter only after it has caught up, so that every voter can
-//! actually contribute to a quorum. A voter is never removed without a replacement, except by an operator,
-//! because fewer voters tolerate fewer failures.
+//! actually contribute to a quorum. A voter is never removed without a replacement, except by an operator
+//! or the policy, because fewer voters tolerate fewer failures.
 //!
 //! A dead voter is replaced within seconds, since a second failure could cost the quorum. It is demoted to a
 //! learner, so that it can replace another voter if it returns.
@@ -109,6 +109,8 @@ pub(crate) enum Unwilling {
     NoMember(NodeId),
     #[error("node {} is not running, or not in this realm", .0.short())]
     Absent(NodeId),
+    #[error("node {} may not vote: the policy must give it `log = [\"#\"]`", .0.short())]
+    Barred(NodeId),
     #[error("node {} is not a live voter", .0.short())]
     NoVoter(NodeId),
     #[error("without node {} only {living} of the {voters} voters would be alive, which is not a majority", .node.short())]
@@ -174,6 +176,11 @@ impl Planner {
     /// Discards all pending offers.
     pub(crate) fn forget_offers(&mut self) {
         self.offers.clear();
+    }
+
+    /// Discards the pending offer of `node`.
+    pub(crate) fn forget_offer(&mut self, node: &NodeId) {
+        self.offers.remove(node);
     }
 
     /// Records a node's offer to join. Returns whether the node is needed.

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::eviction;
 use super::placement::Step;
 use super::request::{LeaderRequest, ManageError, ReplySender};
 use crate::group::config::Founding;
@@ -29,7 +30,7 @@ use crate::group::wire::message::RequestBody;
 use crate::group::wire::messenger::Messenger;
 use crate::lease::{KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket};
 use crate::objects::{Change, Command, GroupVersion, Objects, SessionChange, SessionId};
-use crate::raft::{Group, GroupError};
+use crate::raft::{Group, GroupError, GroupStatus};
 use crate::{LogStore, VoterId};
 
 /// Timeout for a leadership transfer.
@@ -399,7 +400,9 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 let status = self.group.status();
                 let now = self.agent.env.clock.now();
                 self.update_dismissed();
-                let is_wanted = status.is_leader().then(|| self.planner.on_offer(now, voter, &status));
+                let is_excluded = self.is_excluded(voter.node, &status);
+                let is_wanted =
+                    status.is_leader().then(|| !is_excluded && self.planner.on_offer(now, voter, &status));
                 let _ = answer.send(is_wanted);
             }
             LeaderRequest::Manage(manage, answer) => self.manage(manage, answer),
@@ -443,9 +446,16 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 
     /// Sends a discovery request to nodes that would be better voters, prompting them to apply for membership.
     /// Nodes that do not use the group would otherwise never apply.
-    fn prompt_candidates(&mut self) {
+    fn prompt_candidates(&mut self, status: &GroupStatus) {
         let env = &self.agent.env;
-        let others = || env.peers.others(&self.agent.realm);
+        let needs_sites = !self.has_servers(status);
+        let others = || {
+            let mut others = env.peers.others(&self.agent.realm);
+            others.retain(|node| {
+                (needs_sites || !env.peers.is_site(node)) && self.agent.guard.may_be_member(*node)
+            });
+            others
+        };
         for node in self.planner.nodes_to_prompt(env.clock.now(), others) {
             self.messenger.prompt(node, RequestBody::Discover);
         }
@@ -457,24 +467,18 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let networks = self.agent.env.peers.networks();
         self.adapt_timing(&networks);
         self.idleness.review(&self.agent, &self.group, &networks);
+        // Followers ask too, because a site may be recognizable only while it is present.
+        let voters = self.group.lead().voters.into_iter().map(|voter| voter.node);
+        self.planner.update_site_voters(voters.filter(|node| self.agent.env.peers.is_site(node)).collect());
         if self.leading.is_none() {
             return;
         }
         self.report_reachability();
         self.update_dismissed();
-        let env = &self.agent.env;
         let status = self.group.status();
         self.planner.update_networks(networks);
         if !self.stepping && self.failed_at.is_none_or(|failed| failed.elapsed() >= STEP_RETRY_DELAY) {
-            let peers = env.peers.clone();
-            let heard = self.group.heard();
-            let answered = |member: &VoterId| heard.get(member).copied().flatten();
-            let presence = |member: &VoterId| match self.agent.guard.may_be_member(member.node) {
-                true => Presence::of(member, answered(member), &*peers),
-                // The other members also reject a node that the access policy excludes, so treat it as dead.
-                false => Presence::Dead,
-            };
-            if let Some(step) = self.planner.plan(env.clock.now(), &status, presence) {
+            if let Some(step) = self.next_step(&status) {
                 self.group.wake();
                 // A change that relies on a member which died while the group was quiet could stall it.
                 if self.group.with_quiet(|quiet| quiet.assumes_contact(ANSWER_AGE_MAX + PLAN_PERIOD)) {
@@ -483,13 +487,52 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                     self.step(step);
                 }
             }
-            self.prompt_candidates();
+            self.prompt_candidates(&status);
         }
         self.upgrade();
         if let Some(command) = self.due().filter(|_| !self.deciding) {
             self.deciding = true;
             self.propose(command);
         }
+    }
+
+    /// Returns the next membership change. Members that must leave come first.
+    fn next_step(&mut self, status: &GroupStatus) -> Option<Step> {
+        let env = &self.agent.env;
+        let heard = self.group.heard();
+        let presence =
+            |member: &VoterId| Presence::of(member, heard.get(member).copied().flatten(), &*env.peers);
+        let is_barred = |node| !self.agent.guard.may_be_member(node);
+        if let Some(step) = eviction::plan(status, &is_barred, &presence) {
+            return Some(step);
+        }
+        let mut excluded = status.learners.clone();
+        excluded.retain(|learner| self.is_excluded(learner.node, status));
+        // A policy that bars the leader too is probably a mistake, which must not cost any copy.
+        if !excluded.is_empty() && !status.is_changing && !is_barred(status.me.node) {
+            excluded.iter().for_each(|learner| self.planner.forget_offer(&learner.node));
+            return Some(Step::RemoveLearners(excluded));
+        }
+        let presence =
+            |member: &VoterId| if is_barred(member.node) { Presence::Dead } else { presence(member) };
+        self.planner.plan(env.clock.now(), status, presence)
+    }
+
+    /// Returns whether `node` must not be a learner: it lacks the right, or is a site that no operator chose.
+    pub(super) fn is_excluded(&self, node: NodeId, status: &GroupStatus) -> bool {
+        !self.agent.guard.may_be_member(node)
+            || self.agent.env.peers.is_site(&node)
+                && !self.planner.is_chosen(&node, status)
+                && self.has_servers(status)
+    }
+
+    /// Returns whether any node other than a site may be a member. Absent members count, so that a server's outage
+    /// does not spread its data over the sites.
+    fn has_servers(&self, status: &GroupStatus) -> bool {
+        let peers = &self.agent.env.peers;
+        let is_server = |node: NodeId| !peers.is_site(&node) && self.agent.guard.may_be_member(node);
+        status.voters.iter().chain(&status.learners).any(|member| is_server(member.node))
+            || peers.others(&self.agent.realm).into_iter().any(is_server)
     }
 
     /// Upgrades the group if a feature needs a newer version. Membership changes are blocked during the

@@ -17,7 +17,7 @@ use super::faults::Faults;
 use super::lineage::RivalGroup;
 use super::presence::MeshPresence;
 use crate::group::access::Guard;
-use crate::group::config::CoordinationConfig;
+use crate::group::config::{CoordinationConfig, Founding};
 use crate::group::environment::CoordinationEnvironment;
 use crate::group::error::{CoordinationError, Result};
 use crate::group::injected_bug::CoordinationBug;
@@ -50,7 +50,7 @@ pub(crate) struct Agent<T: Transport, S: LogStore> {
     pub(crate) called: Notify,
     /// Held while writing the replica's metadata.
     pub(crate) writing: tokio::sync::Mutex<()>,
-    pub(crate) guard: Guard,
+    pub(crate) guard: Arc<Guard>,
     pub(crate) reach: Reach,
     pub(crate) presence: MeshPresence,
     pub(crate) metrics: GroupMetrics,
@@ -118,7 +118,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             aside_since: None,
         };
         Arc::new(Self {
-            guard: Guard::new(env.transport.local().id, realm.clone(), env.gate.clone()),
+            guard: Arc::new(Guard::new(env.transport.local().id, realm.clone(), env.gate.clone())),
             realm,
             env,
             config,
@@ -255,6 +255,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.env.peers.networks().values().any(crate::group::peers::is_costly)
     }
 
+    /// Returns whether this node is a site and `other` is not, unless the configuration determines the founders.
+    pub(crate) fn leaves_founding_to(&self, other: &NodeId) -> bool {
+        let are_configured =
+            matches!(self.config.founding, Founding::With(_)) || self.config.founders_expected > 0;
+        !are_configured && self.env.peers.is_site(&self.me()) && !self.env.peers.is_site(other)
+    }
+
     /// Returns the newest version that this node supports.
     pub(crate) fn newest_version(&self) -> GroupVersion {
         match self.config.has(CoordinationBug::FirstVersion) {
@@ -357,6 +364,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Merges the group information reported by `from`.
     pub(crate) fn learn(&self, from: NodeId, reported: &GroupInfo) {
+        let may_recover = |node| self.guard.check_recovery(node, self.me()).is_ok();
+        let is_successor = self.group_id().is_some_and(|ours| reported.replaces.contains(&ours));
+        let is_authorized = is_successor && may_recover(from);
+        // A recovery without the right to it creates an unrelated group, which no node follows.
+        let is_unrelated =
+            is_successor && !is_authorized && !reported.voters.iter().any(|voter| may_recover(voter.node));
+        let unrelated = is_unrelated.then(|| GroupInfo { replaces: Vec::new(), ..reported.clone() });
+        let reported = unrelated.as_ref().unwrap_or(reported);
         let mut effects = Vec::new();
         let (before, now) = {
             let State { participation, member, .. } = &mut *self.state.lock();
@@ -373,7 +388,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 }
                 (None, None) => false,
             };
-            participation.on_info(from, reported, is_co_member, &mut effects);
+            participation.on_info(from, reported, |node| is_authorized && is_co_member(node), &mut effects);
             (before, participation.group())
         };
         if let (Some(ours), Some(theirs)) = (before, now)

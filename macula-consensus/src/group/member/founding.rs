@@ -46,11 +46,29 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
     pub(crate) fn founder_candidates(&self) -> BTreeSet<NodeId> {
         let expects_others =
             self.agent.config.founding == Founding::Others && self.agent.config.founders_expected > 0;
-        if !expects_others || self.agent.group_id().is_some() {
+        if self.agent.group_id().is_some() {
             return self.messenger.discovery_targets(DISCOVERY_FANOUT);
+        }
+        if !expects_others {
+            return self.first_targets();
         }
         let mut targets = self.messenger.discovery_targets(SEARCH_FANOUT);
         targets.extend(&*self.founders.lock());
+        targets
+    }
+
+    /// Returns the nodes to ask for an unknown group. A site asks the servers before it calls other sites.
+    fn first_targets(&self) -> BTreeSet<NodeId> {
+        let agent = &self.agent;
+        let mut servers = agent.env.peers.others(&agent.realm);
+        servers.retain(|node| agent.leaves_founding_to(node));
+        let mut targets = BTreeSet::new();
+        if servers.is_empty() || agent.config.founding == Founding::Alone || agent.misses_group() {
+            targets = self.messenger.discovery_targets(DISCOVERY_FANOUT);
+        }
+        if !servers.is_empty() {
+            targets.extend(agent.sample(&servers, DISCOVERY_FANOUT));
+        }
         targets
     }
 
@@ -63,6 +81,9 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         let voters: BTreeSet<VoterId> = others.chain([me]).collect();
         let nodes: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect();
         *self.founders.lock() = nodes.iter().filter(|node| **node != me.node).copied().collect();
+        if nodes.iter().any(|node| self.agent.leaves_founding_to(node)) {
+            return None;
+        }
         let lower = |nodes: &BTreeSet<NodeId>| nodes.first().copied().filter(|node| *node != me.node);
         let alone = || lower(&nodes).map_or_else(|| Ok([me].into()), |node| Err(Waiting::Lowest(node)));
         let expected = self.agent.config.founders_expected;

@@ -7,7 +7,8 @@
 //!                                                     normal operation
 //! ```
 //!
-//! A returning member of the old group stops serving once another member of that group reports the recovery.
+//! A returning member of the old group stops serving once another member of that group reports the recovery,
+//! provided that the reporter has the right to remove members.
 //! Until then, the tokens that it grants are lower than those of the new group, so fenced resources reject
 //! them.
 
@@ -73,6 +74,11 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         };
         if status.voters.is_empty() {
             return Err(CoordinationError::Unwilling("the group has not admitted this node yet".into()));
+        }
+        let me = self.agent.me();
+        for voter in status.voters.iter().filter(|voter| voter.node != me) {
+            let verdict = self.agent.guard.check_recovery(me, voter.node);
+            verdict.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))?;
         }
         if !force {
             self.check_quorum_lost(&status).await?;

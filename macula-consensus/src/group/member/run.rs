@@ -26,7 +26,7 @@ use crate::group::wire::client::Requester;
 use crate::group::wire::message::{GroupInfo, Manage, RequestBody};
 use crate::group::wire::messenger::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT, Messenger};
 use crate::group::wire::server::Responder;
-use crate::raft::{Group, GroupStatus};
+use crate::raft::{Group, GroupStatus, RecipientFilter};
 use crate::{GroupId, LogStore, VoterId};
 
 /// Delay between discovery rounds.
@@ -264,6 +264,9 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         if has_vote {
             self.agent.state.lock().invited_by = None;
         }
+        if !self.agent.guard.may_be_member(status.me.node) && !status.is_leader() {
+            running.group.wake();
+        }
         // The leader has confirmed this member's place, and the disks do not change until the group wakes.
         if running.group.is_quiet() {
             self.scan_while_quiet(&status, rival_groups).await;
@@ -308,19 +311,33 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         // added.
         let is_called = was_called && votes;
         let is_heard = (!is_called || status.is_leader()) && running.has_contact(status);
-        let comes_in = status.voters.is_empty() || status.learners.contains(&status.me);
-        if comes_in || is_heard {
+        if status.voters.is_empty() || is_heard {
             return None;
         }
-        let info = self.requester.fetch_info_from_leader(DISCOVERY_TIMEOUT).await?;
-        // If this member is still a voter locally, the leader's configuration must be strictly newer.
-        let is_newer = info.voters_since >= lead.since + u64::from(votes);
+        let is_barred = !self.agent.guard.may_be_member(status.me.node);
+        let info = match is_barred {
+            true => self.newest_configuration(status).await?,
+            false => self.requester.fetch_info_from_leader(DISCOVERY_TIMEOUT).await?,
+        };
+        // If this node is still a member locally, the leader's configuration must be strictly newer.
+        let is_learner = status.learners.contains(&status.me);
+        let is_newer = info.voters_since >= lead.since + u64::from(votes || is_learner);
         if info.group != status.group || !is_newer || info.voters.contains(&status.me) {
             return None;
         }
         // The leader may still want this replica as a learner.
-        let is_wanted = self.agent.config.eligible && self.offer().await.is_ok_and(|info| info.is_wanted);
+        let offered = if self.agent.config.eligible { self.offer().await.ok() } else { None };
+        let is_wanted = offered.map_or(is_learner && !is_barred, |info| info.is_wanted);
         (!is_wanted).then_some(info)
+    }
+
+    /// Fetches the newest committed configuration from the voters. Unlike a query, this needs no right to the group.
+    async fn newest_configuration(&self, status: &GroupStatus) -> Option<GroupInfo> {
+        let reported = self.agent.known().map(|known| known.voters).unwrap_or_default();
+        let voters = status.voters.iter().chain(&reported).map(|voter| voter.node);
+        let targets = voters.filter(|node| self.agent.guard.may_be_member(*node)).collect();
+        let replies = self.messenger.discover(targets).await;
+        replies.into_iter().filter_map(|(_, reply)| reply.info).max_by_key(|info| info.voters_since)
     }
 
     /// Deletes the local replica, after which this node can only join an existing group. `info` describes
@@ -445,8 +462,11 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         let me = VoterId { node: self.agent.me(), storage: replica.storage };
         let transport = self.agent.env.transport.clone();
         let store = self.agent.env.store.clone();
-        let group =
-            Group::open_under(key, replica.group, me, transport, store, self.agent.config.timing).await?;
+        let guard = self.agent.guard.clone();
+        let recipients: RecipientFilter =
+            Box::new(move |node, voters| guard.may_be_member(node) || guard.is_outgoing(node, voters));
+        let timing = self.agent.config.timing;
+        let group = Group::open_under(key, replica.group, me, transport, store, timing, recipients).await?;
         let (duties, inbox) = mpsc::channel(LEADER_REQUESTS_MAX);
         let may_run = {
             let mut state = self.agent.state.lock();

@@ -17,6 +17,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::group::error::CoordinationError;
+use crate::group::leader::request::LeaderRequest;
+use crate::group::member::agent::send_to_leader_task;
 use crate::group::member::presence::Phase;
 use crate::group::member::run::Participant;
 use crate::group::session::client::Client;
@@ -116,9 +118,10 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         let status = member.group.status();
         let is_gone = |learner: &&VoterId| self.agent.env.peers.is_gone(&learner.node);
         let Some(successor) = status.learners.iter().find(|learner| !is_gone(learner)) else { return false };
-        let add = RequestBody::Manage(Manage::Add(successor.node));
+        // Bypass the responder, because a departing voter needs no operator's right to hand over.
+        let add = |answer| LeaderRequest::Manage(Manage::Add(successor.node), answer);
         let is_shared = |status: &GroupStatus| !status.is_changing && !is_only_voter(status);
-        self.requester.call(add, SUCCESSOR_TIMEOUT).await.is_ok()
+        matches!(send_to_leader_task(&member, add).await, Some(Ok(())))
             && member.group.wait_until(SUCCESSOR_TIMEOUT, is_shared).await.is_some()
     }
 

@@ -72,6 +72,17 @@ impl<T: Transport, S: LogStore> Messenger<T, S> {
 
     /// Sends one request to `node`, without retries.
     pub(crate) async fn call_node(&self, node: NodeId, envelope: &RequestEnvelope) -> Result<Reply> {
+        // An outgoing leader that does not know the policy would go on storing this member's entries.
+        if matches!(envelope.body, RequestBody::Request(_) | RequestBody::Forwarded(_))
+            && !self.agent.guard.may_be_member(node)
+            && self.agent.member().is_some()
+            && self.agent.guard.is_outgoing(node, &self.agent.voters())
+        {
+            return Err(CoordinationError::Unreachable(format!(
+                "node {} has lost the right to vote",
+                node.short()
+            )));
+        }
         if let RequestBody::Request(request) = &envelope.body
             && request.version() > GroupVersion::FIRST
             && let Some(refused) = Box::pin(self.refused_for(node, request)).await?

@@ -23,7 +23,7 @@ use crate::group::session::query::{Query, QueryResult, run_query};
 use crate::group::wire::message::{GroupInfo, Manage, Outcome, Reply, RequestBody, RequestEnvelope};
 use crate::lease::KeepAliveOutcome;
 use crate::objects::Objects;
-use crate::raft::{Group, GroupError};
+use crate::raft::{Group, GroupError, Lead};
 use crate::{LogStore, VoterId};
 
 /// Maximum number of watch streams per node. A node needs one, or briefly two while it reconnects.
@@ -58,7 +58,7 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         }
         if envelope.body == RequestBody::Discover {
             self.agent.on_discovery_request(from, envelope.group);
-            return self.answer_where();
+            return self.answer_where(from);
         }
         if let RequestBody::Compare(requester) = &envelope.body {
             return Box::pin(self.audit.answer_compare(from, envelope.group, requester)).await;
@@ -86,6 +86,8 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
             return refusal;
         }
         match envelope.body {
+            // The requester retries, so that the command enters the log after the eviction.
+            RequestBody::Request(_) if self.is_evicting(&member.group) => self.agent.reply(Outcome::NoQuorum),
             RequestBody::Request(request) => {
                 let proposed = self.propose_request(from, &member, request).await;
                 self.outcome(proposed.map(|answer| answer.encode()))
@@ -93,6 +95,25 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
             // Boxed to keep the future small for `RequestBody::Request`, the common case.
             other => Box::pin(self.answer_member(from, &member, other)).await,
         }
+    }
+
+    /// Returns whether this member leads a group in which a voter without the right to the log still receives it.
+    fn is_evicting(&self, group: &Group<S>) -> bool {
+        let Lead { leader, voters, .. } = group.lead();
+        leader == Some(group.me())
+            && voters.iter().any(|voter| self.agent.guard.is_outgoing(voter.node, &voters))
+    }
+
+    /// Like [`answer`](Self::answer), but hides vacancies from a peer that cannot fill them, which would keep offering.
+    async fn answer_peer(&self, from: NodeId, envelope: RequestEnvelope) -> Reply {
+        let is_offer = matches!(envelope.body, RequestBody::Offer(..));
+        let mut reply = self.answer(from, envelope).await;
+        if let Some(info) = reply.info.as_mut().filter(|info| info.is_wanted) {
+            let peers = &self.agent.env.peers;
+            let is_spared = !is_offer && peers.is_site(&from) && !peers.is_site(&self.agent.me());
+            info.is_wanted = !is_spared && self.agent.guard.may_be_member(from);
+        }
+        reply
     }
 
     /// Handles the remaining requests, which need a running member.
@@ -158,11 +179,15 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
     }
 
     /// Replies to a discovery request, including whether this node could found a group.
-    fn answer_where(&self) -> Reply {
+    fn answer_where(&self, from: NodeId) -> Reply {
         let reply = self.agent.reply(Outcome::Done);
         let is_founder =
             self.agent.config.founding != Founding::Others || self.agent.config.founders_expected > 0;
-        let may_found = || is_founder && self.agent.had_replica().is_ok_and(|had| !had);
+        let may_found = || {
+            is_founder
+                && !self.agent.leaves_founding_to(&from)
+                && self.agent.had_replica().is_ok_and(|had| !had)
+        };
         let founds = reply.info.is_none() && self.agent.group_id().is_none() && may_found();
         Reply { storage: if founds { self.agent.my_voter().storage } else { NO_STORAGE }, ..reply }
     }
@@ -265,12 +290,12 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         self.agent.need();
         let mut answers = FuturesOrdered::new();
         let mut is_over = false;
-        answers.push_back(self.answer(from, first));
+        answers.push_back(self.answer_peer(from, first));
         while !(is_over && answers.is_empty()) {
             tokio::select! {
                 received = rx.recv(), if !is_over && answers.len() < UNANSWERED_MAX => match received {
                     Ok(Some(frame)) => match RequestEnvelope::from_frame(&frame) {
-                        Ok(envelope) if envelope.realm == self.agent.realm => answers.push_back(self.answer(from, envelope)),
+                        Ok(envelope) if envelope.realm == self.agent.realm => answers.push_back(self.answer_peer(from, envelope)),
                         _ => {
                             rx.stop(ResetCode::PROTOCOL);
                             return tx.reset(ResetCode::PROTOCOL);
@@ -302,14 +327,14 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         if leader != Some(group.me()) {
             return Some(self.not_leader(leader));
         }
-        let verdict = self.agent.env.gate.check_further(self.agent.guard.access(from, change.action()));
+        let verdict = self.agent.guard.check_change(from, change);
         // A new leader may not have applied the command that opened a capture yet.
         if verdict.is_err()
             && let Err(error) = group.read_barrier().await
         {
             return Some(self.outcome(Err(error)));
         }
-        let affected = change.affected(group).filter(|node| *node != from)?;
+        let affected = change.affected(group).filter(|node| *node != from || change.is_promotion())?;
         if let Err(forbidden) = verdict {
             return Some(self.forbid(from, forbidden));
         }

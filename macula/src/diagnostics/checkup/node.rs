@@ -184,6 +184,8 @@ impl Operator<'_> {
         self.node.on_node(async move {
             let (deployment, network) = tokio::join!(node.deployment(), node.network_findings(None));
             let mut findings = production::evaluate_with_backup(&deployment, node.key_backup());
+            #[cfg(feature = "coordination")]
+            crate::coordination::copies::review(&node, &mut findings);
             findings.extend(network.into_iter().filter(Finding::is_problem));
             Ok(into_checks(findings))
         })

@@ -28,6 +28,7 @@ use crate::node::wiring::capture::Captures;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::retained;
+use crate::node::wiring::site_classifier::SiteClassifier;
 use crate::node::wiring::state::{self, ReplicaRole};
 use crate::supervisor::{SpawnError, Supervisor};
 
@@ -37,6 +38,7 @@ pub(crate) struct Groups {
     pub(crate) layer: Coordination,
     pub(crate) state: SharedState,
     pub(crate) captures: Captures,
+    pub(crate) sites: Arc<SiteClassifier>,
     store: Arc<RedbStore>,
     role: Arc<ReplicaRole>,
     /// The failure of the last handover of shared state.
@@ -68,11 +70,14 @@ impl Groups {
                 .map_err(|error| macula_platform::consensus::StoreError::Failed(error.to_string().into()))?;
         }
         let store = Arc::new(store(data, start_options, metrics.clone())?);
+        let sites =
+            Arc::new(SiteClassifier::new(core.membership.clone(), core.peer_view.trust_store.clone()));
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
             store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
             peers: Arc::new(GroupPeers {
                 view: core.peer_view.clone(),
+                sites: sites.clone(),
                 adapts_timing: config.platform.timing == GroupTiming::Auto,
                 restoration,
             }),
@@ -97,6 +102,7 @@ impl Groups {
             layer,
             state,
             captures,
+            sites,
             store,
             role,
             handover_failure: Arc::default(),
@@ -257,6 +263,7 @@ impl Peers for PeerView {
 /// The node's view of its peers, with round-trip times if `platform.timing` is `auto`.
 struct GroupPeers {
     view: Arc<PeerView>,
+    sites: Arc<SiteClassifier>,
     adapts_timing: bool,
     restoration: Option<Arc<Restoration>>,
 }
@@ -286,6 +293,10 @@ impl Peers for GroupPeers {
 
     fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
         self.view.networks()
+    }
+
+    fn is_site(&self, id: &NodeId) -> bool {
+        self.sites.is_site(id)
     }
 
     fn is_restored(&self) -> bool {

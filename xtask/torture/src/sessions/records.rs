@@ -22,6 +22,8 @@ const SYNC_TIME: Duration = Duration::from_secs(16);
 
 #[derive(Default)]
 pub(super) struct Records {
+    /// Whether the first gateway is the only voter, because all others are in a scope.
+    pub(super) has_scope: bool,
     pub(super) tokens: Vec<(FencingToken, Write)>,
     pub(super) entries: Vec<(LogOffset, Write)>,
     pub(super) elements: Vec<Write>,
@@ -60,15 +62,19 @@ impl Records {
     }
 
     fn check_log(&self, majority: usize, gateways: usize, report: &mut Report) {
+        let loses_majority = |period: &RangeInclusive<Duration>| {
+            let restored = self.restored_during(period);
+            if self.has_scope { restored.contains(&0) } else { restored.len() >= majority }
+        };
         if self.final_logs.len() < gateways {
-            match self.restored_during(&(Duration::ZERO..=Duration::MAX)).len() >= majority {
+            match loses_majority(&(Duration::ZERO..=Duration::MAX)) {
                 true => report.count(&format!("{ALLOWED} a restored majority, groups that need recovery"), 1),
                 false => report.problems.push("the log cannot be read at the end".to_owned()),
             }
         }
         for (offset, write) in &self.entries {
             if self.final_logs.iter().any(|log| log.get(offset) != Some(&write.value)) {
-                match self.restored_during(&write.period).len() >= majority {
+                match loses_majority(&write.period) {
                     true => report.count(&format!("{ALLOWED} a restored majority, lost log entries"), 1),
                     false => report.problems.push(format!("the log lacks {write:?}")),
                 }

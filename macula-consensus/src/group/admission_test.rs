@@ -1,0 +1,154 @@
+//! Tests of which nodes get a copy of the group, and of members that lose the right to theirs.
+
+use tokio::time::sleep;
+
+use super::*;
+
+/// Time within which the leader makes any change that it is going to make.
+const SETTLING: Duration = Duration::from_secs(20);
+
+impl Mesh {
+    /// Starts public servers, of which the first founds the group, and then sites.
+    async fn fleet(seed: u64, servers: usize, sites: usize) -> Self {
+        let mut mesh = Self::new(seed);
+        for at in 0..servers + sites {
+            mesh.add_to_fleet(at >= servers, if at == 0 { Founding::Alone } else { Founding::Others });
+        }
+        mesh.log(servers + sites - 1).append("first").await.unwrap();
+        sleep(SETTLING).await;
+        mesh
+    }
+
+    fn add_to_fleet(&mut self, is_site: bool, founding: Founding) {
+        let at = self.hosts.len();
+        self.add(CoordinationConfig { founding, ..CoordinationConfig::default() });
+        if is_site {
+            self.locate(at, &format!("private site=198.51.100.{at}"));
+            self.membership.roster.lock().sites.insert(self.node(at).me());
+        } else {
+            self.locate(at, "public");
+        }
+    }
+
+    async fn give_votes(&self, nodes: &[usize]) {
+        for at in nodes {
+            self.node(0).manage(&Realm::default(), Manage::Add(self.node(*at).me())).await.unwrap();
+            self.until(|mesh| votes(&mesh.hosts[*at])).await;
+        }
+    }
+
+    /// Returns the running nodes that have a replica.
+    fn copies(&self) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|at| self.hosts[*at].member().is_some()).collect()
+    }
+
+    /// Bars `nodes`, and checks that the next entry is stored without reaching them.
+    async fn assert_evicts(&self, nodes: &[usize]) {
+        let replicas: Vec<_> = nodes.iter().flat_map(|at| self.node(*at).members()).collect();
+        assert_eq!(replicas.len(), nodes.len());
+        *self.membership.barred.lock() = nodes.iter().map(|at| self.node(*at).me()).collect();
+        self.log(0).append("secret").await.unwrap();
+        let stored = self.node(0).members()[0].with_objects(|objects| objects.last_index());
+        self.until(|mesh| mesh.copies() == [0]).await;
+        for replica in replicas {
+            assert!(replica.status().last < Some(stored.0), "{:?}", replica.status());
+        }
+        assert_eq!(self.log(0).read(LogOffset(0)).await.unwrap().entries[0].entry, "first");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sites_get_no_copy_unless_there_is_no_server() {
+    assert_eq!(Mesh::fleet(1, 1, 3).await.copies(), [0]);
+    assert_eq!(Mesh::fleet(2, 2, 2).await.copies(), [0, 1]);
+    Mesh::fleet(3, 0, 3).await.until_three_vote().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn sites_see_no_vacancy() {
+    let mesh = Mesh::fleet(4, 1, 1).await;
+    let changes = mesh.node(1).default_client().agent.changes();
+    mesh.log(1).append("second").await.unwrap();
+    assert!(!changes.has_changed().unwrap(), "a change makes the site offer itself again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn site_leaves_founding_to_the_server() {
+    for server in 0..2 {
+        let mut mesh = Mesh::new(5);
+        (0..2).for_each(|at| mesh.add_to_fleet(at != server, Founding::Alone));
+        mesh.log(1 - server).append("first").await.unwrap();
+        assert_eq!(mesh.copies(), [server]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn site_hands_its_group_to_the_first_server() {
+    let mut mesh = Mesh::fleet(6, 0, 2).await;
+    mesh.add_to_fleet(false, Founding::Others);
+    mesh.until(|mesh| mesh.copies() == [2]).await;
+    assert_eq!(mesh.log(0).append("second").await.unwrap(), LogOffset(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sites_keep_their_votes_through_outages_until_they_are_removed() {
+    let mut mesh = Mesh::fleet(7, 1, 3).await;
+    mesh.give_votes(&[1, 2]).await;
+    for absent in [0, 1] {
+        mesh.kill(absent).await;
+        sleep(SETTLING).await;
+        assert!(!mesh.copies().contains(&3));
+        mesh.start(absent);
+        sleep(SETTLING * 2).await;
+        mesh.until_voters(&[0, 1, 2]).await;
+    }
+    for site in [1, 2] {
+        mesh.node(0).manage(&Realm::default(), Manage::Remove(mesh.node(site).me())).await.unwrap();
+        sleep(SETTLING).await;
+    }
+    assert_eq!(mesh.copies(), [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn learner_that_becomes_a_site_loses_its_copy() {
+    let mesh = Mesh::fleet(8, 2, 0).await;
+    mesh.membership.roster.lock().sites.insert(mesh.node(1).me());
+    mesh.until(|mesh| mesh.copies() == [0]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn barred_learner_receives_nothing_more() {
+    let mesh = Mesh::fleet(9, 2, 0).await;
+    mesh.assert_evicts(&[1]).await;
+    let added = mesh.node(0).manage(&Realm::default(), Manage::Add(mesh.node(1).me())).await;
+    assert!(matches!(added, Err(CoordinationError::Unwilling(_))), "{added:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn barred_majority_leaves_the_group_to_the_server() {
+    let mesh = Mesh::fleet(10, 1, 2).await;
+    mesh.give_votes(&[1, 2]).await;
+    sleep(SETTLING).await;
+    mesh.assert_evicts(&[1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn barred_leader_passes_on_the_entries_that_the_server_lacks() {
+    let mesh = Mesh::fleet(11, 1, 2).await;
+    mesh.give_votes(&[1, 2]).await;
+    mesh.network.partition_sides(&[mesh.node(0).me()], &[mesh.node(1).me(), mesh.node(2).me()]);
+    mesh.log(1).append("without the server").await.unwrap();
+    mesh.network.heal_all();
+    mesh.assert_evicts(&[1, 2]).await;
+    assert_eq!(mesh.log(0).read(LogOffset(0)).await.unwrap().entries.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn barred_voter_is_evicted_while_a_server_is_down() {
+    let mut mesh = Mesh::fleet(12, 2, 1).await;
+    mesh.give_votes(&[2]).await;
+    mesh.until_three_vote().await;
+    mesh.kill(1).await;
+    sleep(SETTLING).await;
+    mesh.assert_evicts(&[2]).await;
+}
