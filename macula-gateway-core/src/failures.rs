@@ -9,6 +9,7 @@ use macula_http::{ErrorCode, Failure};
 use crate::error::{Forbidden, SignInError};
 use crate::offers::OfferError;
 use crate::publish::PublishFailure;
+use crate::quota::Exceeded;
 use crate::session::{AttachError, SubscribeError};
 
 impl From<SignInError> for Failure {
@@ -53,6 +54,12 @@ impl From<PublishFailure> for Failure {
     }
 }
 
+impl From<Exceeded> for Failure {
+    fn from(error: Exceeded) -> Self {
+        Self::new(ErrorCode::Overloaded, error)
+    }
+}
+
 impl From<AttachError> for Failure {
     fn from(error: AttachError) -> Self {
         Self::new(ErrorCode::Overloaded, error)
@@ -74,6 +81,7 @@ impl From<OfferError> for Failure {
     fn from(error: OfferError) -> Self {
         match error {
             OfferError::Forbidden(error) => error.into(),
+            OfferError::Quota(error) => error.into(),
             OfferError::Mesh(error) => error.into(),
         }
     }

@@ -40,6 +40,7 @@ pub mod publish;
 pub mod quota;
 mod router;
 pub mod session;
+pub mod state_usage;
 pub mod statistics;
 mod store;
 mod sys;

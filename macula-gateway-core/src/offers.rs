@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::client::Client;
 use crate::error::Forbidden;
 use crate::namespace::Namespace;
+use crate::quota::{Charge, Exceeded, Quotas};
 use crate::users::Rights;
 
 /// Maximum number of procedures that one connection may serve.
@@ -60,6 +61,8 @@ struct Server {
     /// Cancelled when the client is being disconnected.
     ended: CancellationToken,
     calls: mpsc::Sender<IncomingCall>,
+    /// A client's procedure counts as a subscription.
+    _charge: Option<Charge>,
 }
 
 /// The reason a client cannot serve a procedure.
@@ -67,6 +70,8 @@ struct Server {
 pub enum OfferError {
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
+    #[error(transparent)]
+    Quota(#[from] Exceeded),
     /// Registration failed, for example because the application provides the procedure or the node is
     /// shutting down.
     #[error(transparent)]
@@ -78,14 +83,20 @@ impl Offers {
     pub async fn serve(
         &self,
         node: &Node,
+        quotas: &Quotas,
         client: &Client,
         procedure: Name,
         calls: mpsc::Sender<IncomingCall>,
     ) -> Result<Offer, OfferError> {
         client.may(Right::Register, procedure.as_str())?;
         let mesh_name = Namespace::of(node).mesh_name(&procedure)?.into_owned();
-        let server =
-            Server { rights: Some(client.rights().clone()), procedure, ended: client.ended().clone(), calls };
+        let server = Server {
+            rights: Some(client.rights().clone()),
+            procedure,
+            ended: client.ended().clone(),
+            calls,
+            _charge: Some(quotas.subscriptions.user(client.user()).try_charge(1)?),
+        };
         Ok(self.add(node, &node.realm(), &mesh_name, server).await?)
     }
 
@@ -97,8 +108,13 @@ impl Offers {
         procedure: &Name,
         calls: mpsc::Sender<IncomingCall>,
     ) -> Result<Offer, Error> {
-        let server =
-            Server { rights: None, procedure: procedure.clone(), ended: CancellationToken::new(), calls };
+        let server = Server {
+            rights: None,
+            procedure: procedure.clone(),
+            ended: CancellationToken::new(),
+            calls,
+            _charge: None,
+        };
         self.add(node, realm, procedure, server).await
     }
 

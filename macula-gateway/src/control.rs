@@ -1,5 +1,7 @@
 //! The interface through which the node inspects and administers its gateway.
 
+mod heartbeat;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,6 +22,7 @@ use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::heartbeat::Heartbeat;
 use crate::listen::Ports;
 
 /// The gateway's implementation of [`GatewayHooks`].
@@ -29,17 +32,23 @@ pub(crate) struct GatewayControl {
     hub: Weak<Hub>,
     ports: Weak<Ports>,
     runtime: Handle,
+    heartbeat: Arc<Heartbeat>,
     /// Cancelled once all clients have disconnected and their sessions are persisted.
     over: CancellationToken,
 }
 
 impl GatewayControl {
     /// Must be called on the gateway's runtime.
-    pub(crate) fn new(hub: &Arc<Hub>, ports: &Arc<Ports>, over: &CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(
+        hub: &Arc<Hub>,
+        ports: &Arc<Ports>,
+        heartbeat: Arc<Heartbeat>,
+        over: &CancellationToken,
+    ) -> Arc<Self> {
         let hub = Arc::downgrade(hub);
         let ports = Arc::downgrade(ports);
         let runtime = Handle::current();
-        Arc::new(Self { hub, ports, runtime, over: over.clone() })
+        Arc::new(Self { hub, ports, runtime, heartbeat, over: over.clone() })
     }
 
     fn users_file(hub: &Hub) -> Result<UsersFile, UserError> {
@@ -90,6 +99,10 @@ impl GatewayHooks for GatewayControl {
     }
 
     fn troubles(&self) -> Vec<(String, String)> {
+        // A blocked thread may hold the locks that the other checks need.
+        if let Some(trouble) = self.heartbeat.trouble() {
+            return vec![trouble];
+        }
         let Some((hub, ports)) = self.hub.upgrade().zip(self.ports.upgrade()) else { return Vec::new() };
         let of_links = hub.service::<Links>().troubles(&hub.node).into_iter();
         let always = of_links.chain(hub.users.failure()).chain(hub.sessions.moves_warning());
@@ -108,6 +121,9 @@ impl GatewayHooks for GatewayControl {
     }
 
     fn failures(&self) -> Vec<(String, String)> {
+        if self.heartbeat.trouble().is_some() {
+            return self.heartbeat.failure().into_iter().collect();
+        }
         self.hub.upgrade().and_then(|hub| hub.users.failure()).into_iter().collect()
     }
 

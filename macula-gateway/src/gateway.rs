@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use macula::{Node, NodeBuilder};
 use macula_gateway_core::hub::{Hub, Service};
+use macula_gateway_core::state_usage::StateUsage;
 use macula_gateway_core::statistics::Statistics;
 use macula_links::Links;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::GatewayError;
-use crate::control::GatewayControl;
+use crate::control::{GatewayControl, Heartbeat};
+use crate::http::LogUsage;
 use crate::listen::Ports;
 
 /// Time allowed for clients to disconnect during shutdown.
@@ -85,6 +87,7 @@ pub fn open(node: &Node) -> Result<(), GatewayError> {
 pub(crate) struct Gateway {
     pub(crate) hub: Arc<Hub>,
     ports: Arc<Ports>,
+    heartbeat: Arc<Heartbeat>,
     /// Cancelled once all clients have disconnected and their sessions are persisted.
     over: CancellationToken,
 }
@@ -95,6 +98,8 @@ impl Gateway {
         let services: Vec<Box<dyn Service>> = vec![
             Box::<Links>::default(),
             Box::<Statistics>::default(),
+            Box::<LogUsage>::default(),
+            Box::new(StateUsage::new(node.state())),
             #[cfg(feature = "graphql")]
             Box::<crate::http::DurableWindows>::default(),
             #[cfg(feature = "graphql")]
@@ -103,16 +108,23 @@ impl Gateway {
         let hub = Hub::new(node, services);
         let ports = Arc::new(Ports::new(hub.clone()));
         let over = CancellationToken::new();
+        let heartbeat = Arc::new(Heartbeat::new());
         ports.start().await?;
-        if !hub.node.operator().attach_gateway(GatewayControl::new(&hub, &ports, &over)) {
+        if !hub.node.operator().attach_gateway(GatewayControl::new(&hub, &ports, heartbeat.clone(), &over)) {
             return Err(GatewayError::Twice);
         }
-        Ok(Self { hub, ports, over })
+        Ok(Self { hub, ports, heartbeat, over })
     }
 
     /// Serves clients until the gateway is stopped.
     pub(crate) async fn run(self) {
-        self.ports.run().await;
+        let beating = async {
+            while self.hub.stop.run_until_cancelled(self.heartbeat.tick()).await.is_some() {
+                self.hub.service::<StateUsage>().review(&self.hub.quotas.state_bytes);
+            }
+            self.heartbeat.stop();
+        };
+        tokio::join!(self.ports.run(), beating);
         // Clients that are still connected after the timeout are dropped.
         let _ = timeout(DISCONNECT_TIMEOUT, self.hub.clients.wait_until_empty()).await;
         let _ = timeout(WILL_TIMEOUT, self.hub.sessions.wills().wills_are_out()).await;
@@ -124,3 +136,6 @@ impl Gateway {
         self.hub.tunnels.wait().await;
     }
 }
+
+#[cfg(test)]
+mod limits_test;

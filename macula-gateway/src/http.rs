@@ -12,6 +12,7 @@ mod durable;
 mod events;
 #[cfg(feature = "graphql")]
 mod graphql;
+mod log_usage;
 mod logs;
 mod message;
 mod origin;
@@ -35,6 +36,9 @@ use upgraded::Upgrades;
 
 #[cfg(feature = "graphql")]
 pub(crate) use graphql::{DurableWindows, RetainedListings};
+pub(crate) use log_usage::LogUsage;
+#[cfg(test)]
+pub(crate) use socket::COMMANDS;
 
 /// Serves a connection on the `gateway.http` listener until it closes.
 pub(crate) async fn serve(hub: Arc<Hub>, connection: Connection) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Json;
 use bytes::Bytes;
-use macula::state::{Edit, Kind, ObjectId, Shared, View};
+use macula::state::{DEPTH_MAX, Edit, EditError, FIELD_BYTES_MAX, Kind, ObjectId, Shared, StateError, View};
 use macula::{Error, Name, Node, Realm, State};
 use macula_proto::erase::boxed;
 use tokio::task::JoinSet;
@@ -161,6 +161,7 @@ fn check_replicas(replicas: usize) -> Result<(), Failure> {
 /// The target does not exist or is ambiguous.
 pub async fn delete(node: &Node, location: &StateLocation, replicas: usize) -> Result<StateChanged, Failure> {
     check_replicas(replicas)?;
+    location.check()?;
     let target = match location.path.split_last() {
         None => {
             let target = Target::find(node, location, &Kind::ALL).await?;
@@ -191,6 +192,27 @@ pub async fn delete(node: &Node, location: &StateLocation, replicas: usize) -> R
         }
     };
     Ok(StateChanged { kind: target.kind().to_string(), created: false, elements: None, count: None })
+}
+
+impl StateLocation {
+    /// Checks the name and the path against their limits, and returns the name.
+    ///
+    /// # Errors
+    /// No object or field can have this location.
+    pub fn check(&self) -> Result<Name, Failure> {
+        let refused = |error| Failure::from(Error::State(StateError::Edit(error)));
+        if self.path.len() > DEPTH_MAX {
+            return Err(refused(EditError::TooDeep));
+        }
+        if let Some(bytes) = self.path.iter().map(String::len).find(|bytes| *bytes > FIELD_BYTES_MAX) {
+            return Err(refused(EditError::TooLong {
+                what: "the name of a field",
+                bytes,
+                bytes_max: FIELD_BYTES_MAX,
+            }));
+        }
+        Ok(self.name.parse().and_then(Name::for_object).map_err(Error::Name)?)
+    }
 }
 
 /// Parsed by hand because [`Query`](crate::input::Query) does not support the repeated `path` parameter.
@@ -293,7 +315,7 @@ pub fn requested_kind(location: &StateLocation) -> Result<Option<Kind>, Failure>
 /// The name or realm is invalid, or an object cannot be opened.
 pub async fn objects(node: &Node, location: &StateLocation) -> Result<Vec<Shared>, Failure> {
     let state: State = node.state_in(realm(node, location.realm.as_deref())?);
-    let name: Name = location.name.parse().map_err(Error::Name)?;
+    let name = location.check()?;
     let mut opening = JoinSet::new();
     for kind in Kind::ALL {
         opening.spawn(boxed(state.open(ObjectId { name: name.clone(), kind })));

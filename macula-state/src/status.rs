@@ -35,11 +35,15 @@ impl<T: Transport> SharedState<T> {
         Ok(self.status_of(self.realm_state(realm)?))
     }
 
-    /// Returns the approximate memory size of this node's copies of the objects with this name.
+    /// Returns the approximate memory size of this node's copies of the objects and the sealed value with this name.
     pub fn memory_bytes(&self, realm: &Realm, name: &Name) -> usize {
         let Ok(realm_state) = self.realm_state(realm) else { return 0 };
         let replica = realm_state.replica.lock();
-        Kind::ALL.into_iter().map(|kind| replica.table.bytes_of(&ObjectId { name: name.clone(), kind })).sum()
+        Kind::ALL
+            .into_iter()
+            .chain([Kind::Sealed])
+            .map(|kind| replica.table.bytes_of(&ObjectId { name: name.clone(), kind }))
+            .sum()
     }
 
     fn status_of(&self, realm_state: &RealmState) -> StateStatus {

@@ -171,7 +171,7 @@ impl State {
         node.on_node(async move { Ok(layer.object_list(&realm, &prefix, content_max).await?) })
     }
 
-    /// Returns the approximate memory size of this node's copies of the objects with this name, without opening them.
+    /// Returns the approximate memory size of this node's copies of the objects and the retained value with this name.
     pub fn memory_bytes(&self, name: &Name) -> usize {
         self.node.inner.groups.state.memory_bytes(&self.realm, name)
     }

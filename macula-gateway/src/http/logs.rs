@@ -12,7 +12,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use macula::authorization::Right;
 use macula::coordination::{
-    CoordinationError, FencingToken, HistoryPage, HistoryQuery, LogEntry, LogOffset, Refusal,
+    APPEND_BYTES_MAX, CoordinationError, FencingToken, HistoryPage, HistoryQuery, LogEntry, LogOffset,
+    Refusal,
 };
 use macula::pubsub::spelling::Spelling;
 use macula::{Error, Log};
@@ -28,6 +29,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::content::JsonPayload;
+use super::log_usage::LogUsage;
 use super::request::Request;
 
 const PAGE_ENTRIES_MAX: u64 = 1_000;
@@ -98,6 +100,12 @@ pub(super) async fn append(
     entry: Bytes,
 ) -> Result<u64, Failure> {
     let log = open(hub, client, name)?;
+    let _pending = hub.quotas.request(client.user(), entry.len())?;
+    let _admitted = match entry.len() {
+        // The append refuses this without asking the group.
+        bytes if bytes > APPEND_BYTES_MAX => None,
+        _ => Some(hub.service::<LogUsage>().admit(hub, client.user(), name).await?),
+    };
     let appending = match token {
         Some(token) => log.append_all_fenced(token, vec![entry]),
         None => log.append_all(vec![entry]),
@@ -146,6 +154,7 @@ impl ReadOptions {
         if self.csv {
             return Err(Failure::invalid("`csv` cannot be combined with `max`, or used over WebSocket"));
         }
+        let _pending = hub.quotas.request(client.user(), 0)?;
         let page = self.read(&open(hub, client, name)?).await?;
         let page = page.ok_or_else(|| Failure::not_found(format!("there is no log `{name}`")))?;
         let spelling = hub.node.operator().spelling();
@@ -156,6 +165,7 @@ impl ReadOptions {
     /// Streams all pages as CSV. An error after the first one aborts the response.
     async fn export(&self, hub: &Hub, client: Arc<Client>, name: String) -> Result<Response, Failure> {
         let log = open(hub, &client, &name)?;
+        let _pending = hub.quotas.request(client.user(), 0)?;
         let query = self.query()?;
         let spelling = hub.node.operator().spelling();
         let first = log.history(&query, LogOffset(self.from.unwrap_or(0))).await?;

@@ -36,6 +36,7 @@ impl CallOptions {
         procedure: &str,
         payload: Payload,
     ) -> Result<Reply, Failure> {
+        let _pending = hub.quotas.request(client.user(), payload.bytes.len())?;
         hub.node.call_with(self.request(hub, client, procedure, payload)?).await.map_err(of_call)
     }
 

@@ -17,6 +17,9 @@ use super::request;
 /// How long a session is kept after its client disconnects.
 pub(super) const SESSION_EXPIRY: Duration = Duration::from_secs(60);
 
+/// Maximum length of a queue group's name, which each of its subscriptions stores.
+const GROUP_BYTES_MAX: usize = 1_024;
+
 /// The point from which a client wants to resume its session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ResumePoint {
@@ -120,6 +123,11 @@ pub(super) fn subscription(
 ) -> Result<Subscription, Failure> {
     if group.is_some() && retained != SendRetained::Never {
         return Err(macula::Error::Subscribe(macula::pubsub::SubscribeError::RetainedInGroup).into());
+    }
+    if group.as_ref().is_some_and(|group| group.len() > GROUP_BYTES_MAX) {
+        return Err(Failure::invalid(format!(
+            "the name of a group can have at most {GROUP_BYTES_MAX} bytes"
+        )));
     }
     Ok(Subscription {
         pattern: request::pattern(pattern)?,

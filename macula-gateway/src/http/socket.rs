@@ -24,6 +24,9 @@ mod served;
 mod streams;
 mod writer;
 
+#[cfg(test)]
+pub(crate) use command::COMMANDS;
+
 use axum::http::header::ORIGIN;
 use macula::Error;
 use macula::tunnel::{TunnelRefusal, serve_upgraded};

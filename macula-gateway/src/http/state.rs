@@ -4,17 +4,20 @@ use axum::Json;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt as _, StreamExt as _};
-use macula::Node;
 use macula::authorization::Right;
-use macula::state::{Changes, Shared};
+use macula::state::{Changes, ELEMENT_BYTES_MAX, EditError, Shared, StateError, VALUE_BYTES_MAX};
+use macula::{Error, Name, Node};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
+use macula_gateway_core::quota::Charge;
+use macula_gateway_core::state_usage::{OVERHEAD_BYTES, StateUsage};
 use macula_http::answer::{Document, Replicated, json};
 use macula_http::input::{Path, Query};
 use macula_http::state::{self, StateChanged, StateLocation, StateObject, StateUpdate};
 use macula_http::{ErrorCode, Failure, whole_if_any};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
 
 use super::content::Content;
 use super::request::Request;
@@ -65,7 +68,11 @@ impl ChangeOptions {
         path: Vec<String>,
         bytes: Bytes,
     ) -> Result<StateChanged, Failure> {
-        let location = StateLocation { path, ..location(client, name, self.kind)? };
+        let location = StateLocation { path, ..location(name, self.kind) };
+        let name = authorize(client, &location)?;
+        let value_bytes = bytes.len();
+        self.change.check_size(value_bytes)?;
+        let _pending = hub.quotas.request(client.user(), value_bytes)?;
         let update = match (self.change, self.for_ms) {
             (Change::Set, for_ms) => StateUpdate::Write { value: bytes, for_ms },
             (_, Some(_)) => return Err(Failure::invalid("`for_ms` applies only to `change=set`")),
@@ -79,15 +86,55 @@ impl ChangeOptions {
                 StateUpdate::Increment(by)
             }
         };
+        let path_bytes: usize = location.path.iter().map(String::len).sum();
+        let mut growth = (OVERHEAD_BYTES + 2 * location.name.len() + path_bytes + value_bytes) as u64;
+        let usage = hub.service::<StateUsage>();
+        if !usage.refresh(&hub.quotas.state_bytes, client.user(), growth)
+            && !self.change.adds(&hub.node, &location, value_bytes).await?
+        {
+            growth = 0;
+        }
+        let _reservation = usage.reserve(&hub.quotas.state_bytes, client.user(), name, growth)?;
         state::apply(&hub.node, &location, update, 0).await
     }
 }
 
+impl Change {
+    fn check_size(self, bytes: usize) -> Result<(), Failure> {
+        let (what, bytes_max) = match self {
+            Self::Add => ("an element", ELEMENT_BYTES_MAX),
+            Self::Set | Self::Remove | Self::Incr => ("the value", VALUE_BYTES_MAX),
+        };
+        if bytes > bytes_max {
+            return Err(Error::State(StateError::Edit(EditError::TooLong { what, bytes, bytes_max })).into());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the change needs more memory than its target has now.
+    async fn adds(self, node: &Node, location: &StateLocation, value_bytes: usize) -> Result<bool, Failure> {
+        let needed = match self {
+            Self::Add => return Ok(true),
+            Self::Remove => return Ok(false),
+            Self::Set => value_bytes,
+            Self::Incr => 0,
+        };
+        let current = Lookup::read(node, location.clone()).await?;
+        Ok(!matches!(current, Lookup::Found(found) if found.object.bytes >= needed))
+    }
+}
+
 /// An object as it was read.
-#[derive(Clone, PartialEq)]
 pub(super) struct Snapshot {
     pub(super) object: StateObject,
     pub(super) is_complete: bool,
+}
+
+impl Snapshot {
+    fn digest(&self) -> [u8; 32] {
+        let json = serde_json::to_vec(&self.object).expect("all map keys are strings");
+        Sha256::new_with_prefix(json).chain_update([u8::from(self.is_complete)]).finalize().into()
+    }
 }
 
 /// The outcome of reading an object.
@@ -101,7 +148,18 @@ pub(super) enum Lookup {
 }
 
 impl Lookup {
-    pub(super) async fn read(node: &Node, location: StateLocation) -> Result<Self, Failure> {
+    /// Reads an object or field on behalf of `client`.
+    pub(super) async fn read_for(
+        hub: &Hub,
+        client: &Client,
+        location: StateLocation,
+    ) -> Result<Self, Failure> {
+        authorize(client, &location)?;
+        let _pending = hub.quotas.request(client.user(), 0)?;
+        Self::read(&hub.node, location).await
+    }
+
+    async fn read(node: &Node, location: StateLocation) -> Result<Self, Failure> {
         match state::read(node, location).await {
             Ok(read) => Ok(Self::Found(Snapshot { object: read.answer.0, is_complete: read.is_complete })),
             Err(failure) if failure.code() == ErrorCode::NotFound => {
@@ -124,24 +182,29 @@ pub(super) struct StateWatch {
     pub(super) location: StateLocation,
     /// Notifications from the objects of all kinds with this name. Each starts with one.
     changes: SelectAll<BoxStream<'static, ()>>,
-    previous: Option<Snapshot>,
+    /// Digest of the last value. A copy would multiply a large object by the number of its watches.
+    previous: Option<[u8; 32]>,
     is_first: bool,
+    _charges: [Charge; 2],
 }
 
 impl StateWatch {
-    pub(super) async fn open(node: &Node, location: StateLocation) -> Result<Self, Failure> {
+    pub(super) async fn open(hub: &Hub, client: &Client, location: StateLocation) -> Result<Self, Failure> {
+        authorize(client, &location)?;
+        let charges = hub.quotas.watch(client.user())?;
+        let node = &hub.node;
         let notifications = |object: &Shared| {
             let next = |mut changes: Changes<_>| async move { changes.next().await.map(|_| ((), changes)) };
             stream::unfold(object.changes(), next).boxed()
         };
         let changes = state::objects(node, &location).await?.iter().map(notifications).collect();
-        Ok(Self { node: node.clone(), location, changes, previous: None, is_first: true })
+        Ok(Self { node: node.clone(), location, changes, previous: None, is_first: true, _charges: charges })
     }
 
     /// Returns the current value at first, and then waits for another. It is `None` while the object does not exist.
     pub(super) async fn next(&mut self) -> Result<Option<Snapshot>, Failure> {
         loop {
-            self.changes.next().await.ok_or(macula::Error::Closed)?;
+            self.changes.next().await.ok_or(Error::Closed)?;
             // One read covers all notifications that are already there.
             for _ in 0..self.changes.len() {
                 self.changes.next().now_or_never();
@@ -150,22 +213,38 @@ impl StateWatch {
                 Lookup::Found(snapshot) => Some(snapshot),
                 Lookup::Absent | Lookup::Unconfirmed(_) => None,
             };
-            if std::mem::take(&mut self.is_first) || current != self.previous {
-                self.previous.clone_from(&current);
+            let digest = current.as_ref().map(Snapshot::digest);
+            if std::mem::take(&mut self.is_first) || digest != self.previous {
+                self.previous = digest;
                 return Ok(current);
             }
         }
     }
 }
 
-/// Checks that the client may access the object, and returns its address.
-pub(super) fn location(
+/// Returns the location of a whole object.
+pub(super) fn location(name: String, kind: Option<String>) -> StateLocation {
+    StateLocation { name, kind, ..StateLocation::default() }
+}
+
+/// Checks that the location is valid and that the client may access it. Returns the object's name.
+fn authorize(client: &Client, location: &StateLocation) -> Result<Name, Failure> {
+    let name = location.check()?;
+    client.may(Right::State, name.as_str())?;
+    Ok(name)
+}
+
+/// Deletes an object or field on behalf of `client`.
+pub(super) async fn delete_for(
+    hub: &Hub,
     client: &Client,
-    name: String,
-    kind: Option<String>,
-) -> Result<StateLocation, Failure> {
-    client.may(Right::State, &name)?;
-    Ok(StateLocation { name, kind, ..StateLocation::default() })
+    location: &StateLocation,
+) -> Result<StateChanged, Failure> {
+    let name = authorize(client, location)?;
+    let _pending = hub.quotas.request(client.user(), 0)?;
+    let _reservation =
+        hub.service::<StateUsage>().reserve(&hub.quotas.state_bytes, client.user(), name, 0)?;
+    state::delete(&hub.node, location, 0).await
 }
 
 pub(super) async fn read(
@@ -173,7 +252,10 @@ pub(super) async fn read(
     Path(name): Path<String>,
     Query(which): Query<WhichKind>,
 ) -> Result<Replicated<Json<StateObject>>, Failure> {
-    let location = location(request.client()?, name, which.kind)?;
+    let client = request.client()?;
+    let location = location(name, which.kind);
+    authorize(client, &location)?;
+    let _pending = request.hub.quotas.request(client.user(), 0)?;
     state::read(&request.hub.node, location).await
 }
 
@@ -194,6 +276,5 @@ pub(super) async fn delete(
     Path(name): Path<String>,
     Query(which): Query<WhichKind>,
 ) -> Document<StateChanged> {
-    let location = location(request.client()?, name, which.kind)?;
-    json(state::delete(&request.hub.node, &location, 0).await?)
+    json(delete_for(&request.hub, request.client()?, &location(name, which.kind)).await?)
 }

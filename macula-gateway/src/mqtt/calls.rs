@@ -67,6 +67,9 @@ impl Calls {
         if self.outgoing.len() >= CALLS_MAX {
             return Reason::QuotaExceeded;
         }
+        let Ok(charge) = hub.quotas.request(client.user(), request.bytes.len()) else {
+            return Reason::QuotaExceeded;
+        };
         let response_topic = request.headers.get(RESPONSE_TOPIC).and_then(|topic| str::from_utf8(topic).ok());
         let Ok(response_topic) = response_topic.map(topics::name).transpose() else {
             return Reason::TopicInvalid;
@@ -86,6 +89,7 @@ impl Calls {
         let node = hub.node.clone();
         self.outgoing.spawn(boxed(async move {
             let result = node.call_with(call).await;
+            drop(charge);
             response_topic.map(|topic| (topic, answer(result, correlation)))
         }));
         Reason::Success
@@ -96,11 +100,13 @@ impl Calls {
         if self.offers.len() >= PROCEDURES_MAX && !self.offers.contains_key(&procedure) {
             return Err(Reason::QuotaExceeded);
         }
-        let offered = hub.offers.serve(&hub.node, client, procedure.clone(), self.sender.clone()).await;
+        let offered =
+            hub.offers.serve(&hub.node, &hub.quotas, client, procedure.clone(), self.sender.clone()).await;
         let offer = offered.map_err(|error| {
             tracing::info!(%procedure, %error, "refused a client's request to serve a procedure");
             match error {
                 OfferError::Forbidden(_) => Reason::NotAuthorized,
+                OfferError::Quota(_) => Reason::QuotaExceeded,
                 OfferError::Mesh(_) => Reason::Unspecified,
             }
         })?;

@@ -115,7 +115,7 @@ const FACADE: [&str; 32] = [
 ];
 
 /// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
-const GATEWAY_CORE: [&str; 32] = [
+const GATEWAY_CORE: [&str; 33] = [
     "sys",
     "clock",
     "bugs",
@@ -124,6 +124,7 @@ const GATEWAY_CORE: [&str; 32] = [
     "namespace",
     "fuzzing",
     "quota",
+    "state_usage",
     "error GatewayError",
     "metrics",
     "users UsersError UsersFile",

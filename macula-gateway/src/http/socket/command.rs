@@ -2,15 +2,56 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use macula::pubsub::Payload;
 use macula_http::state::StateLocation;
 use macula_http::{Failure, JsonObject, Whole};
-use serde::Deserialize;
 use serde::de::value::MapDeserializer;
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::http::content::PayloadFields;
+
+/// All commands. Each has an entry in the test of the quotas.
+pub(crate) const COMMANDS: &[&str] = &[
+    "publish",
+    "taken",
+    "call",
+    "answer",
+    "acknowledge",
+    "ping",
+    "hello",
+    "subscribe",
+    "unsubscribe",
+    "delete",
+    "serve",
+    "unserve",
+    "progress",
+    "cancel",
+    "get_state",
+    "change_state",
+    "delete_state",
+    "append",
+    "read_log",
+    "lock",
+    "campaign",
+    "renew",
+    "release",
+    "watch_state",
+    "observe",
+    "tail_log",
+    "call_stream",
+    "subscribe_filtered",
+    "next",
+];
+
+/// Number of fields beyond which the rest is skipped. No command has that many, so it is refused for an unknown one.
+const FIELDS_MAX: usize = 32;
+
+/// Maximum size of a field other than a payload or an error. It fits the largest headers with each byte escaped.
+const FIELD_BYTES_MAX: usize = 128 * 1024;
 
 /// A command whose fields are kept as raw JSON, so that payloads are forwarded byte for byte.
 #[derive(Debug)]
@@ -30,15 +71,7 @@ type Fields<'a> = BTreeMap<String, &'a RawValue>;
 impl<'a> Command<'a> {
     pub(super) fn read(text: &'a str) -> Result<Self, Failure> {
         let wrong = |error: serde_json::Error| Failure::invalid(format!("expected a JSON object: {error}"));
-        let JsonObject(members) = serde_json::from_str(text).map_err(wrong)?;
-        let mut fields = Fields::new();
-        let mut repeated = None;
-        for (key, value) in members {
-            match fields.entry(key) {
-                Entry::Occupied(first) => repeated = Some(first.key().clone()),
-                Entry::Vacant(entry) => _ = entry.insert(value),
-            }
-        }
+        let Members { mut fields, repeated } = serde_json::from_str(text).map_err(wrong)?;
         let id = fields.remove("id").map(|id| {
             let id = serde_json::from_str(id.get()).ok().and_then(|Whole(id)| u32::try_from(id).ok());
             let id = id.filter(|id| *id > 0);
@@ -48,6 +81,17 @@ impl<'a> Command<'a> {
         let what =
             what.ok_or_else(|| Failure::invalid("`do` must name a command, as in {\"do\":\"publish\"}"))?;
         Ok(Self { id: id.transpose()?, what, fields, repeated })
+    }
+
+    /// Refuses oversized fields before they are parsed.
+    pub(super) fn check_sizes(&self) -> Result<(), Failure> {
+        for (name, value) in &self.fields {
+            let bytes = name.len() + value.get().len();
+            if bytes > FIELD_BYTES_MAX && !matches!(name.as_str(), "payload" | "error") {
+                return Err(Failure::invalid(format!("`{name:.32}` is too long: {bytes} bytes")));
+            }
+        }
+        Ok(())
     }
 
     /// Removes and parses a required field.
@@ -128,6 +172,40 @@ impl<'a> Command<'a> {
             Some(key) => Err(repeated_key(&key)),
             None => read(self.fields),
         }
+    }
+}
+
+/// The members of a command's JSON object.
+#[derive(Default)]
+struct Members<'a> {
+    fields: Fields<'a>,
+    repeated: Option<String>,
+}
+
+impl<'de> Deserialize<'de> for Members<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Members<'de> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some((key, value)) = map.next_entry::<String, &RawValue>()? {
+            if self.fields.len() >= FIELDS_MAX && key != "id" && key != "do" {
+                continue;
+            }
+            match self.fields.entry(key) {
+                Entry::Occupied(first) => self.repeated = Some(first.key().clone()),
+                Entry::Vacant(entry) => _ = entry.insert(value),
+            }
+        }
+        Ok(self)
     }
 }
 

@@ -3,6 +3,7 @@
 //! The gateway passes each renewal on to the group, and never renews or releases a lease for its holder. A lease thus
 //! outlasts the client's reckoning of it, whatever happens to the client, the connection or the gateway.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Error;
@@ -10,13 +11,21 @@ use macula::authorization::Right;
 use macula::coordination::{DelegatedLease, LeaseTarget, LockMode};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
-use macula_http::{Failure, whole_if_any};
+use macula_gateway_core::quota::Charge;
+use macula_http::{ErrorCode, Failure, whole_if_any};
+use macula_proto::erase::boxed;
+use parking_lot::Mutex;
 use serde::Deserialize;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
 
 use super::command::Command;
 use crate::http::request::while_allowed;
 
 const TTL_DEFAULT_MS: u64 = 10_000;
+
+/// Time beyond `wait_ms` that is allowed for the round trips to the group.
+const GROUP_GRACE: Duration = Duration::from_secs(2);
 
 /// A `lock` or `campaign` command.
 pub(super) struct LeaseRequest {
@@ -37,11 +46,13 @@ struct Timing {
 }
 
 /// A granted lease, with the right that its holder needs.
-#[derive(Clone)]
 pub(super) struct ClientLease {
     right: Right,
     name: String,
     pub(super) lease: DelegatedLease,
+    ttl: Duration,
+    /// `None` once the lease has been released.
+    charge: Mutex<Option<Charge>>,
 }
 
 impl LeaseRequest {
@@ -63,12 +74,20 @@ impl LeaseRequest {
         Ok(Self { right, name, target, ttl: Duration::from_millis(ttl_ms), wait })
     }
 
-    pub(super) async fn acquire(self, hub: &Hub, client: &Client) -> Result<ClientLease, Failure> {
+    pub(super) async fn acquire(self, hub: &Hub, client: &Client) -> Result<Arc<ClientLease>, Failure> {
         let Self { right, name, target, ttl, wait } = self;
         client.may(right, &name)?;
-        let acquiring = async { Ok(hub.node.operator().lease(target, ttl, wait).await?) };
+        let charge = hub.quotas.leases.user(client.user()).try_charge(1)?;
+        let unanswered = |_| {
+            Failure::new(ErrorCode::Timeout, format!("the group did not grant `{name}` within {wait:?}"))
+                .hint(Some("`macula_ctl raft status` shows whether the gateway reaches its group"))
+        };
+        let acquiring = async {
+            let lease = hub.node.operator().lease(target, ttl, wait);
+            Ok(timeout(wait.saturating_add(GROUP_GRACE), lease).await.map_err(unanswered)??)
+        };
         let lease = while_allowed(hub, client, right, &name, acquiring).await?;
-        Ok(ClientLease { right, name, lease })
+        Ok(Arc::new(ClientLease { right, name, lease, ttl, charge: Mutex::new(Some(charge)) }))
     }
 }
 
@@ -76,5 +95,26 @@ impl ClientLease {
     pub(super) async fn renew(&self, client: &Client) -> Result<Duration, Failure> {
         client.may(self.right, &self.name)?;
         Ok(self.lease.renew().await?)
+    }
+
+    pub(super) async fn release(&self) -> Result<(), Failure> {
+        self.lease.clone().release().await?;
+        *self.charge.lock() = None;
+        Ok(())
+    }
+}
+
+impl Drop for ClientLease {
+    fn drop(&mut self) {
+        // An abandoned lease occupies its place in the group until it expires.
+        if let Some(charge) = self.charge.get_mut().take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let ttl = self.ttl;
+            runtime.spawn(boxed(async move {
+                sleep(ttl).await;
+                drop(charge);
+            }));
+        }
     }
 }

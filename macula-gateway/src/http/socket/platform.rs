@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::authorization::Right;
 use macula::coordination::FencingToken;
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
 use macula_http::answer::millis;
-use macula_http::state::{self, StateLocation};
+use macula_http::state::StateLocation;
 use macula_http::{ErrorCode, Failure, Whole};
 use serde::Serialize;
 use serde_json::json;
@@ -18,7 +17,7 @@ use super::handles::Handles;
 use super::leases::{ClientLease, LeaseRequest};
 use super::streams::{ClientStream, Json, StreamRequest, to_json};
 use crate::http::logs::{self, ReadOptions};
-use crate::http::state::{ChangeOptions, Lookup};
+use crate::http::state::{ChangeOptions, Lookup, delete_for};
 
 /// A parsed command.
 pub(super) enum PlatformRequest {
@@ -39,7 +38,7 @@ pub(super) enum PlatformRequest {
 pub(super) struct Platform {
     hub: Arc<Hub>,
     client: Arc<Client>,
-    leases: Handles<ClientLease>,
+    leases: Handles<Arc<ClientLease>>,
     streams: Handles<Arc<ClientStream>>,
 }
 
@@ -99,25 +98,19 @@ impl Platform {
     pub(super) async fn execute(self, id: u32, request: PlatformRequest) -> Result<Json, Failure> {
         let Self { hub, client, leases, streams } = &self;
         let response = match request {
-            PlatformRequest::GetState(location) => {
-                client.may(Right::State, &location.name)?;
-                match Lookup::read(&hub.node, location).await? {
-                    Lookup::Found(snapshot) => {
-                        json!({ "object": snapshot.object, "complete": snapshot.is_complete })
-                    }
-                    lookup => json!({ "object": null, "complete": matches!(lookup, Lookup::Absent) }),
+            PlatformRequest::GetState(location) => match Lookup::read_for(hub, client, location).await? {
+                Lookup::Found(snapshot) => {
+                    json!({ "object": snapshot.object, "complete": snapshot.is_complete })
                 }
-            }
+                lookup => json!({ "object": null, "complete": matches!(lookup, Lookup::Absent) }),
+            },
             PlatformRequest::ChangeState { name, path, value, options } => {
                 json!(options.apply(hub, client, name, path, value).await?)
             }
-            PlatformRequest::DeleteState(location) => {
-                client.may(Right::State, &location.name)?;
-                match state::delete(&hub.node, &location, 0).await {
-                    Err(failure) if failure.code() != ErrorCode::NotFound => return Err(failure),
-                    deleted => json!({ "was_there": deleted.is_ok() }),
-                }
-            }
+            PlatformRequest::DeleteState(location) => match delete_for(hub, client, &location).await {
+                Err(failure) if failure.code() != ErrorCode::NotFound => return Err(failure),
+                deleted => json!({ "was_there": deleted.is_ok() }),
+            },
             PlatformRequest::Append { name, token, entry } => {
                 json!({ "offset": logs::append(hub, client, &name, token, entry).await? })
             }
@@ -133,7 +126,7 @@ impl Platform {
             }
             PlatformRequest::Release(lease) => {
                 if let Some(granted) = leases.remove(lease) {
-                    granted.lease.release().await?;
+                    granted.release().await?;
                 }
                 json!({})
             }

@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::command::Command;
+use super::command::{COMMANDS, Command};
 use super::durable::Consumers;
 use super::platform::{Platform, PlatformRequest};
 use super::served::{ServedProcedures, reply};
@@ -145,6 +145,10 @@ impl Requests {
     }
 
     async fn begin(&mut self, mut command: Command<'_>) -> Result<(), Failure> {
+        if !COMMANDS.contains(&command.what.as_str()) {
+            return Err(unknown(&command.what));
+        }
+        command.check_sizes()?;
         match &*command.what {
             "publish" => self.publish(command).await,
             "subscribe" if command.has("durable") => {
@@ -222,10 +226,7 @@ impl Requests {
     async fn begin_platform(&mut self, command: Command<'_>) -> Result<(), Failure> {
         let id = command.required_id();
         let what = command.what.clone();
-        let unknown = || {
-            Failure::invalid(format!("unknown command `{}`", what.escape_debug())).hint(Some(COMMANDS_HINT))
-        };
-        let request = PlatformRequest::read(command)?.ok_or_else(unknown)?;
+        let request = PlatformRequest::read(command)?.ok_or_else(|| unknown(&what))?;
         let id = id?;
         self.start_cancellable(id, boxed(self.platform.clone().execute(id, request))).await
     }
@@ -381,4 +382,9 @@ impl Drop for Requests {
         // Clients often disconnect right after their last publish, which must still complete.
         self.publishing.detach_all();
     }
+}
+
+fn unknown(command: &str) -> Failure {
+    let start = format!("{command:.32}");
+    Failure::invalid(format!("unknown command `{}`", start.escape_debug())).hint(Some(COMMANDS_HINT))
 }

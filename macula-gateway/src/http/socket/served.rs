@@ -77,7 +77,8 @@ impl ServedProcedures {
     ) -> Result<(), Failure> {
         // Prepare for calls first, since they can arrive before registration returns.
         self.expect_calls(id, &procedure)?;
-        let outcome = hub.offers.serve(&hub.node, &client, procedure.clone(), self.calls.clone()).await;
+        let outcome =
+            hub.offers.serve(&hub.node, &hub.quotas, &client, procedure.clone(), self.calls.clone()).await;
         let mut offers = self.offers.lock();
         match outcome {
             Ok(offer) => {

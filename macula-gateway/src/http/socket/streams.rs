@@ -12,8 +12,9 @@ use macula::pubsub::{Filter, Payload};
 use macula::{Election, Error};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
+use macula_gateway_core::quota::Charge;
 use macula_http::state::StateLocation;
-use macula_http::{Failure, Whole};
+use macula_http::{Failure, Whole, messaging};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::Mutex;
@@ -54,6 +55,8 @@ pub(super) struct ClientStream {
     name: String,
     items: Mutex<Peekable<Items>>,
     closed: CancellationToken,
+    /// Empty if the source of the items holds its own.
+    _charges: Vec<Charge>,
 }
 
 #[derive(Serialize)]
@@ -109,15 +112,23 @@ impl StreamRequest {
 
     pub(super) async fn open(self, hub: &Hub, client: &Arc<Client>) -> Result<Arc<ClientStream>, Failure> {
         let (right, name) = match &self {
-            Self::State(location) => (Right::State, location.name.clone()),
+            Self::State(location) => (Right::State, location.check()?.to_string()),
             Self::Election(name) => (Right::Elect, name.clone()),
             Self::Log { name, .. } => (Right::Log, name.clone()),
             Self::Call { procedure, .. } => (Right::Call, procedure.clone()),
             Self::Messages { pattern: text, .. } => (Right::Subscribe, pattern(text)?.to_string()),
         };
+        if right != Right::Subscribe {
+            messaging::name(&name)?;
+        }
         client.may(right, &name)?;
+        let charges = match &self {
+            Self::Election(_) | Self::Log { .. } => hub.quotas.watch(client.user())?.into(),
+            Self::Call { payload, .. } => vec![hub.quotas.request(client.user(), payload.bytes.len())?],
+            Self::State(_) | Self::Messages { .. } => Vec::new(),
+        };
         let items = match self {
-            Self::State(location) => values(StateWatch::open(&hub.node, location).await?),
+            Self::State(location) => values(StateWatch::open(hub, client, location).await?),
             Self::Election(name) => leaders(hub.node.election(&name)?).await?,
             Self::Log { name, from } => entries(hub, &logs::open(hub, client, &name)?, from),
             Self::Call { procedure, payload, options } => {
@@ -133,6 +144,7 @@ impl StreamRequest {
             name,
             items: Mutex::new(items.peekable()),
             closed: CancellationToken::new(),
+            _charges: charges,
         }))
     }
 }

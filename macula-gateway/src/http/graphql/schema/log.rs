@@ -31,6 +31,7 @@ pub(super) async fn read(
     name: &str,
     options: &ReadOptions,
 ) -> Result<Option<LogPage>, Failure> {
+    let _pending = caller.hub.quotas.request(caller.client.user(), 0)?;
     let page = options.read(&logs::open(&caller.hub, &caller.client, name)?).await?;
     let spelling = caller.hub.node.operator().spelling();
     Ok(page.map(|page| LogPage {

@@ -3,7 +3,7 @@
 use juniper::{GraphQLObject, graphql_object};
 use macula::authorization::Right;
 use macula::pubsub::Payload;
-use macula_http::{ErrorCode, Failure, state};
+use macula_http::{ErrorCode, Failure};
 
 use super::content::{Content, ContentInput};
 use super::state::{StateChange, StateChangeResult, StateKind};
@@ -11,7 +11,7 @@ use super::{RootResult, unsigned};
 use crate::http::graphql::context::{Caller, Context};
 use crate::http::graphql::scalars::{Long, Scalar, int};
 use crate::http::procedures::CallOptions;
-use crate::http::state::{ChangeOptions, location};
+use crate::http::state::{ChangeOptions, delete_for, location};
 use crate::http::topics::PublishOptions;
 use crate::http::{DurableWindows, logs};
 
@@ -114,8 +114,8 @@ impl Mutation {
         #[graphql(description = "Required only if several objects share the name.")] kind: Option<StateKind>,
     ) -> RootResult<bool> {
         let caller @ Caller { hub, client, .. } = &*context.caller;
-        let location = location(client, name, kind.map(StateKind::parameter))?;
-        match state::delete(&hub.node, &location, 0).await {
+        let location = location(name, kind.map(StateKind::parameter));
+        match delete_for(hub, client, &location).await {
             Ok(_) => Ok(Some(true)),
             Err(failure) if failure.code() == ErrorCode::NotFound => Ok(Some(false)),
             Err(failure) => Err(caller.error(failure)),

@@ -34,6 +34,8 @@ impl Query {
         let caller = &*context.caller;
         let first = page_size(first)?;
         let read = async {
+            let _pending =
+                caller.hub.quotas.request(caller.client.user(), 0).map_err(|full| caller.error(full))?;
             let page = RetainedPage::read(caller, &pattern, first, after.as_deref()).await;
             page.map(Some).map_err(|failure| caller.error(failure))
         };
@@ -48,8 +50,8 @@ impl Query {
     ) -> RootResult<Arc<State>> {
         let caller = &*context.caller;
         let read = async {
-            let location = location(&caller.client, name.clone(), kind.map(StateKind::parameter))?;
-            match Lookup::read(&caller.hub.node, location).await {
+            let location = location(name.clone(), kind.map(StateKind::parameter));
+            match Lookup::read_for(&caller.hub, &caller.client, location).await {
                 Ok(Lookup::Found(snapshot)) => Ok(State::of(snapshot)),
                 Ok(Lookup::Absent) => Ok(None),
                 Ok(Lookup::Unconfirmed(failure)) | Err(failure) => Err(caller.error(failure)),

@@ -186,8 +186,8 @@ struct StateChanges(StateWatch);
 impl StateChanges {
     fn events(caller: &Caller, name: String, kind: Option<StateKind>) -> Opening<'_, Option<State>> {
         Box::pin(async move {
-            let location = location(&caller.client, name, kind.map(StateKind::parameter))?;
-            events(caller, StateWatch::open(&caller.hub.node, location).await.map(Self))
+            let location = location(name, kind.map(StateKind::parameter));
+            events(caller, StateWatch::open(&caller.hub, &caller.client, location).await.map(Self))
         })
     }
 }
