@@ -5,7 +5,11 @@ export type Options = {
     /**
      * WebSocket implementation; before Node.js 22, pass the one from the `ws` package
      */
-    WebSocket?: typeof globalThis.WebSocket;
+    WebSocket?: new (address: URL) => {
+        readyState: number;
+        send(text: string): void;
+        close(): void;
+    };
     /**
      * called when listeners may have missed messages; logs a warning by default
      */
@@ -125,7 +129,7 @@ export type Command = {
     [field: string]: unknown;
 };
 export type Channel = {
-    request: (command: Command, answerMs?: number, signal?: AbortSignal) => Promise<any>;
+    request: (command: Command, answerMs?: number, signal?: AbortSignal, deadline?: number) => Promise<any>;
     newId: () => number;
     /**
      * cancels a request, or closes the stream that it has opened
@@ -164,7 +168,7 @@ export type Interest = {
  * @typedef {object} Options
  * @property {string} [user]
  * @property {string} [password]
- * @property {typeof globalThis.WebSocket} [WebSocket] WebSocket implementation; before Node.js 22, pass the one from the `ws` package
+ * @property {new (address: URL) => {readyState: number, send(text: string): void, close(): void}} [WebSocket] WebSocket implementation; before Node.js 22, pass the one from the `ws` package
  * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; logs a warning by default
  */
 /**
@@ -222,7 +226,7 @@ export type Interest = {
 /** @typedef {{id?: number, do: string, [field: string]: unknown}} Command */
 /**
  * @typedef {object} Channel the part of a connection that shared state, logs, leases and streams use
- * @property {(command: Command, answerMs?: number, signal?: AbortSignal) => Promise<any>} request
+ * @property {(command: Command, answerMs?: number, signal?: AbortSignal, deadline?: number) => Promise<any>} request
  * @property {() => number} newId
  * @property {(id: number) => void} cancel cancels a request, or closes the stream that it has opened
  * @property {() => AbortSignal} disconnection returns a signal that is aborted when the current connection ends

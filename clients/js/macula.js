@@ -30,6 +30,12 @@ const UPLOAD_BYTES_PER_TICK = 5_000;
 const RESPONSE_TIMEOUT_MS = 30_000;
 const CALL_GRACE_MS = 5_000;
 
+/** Time after the caller's timeout in which the gateway can still report the outcome. */
+const DEADLINE_GRACE_MS = 2_500;
+
+/** Longest delay of `setTimeout`, which fires at once beyond it. */
+const TIMER_MAX_MS = 2 ** 31 - 1;
+
 /** Maximum message size, unless the gateway announces another. It closes the connection if this is exceeded. */
 const MESSAGE_BYTES_MAX = 8 * 1024 * 1024;
 
@@ -69,7 +75,7 @@ const REPLACED = 4001;
  * @typedef {object} Options
  * @property {string} [user]
  * @property {string} [password]
- * @property {typeof globalThis.WebSocket} [WebSocket] WebSocket implementation; before Node.js 22, pass the one from the `ws` package
+ * @property {new (address: URL) => {readyState: number, send(text: string): void, close(): void}} [WebSocket] WebSocket implementation; before Node.js 22, pass the one from the `ws` package
  * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; logs a warning by default
  */
 /**
@@ -127,7 +133,7 @@ const REPLACED = 4001;
 /** @typedef {{id?: number, do: string, [field: string]: unknown}} Command */
 /**
  * @typedef {object} Channel the part of a connection that shared state, logs, leases and streams use
- * @property {(command: Command, answerMs?: number, signal?: AbortSignal) => Promise<any>} request
+ * @property {(command: Command, answerMs?: number, signal?: AbortSignal, deadline?: number) => Promise<any>} request
  * @property {() => number} newId
  * @property {(id: number) => void} cancel cancels a request, or closes the stream that it has opened
  * @property {() => AbortSignal} disconnection returns a signal that is aborted when the current connection ends
@@ -234,7 +240,7 @@ export class Mesh extends EventTarget {
   #disconnection = new AbortController();
   /** @type {Channel} */
   #channel = {
-    request: (command, answerMs, signal) => this.#requestOnceOpen(command, answerMs, signal),
+    request: (command, answerMs, signal, deadline) => this.#requestOnceOpen(command, answerMs, signal, deadline),
     newId: () => this.#newId(),
     cancel: (id) => this.#cancel(id),
     disconnection: () => this.#disconnection.signal,
@@ -356,7 +362,7 @@ export class Mesh extends EventTarget {
   async call(procedure, content, { timeoutMs, idempotent, node, signal } = {}) {
     checkDuration('timeoutMs', timeoutMs);
     const command = { do: 'call', procedure, ...encode(content), timeout_ms: timeoutMs, idempotent, node };
-    return decode(await this.#requestOnceOpen(command, (timeoutMs ?? this.#callTimeoutMs) + CALL_GRACE_MS, signal));
+    return decode(await this.#requestOnceOpen(command, (timeoutMs ?? this.#callTimeoutMs) + CALL_GRACE_MS, signal, deadlineAfter(timeoutMs)));
   }
 
   /**
@@ -539,7 +545,7 @@ export class Mesh extends EventTarget {
     /** @type {WebSocket} */
     let socket;
     try {
-      socket = new (this.#options.WebSocket ?? globalThis.WebSocket)(this.#address);
+      socket = /** @type {WebSocket} */ (new (this.#options.WebSocket ?? globalThis.WebSocket)(this.#address));
     } catch (error) {
       this.#cause = describe(error);
       return this.#lost(0, '');
@@ -565,6 +571,7 @@ export class Mesh extends EventTarget {
         watchdog.received(part.length);
         const text = beginning + part;
         beginning = typeof data === 'string' ? '' : text;
+        watchdog.isDownloading = beginning !== '';
         if (text.length > RECEIVED_BYTES_MAX) throw new Error('received an oversized message');
         if (typeof data === 'string') this.#receive(JSON.parse(text));
       } catch (error) {
@@ -852,9 +859,10 @@ export class Mesh extends EventTarget {
    * @param {Command} command
    * @param {number} [answerMs]
    * @param {AbortSignal} [signal] cancels the request
+   * @param {number} [deadline] end of the caller's timeout
    */
-  async #requestOnceOpen(command, answerMs, signal) {
-    await this.#waitUntilOpen(signal);
+  async #requestOnceOpen(command, answerMs, signal, deadline = Infinity) {
+    await this.#waitUntilOpen(signal, deadline);
     signal?.throwIfAborted();
     const id = command.id ?? this.#newId();
     const cancel = () => {
@@ -862,11 +870,34 @@ export class Mesh extends EventTarget {
       this.#settle(id)?.reject(signal?.reason);
     };
     signal?.addEventListener('abort', cancel);
+    const stopTimer = this.#expire(id, deadline);
     try {
       return await this.#request({ ...command, id }, answerMs);
     } finally {
       signal?.removeEventListener('abort', cancel);
+      stopTimer();
     }
+  }
+
+  /**
+   * Fails a request after its deadline, unless a large message is in transit. Returns a function that prevents this.
+   * @param {number} id
+   * @param {number} deadline
+   */
+  #expire(id, deadline) {
+    const leftMs = Math.max(deadline - performance.now(), 0);
+    if (leftMs > TIMER_MAX_MS) return () => {};
+    // A separate wait lets the response be read even if the event loop was blocked beyond the deadline.
+    const linger = () => {
+      timer = setTimeout(check, DEADLINE_GRACE_MS);
+    };
+    const check = () => {
+      if (this.#watchdog?.isTransferring(this.#requests.get(id)?.sentBytes ?? 0)) return linger();
+      this.#cancel(id);
+      this.#settle(id)?.reject(new MaculaError({ code: 'timeout', message: 'the gateway did not respond within the timeout', may_have_run: true }));
+    };
+    let timer = setTimeout(linger, leftMs);
+    return () => clearTimeout(timer);
   }
 
   /**
@@ -897,8 +928,8 @@ export class Mesh extends EventTarget {
   }
 
   /** Waits until the client has reconnected, and throws if it does not. @param {AbortSignal} [signal] */
-  async #waitUntilOpen(signal) {
-    const until = performance.now() + RECONNECT_WAIT_MS;
+  async #waitUntilOpen(signal, deadline = Infinity) {
+    const until = Math.min(performance.now() + RECONNECT_WAIT_MS, deadline + DEADLINE_GRACE_MS);
     // A closing socket changes `readyState` before its `close` event fires.
     const isReconnecting = () => this.state === 'connecting' || (this.state === 'open' && this.#socket?.readyState !== 1);
     while (isReconnecting() && performance.now() < until) {
@@ -1200,8 +1231,9 @@ class RenewedLease {
     return !this.signal.aborted;
   }
 
-  async start() {
-    this.#extend(await this.#renew());
+  /** @param {number} deadline */
+  async start(deadline) {
+    this.#extend(await this.#renew(deadline));
     if (!this.isHeld) throw new MaculaError({ code: 'timeout', message: 'the lease expired before it arrived' });
     this.#disconnection.addEventListener('abort', this.#end);
     this.#renewUntilLost();
@@ -1215,10 +1247,10 @@ class RenewedLease {
   }
 
   /** Returns the new countdown. It starts before the request, and so ends before the group's. */
-  async #renew() {
+  async #renew(deadline = Infinity) {
     // The monotonic clock may stop while the machine sleeps, and the wall clock may be set back.
     const [monotonic, wall] = [performance.now(), Date.now()];
-    const { valid_ms: validMs } = await this.#channel.request({ do: 'renew', lease: this.#id }, undefined, this.signal);
+    const { valid_ms: validMs } = await this.#channel.request({ do: 'renew', lease: this.#id }, undefined, this.signal, deadline);
     return () => validMs - Math.max(performance.now() - monotonic, Date.now() - wall);
   }
 
@@ -1280,12 +1312,13 @@ async function hold(channel, command, work, { ttlMs, timeoutMs, signal }) {
  * @param {AbortSignal} [signal]
  */
 async function acquire(channel, command, signal) {
+  const deadline = deadlineAfter(command.wait_ms);
   for (;;) {
     const id = channel.newId();
     try {
-      const { token } = await channel.request({ ...command, id }, Infinity, signal);
+      const { token } = await channel.request({ ...command, id }, Infinity, signal, deadline);
       const lease = new RenewedLease(channel, id, command.name, token);
-      await lease.start();
+      await lease.start(deadline);
       return lease;
     } catch (error) {
       channel.cancel(id);
@@ -1305,13 +1338,14 @@ async function acquire(channel, command, signal) {
  * @returns {AsyncGenerator<any, void>}
  */
 async function* stream(channel, command, signal, onOpen) {
+  const deadline = deadlineAfter(command.timeout_ms);
   const id = channel.newId();
   try {
-    await channel.request({ ...command, id }, Infinity, signal);
+    await channel.request({ ...command, id }, Infinity, signal, deadline);
     const disconnection = channel.disconnection();
     onOpen?.();
     for (;;) {
-      const { items } = await channel.request({ do: 'next', stream: id }, Infinity, signal).catch((error) => {
+      const { items } = await channel.request({ do: 'next', stream: id }, Infinity, signal, deadline).catch((error) => {
         throw disconnection.aborted && error?.code === 'not_found' ? unreachable('the connection was lost', true) : error;
       });
       if (!items.length) return;
@@ -1342,6 +1376,11 @@ async function* follow(channel, command, signal, onOpen) {
     if (channel.isClosed()) return;
     await sleep(RETRY_DELAY_MS, signal);
   }
+}
+
+/** Returns the monotonic time at which a timeout ends. @param {unknown} timeoutMs */
+function deadlineAfter(timeoutMs) {
+  return typeof timeoutMs === 'number' ? performance.now() + timeoutMs : Infinity;
 }
 
 /**
@@ -1429,6 +1468,8 @@ class DurableConsumer {
 class Watchdog {
   /** Total bytes sent on this connection. */
   sentBytes = 0;
+  /** Whether a part of a large message has arrived. */
+  isDownloading = false;
   /** Number of sent bytes that the gateway should have received by now. */
   #arrivedBytes = 0;
   /**
@@ -1473,6 +1514,14 @@ class Watchdog {
   answered(sentBytes) {
     this.#arrivedBytes = Math.max(this.#arrivedBytes, sentBytes);
     this.#progress();
+  }
+
+  /**
+   * Returns whether a large message may be delaying the response to a request.
+   * @param {number} sentBytes value of `sentBytes` after the request was sent
+   */
+  isTransferring(sentBytes) {
+    return this.isDownloading || sentBytes - this.#arrivedBytes >= PROGRESS_BYTES;
   }
 
   stop() {

@@ -106,6 +106,20 @@ for (const [what, answers, code] of [['nothing', { hello }, 'unreachable'], ['on
   });
 }
 
+for (const [what, answers, code] of [['silent', { hello, lock: () => ({ token: '1.1' }), call_stream: done }, 'timeout'], ['away', { hello }, 'unreachable']]) {
+  test(`timeouts hold if the gateway is ${what}`, { timeout: 8_000 }, async (context) => {
+    const [gateway, connecting] = scripted(context, answers);
+    const mesh = await connecting;
+    if (what === 'away') {
+      gateway.answers = {};
+      gateway.socket.onclose({ code: 1006, reason: '' });
+    }
+    const options = { timeoutMs: 10 };
+    const requests = [mesh.call('a', 1, options), mesh.callStream('a', 1, options).next(), mesh.lock('a', assert.fail, options), mesh.election('a').campaign(1, assert.fail, options)];
+    await Promise.all(requests.map((request) => assert.rejects(request, { code })));
+  });
+}
+
 test('invalid arguments and calls after close are rejected immediately', async (context) => {
   const [, connecting] = scripted(context, { hello, subscribe: done });
   const mesh = await connecting;

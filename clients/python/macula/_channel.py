@@ -1,6 +1,8 @@
 """The part of a connection that shared state, logs, leases and streams use."""
 
 import asyncio
+import math
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -15,7 +17,7 @@ RETRY_DELAY = 0.5
 @dataclass(frozen=True)
 class Channel:
     request: Callable[..., Awaitable[Any]]
-    """Sends a command with an optional id and its fields, and returns the response."""
+    """Sends a command with an optional id, an optional `deadline` and its fields, and returns the response."""
     new_id: Callable[[], int]
     cancel: Callable[[int], None]
     """Cancels a request, or closes the stream that it has opened."""
@@ -24,17 +26,21 @@ class Channel:
     is_closed: Callable[[], bool]
 
     async def stream(
-        self, what: str, fields: dict[str, Any], on_open: Callable[[], object] = lambda: None
+        self,
+        what: str,
+        fields: dict[str, Any],
+        on_open: Callable[[], object] = lambda: None,
+        deadline: float = math.inf,
     ) -> AsyncGenerator[Any, None]:
         """Yields the items of a stream, and raises `unreachable` if the connection breaks."""
         stream = self.new_id()
         try:
-            await self.request(what, stream, **fields)
+            await self.request(what, stream, deadline=deadline, **fields)
             disconnection = self.disconnection()
             on_open()
             while True:
                 try:
-                    items = (await self.request("next", stream=stream))["items"]
+                    items = (await self.request("next", deadline=deadline, stream=stream))["items"]
                 except MaculaError as error:
                     if disconnection.done() and error.code == "not_found":
                         raise MaculaError("unreachable", "the connection was lost", may_have_run=True) from None
@@ -59,6 +65,11 @@ class Channel:
                 if not is_temporary(error):
                     raise
             await asyncio.sleep(RETRY_DELAY)
+
+
+def deadline_after(timeout: float | None) -> float:
+    """Returns the monotonic time at which a timeout ends."""
+    return math.inf if timeout is None else time.monotonic() + timeout
 
 
 def is_temporary(error: MaculaError) -> bool:

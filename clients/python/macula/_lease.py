@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanage
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from ._channel import RETRY_DELAY, Channel, is_temporary
+from ._channel import RETRY_DELAY, Channel, deadline_after, is_temporary
 from ._content import Content, decode_value, encode_value, milliseconds
 from ._errors import MaculaError
 
@@ -47,13 +47,15 @@ class Leader:
 class Lease:
     """A held lock or leadership."""
 
-    def __init__(self, channel: Channel, request: int, token: FencingToken) -> None:
+    def __init__(self, channel: Channel, request: int, token: FencingToken, deadline: float = math.inf) -> None:
         self.token = token
         """Pass this to the protected resource, which should refuse a token below the highest that it has seen."""
         self._channel = channel
         self._request = request
         self._disconnection = channel.disconnection()
         self._until = -math.inf
+        # The first renewal is part of the wait for the lease.
+        self._deadline = deadline
 
     @property
     def is_held(self) -> bool:
@@ -63,7 +65,9 @@ class Lease:
     async def _renew(self) -> float:
         """Returns the new end of the lease. It counts from before the request, and so precedes the group's."""
         sent = _now()
-        return sent + float((await self._channel.request("renew", lease=self._request))["valid_ms"]) / 1000
+        renewed = await self._channel.request("renew", deadline=self._deadline, lease=self._request)
+        self._deadline = math.inf
+        return sent + float(renewed["valid_ms"]) / 1000
 
     async def _renew_until_lost(self) -> None:
         with suppress(TimeoutError):
@@ -115,7 +119,7 @@ async def hold(
 ) -> AsyncIterator[Lease]:
     """Acquires a lease, and cancels the block if that is lost."""
     timing = {"ttl_ms": milliseconds("ttl", ttl), "wait_ms": milliseconds("timeout", timeout)}
-    lease = await _acquire(channel, what, fields | timing, retries=timeout is None)
+    lease = await _acquire(channel, what, fields | timing, deadline_after(timeout))
     renewing = asyncio.create_task(lease._renew_until_lost())
     scope = asyncio.timeout(None)
 
@@ -144,12 +148,12 @@ async def hold(
             channel.cancel(lease._request)
 
 
-async def _acquire(channel: Channel, what: str, fields: dict[str, Any], retries: bool) -> Lease:
+async def _acquire(channel: Channel, what: str, fields: dict[str, Any], deadline: float) -> Lease:
     while True:
         request = channel.new_id()
         try:
-            granted = await channel.request(what, request, **fields)
-            lease = Lease(channel, request, FencingToken.parse(granted["token"]))
+            granted = await channel.request(what, request, deadline=deadline, **fields)
+            lease = Lease(channel, request, FencingToken.parse(granted["token"]), deadline)
             try:
                 lease._until = await lease._renew()
             except asyncio.CancelledError:
@@ -164,7 +168,7 @@ async def _acquire(channel: Channel, what: str, fields: dict[str, Any], retries:
             is_lost = isinstance(error, MaculaError) and (
                 is_temporary(error) or error.code in ("conflict", "not_found")
             )
-            if not (retries and is_lost) or channel.is_closed():
+            if deadline < math.inf or not is_lost or channel.is_closed():
                 raise
         await asyncio.sleep(RETRY_DELAY)
 

@@ -6,6 +6,7 @@ import logging
 import math
 import random
 import re
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, aclosing, nullcontext, suppress
 from dataclasses import dataclass, field
@@ -17,7 +18,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.protocol import State
 
 from . import _watchdog
-from ._channel import Channel
+from ._channel import Channel, deadline_after
 from ._content import MESSAGE_BYTES_MAX, RECEIVED_BYTES_MAX, Content, decode, encode, milliseconds, parse, serialize
 from ._errors import MaculaError, Unsent, unreachable
 from ._lease import Election, Lease, hold
@@ -56,6 +57,9 @@ UNTIMED = ("next", "lock", "campaign", "progress", "call_stream")
 
 CALL_GRACE = 5.0
 """Seconds added to a call's timeout when waiting for the gateway's response."""
+
+DEADLINE_GRACE = 2.5
+"""Seconds after the caller's timeout in which the gateway can still report the outcome."""
 
 CLOSE_TIMEOUT = 2.0
 """Seconds that `close` waits for the gateway."""
@@ -301,6 +305,7 @@ class Mesh:
             "timeout_ms": milliseconds("timeout", timeout),
             "idempotent": idempotent,
             "node": node,
+            "deadline": deadline_after(timeout),
         }
         try:
             answer = await self._request_once_open("call", request, procedure=procedure, **encode(content), **options)
@@ -317,7 +322,8 @@ class Mesh:
         `timeout` applies to the whole call. Leaving the iteration cancels it.
         """
         fields = {"procedure": procedure, "timeout_ms": milliseconds("timeout", timeout), "node": node}
-        async with aclosing(self._channel.stream("call_stream", fields | encode(content))) as parts:
+        parts = self._channel.stream("call_stream", fields | encode(content), deadline=deadline_after(timeout))
+        async with aclosing(parts):
             async for part in parts:
                 if not part["last"] or part["payload"] not in ("", None):
                     yield decode(part)
@@ -499,6 +505,7 @@ class Mesh:
 
     async def _read(self, socket: WatchedConnection) -> None:
         async for text in socket:
+            socket.watchdog.partial_bytes = 0
             self._receive(parse(text))
 
     async def _watch(self, socket: WatchedConnection) -> None:
@@ -623,7 +630,7 @@ class Mesh:
         interest.ids.add(request)
         subscription = asking[0]
         retained = any(asking.retained for asking in asking)
-        names = {"pattern": subscription.pattern, "group": subscription.group}
+        names: dict[str, Any] = {"pattern": subscription.pattern, "group": subscription.group}
         await self._request("subscribe", request, **names, retained=retained)
         interest.is_active = True
 
@@ -832,7 +839,7 @@ class Mesh:
         self._last_id += 1
         return self._last_id
 
-    async def _request(self, what: str, request: int | None = None, **fields: Any) -> Any:
+    async def _request(self, what: str, request: int | None = None, deadline: float = math.inf, **fields: Any) -> Any:
         request = request or self._new_id()
         present = {name: value for name, value in fields.items() if value is not None or name == "payload"}
         text = serialize({"id": request, "do": what, **present}, self._message_bytes_max)
@@ -845,6 +852,7 @@ class Mesh:
         seconds = math.inf if what in UNTIMED else seconds
         answer = asyncio.get_running_loop().create_future()
         self._requests[request] = _Request(answer, seconds, socket.watchdog.sent_bytes + len(text))
+        expiring = self._spawn(self._expire(socket, request, deadline)) if deadline < math.inf else None
         try:
             # If sending fails, the disconnection fails the request.
             await self._send_text(text)
@@ -852,15 +860,30 @@ class Mesh:
         finally:
             self._requests.pop(request, None)
             answer.cancel()
+            if expiring:
+                expiring.cancel()
+
+    async def _expire(self, socket: WatchedConnection, request: int, deadline: float) -> None:
+        """Fails a request after its deadline, unless a large message is in transit."""
+        await asyncio.sleep(deadline - time.monotonic())
+        while request in self._requests:
+            # A separate wait lets the response be read even if the event loop was blocked beyond the deadline.
+            await asyncio.sleep(DEADLINE_GRACE)
+            if (pending := self._requests.get(request)) and not socket.watchdog.is_transferring(pending.sent_bytes):
+                self._cancel(request)
+                error = MaculaError("timeout", "the gateway did not respond within the timeout", may_have_run=True)
+                self._settle(request, error)
 
     async def _send(self, message: dict[str, Any]) -> None:
         await self._send_text(serialize(message))
 
-    async def _request_once_open(self, what: str, request: int | None = None, **fields: Any) -> Any:
+    async def _request_once_open(
+        self, what: str, request: int | None = None, deadline: float = math.inf, **fields: Any
+    ) -> Any:
         while True:
-            await self._wait_until_open()
+            await self._wait_until_open(deadline)
             with suppress(Unsent):
-                return await self._request(what, request, **fields)
+                return await self._request(what, request, deadline, **fields)
 
     async def _retry(self, attempt: Callable[[], Awaitable[Any]], generation: Callable[[], int]) -> None:
         """Runs `attempt`, retrying if the connection breaks before the response arrives.
@@ -886,8 +909,8 @@ class Mesh:
             with suppress(ConnectionClosed):
                 await self._socket.send(text)
 
-    async def _wait_until_open(self) -> None:
-        await self._settled(RECONNECT_WAIT)
+    async def _wait_until_open(self, deadline: float = math.inf) -> None:
+        await self._settled(min(RECONNECT_WAIT, deadline + DEADLINE_GRACE - time.monotonic()))
         if self._ended.done():
             raise self._ended.exception() or unreachable("the connection was closed")
         if not self._opened.is_set():

@@ -29,6 +29,8 @@ class Watchdog:
         self.sent_bytes = 0
         self.ping_at: int | None = None
         """Value of `sent_bytes` when the outstanding ping was sent."""
+        self.partial_bytes = 0
+        """Number of bytes received since the last complete message."""
         # Number of sent bytes that the gateway should have received by now.
         self._arrived_bytes = 0
         # Both counters are reset on progress.
@@ -43,6 +45,10 @@ class Watchdog:
     def is_stalled(self) -> bool:
         return self._ticks >= STALLED_TICKS
 
+    def is_transferring(self, sent_bytes: int) -> bool:
+        """Returns whether a large message may be delaying the response to the request that ended at `sent_bytes`."""
+        return max(self.partial_bytes, sent_bytes - self._arrived_bytes) >= PROGRESS_BYTES
+
     def tick(self) -> None:
         self._ticks += 1
         self._arrived_bytes = min(self._arrived_bytes + UPLOAD_BYTES_PER_TICK, self.sent_bytes)
@@ -50,6 +56,7 @@ class Watchdog:
     def received(self, count: int) -> None:
         """Records received bytes. While a ping is outstanding, only a large transfer counts as progress."""
         self._received_bytes += count
+        self.partial_bytes += count
         if self.ping_at is None or max(self._received_bytes, self.ping_at - self._arrived_bytes) >= PROGRESS_BYTES:
             self._progress()
 

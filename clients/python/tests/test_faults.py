@@ -114,6 +114,25 @@ async def test_a_request_that_is_never_answered_raises(monkeypatch, answers, cod
         assert (caught.value.code, caught.value.may_have_run) == (code, True)
 
 
+@pytest.mark.parametrize("answers", [{}, {"lock": {"token": "1.1"}, "call_stream": {}}, None])
+async def test_timeouts_hold_if_the_gateway_is_silent_or_away(monkeypatch, answers):
+    monkeypatch.setattr(_mesh, "DEADLINE_GRACE", 0.05)
+    gateway = Gateway(hello=WELCOME, **answers or {})
+    async with gateway.open() as address, macula.connect(address) as mesh:
+        if answers is None:
+            gateway.answers.clear()
+            await gateway.socket.close()
+        for request in [
+            mesh.call("a", timeout=0.1),
+            anext(mesh.call_stream("a", timeout=0.1)),
+            mesh.lock("a", timeout=0.1).__aenter__(),
+            mesh.election("a").campaign(timeout=0).__aenter__(),
+        ]:
+            with pytest.raises(macula.MaculaError) as caught:
+                await asyncio.wait_for(request, 4)
+            assert caught.value.code == ("unreachable" if answers is None else "timeout")
+
+
 async def test_oversized_message_is_rejected_with_the_limit():
     async with Gateway(hello=WELCOME).open() as address, macula.connect(address) as mesh:
         with pytest.raises(macula.MaculaError, match="the limit is 8 MiB"):

@@ -6,7 +6,9 @@ import json
 import re
 import signal
 import sqlite3
+import subprocess
 import sys
+import textwrap
 import time
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
@@ -237,11 +239,33 @@ async def test_the_readme_examples_run(node, capsys):
     async with connect(node) as mesh:
         await mesh.publish("meter.hall", "21.5")
         await soon(anext(mesh.log("readings").tail()))
+        names = {"mesh": mesh, "macula": macula}
         page = (ROOT / "README.md").read_text().partition("## Shared state")[2]
         for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
-            await soon(eval(compile(block, "README.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), {"mesh": mesh}))
+            await soon(eval(compile(block, "README.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names))
             expected = re.findall(r"print\(.*  # (.*)", block)
             assert capsys.readouterr().out.splitlines() == ", then ".join(expected).split(", then ")
+
+
+def test_the_readme_examples_pass_the_type_checker(tmp_path):
+    program, *fragments = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    program += "def save(*values: object) -> None: ...\n"
+    for number, fragment in enumerate(fragments):
+        program += f"async def example_{number}(mesh: macula.Mesh) -> None:\n{textwrap.indent(fragment, '    ')}"
+    (tmp_path / "readme.py").write_text(program)
+    subprocess.run([sys.executable, "-m", "mypy", "--strict", tmp_path / "readme.py"], cwd=ROOT, check=True)
+
+
+async def test_the_gateway_keeps_timeouts_without_its_group(node, site, monkeypatch):
+    monkeypatch.setattr(macula._mesh, "DEADLINE_GRACE", TIMEOUT)
+    async with connect(site) as mesh, connect(node) as provider:
+        await provider.serve("echo", lambda call: call.content)
+        await token_of(mesh.lock("pump"))
+        await node.kill()
+        leases = [mesh.lock("pump", timeout=0), mesh.election("pump").campaign(timeout=1)]
+        requests = [*map(token_of, leases), mesh.call("echo", timeout=1), anext(mesh.call_stream("echo", timeout=1))]
+        async with asyncio.timeout(6):
+            await asyncio.gather(*map(code, requests))
 
 
 async def test_a_lock_that_is_cancelled_during_its_first_renewal_is_released(node, monkeypatch):
