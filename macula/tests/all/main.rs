@@ -34,3 +34,5 @@ mod state_in_sites;
 mod supervision;
 mod support;
 mod trace;
+#[cfg(feature = "backup")]
+mod votes;
