@@ -1,8 +1,8 @@
 //! The health check of saved values, remote changes and settings without effect.
 
-use macula_diagnostics::Finding;
 use macula_diagnostics::health::HealthFinding;
 use macula_diagnostics::health::name::CONFIG;
+use macula_diagnostics::{Finding, Severity};
 
 use crate::Node;
 
@@ -17,7 +17,11 @@ impl Node {
                 .push(Finding::ok(CONFIG, format!("a remote change of {} is on trial", ledger.trial_keys())));
         }
         findings.extend(ineffective_settings(self));
-        findings
+        // The metrics and the console show a check's last finding.
+        let (mut notes, warnings): (Vec<_>, Vec<_>) =
+            findings.into_iter().partition(|it| it.severity == Severity::Ok);
+        notes.extend(warnings);
+        notes
     }
 }
 
@@ -43,4 +47,19 @@ fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
         }
     }
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_unused_setting_neither_degrades_the_node_nor_hides_a_warning() {
+        let builder = Node::builder().listen("127.0.0.1:0").set("security.policy_from_mesh", "true");
+        let node = builder.start().await.unwrap();
+        let severities = || Vec::from_iter(node.config_checks().iter().map(|it| it.severity));
+        assert_eq!(severities(), [Severity::Ok]);
+        node.operator().set_config("forward.services", "ssh=22").unwrap();
+        assert_eq!(severities(), [Severity::Ok, Severity::Warning]);
+    }
 }
