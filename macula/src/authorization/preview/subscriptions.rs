@@ -3,7 +3,7 @@
 use macula_membership::Membership as _;
 use macula_proto::NodeId;
 use macula_proto::spelling::{push_level, readable};
-use macula_stream::{Backlog, CAPTURE_PREFIX, GATEWAY_SUBSCRIPTION, LINK_PREFIX};
+use macula_stream::{CAPTURE_PREFIX, GATEWAY_SUBSCRIPTION, LINK_PREFIX};
 use macula_trust::policy::{NodeGate, certified_scope};
 use macula_trust::{NodeStatus, StatusSource};
 
@@ -73,12 +73,10 @@ pub(super) fn effects(node: &Node, gate: &NodeGate, policy: &Policy) -> Effects 
             });
             needs.extend(missing.map(|rights| format!("{rights} in `[user.{user:?}]`")));
         }
-        if let Consumer::Capture { log } = consumer {
-            if !gate.allows(&owner, &backlog.realm, Right::Log, log) {
-                needs.push(format!("`log` for `{}`", readable(log)));
-            } else if loses_quorum(node, gate, backlog) {
-                needs.push("`log` for `#` on the voters of its group".into());
-            }
+        if let Consumer::Capture { log } = consumer
+            && !gate.allows(&owner, &backlog.realm, Right::Log, log)
+        {
+            needs.push(format!("`log` for `{}`", readable(log)));
         }
         if !needs.is_empty() {
             effects.stopped.push(format!("{subject} needs {}", needs.join(", and ")));
@@ -152,24 +150,6 @@ fn local_pattern<'a>(node: &Node, gateway: NodeId, pattern: &'a str) -> Option<&
     Some(pattern.split_once(scope.as_str())?.1)
 }
 
-/// Returns whether at least half of the voters that store a capture could no longer vote.
-#[cfg(feature = "coordination")]
-fn loses_quorum(node: &Node, gate: &NodeGate, capture: &Backlog) -> bool {
-    use macula_proto::{Access, Action, Gate as _};
-
-    let realm = &capture.realm;
-    let may_vote = |peer| gate.check(Access { peer, realm, action: Action::Govern }).is_ok();
-    node.operator().groups().iter().filter(|group| group.realm == *realm).any(|group| {
-        let excluded = group.voters.iter().filter(|voter| !may_vote(voter.node)).count();
-        excluded > 0 && 2 * excluded >= group.voters.len()
-    })
-}
-
-#[cfg(not(feature = "coordination"))]
-const fn loses_quorum(_: &Node, _: &NodeGate, _: &Backlog) -> bool {
-    false
-}
-
 #[cfg(all(test, feature = "coordination"))]
 mod tests {
     use super::*;
@@ -195,7 +175,6 @@ mod tests {
         assert_eq!(stopped("log = ['readings']", "meter/#"), "");
         let both = stopped("", "meter/hall");
         assert!(["capture `readings`", "`archive`", "back.end"].iter().all(|it| both.contains(it)), "{both}");
-        assert!(stopped("log = ['readings']\n[role.other]\nlog = ['#']", "meter/#").contains("voters"));
         let narrow = policy("log = ['#']\ndeny_subscribe = ['sites/van/meter/hall']", "meter/#");
         assert_eq!(node.operator().policy_warnings(&narrow, &[]).len(), 2);
         node.shutdown().await;
