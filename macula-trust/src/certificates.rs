@@ -3,6 +3,7 @@
 
 mod backup;
 mod catch_up;
+mod copy_guard;
 mod enrolment;
 mod files;
 #[cfg(feature = "testing")]
@@ -41,13 +42,14 @@ use self::renewal::{RenewalPlan, Validity};
 use crate::authority::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
 use crate::gossip::{Statement, TrustStore};
-use crate::policy::NodeGate;
+use crate::policy::{NodeGate, certified_scope};
 use crate::realm_keys::{KEY_TRANSITION_MS, KeyRing, Sealing};
 use crate::unsaved::{SAVE_RETRY_INTERVAL, SaveStatus};
 use crate::{CredentialFiles, MeshError, NodeStatus};
 
 pub use self::backup::KeyVersion;
-pub use self::enrolment::enrol_with_retries;
+pub use self::copy_guard::{CopyGuard, Provenance};
+pub use self::enrolment::{enrol_guarded, enrol_with_retries};
 pub use self::files::MeshFiles;
 pub use self::invitations::{Invitation, USES_MAX, Use};
 pub use self::invite::Invite;
@@ -484,6 +486,7 @@ impl CertificateManager {
         if self.is_behind(&enrolled) {
             return Err(Refused::KeyPending.into());
         }
+        self.check_scope(&enrolled).map_err(|cause| MeshError::Answer { issuer, cause })?;
         // If the offered certificate is not valid at the local time, one of the two nodes has a wrong clock.
         // Reject an expired certificate that ends before the current one, and a postdated certificate while
         // the current one is valid.
@@ -506,6 +509,18 @@ impl CertificateManager {
             enrolled.authorities = known;
         }
         Ok(enrolled)
+    }
+
+    /// Fails if a renewal would take this node out of its scope, where its devices would get another site's commands.
+    fn check_scope(&self, renewed: &Enrolled) -> Result<(), String> {
+        let offered = renewed.own.chain().first().and_then(Claims::of).unwrap_or_default();
+        match certified_scope(&self.claims().roles) {
+            Some(scope) if certified_scope(&offered.roles) != Some(scope) => Err(format!(
+                "it is not for the scope `{scope}`, because a copy of this node has used another ticket. Stop any copy, and \
+                 run `macula_ctl mesh join` here with a new ticket"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether this node's certificate is valid according to the local clock.

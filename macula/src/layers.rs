@@ -39,6 +39,7 @@
 
 mod directory;
 mod membership;
+mod reject;
 
 use std::fmt;
 use std::sync::Arc;
@@ -53,6 +54,7 @@ pub(crate) use self::directory::AnyDirectory;
 pub use self::directory::DirectoryLayer;
 pub(crate) use self::membership::AnyMembership;
 pub use self::membership::MembershipLayer;
+pub(crate) use self::reject::RejectAll;
 use crate::config::Config;
 
 /// The error type of the functions that create custom layers.

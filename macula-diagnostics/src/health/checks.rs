@@ -68,7 +68,7 @@ fn identity(duplicate: Option<&DuplicateIdentity>) -> HealthFinding {
             let key = key_file.as_ref().map_or("its key file".into(), |key| key.display().to_string());
             let advice = format!(
                 "if this machine is a copy of the other one, stop the node here, remove {key}, and start it \
-                 again to generate a new key"
+                 again to generate a new key. In a closed mesh, it needs an empty data directory and a new ticket"
             );
             Finding::failure(name::IDENTITY, message, advice)
         }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Contact, Domain, Frame, FrameKind, NodeId, seal, wire};
 use macula_transport::{
     Authority, CertificateDer, ChainChecker, Claims, Identity, Refusal, TransportError, Trust, ask_issuer,
@@ -13,6 +14,7 @@ use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
 use super::Refused;
+use super::copy_guard::{CopyGuard, Provenance};
 use super::files::{Enrolled, MeshFiles};
 use crate::realm_keys::IssuedKeys;
 use crate::{MeshError, Ticket};
@@ -34,7 +36,7 @@ pub(super) async fn request_renewal(
     known: &[SocketAddr],
     name: &str,
 ) -> Result<Enrolled, MeshError> {
-    request_certificate(own, own, issuer, known, name, |_| true).await
+    request_certificate(own, own, issuer, known, name, Bytes::new(), |_| true).await
 }
 
 /// Requests a certificate for `own`, authenticating as `presented` (a ticket's key or the node's current
@@ -48,6 +50,7 @@ async fn request_certificate(
     issuer: &Contact,
     known: &[SocketAddr],
     name: &str,
+    payload: Bytes,
     accepts_mesh: impl FnOnce(String) -> bool,
 ) -> Result<Enrolled, MeshError> {
     let request = |binding: &[u8; 32], chain: &[CertificateDer<'_>]| {
@@ -60,7 +63,7 @@ async fn request_certificate(
             name: name.into(),
         };
         let signed = Some(seal(own.secret(), Domain::CERTIFY, body.encode_to_vec().into()));
-        let frame = Frame::new(FrameKind::CERTIFY, &wire::Certify { signed }, Bytes::new());
+        let frame = Frame::new(FrameKind::CERTIFY, &wire::Certify { signed }, payload);
         Some(frame.expect("a request fits in a frame"))
     };
     let is_ticket = presented.id() != own.id();
@@ -148,6 +151,7 @@ pub(super) async fn enrol(
     own: &Identity,
     ticket: &Ticket,
     name: &str,
+    guard: &CopyGuard,
 ) -> Result<Enrolled, MeshError> {
     let presented = Identity::from_secret(ticket.key());
     let known = if files.is_member() { files.known_authorities()? } else { Vec::new() };
@@ -160,7 +164,8 @@ pub(super) async fn enrol(
         other.is_none()
     };
     let issuer = ticket.resolve_issuer().await;
-    let enrolled = request_certificate(own, &presented, &issuer, &[], name, is_ours).await;
+    let payload = boxed(guard.check(&issuer)).await?.encode();
+    let enrolled = request_certificate(own, &presented, &issuer, &[], name, payload, is_ours).await;
     if let (Some(theirs), Some(ours)) = (other, ours) {
         return Err(MeshError::OtherMesh { theirs, ours, directory: files.directory().to_owned() });
     }
@@ -204,12 +209,28 @@ pub async fn enrol_with_retries<F: Future<Output = Vec<SocketAddr>>>(
     name: &str,
     fallback_addrs: impl Fn() -> F,
 ) -> Result<(), MeshError> {
+    enrol_guarded(files, own, ticket, name, &CopyGuard::at_start(Provenance::Original, None), fallback_addrs)
+        .await
+}
+
+/// Like [`enrol_with_retries`], but fails with [`Refused::SharedKey`] if `guard` finds that the node is a copy.
+pub async fn enrol_guarded<F: Future<Output = Vec<SocketAddr>>>(
+    files: &MeshFiles,
+    own: &Identity,
+    ticket: &Ticket,
+    name: &str,
+    guard: &CopyGuard,
+    fallback_addrs: impl Fn() -> F,
+) -> Result<(), MeshError> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
-        match enrol_anywhere(files, own, ticket, name, &fallback_addrs).await {
+        match enrol_anywhere(files, own, ticket, name, guard, &fallback_addrs).await {
             Err(error) if is_transient(&error) && Instant::now() < deadline => {
                 tracing::warn!(%error, "cannot get a certificate yet; retrying");
                 sleep(RETRY_DELAY).await;
+            }
+            Err(error @ MeshError::Refused(Refused::Superseded)) if files.is_member() => {
+                return files.supersede_ticket(ticket.id()).and(Err(error));
             }
             outcome => return outcome.map(drop),
         }
@@ -223,14 +244,15 @@ async fn enrol_anywhere<F: Future<Output = Vec<SocketAddr>>>(
     own: &Identity,
     ticket: &Ticket,
     name: &str,
+    guard: &CopyGuard,
     fallback_addrs: &impl Fn() -> F,
 ) -> Result<Enrolled, MeshError> {
-    let missed = match enrol(files, own, ticket, name).await {
+    let missed = match enrol(files, own, ticket, name, guard).await {
         Err(error) if may_be_elsewhere(&error) => error,
         outcome => return outcome,
     };
     let addrs = fallback_addrs().await;
-    match enrol(files, own, &ticket.with_addrs(addrs), name).await {
+    match enrol(files, own, &ticket.with_addrs(addrs), name, guard).await {
         Err(error) if may_be_elsewhere(&error) => Err(missed),
         outcome => outcome,
     }

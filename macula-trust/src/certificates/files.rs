@@ -9,6 +9,7 @@
 //!  ├── closed              empty marker: only certified nodes are admitted
 //!  ├── realm.keys          keys of the realms in the certificate
 //!  ├── ticket              id of the ticket that the node enrolled with
+//!  ├── superseded          ids of its earlier tickets, one per line
 //!  ├── authority.key       on issuers: the authority's certificate and private key
 //!  ├── authority.old.key   the previous authority, until it is retired
 //!  ├── backed-up           the authority's certificate, once its key has a backup
@@ -105,6 +106,10 @@ impl MeshFiles {
         self.directory.join("ticket")
     }
 
+    fn superseded(&self) -> PathBuf {
+        self.directory.join("superseded")
+    }
+
     pub(super) fn backed_up(&self) -> PathBuf {
         self.directory.join("backed-up")
     }
@@ -185,6 +190,9 @@ impl MeshFiles {
             keys.renew(enrolled.realm_keys.clone());
             write(&self.realm_key_file(), keys.to_text().as_bytes())?;
         }
+        if let Some(earlier) = ticket.and_then(|_| self.used_ticket()) {
+            self.supersede_ticket(earlier)?;
+        }
         self.save_certificate(&enrolled.own)?;
         // Record the ticket last, so that enrolment is retried with it if saving the certificate failed.
         ticket.map_or(Ok(()), |ticket| write(&self.ticket(), format!("{ticket}\n").as_bytes()))
@@ -206,6 +214,20 @@ impl MeshFiles {
     /// Returns the id of the ticket that the node enrolled with, if any.
     pub fn used_ticket(&self) -> Option<NodeId> {
         fs::read_to_string(self.ticket()).ok()?.trim().parse().ok()
+    }
+
+    /// Returns whether the node has enrolled with the ticket `id`, or with a later one in its place.
+    pub fn is_ticket_spent(&self, id: NodeId) -> bool {
+        self.used_ticket() == Some(id) || self.superseded_tickets().contains(&id.to_string())
+    }
+
+    pub(super) fn supersede_ticket(&self, id: NodeId) -> Result<(), MeshError> {
+        write(&self.superseded(), format!("{id}\n{}", self.superseded_tickets()).as_bytes())
+    }
+
+    /// Reads the list of earlier tickets. Its loss is harmless, because their issuers refuse them too.
+    fn superseded_tickets(&self) -> String {
+        fs::read_to_string(self.superseded()).unwrap_or_default()
     }
 
     /// Appends the authorities that are not saved yet. The last one in the file is the newest.

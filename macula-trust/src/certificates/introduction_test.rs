@@ -72,7 +72,8 @@ fn start(dir: &Path, issuer: Option<Contact>, introducer: Option<SocketAddr>) ->
 async fn enrol(ticket: &Ticket) -> Result<TempDir, MeshError> {
     let dir = tempfile::tempdir().unwrap();
     let own = credentials(dir.path()).identity(None).unwrap();
-    enrolment::enrol(&MeshFiles::of(dir.path()), &own, ticket, "node").await.map(|_| dir)
+    let guard = CopyGuard::at_start(Provenance::Original, None);
+    enrolment::enrol(&MeshFiles::of(dir.path()), &own, ticket, "node", &guard).await.map(|_| dir)
 }
 
 /// An issuer whose advertised address drops all packets, and a member that it has connected to.

@@ -11,7 +11,9 @@ use macula_transport::file::{load_or_quarantine, replace_own};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::copy_guard::Circumstances;
 use super::refused::Refused;
+use crate::policy::certified_scope;
 
 /// Maximum number of recorded tickets. At the limit, tickets that are no longer valid are evicted.
 const INVITATIONS_MAX: usize = 256;
@@ -75,6 +77,10 @@ impl Invitation {
             (self.used.len() >= self.uses_max as usize).then_some(Refused::Used)
         }
     }
+
+    fn use_by(&self, node: NodeId) -> Option<&Use> {
+        self.used.iter().find(|used| used.node == node)
+    }
 }
 
 /// A node that requests a certificate with a ticket.
@@ -86,6 +92,10 @@ pub(super) struct Enrollee {
     /// Whether the revocation is still in effect, meaning that no certificate has been issued to the node
     /// since.
     pub(super) is_revoked: bool,
+    /// The claims of the node's newest certificate, unless it has none or is revoked.
+    pub(super) claims: Option<Claims>,
+    /// `None` if the node's release does not report them.
+    pub(super) circumstances: Option<Circumstances>,
 }
 
 /// The in-memory list of a node's tickets.
@@ -131,20 +141,65 @@ impl Invitations {
         enrollee: Enrollee,
     ) -> Result<Claims, Refused> {
         self.admits(now, id)?;
-        let invitation = self.0.iter_mut().find(|it| it.id == *id).ok_or(Refused::Unknown)?;
+        let index = self.0.iter().position(|it| it.id == *id).ok_or(Refused::Unknown)?;
+        let invitation = &self.0[index];
         let is_older =
             |until| invitation.made <= until && !invitation.supersedes.contains(&(enrollee.node, until));
-        let has_used_it = invitation.used.iter().any(|used| used.node == enrollee.node);
+        let has_used_it = invitation.use_by(enrollee.node).is_some();
         if enrollee.revoked_until.is_some_and(is_older) || enrollee.is_revoked && has_used_it {
             return Err(Refused::Revoked);
         }
+        if let Some(refused) = invitation.end(now).filter(|_| !has_used_it) {
+            return Err(refused);
+        }
         if !has_used_it {
-            if let Some(refused) = invitation.end(now) {
-                return Err(refused);
-            }
+            self.check_change(invitation, &enrollee)?;
+        }
+        if self.is_superseded(index, &enrollee) {
+            return Err(Refused::Superseded);
+        }
+        let invitation = &mut self.0[index];
+        if !has_used_it {
             invitation.used.push(Use { node: enrollee.node, name: enrollee.name, at: now });
         }
         Ok(invitation.claims.clone())
+    }
+
+    /// Fails if the ticket would make a change that is not accepted from a possible copy of a member.
+    fn check_change(&self, invitation: &Invitation, enrollee: &Enrollee) -> Result<(), Refused> {
+        let Some(current) = enrollee.claims.as_ref().filter(|it| **it != invitation.claims) else {
+            return Ok(());
+        };
+        let new_scope = certified_scope(&invitation.claims.roles);
+        let leaves_scope = certified_scope(&current.roles).is_some_and(|scope| Some(scope) != new_scope);
+        let last_use = self.0.iter().rev().find_map(|it| it.use_by(enrollee.node));
+        match enrollee.circumstances {
+            Some(Circumstances { may_be_copy: true, .. }) => Err(Refused::SharedKey),
+            Some(Circumstances { is_starting: true, .. }) if leaves_scope => match new_scope {
+                Some(_) => Err(Refused::SharedKey),
+                // Such a ticket may be in a configuration that all sites share, so they must still start.
+                None => {
+                    Err(Refused::Other("only `macula_ctl mesh join` takes a node out of its scope".into()))
+                }
+            },
+            None if leaves_scope && last_use.is_some_and(|used| used.name != enrollee.name) => {
+                Err(Refused::SharedKey)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the ticket at `index` would undo a later one.
+    fn is_superseded(&self, index: usize, enrollee: &Enrollee) -> bool {
+        let Enrollee { node, claims, circumstances, .. } = enrollee;
+        let invitation = &self.0[index];
+        if claims.as_ref().is_none_or(|current| *current == invitation.claims) {
+            return false;
+        }
+        // Having used this ticket, the node can only have got other claims later, perhaps from another issuer.
+        let has_used = |it: &Invitation| it.use_by(*node).is_some();
+        has_used(invitation)
+            || circumstances.is_some_and(|it| it.is_starting) && self.0[index..].iter().any(has_used)
     }
 
     /// Returns the claims of the ticket that most recently admitted `node`, ignoring uses before `since`.
@@ -316,7 +371,14 @@ mod tests {
     }
 
     fn enrollee(n: u8) -> Enrollee {
-        Enrollee { node: id(n), name: format!("n{n}"), revoked_until: None, is_revoked: false }
+        Enrollee {
+            node: id(n),
+            name: format!("n{n}"),
+            revoked_until: None,
+            is_revoked: false,
+            claims: None,
+            circumstances: None,
+        }
     }
 
     fn all_of(invitations: &[Invitation]) -> Invitations {
@@ -335,6 +397,51 @@ mod tests {
         assert_eq!(all.redeem(NOW, &id(1), enrollee(9)), Err(Refused::Used));
         assert_eq!(all.admits(NOW, &id(1)), Ok(()), "admitted nodes may ask again");
         assert_eq!(all.all()[0].used.len(), 2);
+    }
+
+    const START: Option<Circumstances> = Some(Circumstances { is_starting: true, may_be_copy: false });
+    const COMMAND: Option<Circumstances> = Some(Circumstances { is_starting: false, may_be_copy: false });
+    const MOVED: Option<Circumstances> = Some(Circumstances { is_starting: false, may_be_copy: true });
+
+    fn for_role(n: u8, role: &str) -> Invitation {
+        Invitation { claims: Claims { realms: None, roles: vec![role.into()] }, ..invitation(n, 1) }
+    }
+
+    #[test]
+    fn possible_copy_neither_changes_the_original_nor_uses_up_the_ticket() {
+        for (before, after, circumstances, name, is_accepted) in [
+            ("scope.van", "scope.shop", START, "n7", false),
+            ("scope.van", "sensor", START, "n7", false),
+            ("scope.van", "scope.shop", COMMAND, "n7", true),
+            ("sensor", "scope.van", START, "n7", true),
+            ("sensor", "operator", MOVED, "n7", false),
+            ("sensor", "sensor", MOVED, "n7", true),
+            ("scope.van", "scope.shop", None, "shop", false),
+            ("scope.van", "scope.shop", None, "n7", true),
+        ] {
+            let mut all = all_of(&[for_role(1, before), for_role(2, after)]);
+            let claims = all.redeem(NOW, &id(1), enrollee(7)).ok();
+            let outcome =
+                all.redeem(NOW, &id(2), Enrollee { claims, circumstances, name: name.into(), ..enrollee(7) });
+            assert_eq!(outcome.is_ok(), is_accepted, "{before} to {after}, {circumstances:?}");
+            assert_eq!(all.all()[1].used.len(), usize::from(is_accepted));
+        }
+    }
+
+    #[test]
+    fn earlier_ticket_does_not_undo_a_later_one() {
+        let mut all = all_of(&[for_role(1, "first"), for_role(2, "unused"), for_role(3, "latest")]);
+        all.redeem(NOW, &id(1), enrollee(7)).unwrap();
+        let claims = all.redeem(NOW, &id(3), enrollee(7)).ok();
+        let mut redeem = |n, circumstances| {
+            all.redeem(NOW, &id(n), Enrollee { claims: claims.clone(), circumstances, ..enrollee(7) })
+        };
+        for circumstances in [START, COMMAND, None] {
+            assert_eq!(redeem(1, circumstances), Err(Refused::Superseded));
+            assert!(redeem(3, circumstances).is_ok(), "the response may have been lost");
+        }
+        assert_eq!(redeem(2, START), Err(Refused::Superseded));
+        assert!(redeem(2, COMMAND).is_ok());
     }
 
     #[test]

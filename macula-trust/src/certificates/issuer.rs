@@ -14,6 +14,7 @@ use macula_proto::{
 use macula_transport::{Applicant, Authority, CertificateDer, Certified, Claims, Issuer, Refusal};
 
 use super::backup::RecoveryPeriod;
+use super::copy_guard::Circumstances;
 use super::files::MeshFiles;
 use super::invitations::{Enrollee, InvitationStore};
 use super::metrics::MeshMetrics;
@@ -203,7 +204,9 @@ impl CertificateIssuer {
             // The node's current certificate is from an authority that was replaced while the node was
             // offline.
             None if applicant.key == id => self.renewal_claims(id, None)?,
-            None => self.redeem(applicant.key, id, name.clone()).await?,
+            None => {
+                self.redeem(applicant.key, id, name.clone(), Circumstances::decode(request.payload())).await?
+            }
         };
         let previous = store.issued(&id);
         let chain = self.issue_backdated(&key, &claims, backdated);
@@ -319,13 +322,20 @@ impl CertificateIssuer {
     }
 
     /// Redeems a ticket. The use is persisted before the response is sent.
-    async fn redeem(&self, ticket: NodeId, node: NodeId, name: String) -> Result<Claims, Refused> {
+    async fn redeem(
+        &self,
+        ticket: NodeId,
+        node: NodeId,
+        name: String,
+        circumstances: Option<Circumstances>,
+    ) -> Result<Claims, Refused> {
         let issuer = self.clone();
         let now = self.shared.clock.unix();
         let revoked_until = self.shared.store.revoked_until(&node);
         let is_revoked = self.shared.store.status(&node) == NodeStatus::Revoked;
+        let claims = self.shared.store.renewable(&node).filter(|_| !is_revoked).map(|newest| newest.claims);
         let redeemed = tokio::task::spawn_blocking(move || {
-            let enrollee = Enrollee { node, name, revoked_until, is_revoked };
+            let enrollee = Enrollee { node, name, revoked_until, is_revoked, claims, circumstances };
             issuer.invitations().change(|all| all.redeem(now, &ticket, enrollee))
         });
         let unsaved = |cause: String| {
@@ -532,7 +542,14 @@ mod tests {
             is_withdrawn: false,
             supersedes: Vec::new(),
         };
-        let enrollee = Enrollee { node, name: "late".into(), revoked_until: None, is_revoked: false };
+        let enrollee = Enrollee {
+            node,
+            name: "late".into(),
+            revoked_until: None,
+            is_revoked: false,
+            claims: None,
+            circumstances: None,
+        };
         let admitted_claims = issuer
             .invitations()
             .change(|all| all.add(now, invitation) && all.redeem(now, &ticket, enrollee).is_ok());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use macula_proto::{Contact, NodeId, Realm, Signer as _, UnixMillis};
 use macula_transport::{Authority, Claims, Identity, Transport as _, certificate_name};
 
+use super::copy_guard::{CopyGuard, Provenance};
 use super::files::{Enrolled, authority_pem};
 use super::invitations::Invitation;
 use super::issuer::validity_period;
@@ -64,13 +65,21 @@ impl CertificateManager {
 
     /// Obtains a certificate with `ticket`, unless the node has already used that ticket.
     pub async fn join(&self, ticket: &Ticket) -> Result<(), MeshError> {
+        self.join_as(ticket, Provenance::Original).await
+    }
+
+    /// Like [`join`](Self::join), for a node that may be a copy of another.
+    pub async fn join_as(&self, ticket: &Ticket, provenance: Provenance) -> Result<(), MeshError> {
         let guard = self.change_lock.lock().await;
         if self.files.is_member() && self.files.used_ticket() == Some(ticket.id()) {
             drop(guard);
             return self.confirm_membership(ticket.issuer()).await;
         }
         let own = self.transport.identity();
-        let enrolled = enrolment::enrol(&self.files, &own, ticket, &self.name).await?;
+        // A member that has admitted this node has already looked for another process with its key.
+        let transport = (self.files.is_member() && self.hooks.is_alone()).then(|| self.transport.clone());
+        let copy_guard = CopyGuard::while_running(provenance, transport);
+        let enrolled = enrolment::enrol(&self.files, &own, ticket, &self.name, &copy_guard).await?;
         self.apply_files(enrolled.authority).await
     }
 

@@ -35,6 +35,16 @@ pub enum Refused {
     /// Any other reason, with the issuer's description.
     #[error("{0}")]
     Other(String),
+    /// The node has redeemed a later ticket, which this one would undo.
+    #[error("this node has since used a newer ticket")]
+    Superseded,
+    /// The ticket would also change any other machine that has the node's key.
+    #[error(
+        "this node may be a copy of another member, which the ticket would change too. A new node needs an empty data \
+         directory. If no other machine has this key, start without the ticket, then run `macula_ctl resume` and \
+         `macula_ctl mesh join TICKET`"
+    )]
+    SharedKey,
 }
 
 impl Refused {
@@ -46,6 +56,8 @@ impl Refused {
             Self::Revoked => 4,
             Self::Unknown | Self::Other(_) => 5,
             Self::KeyPending => 6,
+            Self::Superseded => 7,
+            Self::SharedKey => 8,
         };
         let mut reason = self.to_string();
         reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
@@ -61,6 +73,8 @@ impl Refused {
             3 => Self::Withdrawn,
             4 => Self::Revoked,
             6 => Self::KeyPending,
+            7 => Self::Superseded,
+            8 => Self::SharedKey,
             _ => Self::Other(answer.reason.chars().filter(|c| !c.is_control()).collect()),
         })
     }
@@ -70,7 +84,12 @@ impl Refused {
         match self {
             Self::Expired => Refusal::Expired,
             Self::Withdrawn | Self::Revoked => Refusal::Revoked,
-            Self::Used | Self::Unknown | Self::KeyPending | Self::Other(_) => Refusal::UnknownAuthority,
+            Self::Used
+            | Self::Unknown
+            | Self::KeyPending
+            | Self::Other(_)
+            | Self::Superseded
+            | Self::SharedKey => Refusal::UnknownAuthority,
         }
     }
 }
@@ -88,6 +107,8 @@ mod tests {
             Refused::Withdrawn,
             Refused::Revoked,
             Refused::KeyPending,
+            Refused::Superseded,
+            Refused::SharedKey,
             other,
         ];
         for refused in all {

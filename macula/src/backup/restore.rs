@@ -19,7 +19,7 @@ use super::reader::{Entry, Extractor};
 use super::{BackupError, BackupReader, Manifest, service_files};
 use crate::config::SavedFile;
 use crate::data_dir::DataDir;
-use crate::node::wiring::restoration::{RestoreRecord, STAMP_FILE};
+use crate::node::wiring::restoration::record::{RestoreRecord, STAMP_FILE};
 use crate::sys;
 
 /// Options of [`BackupReader::restore`].
@@ -90,6 +90,7 @@ impl BackupReader<'_> {
             has_resumed: options.resumes_alone,
             is_copy: false,
             was_admitted: false,
+            is_confirmed: options.resumes_alone,
             users: service_files::users(&scratch),
             tokens: service_files::tokens(&scratch),
         };

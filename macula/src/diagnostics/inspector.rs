@@ -10,17 +10,15 @@ use macula_discovery::{Resolver, Seed, first_to_answer};
 use macula_membership::Member;
 use macula_membership::names::{self, Names};
 use macula_proto::erase::boxed;
-use macula_proto::{AllowAll, Clock, Ed25519Verifier, Frame, Name, NodeId, Realm, Signer, Unwatched};
+use macula_proto::{AllowAll, Clock, Ed25519Verifier, Name, NodeId, Realm, Signer, Unwatched};
 use macula_rpc::{Procedures, ProviderInfo, Rpc, RpcConfig};
-use macula_transport::{
-    AddressBook, Inbound, LaneId, PeerEvent, PeerInfo, QuicConfig, QuicTransport, ResetCode, StreamRx,
-    StreamTx, TokioClock, Transport,
-};
+use macula_transport::{AddressBook, PeerInfo, QuicConfig, QuicTransport, TokioClock, Transport as _};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::config::Config;
 use crate::error::{BindError, JoinError};
+use crate::layers::RejectAll;
 use crate::{Error, StartError};
 
 /// Capacity of the address book, which only needs to hold the queried nodes.
@@ -178,22 +176,6 @@ async fn with_timeout<T>(
 ) -> Result<T, JoinError> {
     let timed_out = || JoinError::Timeout { addr: addr.into(), waited: REQUEST_TIMEOUT };
     tokio::time::timeout(REQUEST_TIMEOUT, work).await.unwrap_or_else(|_| Err(timed_out()))
-}
-
-/// Inbound handler that ignores all messages and resets all streams.
-struct RejectAll;
-
-impl<T: Transport> Inbound<T> for RejectAll {
-    fn on_peer(&self, _event: PeerEvent) {}
-
-    fn on_datagram(&self, _from: NodeId, _frame: Frame) {}
-
-    async fn on_lane(&self, _from: NodeId, _lane: LaneId, _frame: Frame) {}
-
-    async fn on_stream(&self, _from: NodeId, _first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
-        tx.reset(ResetCode::UNKNOWN);
-        rx.stop(ResetCode::UNKNOWN);
-    }
 }
 
 #[cfg(test)]

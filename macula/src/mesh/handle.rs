@@ -12,6 +12,7 @@ use macula_trust::gossip::{TrustStore, fingerprint};
 use macula_trust::{CertificateManager, Invitation, Invite, MeshError, NodeStatus, Ticket};
 
 use crate::Operator;
+use crate::node::wiring::enrolment::provenance;
 use crate::{Answer, Error, Node};
 
 /// A handle for managing the certificates, tickets and authority of a node's mesh. Returned by
@@ -160,13 +161,14 @@ impl Mesh {
     /// alone.
     ///
     /// # Errors
-    /// [`Error::Mesh`] if the ticket is invalid or refused.
+    /// [`Error::Mesh`] if the ticket is invalid or refused, or if this node may be a copy of another member.
     pub fn join(&self, ticket: &str) -> Answer<()> {
         let ticket = ticket.parse::<Ticket>().map_err(MeshError::from);
         let node = self.node.clone();
         self.run(|manager| async move {
             let ticket = ticket?;
-            manager.join(&ticket).await?;
+            let provenance = node.inner.data.as_ref().map(|data| provenance(&node.operator().config(), data));
+            manager.join_as(&ticket, provenance.unwrap_or_default()).await?;
             if node.members().len() < 2 {
                 let addrs = ticket.issuer().addrs.iter().map(ToString::to_string);
                 for addr in ticket.hosts().iter().cloned().chain(addrs) {

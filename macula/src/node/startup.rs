@@ -72,7 +72,7 @@ use crate::node::wiring::certificates::Certificates;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
-use crate::node::wiring::restoration::{Restoration, detect_copy};
+use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
 use crate::node::wiring::{durable, enrolment, network, tags};
@@ -265,11 +265,8 @@ fn open(
     core.feed.follow(Layer::Node, credentials.events());
     if let Some(data) = &data {
         data.record_name(&config.node.name);
-        if let Err(error) = detect_copy(data) {
-            tracing::warn!(%error, "could not record whether the data directory is a copy");
-        }
     }
-    let restoration = data.as_ref().and_then(|data| Restoration::open(data.path(), config.node.isolated));
+    let restoration = data.as_ref().and_then(|data| Restoration::at_start(data, config.node.isolated));
     if restoration.as_ref().is_some_and(|it| it.is_recent()) {
         core.durable.expect_forgotten_clients();
     }

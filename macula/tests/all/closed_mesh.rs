@@ -334,6 +334,113 @@ async fn stop(node: Node) -> String {
     addr
 }
 
+async fn ticket_for(issuer: &Node, invite: Invite) -> String {
+    issuer.operator().mesh().invite(invite).await.unwrap().to_string()
+}
+
+fn roles(node: &Node) -> Vec<String> {
+    node.operator().mesh().certificate().unwrap().roles
+}
+
+/// Copies the identity of the node `van` without leaving a sign of the copy, as cloning its card does.
+fn clone_van(dir: &Path) {
+    std::fs::create_dir_all(dir.join("clone/mesh")).unwrap();
+    for file in
+        ["node.key", "node.name", "mesh/node.pem", "mesh/authorities.pem", "mesh/closed", "mesh/ticket"]
+    {
+        std::fs::copy(dir.join("van").join(file), dir.join("clone").join(file)).unwrap();
+    }
+}
+
+fn assert_taken_for_copy(error: &dyn std::error::Error) {
+    assert!(error.to_string().contains("may be a copy"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clone_of_a_running_node_redeems_no_ticket() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let server = issuer(dir, "30d").await;
+    let van = invited(dir, "van", &server, Invite::new().role("sensor"), "30d").await;
+    // tidy: allow(sleep): of two processes that start within half a second, either may count as the original
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    clone_van(dir);
+    let clone = || builder(dir, "clone").name("van");
+    let ticket = ticket_for(&server, Invite::new().scope("shop")).await;
+    assert_taken_for_copy(&clone().ticket(&ticket).start().await.unwrap_err());
+    let clone = clone().start().await.unwrap();
+    assert_taken_for_copy(&clone.operator().mesh().join(&ticket).await.unwrap_err());
+
+    van.operator().mesh().renew().await.unwrap();
+    assert_eq!(roles(&van), ["sensor"]);
+    assert_eq!(roles(&builder(dir, "shop").ticket(&ticket).start().await.unwrap()), ["scope.shop"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clone_does_not_move_an_offline_node_out_of_its_scope() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let server = issuer(dir, "30d").await;
+    stop(invited(dir, "van", &server, Invite::new().scope("van"), "30d").await).await;
+    clone_van(dir);
+    let promotion = ticket_for(&server, Invite::new().scope("van").role("operator")).await;
+    assert_taken_for_copy(&builder(dir, "clone").ticket(&promotion).start().await.unwrap_err());
+    let clone = || builder(dir, "clone").name("van");
+    let ticket = ticket_for(&server, Invite::new().scope("shop")).await;
+    assert_taken_for_copy(&clone().ticket(&ticket).start().await.unwrap_err());
+
+    // Nothing tells this command from a deliberate move.
+    let clone = clone().start().await.unwrap();
+    clone.operator().mesh().join(&ticket).await.unwrap();
+    stop(clone).await;
+    let van = builder(dir, "van").seed(&addr_of(&server)).start().await.unwrap();
+    wait_until("the van has joined", || van.members().len() == 2).await;
+    let error = van.operator().mesh().renew().await.unwrap_err().to_string();
+    assert!(error.contains("a copy of this node"), "{error}");
+    assert_eq!(roles(&van), ["scope.van"]);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn copied_files_change_their_roles_only_after_a_confirmation() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let server = issuer(dir, "30d").await;
+    stop(invited(dir, "van", &server, Invite::new(), "30d").await).await;
+    std::fs::write(dir.join("van/node.key.stamp"), "1").unwrap();
+    let ticket = ticket_for(&server, Invite::new().role("operator")).await;
+    assert_taken_for_copy(&builder(dir, "van").ticket(&ticket).start().await.unwrap_err());
+
+    let copy = builder(dir, "van").seed(&addr_of(&server)).start().await.unwrap();
+    wait_until("a member has admitted the copy", || copy.operator().copy_warning().is_none()).await;
+    assert_taken_for_copy(&copy.operator().mesh().join(&ticket).await.unwrap_err());
+    copy.operator().resume_after_restore().await.unwrap();
+    copy.operator().mesh().join(&ticket).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_redeems_a_new_ticket_but_no_earlier_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let server = issuer(dir, "30d").await;
+    let roles_with = async |ticket: &str| {
+        let barn = builder(dir, "barn").ticket(ticket).start().await.unwrap();
+        let roles = roles(&barn);
+        barn.shutdown().await;
+        roles
+    };
+    let first = ticket_for(&server, Invite::new().role("sensor")).await;
+    let second = ticket_for(&server, Invite::new().scope("barn")).await;
+    assert_eq!(roles_with(&first).await, ["sensor"]);
+    assert_eq!(roles_with(&second).await, ["scope.barn"]);
+    assert_eq!(roles_with(&first).await, ["scope.barn"]);
+    let list = dir.join("barn/mesh/superseded");
+    std::fs::remove_file(&list).unwrap();
+    assert_eq!(roles_with(&first).await, ["scope.barn"]);
+    assert!(list.exists(), "the next start should not wait for the issuer");
+    assert_eq!(roles_with(&ticket_for(&server, Invite::new()).await).await, ["scope.barn"]);
+}
+
 /// Gives a stopped node a certificate issued by a clock that is off by `days`.
 fn misdate(dir: &Path, name: &str, backup: &str, days: i64) {
     let authority = Authority::from_pem(backup.as_bytes(), backup.as_bytes()).unwrap();

@@ -1,18 +1,28 @@
 //! The steps by which a starting node enters a closed mesh.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use macula_config::credentials;
 use macula_discovery::{Resolver, Seed};
 use macula_proto::Contact;
-use macula_transport::{Claims, Identity};
+use macula_proto::erase::boxed;
+use macula_transport::{AddressBook, BindError, Claims, Identity, QuicConfig, QuicTransport, Transport as _};
 use macula_trust::gossip::TrustStore;
-use macula_trust::{MeshError, MeshFiles, Ticket, enrol_with_retries};
+use macula_trust::{
+    CopyGuard, CredentialFiles, MeshError, MeshFiles, Provenance, Refused, Ticket, enrol_guarded,
+};
+use tokio_util::sync::CancellationToken;
 
+use super::durable::is_chosen_name;
+use super::restoration::record;
 use crate::StartError;
 use crate::config::{Config, ConfigError};
 use crate::data_dir::DataDir;
-use crate::layers::LayerError;
+use crate::layers::{LayerError, RejectAll};
+
+/// Capacity of the address book for contacting an issuer or its relay.
+const BOOK_NODES_MAX: usize = 16;
 
 /// Fails if the node is set up for a closed mesh, which a custom `layer` cannot enforce.
 pub(crate) fn check_open(
@@ -47,14 +57,33 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
         let is_conflict = ticket.is_some() || files.is_member();
         return if is_conflict { Err(MeshError::Configured { key, directory }.into()) } else { Ok(()) };
     }
-    let is_new = |ticket: &&Ticket| !files.is_member() || files.used_ticket() != Some(ticket.id());
+    let is_new = |ticket: &&Ticket| {
+        !files.is_member() || !(files.is_ticket_spent(ticket.id()) || config.node.isolated)
+    };
     let Some(ticket) = ticket.filter(is_new) else { return Ok(()) };
     let own = credentials::identity(&credentials, Some(data))?;
     // With a shared configuration, the issuer sees its own ticket.
     if files.is_member() && ticket.issuer().id == own.id() {
         return Ok(());
     }
-    match enrol_with_retries(&files, &own, ticket, &config.node.name, || seed_addrs(config)).await {
+    // The ticket may be meant to replace a certificate that cannot be loaded.
+    let probe =
+        files.is_member().then(|| bind_probe(config, &credentials::files(config, Some(data))).ok()).flatten();
+    let guard = CopyGuard::at_start(provenance(config, data), probe.clone());
+    let stop = CancellationToken::new();
+    let serve = async {
+        if let Some(probe) = &probe {
+            probe.serve(RejectAll, stop.clone()).await;
+        }
+    };
+    let enrol = async {
+        let _stop = stop.clone().drop_guard();
+        enrol_guarded(&files, &own, ticket, &config.node.name, &guard, || seed_addrs(config)).await
+    };
+    let ((), outcome) = tokio::join!(boxed(serve), enrol);
+    match outcome {
+        // With the existing certificate, a copy would take the place of an original that is offline.
+        Err(error @ MeshError::Refused(Refused::SharedKey)) => Err(error.into()),
         // The existing certificate may still be valid.
         Err(error) if files.is_member() => {
             tracing::warn!(%error, "could not use the ticket; starting with the existing certificate");
@@ -62,6 +91,28 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
         }
         outcome => Ok(outcome?),
     }
+}
+
+/// Returns the evidence that this node is a copy of another. Blocks on disk I/O.
+pub(crate) fn provenance(config: &Config, data: &DataDir) -> Provenance {
+    let is_renamed = data.last_name().is_some_and(|last| is_chosen_name(&last) && last != config.node.name);
+    let of_config =
+        if is_renamed || config.node.isolated { Provenance::Uncertain } else { Provenance::Original };
+    of_config.max(record::provenance(data))
+}
+
+/// Opens a transport with the node's certificate, which a member refuses while another process has the same key.
+fn bind_probe(config: &Config, credentials: &CredentialFiles) -> Result<QuicTransport, StartError> {
+    let own = credentials.identity(None)?;
+    let trust = credentials.trust(&own).map_err(BindError::Trust)?;
+    let realms = own.chain().first().and_then(Claims::of).and_then(|claims| claims.realms);
+    let mut quic = QuicConfig::new(own, SocketAddr::new(config.node.address.ip(), 0));
+    quic.realms = realms.unwrap_or_else(|| config.node.realms.clone());
+    quic.alpn.clone_from(&config.quic.alpn);
+    quic.trust = trust;
+    quic.tunnel_connector.take_if(|_| !config.tunnel.enabled);
+    quic.is_reachable = false;
+    Ok(QuicTransport::bind(quic, Arc::new(AddressBook::new(BOOK_NODES_MAX)))?)
 }
 
 async fn seed_addrs(config: &Config) -> Vec<SocketAddr> {

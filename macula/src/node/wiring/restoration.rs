@@ -11,34 +11,26 @@
 //! Any counter on the disk goes back with it, so numbers that must grow continue from the wall clock instead.
 //! [`Restoration::clock_wait`] holds them back while that clock is evidently behind.
 
+pub(crate) mod record;
+
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Clock as _, NodeId, SystemClock, UnixMillis};
 use macula_transport::QuicTransport;
-use macula_transport::file::replace_own;
-use macula_transport::sys::file_generation;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use self::record::{RestoreRecord, record_generation};
 use super::sites::SiteKeeper;
 use crate::Operator;
 use crate::data_dir::DataDir;
 use crate::layers::AnyDirectory;
-
-const FILE: &str = "restored.json";
-
-/// Holds the [generation](file_generation) of the node's key, which a copy of that file does not have.
-pub(crate) const STAMP_FILE: &str = "node.key.stamp";
-
-/// Time after a restore in which each start expects clients that the backup lacks.
-const RECENT_MS: u64 = 24 * 60 * 60 * 1_000;
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -50,26 +42,6 @@ const NAMED_MAX: usize = 5;
 
 pub(crate) const ADVICE: &str =
     "if the original node is off and no other member will return, run `macula_ctl resume`";
-
-/// The content of [`FILE`]. Its times are in Unix milliseconds.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct RestoreRecord {
-    pub(crate) taken_ms: u64,
-    pub(crate) restored_ms: u64,
-    pub(crate) has_resumed: bool,
-    /// Whether the files were copied by another program, at an unknown time.
-    #[serde(default)]
-    pub(crate) is_copy: bool,
-    /// Whether a member has admitted the node since the restore.
-    #[serde(default)]
-    pub(crate) was_admitted: bool,
-    /// Names of the gateway's users in the backup.
-    #[serde(default)]
-    pub(crate) users: Vec<String>,
-    /// Names of the access tokens in the backup.
-    #[serde(default)]
-    pub(crate) tokens: Vec<String>,
-}
 
 /// The state of a restored node.
 pub(crate) struct Restoration {
@@ -91,40 +63,13 @@ struct Progress {
     clock_lag_secs: i64,
 }
 
-impl RestoreRecord {
-    pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
-        replace_own(&directory.join(FILE), &serde_json::to_vec(self)?)
-    }
-}
-
-/// Writes a record if the data directory has been copied since the last start.
-pub(crate) fn detect_copy(data: &DataDir) -> io::Result<()> {
-    let Some(generation) = file_generation(&data.key_file()) else { return Ok(()) };
-    let stamp = data.path().join(STAMP_FILE);
-    let recorded = std::fs::read_to_string(&stamp).ok().and_then(|text| text.parse::<u64>().ok());
-    if recorded == Some(generation) {
-        return Ok(());
-    }
-    if recorded.is_some() && data.sites_file().exists() {
-        let waiting =
-            Restoration::open(data.path(), false).map(|it| it.record()).filter(|it| !it.has_resumed);
-        let record = waiting.unwrap_or_else(|| RestoreRecord {
-            is_copy: true,
-            restored_ms: SystemClock::default().unix().0,
-            ..RestoreRecord::default()
-        });
-        RestoreRecord { was_admitted: false, ..record }.write(data.path())?;
-    }
-    replace_own(&stamp, generation.to_string().as_bytes())
-}
-
 impl Progress {
     /// Records the known members and whether they are alive. Returns whether the node may resume.
     fn observe(&mut self, members: &[(NodeId, bool)], now: Instant) -> bool {
         self.seen.extend(members.iter().filter(|(_, is_alive)| *is_alive).map(|(id, _)| *id));
         self.unseen = members.iter().map(|(id, _)| *id).filter(|id| !self.seen.contains(id)).collect();
         if self.record.is_copy {
-            return !self.seen.is_empty() || members.is_empty();
+            return !self.seen.is_empty();
         }
         if self.seen.is_empty() {
             return false;
@@ -136,19 +81,26 @@ impl Progress {
 }
 
 impl Restoration {
-    /// Returns `None` unless the data directory comes from a backup. A damaged record makes the node wait.
-    pub(crate) fn open(directory: &Path, is_isolated: bool) -> Option<Arc<Self>> {
-        let record = match std::fs::read(directory.join(FILE)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return None,
-            read => read.ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default(),
-        };
+    /// Returns `None` unless the data directory comes from a backup, or has been copied.
+    pub(crate) fn at_start(data: &DataDir, is_isolated: bool) -> Option<Arc<Self>> {
+        let copy = RestoreRecord::of_new_copy(data);
+        let written = copy.as_ref().map_or(Ok(()), |record| record.write(data.path()));
+        if let Err(error) = written.and_then(|()| record_generation(data)) {
+            tracing::warn!(%error, "could not record whether the data directory is a copy");
+        }
+        match copy {
+            Some(record) => Some(Self::new(data.path(), record, is_isolated)),
+            None => Self::open(data.path(), is_isolated),
+        }
+    }
+
+    fn open(directory: &Path, is_isolated: bool) -> Option<Arc<Self>> {
+        RestoreRecord::read(directory).map(|record| Self::new(directory, record, is_isolated))
+    }
+
+    fn new(directory: &Path, record: RestoreRecord, is_isolated: bool) -> Arc<Self> {
         let progress = Mutex::new(Progress { record, ..Progress::default() });
-        Some(Arc::new(Self {
-            directory: directory.to_owned(),
-            is_isolated,
-            progress,
-            saving: Default::default(),
-        }))
+        Arc::new(Self { directory: directory.to_owned(), is_isolated, progress, saving: Default::default() })
     }
 
     pub(crate) fn record(&self) -> RestoreRecord {
@@ -162,8 +114,7 @@ impl Restoration {
     /// Returns whether clients may yet return that the backup does not have.
     pub(crate) fn is_recent(&self) -> bool {
         let record = &self.progress.lock().record;
-        let age_ms = SystemClock::default().unix().0.abs_diff(record.restored_ms);
-        !record.is_copy && (age_ms < RECENT_MS || !(record.was_admitted || record.has_resumed))
+        !record.is_copy && record.is_recent()
     }
 
     /// Describes the members that the node is waiting for, if it is.
@@ -256,15 +207,21 @@ impl Operator<'_> {
     /// Lets a restored node stop waiting for the members that it may have had, and returns whether it was waiting.
     ///
     /// The caller confirms that the original node is off, and that the absent members are gone or had no vote. Otherwise,
-    /// entries that they have confirmed since the backup are lost.
+    /// entries that they have confirmed since the backup are lost. A restored or copied node may then also change its
+    /// roles with a ticket.
     ///
     /// # Errors
     /// The system's error if the decision cannot be saved.
     pub async fn resume_after_restore(self) -> io::Result<bool> {
-        match self.node.inner.restoration.as_ref().filter(|it| it.member_wait().is_some()) {
-            Some(restoration) => restoration.save(|record| record.has_resumed = true).await.map(|()| true),
-            None => Ok(false),
-        }
+        let Some(restoration) = self.node.inner.restoration.as_ref().filter(|it| !it.is_isolated) else {
+            return Ok(false);
+        };
+        let was_waiting = !restoration.has_resumed();
+        let confirm = |record: &mut RestoreRecord| {
+            record.has_resumed = true;
+            record.is_confirmed = true;
+        };
+        restoration.save(confirm).await.map(|()| was_waiting)
     }
 
     /// Returns the reason why this node may be a copy of one that is running, if there is any. It must then not connect to
@@ -284,6 +241,7 @@ impl Operator<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::record::*;
     use super::*;
 
     #[test]
@@ -323,17 +281,32 @@ mod tests {
     async fn a_copied_node_waits_for_one_member() {
         let directory = tempfile::tempdir().unwrap();
         let data = DataDir::open(directory.path()).unwrap();
-        let start = || detect_copy(&data).map(|()| Restoration::open(data.path(), false)).unwrap();
+        let start = || Restoration::at_start(&data, false);
         for file in [data.key_file(), data.sites_file()] {
             std::fs::write(file, "").unwrap();
         }
         assert!(start().is_none() && start().is_none());
         std::fs::write(data.path().join(STAMP_FILE), "1").unwrap();
+        start().unwrap().review(&[], 0).await.unwrap();
+        assert!(start().unwrap().member_wait().is_some(), "all other members may have been stopped");
         for is_alive in [false, true] {
             let members = [(NodeId::from_bytes([1; 32]), is_alive), (NodeId::from_bytes([2; 32]), false)];
             start().unwrap().review(&members, 0).await.unwrap();
             assert_eq!(start().unwrap().member_wait().is_none(), is_alive);
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_copy_waits_even_if_it_cannot_write_its_record() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = DataDir::open(directory.path()).unwrap();
+        for file in [data.key_file(), data.sites_file(), data.path().join(STAMP_FILE)] {
+            std::fs::write(file, "1").unwrap();
+        }
+        std::fs::create_dir(data.path().join(FILE)).unwrap();
+        assert!(Restoration::at_start(&data, false).unwrap().member_wait().is_some());
+        assert_eq!(recorded_generation(&data), Some(1), "the next start must notice the copy again");
     }
 
     #[test]
