@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::StatusCode;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, USER_AGENT};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use macula::backup::{Backup, BackupError};
@@ -42,7 +42,11 @@ impl Answer for Archive {
 }
 
 pub(crate) async fn backup(request: Request) -> Result<Archive, Failure> {
-    let backup = request.node.operator().backup().await.map_err(failure)?;
+    let mut backup = request.node.operator().backup().await.map_err(failure)?;
+    // `macula_ctl` names itself since 0.4.0.
+    if !request.head.headers.contains_key(USER_AGENT) {
+        backup.use_legacy_version();
+    }
     let (parts, mut to_send) = mpsc::channel(PARTS_MAX);
     let client = Client { parts, runtime: Handle::current(), closed: request.node.closed() };
     let caller = request.caller.name.clone();

@@ -238,6 +238,7 @@ impl Client {
             .method(method)
             .uri(path)
             .header(hyper::header::HOST, "node")
+            .header(hyper::header::USER_AGENT, concat!("macula_ctl/", env!("CARGO_PKG_VERSION")))
             .header(CONTENT_TYPE, "application/json");
         if path.starts_with(FORWARD_ROUTE) {
             request =

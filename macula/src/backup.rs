@@ -139,6 +139,12 @@ impl Backup {
         &self.manifest
     }
 
+    /// Spells the version so that the `macula_ctl` of releases 0.2 and 0.3 saves the backup, although it is newer.
+    #[doc(hidden)]
+    pub fn use_legacy_version(&mut self) {
+        self.manifest.version.insert_str(0, manifest::LEGACY_VERSION_PREFIX);
+    }
+
     /// Writes the backup as a tar archive, which contains the node's secrets. Blocks on I/O, and needs little memory.
     ///
     /// # Errors

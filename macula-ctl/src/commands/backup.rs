@@ -96,7 +96,7 @@ async fn write(node: TargetNode, destination: &Destination) -> Result<Manifest, 
         };
         let reader = BackupReader::open(download).map_err(explain)?;
         check_outside(directory.as_deref(), reader.manifest())?;
-        let manifest = reader.verify().map_err(explain)?;
+        let manifest = reader.verify_integrity().map_err(explain)?;
         file.finish().map_err(CliError::io(&name))?;
         Ok(manifest)
     };

@@ -182,3 +182,13 @@ fn a_missing_node_is_not_created_by_its_backup() {
     }
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 0);
 }
+
+#[test]
+fn backup_of_a_later_release_is_intact_but_not_restorable() {
+    let manifest = verify(&backup_of(&[]).1).unwrap();
+    for version in ["99.0.0", "0.2.0+99.0.0"] {
+        let file = archive(&Manifest { version: version.into(), ..manifest.clone() }, &[]);
+        assert_eq!(BackupReader::open(&file[..]).unwrap().verify_integrity().unwrap().version, "99.0.0");
+        assert!(matches!(verify(&file), Err(BackupError::Newer(_))), "{version}");
+    }
+}

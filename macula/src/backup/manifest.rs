@@ -17,6 +17,9 @@ const FORMAT: u32 = 1;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Prefix of a version that releases 0.2 and 0.3 read as their own or an earlier one.
+pub(super) const LEGACY_VERSION_PREFIX: &str = "0.2.0+";
+
 /// The keys whose paths are not files that the node reads.
 const OTHER_PATHS: [&str; 2] = ["node.data_dir", "admin.socket"];
 
@@ -98,7 +101,8 @@ impl Manifest {
         if format > FORMAT {
             return Err(BackupError::Newer(format!("{version} (format {format})")));
         }
-        serde_json::from_slice(json).map_err(damaged)
+        let version = version.trim_start_matches(LEGACY_VERSION_PREFIX).to_owned();
+        Ok(Self { version, ..serde_json::from_slice(json).map_err(damaged)? })
     }
 
     /// Fails if the files may have a format that this release does not know. Patch releases change none.

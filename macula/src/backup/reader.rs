@@ -95,7 +95,21 @@ impl<'a> BackupReader<'a> {
         self.read(None)
     }
 
-    pub(super) fn read(mut self, mut extractor: Option<&mut dyn Extractor>) -> Result<Manifest, BackupError> {
+    /// Like [`verify`](Self::verify), but also accepts a backup that only a later release can restore.
+    ///
+    /// # Errors
+    /// [`BackupError::Truncated`], [`BackupError::Damaged`] or [`BackupError::Stream`].
+    pub fn verify_integrity(self) -> Result<Manifest, BackupError> {
+        self.read_files(None)
+    }
+
+    pub(super) fn read(self, extractor: Option<&mut dyn Extractor>) -> Result<Manifest, BackupError> {
+        let manifest = self.read_files(extractor)?;
+        manifest.check_release()?;
+        Ok(manifest)
+    }
+
+    fn read_files(mut self, mut extractor: Option<&mut dyn Extractor>) -> Result<Manifest, BackupError> {
         let mut files = 0;
         let last = loop {
             let entry = self.input.entry()?;
@@ -121,7 +135,6 @@ impl<'a> BackupReader<'a> {
             return Err(BackupError::Damaged(format!("it has {files} of {} files", self.manifest.files)));
         }
         self.input.end()?;
-        self.manifest.check_release()?;
         Ok(self.manifest)
     }
 }
