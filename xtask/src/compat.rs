@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  surface    commands, options, configuration keys, routes, metric names, data on disk: the tests called `released`
+//!  commands   a release's `macula_ctl` runs its commands against a current node
 //!  upgrade    three nodes of a release are replaced one by one while applications, MQTT clients and links use them
 //!  clients    the tests of a release's client libraries run against the current gateway and the current libraries
 //!  api        `cargo semver-checks` compares the Rust libraries with those of a release
@@ -9,10 +10,12 @@
 
 mod api;
 mod clients;
+mod commands;
 mod devices;
 mod inline;
 mod ledger;
 mod links;
+mod shadowing;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
@@ -31,7 +34,7 @@ struct Release {
 }
 
 /// All releases, oldest first.
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release {
         commit: "fb0b506",
         has_gateway: false,
@@ -72,6 +75,7 @@ const RELEASES: [Release; 4] = [
             "macula-links",
         ],
     },
+    Release { commit: "91fb3ceb", has_gateway: true, new_libraries: &["macula-consensus-store"] },
 ];
 
 /// The commit of the latest release.
@@ -97,6 +101,8 @@ pub(crate) struct Options {
 enum Part {
     /// Commands, configuration, routes, metrics, data on disk
     Surface,
+    /// A release's commands against a current node
+    Commands,
     /// Rolling upgrade of a mesh
     Upgrade,
     /// The JavaScript and Python clients
@@ -116,12 +122,12 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     }
     for release in &releases {
         let in_release = |problem| format!("{}: {problem}", release.commit);
+        let released = || options.released.clone().map_or_else(|| release.build(root), Ok);
+        if wanted(Part::Commands) {
+            commands::run(&released()?, &binary()?).map_err(in_release)?;
+        }
         if wanted(Part::Upgrade) {
-            let released = match &options.released {
-                Some(path) => path.clone(),
-                None => release.build(root)?,
-            };
-            upgrade::run(release, &released, &binary()?).map_err(in_release)?;
+            upgrade::run(release, &released()?, &binary()?).map_err(in_release)?;
         }
         if wanted(Part::Clients) && release.has_gateway {
             clients::run(root, &release.sources(root)?, &binary()?).map_err(in_release)?;

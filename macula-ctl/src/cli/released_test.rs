@@ -15,11 +15,12 @@ use clap::{Arg, ArgAction, Command};
 
 use super::Cli;
 
-const RELEASES: [&str; 4] = [
+const RELEASES: [&str; 5] = [
     include_str!("../../tests/released/commands-fb0b506.txt"),
     include_str!("../../tests/released/commands-09837065.txt"),
     include_str!("../../tests/released/commands-5d18abd9.txt"),
     include_str!("../../tests/released/commands-b024921c.txt"),
+    include_str!("../../tests/released/commands-91fb3ceb.txt"),
 ];
 
 /// Collects every spelling of the arguments and subcommands that `command` accepts.

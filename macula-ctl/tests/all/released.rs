@@ -152,6 +152,11 @@ fn mesh_of_b024921c_keeps_state_retained_values_log_and_tickets() {
     assert_mesh_data_and_blob("b024921c");
 }
 
+#[test]
+fn mesh_of_91fb3ceb_keeps_state_retained_values_log_and_tickets() {
+    assert_mesh_data_and_blob("91fb3ceb");
+}
+
 fn assert_mesh_data_and_blob(commit: &str) {
     let user = User::new();
     let _nodes = start_linked_meshes(&user, commit);
@@ -215,6 +220,13 @@ fn gateway_of_b024921c_keeps_users_tokens_and_queued_messages() {
     assert_gateway_data(&user, 110);
 }
 
+#[test]
+fn gateway_of_91fb3ceb_keeps_users_tokens_and_queued_messages() {
+    let user = User::new();
+    let _nodes = start_linked_meshes(&user, "91fb3ceb");
+    assert_gateway_data(&user, 110);
+}
+
 /// Checks the user and the token that `record.sh` creates, and that each session has `queued` messages.
 fn assert_gateway_data(user: &User, queued: u32) {
     let mqtt = listener(user, "gateway.mqtt");
@@ -275,6 +287,11 @@ fn backlogs_of_b024921c_reach_every_kind_of_destination_once() {
     assert_every_backlog("b024921c");
 }
 
+#[test]
+fn backlogs_of_91fb3ceb_reach_every_kind_of_destination_once() {
+    assert_every_backlog("91fb3ceb");
+}
+
 /// Every destination had readings 1 to 10. Readings 11 to 20 were also in the queues of the link and the bridge, and 21
 /// to 30 only in the outbox of `b`.
 fn assert_every_backlog(commit: &str) {
@@ -305,11 +322,20 @@ fn assert_every_backlog(commit: &str) {
     });
 }
 
-/// The node runs alone, so that it cannot get the policy from another member.
 #[test]
 fn site_of_b024921c_keeps_its_saved_configuration_and_deployed_policy() {
+    assert_site_settings("b024921c");
+}
+
+#[test]
+fn site_of_91fb3ceb_keeps_its_saved_configuration_and_deployed_policy() {
+    assert_site_settings("91fb3ceb");
+}
+
+/// The node runs alone, so that it cannot get the policy from another member.
+fn assert_site_settings(commit: &str) {
     let user = User::new();
-    let _b = launch(&user, &unpacked(&user, "b024921c"), "b", &[]);
+    let _b = launch(&user, &unpacked(&user, commit), "b", &[]);
     for (key, value) in [
         ("security.policy_from_mesh", json!(true)),
         ("admin.remote", json!("off")),
@@ -328,29 +354,47 @@ fn assert_deployed_policy(user: &User, node: &str) {
 
 #[test]
 fn server_of_b024921c_keeps_absent_sites_and_losses() {
+    assert_server_records("b024921c", "0.2.0");
+}
+
+#[test]
+fn server_of_91fb3ceb_keeps_absent_sites_and_losses() {
+    assert_server_records("91fb3ceb", "0.3.0");
+}
+
+fn assert_server_records(commit: &str, version: &str) {
     let user = User::new();
-    let _a = launch(&user, &unpacked(&user, "b024921c"), "a", &[]);
-    assert_absent_sites(&user);
+    let _a = launch(&user, &unpacked(&user, commit), "a", &[]);
+    assert_absent_sites(&user, version);
     let losses = user.json(&["--node", "a", "durable", "losses"]);
     let [loss] = &losses.as_array().unwrap()[..] else { panic!("{losses}") };
     assert_eq!(json!([loss["name"], loss["reason"], loss["messages"]]), json!(["small", "full", 4]));
 }
 
 /// Checks what `a` remembers of the other sites while it runs alone.
-fn assert_absent_sites(user: &User) {
+fn assert_absent_sites(user: &User, version: &str) {
     let sites = user.json(&["--node", "a", "sites", "--cached"]);
     for (name, state) in [("b", "missing"), ("shed", "left")] {
         let site = sites.as_array().unwrap().iter().find(|site| site["name"] == name);
         let found = site.map(|site| json!([site["state"], site["version"], site["health"]]));
-        assert_eq!(found, Some(json!([state, "0.2.0", "healthy"])), "{name} in {sites}");
+        assert_eq!(found, Some(json!([state, version, "healthy"])), "{name} in {sites}");
     }
 }
 
-/// The backup has format 1, and was taken when every destination had readings 1 to 10.
 #[test]
 fn backup_of_b024921c_is_restored() {
+    assert_restores("b024921c", "0.2.0");
+}
+
+#[test]
+fn backup_of_91fb3ceb_is_restored() {
+    assert_restores("91fb3ceb", "0.3.0");
+}
+
+/// The backup has format 1, and was taken when every destination had readings 1 to 10.
+fn assert_restores(commit: &str, version: &str) {
     let user = User::new();
-    let released = unpacked(&user, "b024921c");
+    let released = unpacked(&user, commit);
     let directory = user.home().join("restored");
     let backup = released.join("a.tar").display().to_string();
     user.json(&["restore", &backup, "--data-dir", &directory.join("a").display().to_string()]);
@@ -363,7 +407,20 @@ fn backup_of_b024921c_is_restored() {
     assert_eq!(user.json(&["--node", "a", "retained", "room.#"])["values"].as_array().unwrap().len(), 49);
     assert_backlog(&user, "a", "archive", "meter.#", 6..=10);
     assert_deployed_policy(&user, "a");
-    assert_absent_sites(&user);
+    assert_absent_sites(&user, version);
+}
+
+/// The `macula_ctl` of 0.2.0 and 0.3.0 sends no `User-Agent`, and discards a backup with a later version.
+#[test]
+fn backup_has_a_version_that_a_released_client_accepts() {
+    let user = User::new();
+    let node = user.start("a", &[]);
+    let mut stream = connect_admin(&node.socket());
+    stream.write_all(b"GET /v1/backup HTTP/1.0\r\nHost: node\r\n\r\n").unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    let version = concat!("\"version\": \"0.2.0+", env!("CARGO_PKG_VERSION"), "\"");
+    assert!(String::from_utf8_lossy(&response).contains(version));
 }
 
 /// Checks that each line of `routes` names a route. `connect` opens a connection to the API.
@@ -382,12 +439,13 @@ fn assert_routes<S: Read + Write>(routes: &str, connect: impl Fn() -> S) {
 #[test]
 fn every_released_route_and_metric_exists() {
     let user = User::new();
-    let [a, _b, _cloud] = start_linked_meshes(&user, "b024921c");
+    let [a, _b, _cloud] = start_linked_meshes(&user, "91fb3ceb");
     for routes in [
         include_str!("../released/routes-fb0b506.txt"),
         include_str!("../released/routes-09837065.txt"),
         include_str!("../released/routes-5d18abd9.txt"),
         include_str!("../released/routes-b024921c.txt"),
+        include_str!("../released/routes-91fb3ceb.txt"),
     ] {
         assert_routes(routes, || connect_admin(&a.socket()));
     }
@@ -396,6 +454,7 @@ fn every_released_route_and_metric_exists() {
         include_str!("../released/gateway-routes-09837065.txt"),
         include_str!("../released/gateway-routes-5d18abd9.txt"),
         include_str!("../released/gateway-routes-b024921c.txt"),
+        include_str!("../released/gateway-routes-91fb3ceb.txt"),
     ] {
         assert_routes(routes, || TcpStream::connect(&http).unwrap());
     }
@@ -413,7 +472,8 @@ fn every_released_route_and_metric_exists() {
     let names = concat!(
         include_str!("../released/metrics-09837065.txt"),
         include_str!("../released/metrics-5d18abd9.txt"),
-        include_str!("../released/metrics-b024921c.txt")
+        include_str!("../released/metrics-b024921c.txt"),
+        include_str!("../released/metrics-91fb3ceb.txt")
     );
     blocking::wait_for("all released metrics exist", || {
         let metrics = user.ctl(&["--node", "a", "metrics"]).stdout();

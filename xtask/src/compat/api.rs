@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use serde_json::{Map, Value};
 
 use super::inline::{inline, prepare};
-use super::{LATEST_RELEASE, RELEASES, Release};
+use super::{LATEST_RELEASE, RELEASES, Release, shadowing};
 use crate::command::{cargo, output, watch};
 
 /// A library that was released as internal. Only the items that other libraries re-export are compared.
 const INTERNAL: &str = "macula-gateway-core";
 
 /// The libraries that no release had. They are described too, because the others may re-export their items.
-const UNRELEASED_LIBRARIES: [&str; 1] = ["macula-consensus-store"];
+const UNRELEASED_LIBRARIES: [&str; 0] = [];
 
 /// The rustdoc flags that `cargo semver-checks` needs. They require `RUSTC_BOOTSTRAP` on a stable toolchain.
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";
@@ -57,14 +57,17 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
         for library in libraries.into_iter().filter(|library| *library != INTERNAL) {
             let file = format!("{}.json", library.replace('-', "_"));
             let baseline = before.join(&file);
-            // The fields that a struct has gained between two releases cannot be removed again.
-            let fixed_structs = match release.commit {
-                LATEST_RELEASE => structs_without_default(
-                    &read_json(&baseline).map_err(|error| format!("{}: {error}", baseline.display()))?,
-                ),
-                _ => HashSet::new(),
-            };
-            let mut found = compare(root, &baseline, &today.join(&file), fixed_structs)?;
+            let current = today.join(&file);
+            let read = |file: &Path| read_json(file).map_err(|error| format!("{}: {error}", file.display()));
+            let mut fixed_structs = HashSet::new();
+            let mut found = Vec::new();
+            // The fields and traits that a struct has gained between two releases cannot be removed again.
+            if release.commit == LATEST_RELEASE {
+                let released = read(&baseline)?;
+                fixed_structs = structs_without_default(&released);
+                found = shadowing::newly_shadowed(&released, &read(&current)?);
+            }
+            found.extend(compare(root, &baseline, &current, fixed_structs)?);
             if release.commit == "fb0b506" {
                 found.retain(|found| !SUPERSEDED.iter().any(|change| found.contains(change)));
             }

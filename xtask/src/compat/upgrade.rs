@@ -47,7 +47,7 @@ pub(super) fn run(release: &Release, released: &Path, current: &Path) -> Result<
     Ok(())
 }
 
-fn tempdir() -> Result<std::path::PathBuf, String> {
+pub(super) fn tempdir() -> Result<std::path::PathBuf, String> {
     let home = std::env::temp_dir().join(format!("macula-compat-{}", std::process::id()));
     std::fs::create_dir_all(&home).map_err(|error| format!("{}: {error}", home.display()))?;
     Ok(home)
