@@ -280,7 +280,7 @@ impl Quota {
         users.filter_map(|(_, account)| account.upgrade()).max_by_key(|account| account.used())
     }
 
-    fn warning(&self) -> Option<(String, String)> {
+    pub(crate) fn warning(&self) -> Option<(String, String)> {
         let resource = self.total.pool.resource;
         let is_nearly_full = |account: &Arc<Account>| {
             account.used() > 0

@@ -51,7 +51,7 @@ impl StateUsage {
     /// Releases the charges for some of the objects that have shrunk, expired or been deleted elsewhere.
     pub fn review(&self, quota: &Quota) {
         // While there is plenty of room, an idle gateway does nothing.
-        if quota.total().used() > quota.total().limit() / 2 {
+        if quota.warning().is_some() {
             self.review_next(quota, REVIEW_OBJECTS);
         }
     }
