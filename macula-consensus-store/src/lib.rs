@@ -323,6 +323,11 @@ pub trait LogStore: Send + Sync + 'static {
         false
     }
 
+    /// Returns the free space of the store's disk in bytes, if it is known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Waits until the store is readable. Reads are suspended while the file is compacted on a full disk.
     fn readable(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())

@@ -52,6 +52,7 @@ struct Inner {
     sync_time: Duration,
     is_syncing: bool,
     is_full: bool,
+    free_bytes: Option<u64>,
     /// Whether a simulated compaction is blocking reads.
     is_compacted: bool,
 }
@@ -160,6 +161,11 @@ impl MemoryStore {
         self.inner.lock().sync_time = sync_time;
     }
 
+    /// Sets the free space that the store reports.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.inner.lock().free_bytes = Some(bytes);
+    }
+
     /// Sets whether the store reports a full disk. It accepts writes either way.
     pub fn set_full(&self, is_full: bool) {
         self.inner.lock().is_full = is_full;
@@ -226,6 +232,10 @@ impl LogStore for MemoryStore {
     fn trust(&self, group: GroupId) -> Result<(), StoreError> {
         self.inner.lock().suspect_groups.remove(&group);
         Ok(())
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.inner.lock().free_bytes
     }
 
     fn is_disk_full(&self) -> bool {

@@ -457,6 +457,10 @@ impl LogStore for RedbStore {
         opened.suspect_groups.trust(&opened.tables, group)
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.opened()?.reserve.as_ref()?.free().ok()
+    }
+
     fn is_disk_full(&self) -> bool {
         self.opened().and_then(|opened| opened.reserve.clone()).is_some_and(|reserve| reserve.is_depleted())
     }

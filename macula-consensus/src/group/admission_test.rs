@@ -3,6 +3,7 @@
 use tokio::time::sleep;
 
 use super::*;
+use crate::objects::{Refusal, Retention};
 
 /// Time within which the leader makes any change that it is going to make.
 const SETTLING: Duration = Duration::from_secs(20);
@@ -151,4 +152,20 @@ async fn barred_voter_is_evicted_while_a_server_is_down() {
     mesh.kill(1).await;
     sleep(SETTLING).await;
     mesh.assert_evicts(&[2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn site_cannot_fill_the_disk_with_its_logs() {
+    let mesh = Mesh::fleet(77, 1, 2).await;
+    let log = |at: usize, name: &str| mesh.node(at).log(&Realm::default(), name.parse().unwrap()).unwrap();
+    mesh.hosts[0].disk.set_free_bytes(10_000);
+    log(1, "van.a").append(vec![0; 40_000]).await.unwrap();
+    for name in ["van.a", "van.b"] {
+        let refused = log(1, name).append("more").await;
+        assert!(matches!(refused, Err(CoordinationError::Refused(Refusal::DiskFull))), "{refused:?}");
+    }
+    log(2, "shop").append("entry").await.unwrap();
+
+    log(0, "van.a").retain(Retention { entries: 10, ..Retention::default() }).await.unwrap();
+    log(1, "van.a").append("more").await.unwrap();
 }

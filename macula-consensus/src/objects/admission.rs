@@ -5,11 +5,25 @@
 use macula_proto::NodeId;
 
 use super::answer::{Answer, Refusal};
+use super::command::Retention;
+use super::log::{Log, UNLIMITED};
 use super::machine::Objects;
 use super::names::LogName;
 use super::position::{FencingToken, Nonce};
 
+/// Approximate disk space of an entry without its content.
+const ENTRY_BYTES: u64 = 64;
+
 impl Objects {
+    /// Returns the size of `target` and of the other logs without a retention policy that `node` has created. It is zero
+    /// if `target` has a policy.
+    pub(crate) fn unlimited_bytes(&self, node: NodeId, target: &LogName) -> u64 {
+        let is_unlimited = |log: &&Log| [Retention::default(), UNLIMITED].contains(&log.retention);
+        let Some(target) = self.logs.by_name.get(target).filter(is_unlimited) else { return 0 };
+        let counted = self.logs.by_name.values().filter(|log| log.creator == node || log.id == target.id);
+        counted.filter(is_unlimited).map(|log| log.bytes + ENTRY_BYTES * (log.next.0 - log.first.0)).sum()
+    }
+
     /// Returns the answer to opening a writer again, if the log tracks it and is not about to evict it.
     pub(crate) fn reopened_writer(&self, by: NodeId, log: &LogName, nonce: Nonce) -> Option<Answer> {
         let log = self.logs.by_name.get(log)?;

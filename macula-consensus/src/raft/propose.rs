@@ -87,7 +87,7 @@ impl<S: LogStore> Group<S> {
     }
 
     /// Answers with `refusal`, unless the request is a retry of an append that succeeded.
-    async fn refuse_entries(
+    pub(crate) async fn refuse_entries(
         &self,
         by: NodeId,
         request: &Request,
@@ -103,6 +103,14 @@ impl<S: LogStore> Group<S> {
             }
         }
         Ok(refusal.into())
+    }
+
+    /// Returns whether a site appends to logs that have taken three quarters of the space that other data leaves free on
+    /// this member's disk.
+    pub(crate) fn exceeds_share(&self, site: NodeId, request: &Request) -> bool {
+        let (Request::Append { log, .. } | Request::AppendFenced { log, .. }) = request else { return false };
+        let used = self.with_objects(|objects| objects.unlimited_bytes(site, log));
+        self.log_entries.store.free_bytes().is_some_and(|free| used / 3 > free)
     }
 
     /// Returns whether this member is the leader and too few voters have free disk space to form a quorum.

@@ -76,6 +76,10 @@ impl LogStore for NodeStore {
         self.store.replace(parts)
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.store.free_bytes()
+    }
+
     fn is_disk_full(&self) -> bool {
         self.store.is_disk_full()
     }
