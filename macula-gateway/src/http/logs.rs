@@ -23,7 +23,7 @@ use macula_gateway_core::message::is_shown;
 use macula_http::answer::Answer;
 use macula_http::history::{self, CSV_HEADER, csv_row};
 use macula_http::input::{Path, Query};
-use macula_http::times::MessageTime;
+use macula_http::times::{MessageTime, WrittenTime};
 use macula_http::{Failure, JSON, Operation, whole_if_any};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -63,6 +63,9 @@ pub(super) struct LogPage {
     next: u64,
     /// The end of the log. There are more pages while `next` is lower.
     end: u64,
+    /// How `since` or `until` was read, if it has no time zone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    note: Option<String>,
 }
 
 /// An entry of a log.
@@ -159,7 +162,9 @@ impl ReadOptions {
         let page = page.ok_or_else(|| Failure::not_found(format!("there is no log `{name}`")))?;
         let spelling = hub.node.operator().spelling();
         let entries = page.entries.iter().map(|entry| JsonEntry::new(entry, spelling)).collect();
-        Ok(LogPage { entries, next: page.next.0, end: page.end.0 })
+        let note = |name, time: &Option<String>| time.as_ref()?.parse::<WrittenTime>().ok()?.note(name);
+        let note = note("since", &self.since).or_else(|| note("until", &self.until));
+        Ok(LogPage { entries, next: page.next.0, end: page.end.0, note })
     }
 
     /// Streams all pages as CSV. An error after the first one aborts the response.

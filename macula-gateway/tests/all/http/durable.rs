@@ -226,6 +226,7 @@ async fn stored_messages_have_their_time_in_each_format() {
         assert!(message["published_ms"] == 1_500 && message["time_uncertain"] == true, "{message}");
     }
     assert_eq!(get("since=1h").await.json()["entries"][0]["payload"], "22");
+    assert!(get("since=yesterday").await.json()["note"].as_str().unwrap().contains("read as UTC"));
     assert_eq!(get("since=noon").await.status, 400);
     let csv = String::from_utf8(get("until=1h&csv=true").await.body).unwrap();
     assert!(
