@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::header::{CONTENT_TYPE, HOST};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -21,11 +21,13 @@ use macula_http::headers::text;
 use macula_http::serve_local;
 use macula_proto::erase::boxed;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
 use tokio::io::{DuplexStream, duplex};
 
 use crate::api::{ErrorCode, REMOTE_PREFIX};
 use crate::caller::{Access, Caller};
 use crate::failure::Failure;
+use crate::older_sites::Safeguard;
 use crate::remote::USER_HEADER;
 use crate::routes::{self, Shared};
 
@@ -47,6 +49,9 @@ const CONTENT_TYPES: [&str; 5] = [
 
 /// Buffer size of a connection to this node itself.
 const LOOPBACK_BUFFER_BYTES: usize = 32 * 1024;
+
+/// Maximum size of a site's status.
+const STATUS_BYTES_MAX: usize = 1 << 20;
 
 /// Forwards a request whose path starts with [`REMOTE_PREFIX`], and streams the response back.
 pub(crate) async fn forward(shared: Arc<Shared>, request: Request) -> Result<Response, Failure> {
@@ -71,6 +76,7 @@ pub(crate) async fn forward(shared: Arc<Shared>, request: Request) -> Result<Res
         true => connect_to_self(shared, &node, caller),
         false => node.operator().connect_admin(site).await.map_err(|error| failure(&node, site, error))?,
     };
+    let safeguard = Safeguard::of(&node, site, &head.method, path);
     drop(node);
     let lost = |_: hyper::Error| {
         let later = if head.method.is_safe() { "" } else { "; it may have carried out the request" };
@@ -79,7 +85,23 @@ pub(crate) async fn forward(shared: Arc<Shared>, request: Request) -> Result<Res
     };
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
     tokio::spawn(boxed(connection));
+    if let Some(safeguard) = safeguard {
+        let Some(version) = ask_version(&mut sender).await else {
+            let why = format!("node {} has not reported its release; nothing was changed", site.short());
+            return Err(Failure::new(ErrorCode::Unreachable, why));
+        };
+        safeguard.check(site, &version)?;
+    }
     sender.send_request(forwarded).await.map(sanitize).map_err(lost)
+}
+
+/// Asks for the version of the process that will get the next request. The gossiped one is stale after a rollback.
+async fn ask_version(sender: &mut http1::SendRequest<Body>) -> Option<String> {
+    let request = Request::builder().uri("/v1/status").header(HOST, "site").body(Body::empty()).ok()?;
+    let body = Body::new(sender.send_request(request).await.ok()?.into_body());
+    let status: Value = serde_json::from_slice(&to_bytes(body, STATUS_BYTES_MAX).await.ok()?).ok()?;
+    sender.ready().await.ok()?;
+    status["version"].as_str().map(str::to_owned)
 }
 
 /// Returns the site's id and the path on the site, with its query.

@@ -57,6 +57,7 @@ mod mesh_clients;
 mod messages;
 mod network;
 mod node;
+mod older_sites;
 mod openapi;
 mod plugins;
 mod previews;

@@ -223,3 +223,32 @@ async fn viewers_read_only_the_metrics_of_sites_and_only_with_an_opt_in() {
     let line = format!("GET /v1/forward?site={}&service=ssh", site.node.node_id());
     assert_eq!(server.open(token, &server.node, &line, &Value::Null).await.status(), 403);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_site_gets_no_request_that_it_would_take_further() {
+    let (server, site) = Member::server_and_site().await;
+    let other = server.node.node_id();
+    let discard = format!("DELETE /v1/outbox?node={other}");
+    site.allow("change");
+    assert_eq!(server.ask(&site, &discard, &Value::Null).await.0, 200);
+
+    for (version, minor) in [("0.2.0", 2), ("0.3.0", 3), ("0.10.0", 10), ("unheard of", 0)] {
+        site.node.operator().accept_admin(move |_, stream| {
+            let router =
+                Router::new().fallback(move || async move { json!({ "version": version }).to_string() });
+            tokio::spawn(serve_local(Box::new(stream), (), router, CancellationToken::new()));
+        });
+        for (line, safe_since) in [
+            (discard.as_str(), 3),
+            (&format!("DELETE /v1/durable/archive?realm=default&node={other}"), 3),
+            (&format!("DELETE /v1/durable/archive?node={}", site.node.node_id()), 0),
+            ("DELETE /v1/durable/archive", 0),
+            ("POST /v1/durable/archive/move", 3),
+            ("POST /v1/groups/recover", 4),
+            ("GET /v1/outbox", 0),
+        ] {
+            let (status, body) = server.ask(&site, line, &Value::Null).await;
+            assert_eq!(status, if minor < safe_since { 409 } else { 200 }, "{line} at {version}: {body}");
+        }
+    }
+}

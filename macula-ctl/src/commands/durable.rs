@@ -9,7 +9,7 @@ use macula::pubsub::spelling::{Spelling, canonical};
 use macula_console::api::latest::DurableBatch;
 use macula_console::api::{
     Backlog, BacklogDiscarded, BacklogState, DurableAssignment, DurableDeleted, DurableMove, DurableMoved,
-    DurablePull, Loss, Outbox, Pull, WhenFull,
+    DurablePull, ErrorCode, Loss, Outbox, Pull, WhenFull,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -158,9 +158,17 @@ pub(crate) async fn outbox(client: &Client, args: OutboxArgs) -> Result<(), CliE
     };
     let owner = resolve_owner(client, &owner).await?;
     let name = name.map(|name| format!("&name={}", query(&name))).unwrap_or_default();
-    let reach = if everywhere { "&everywhere=true" } else { "" };
-    let path = format!("/v1/outbox?node={owner}{name}{reach}{}", scope.query());
-    let discarded: BacklogDiscarded = client.send(Method::DELETE, &path, &Value::Null).await?;
+    // Release 0.2.0 always discards everywhere. It rejects the parameter, which is therefore sent even if it is false.
+    let path = format!("/v1/outbox?node={owner}{name}&everywhere={everywhere}{}", scope.query());
+    let discarded: BacklogDiscarded = match client.send(Method::DELETE, &path, &Value::Null).await {
+        Err(CliError::Node(error))
+            if error.code == ErrorCode::Invalid && error.message.contains("`everywhere`") =>
+        {
+            let message = "the node's release cannot choose between its own backlog and those of all nodes; nothing was changed";
+            return Err(CliError::usage(message, "upgrade that node first"));
+        }
+        discarded => discarded?,
+    };
     output::say(match discarded.everywhere {
         true => "note: all other nodes drop their backlogs too, and none stores more until that node returns",
         false if everywhere => {
