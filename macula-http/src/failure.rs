@@ -426,7 +426,7 @@ fn mesh(error: &MeshError) -> CodeAndHint {
         ),
         E::NoMember => (ErrorCode::Invalid, Some("`macula_ctl mesh create NAME` creates an authority")),
         // The message already includes the next step.
-        E::Refused(Refused::Revoked) => (ErrorCode::Forbidden, None),
+        E::Refused(Refused::Revoked | Refused::SharedKey) => (ErrorCode::Forbidden, None),
         E::Refused(_) => (
             ErrorCode::Forbidden,
             Some("create a new ticket with `macula_ctl invite` on a node that holds the authority's key"),
