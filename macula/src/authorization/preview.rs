@@ -1,5 +1,6 @@
 //! Predicts what a policy would stop, before it is deployed.
 
+mod services;
 mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,6 +73,7 @@ impl Operator<'_> {
         warnings.extend(preview.plugin_updates(plugins));
         warnings.extend(preview.procedures());
         warnings.extend(preview.users());
+        warnings.extend(preview.services());
         #[cfg(feature = "coordination")]
         warnings.extend(super::voters::losses(self.node, &preview.gate).survivable);
         let narrowed = subscriptions::effects(self.node, &preview.gate, policy).narrowed;
@@ -93,6 +95,26 @@ impl<'a> Preview<'a> {
         let statuses = Arc::new(operator.node.inner.trust_store.clone());
         let gate = NodeGate::new(statuses, Arc::new(AllowAll), Events::default());
         Self { operator, gate: gate.with_policy(policy.clone().into_inner()), realm: operator.node.realm() }
+    }
+
+    /// Names the sites whose release would miss a `deny_connect` rule.
+    fn services(&self) -> Option<String> {
+        let mut callers = Vec::new();
+        let mut names = BTreeSet::new();
+        for (id, entry) in self.operator.node.inner.sites.updated().entries() {
+            callers.push(*id);
+            if entry.sighting.version.as_ref().is_some_and(|it| it.starts_with("0.3.")) {
+                names.extend(entry.sighting.name.clone());
+            }
+        }
+        services::retain_escaping(&mut names, &self.gate, &self.realm, callers);
+        (!names.is_empty()).then(|| {
+            format!(
+                "`deny_connect` would not apply at {}, because release 0.3.0 splits a site's name at its dots: upgrade \
+                 there, or write `#` for the site, as in `#.ssh`",
+                listed(&names)
+            )
+        })
     }
 
     fn allows_some(&self, who: &Principal, realm: &Realm, right: Right, pattern: &str) -> bool {

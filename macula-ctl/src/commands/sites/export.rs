@@ -3,6 +3,8 @@
 //! Sites choose their own names and tags. Commands therefore contain only ids, names get a suffix so that none can stand for
 //! another host, and tags become group names instead of variables, which Ansible would evaluate as templates.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use macula_console::api::Site;
 use serde_json::{Value, json};
 
@@ -32,18 +34,60 @@ pub(super) async fn export(client: &Client, args: &SitesExport) -> Result<(), Cl
         }
         SitesExportFormat::Ansible => {
             let mut inventory = Value::Null;
+            let ambiguous =
+                ambiguous_groups(all.iter().filter(|site| site.state != "revoked").map(|site| &site.tags));
             for (host, site) in hosts {
                 let arguments = format!("-o {}", shell_word(&format!("ProxyCommand={}", proxy(site))));
                 inventory["macula"]["hosts"][&host] =
                     json!({ "ansible_ssh_common_args": arguments, "macula_id": site.id });
                 for (name, value) in &site.tags {
-                    let group = format!("tag_{name}_{value}").replace(|it: char| !it.is_alphanumeric(), "_");
+                    let mut group = group_name(name, value);
+                    if ambiguous.contains(&group) {
+                        let exact = exact_group_name(name, value);
+                        if inventory.get(&exact).is_none() {
+                            output::say(&format!(
+                                "warning: `{group}` would mix different tags; one of them is `{exact}`"
+                            ));
+                        }
+                        group = exact;
+                    }
                     inventory[group]["hosts"][&host] = Value::Null;
                 }
             }
             output::print(&format!("{inventory:#}"))
         }
     }
+}
+
+/// Returns the usual Ansible group of a tag, which is the same for `zone=eu-west` and `zone.eu=west`.
+fn group_name(name: &str, value: &str) -> String {
+    format!("tag_{name}_{value}").replace(|it: char| !it.is_alphanumeric(), "_")
+}
+
+/// Returns a group that no other tag has, such as `tagx_zone__eu_2dwest`.
+fn exact_group_name(name: &str, value: &str) -> String {
+    let escape = |text: &str| -> String {
+        let spell = |byte: u8| {
+            if byte.is_ascii_alphanumeric() { char::from(byte).into() } else { format!("_{byte:02x}") }
+        };
+        text.bytes().map(spell).collect()
+    };
+    format!("tagx_{}__{}", escape(name), escape(value))
+}
+
+/// Returns the usual groups that several different tags would share.
+fn ambiguous_groups<'a>(sites: impl Iterator<Item = &'a BTreeMap<String, String>>) -> BTreeSet<String> {
+    let mut seen = BTreeMap::new();
+    let mut ambiguous = BTreeSet::new();
+    for tags in sites {
+        for (name, value) in tags {
+            let exact = exact_group_name(name, value);
+            if seen.insert(group_name(name, value), exact.clone()).is_some_and(|other| other != exact) {
+                ambiguous.insert(group_name(name, value));
+            }
+        }
+    }
+    ambiguous
 }
 
 /// Returns `NAME.macula`. The id stands in for a name that is ambiguous, or could be taken for an option or an id.
@@ -60,4 +104,22 @@ fn host_name(site: &Site, all: &[Site]) -> String {
     let name =
         site.name.as_deref().filter(is_usable).map_or_else(|| names::id_prefix(&site.id), str::to_owned);
     format!("{name}.macula")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_tags_never_share_a_group() {
+        let alike = [("zone", "eu-west"), ("zone", "eu.west"), ("zone", "eu_west"), ("zone_eu", "west")];
+        let tags = alike.into_iter().chain([("kind", "mini-van"); 2]);
+        let sites: Vec<_> =
+            tags.map(|(name, value)| BTreeMap::from([(name.to_owned(), value.to_owned())])).collect();
+        assert_eq!(Vec::from_iter(ambiguous_groups(sites.iter())), ["tag_zone_eu_west"]);
+        assert_eq!(
+            alike.map(|(name, value)| exact_group_name(name, value)),
+            ["tagx_zone__eu_2dwest", "tagx_zone__eu_2ewest", "tagx_zone__eu_5fwest", "tagx_zone_5feu__west"]
+        );
+    }
 }
