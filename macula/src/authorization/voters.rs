@@ -41,5 +41,6 @@ pub(super) fn losses(node: &Node, gate: &dyn Gate) -> VoterLosses {
         };
         list.push(format!("{barred} would lose the right to vote in the group of realm `{realm}`: {effect}"));
     }
+    losses.survivable.iter_mut().for_each(|warning| *warning = node.operator().with_names(warning));
     losses
 }

@@ -26,7 +26,7 @@ use crate::group::wire::client::Requester;
 use crate::group::wire::message::{GroupInfo, Manage, RequestBody};
 use crate::group::wire::messenger::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT, Messenger};
 use crate::group::wire::server::Responder;
-use crate::raft::{Group, GroupStatus, RecipientFilter};
+use crate::raft::{Group, GroupStatus, Lead, RecipientFilter};
 use crate::{GroupId, LogStore, VoterId};
 
 /// Delay between discovery rounds.
@@ -264,9 +264,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         if has_vote {
             self.agent.state.lock().invited_by = None;
         }
-        if !self.agent.guard.may_be_member(status.me.node) && !status.is_leader() {
-            running.group.wake();
-        }
+        self.follow_policy(&running.group);
         // The leader has confirmed this member's place, and the disks do not change until the group wakes.
         if running.group.is_quiet() {
             self.scan_while_quiet(&status, rival_groups).await;
@@ -295,6 +293,20 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         }
         self.scan_for_rivals(running, &status, rival_groups).await;
         self.audit.compare_with_voters(&status).await
+    }
+
+    /// Acts as a follower if this node or its leader has lost the right to be a member.
+    fn follow_policy(&self, group: &Group<S>) {
+        let Lead { leader, voters, .. } = group.lead();
+        let me = group.me();
+        let Some(leader) = leader.filter(|leader| *leader != me) else { return };
+        if !self.agent.guard.may_be_member(me.node) {
+            // No further heartbeat will end the quiet state.
+            group.wake();
+        } else if voters.contains(&me) && self.agent.guard.is_outgoing(leader.node, &voters) {
+            // A leader of an older release, or one that lacks the policy, does not step down by itself.
+            self.messenger.prompt(leader.node, RequestBody::Manage(Manage::Transfer(Some(me.node))));
+        }
     }
 
     /// Returns the leader's group information if this member has been removed. Checks only after a prompt
