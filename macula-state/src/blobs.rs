@@ -102,6 +102,7 @@ impl<T: Transport> SharedState<T> {
         }
         let replicas = self.seal(realm, name, record.value.clone(), written).await?;
         match stored {
+            0 if self.is_site() => Ok(1),
             0 => Err(StateError::Copies { copies: 0, wanted: holders.len(), waited: SEAL_TIMEOUT }),
             stored => Ok(stored.min(replicas)),
         }

@@ -229,6 +229,7 @@ impl<T: Transport> SharedState<T> {
     /// Returns the number of replicas that have stored it: all live ones, or fewer if some did not
     /// acknowledge in time. Replicas that are [silent](Transport::silent_for) count as failed, so that a site
     /// without an uplink does not wait for them. If all are, this node's disk counts as the only replica.
+    /// A node behind a NAT treats replicas that take more than a fraction of a second in the same way.
     ///
     /// The value is synced to this node's disk, and the other replicas sync it within seconds of their
     /// acknowledgement. If this node cannot store it, they sync it first.
@@ -258,18 +259,19 @@ impl<T: Transport> SharedState<T> {
             };
             timeout(SEAL_TIMEOUT, realm_state.until_saved(write.save)).await.unwrap_or_else(|_| Err(slow()))
         };
+        let is_local_first = has_disk && self.is_site();
         let copied = async {
             match write.copies {
-                Some(copies) => self.until_copied(realm_state, copies).await,
+                Some(copies) => self.until_copied(realm_state, copies, is_local_first).await,
                 None => (0, 0),
             }
         };
         let (saved, (mut copies, mut others)) = tokio::join!(saved, copied);
-        if saved.is_err() && has_disk && copies > 0 {
+        if saved.is_err() && has_disk && (copies > 0 || is_local_first) {
             let synced =
                 realm_state.replica.lock().want_copies(self.inner.now(), &id, &change, Durability::Synced);
             self.inner.to_send.notify_one();
-            (copies, others) = self.until_copied(realm_state, synced).await;
+            (copies, others) = self.until_copied(realm_state, synced, false).await;
         }
         let is_mine = others == 0 || realm_state.replica.lock().placement.is_mine(id.shard());
         match (copies + usize::from(saved.is_ok() && is_mine), saved) {
@@ -294,6 +296,32 @@ impl<T: Transport> SharedState<T> {
         cache.mark_used(placement, table, self.inner.now().clock, &id);
         let value = replica.get(&id).and_then(|entry| own_value(&id, &entry.object));
         Ok((value, replica.is_confirmed(&id)))
+    }
+
+    /// Like [`sealed`](Self::sealed), but a node behind a NAT falls back on its own copy unless the replicas are prompt.
+    ///
+    /// # Errors
+    /// [`StateError::NotInRealm`].
+    pub async fn sealed_promptly(&self, realm: &Realm, name: &Name) -> Result<(Option<SealedValue>, bool)> {
+        let realm_state = self.realm_state(realm)?;
+        let within =
+            if self.is_site() { realm_state.replica.lock().copies.lag.timeout() } else { Duration::MAX };
+        if let Ok(found) = timeout(within, self.sealed(realm, name)).await {
+            return found;
+        }
+        realm_state.replica.lock().copies.lag.timed_out();
+        let id = id(name);
+        Ok((realm_state.replica.lock().get(&id).and_then(|entry| own_value(&id, &entry.object)), false))
+    }
+
+    /// Returns whether this node's writers have stopped waiting for a realm's replicas, because its uplink is slow.
+    pub fn is_lagging(&self, realm: &Realm) -> bool {
+        self.realm_state(realm).is_ok_and(|realm_state| realm_state.replica.lock().copies.lag.is_lagging())
+    }
+
+    /// Returns whether this node relies on its disk instead of waiting for its uplink.
+    pub(super) fn is_site(&self) -> bool {
+        self.inner.store.is_durable() && self.inner.peers.is_behind_nat()
     }
 
     /// Returns the values of all registers whose names start with `prefix`, and the number of shards with
@@ -331,16 +359,26 @@ impl<T: Transport> SharedState<T> {
 
     /// Waits for all other replicas to acknowledge an update, except for silent ones. Returns how many did, and
     /// how many were expected to.
-    async fn until_copied(&self, realm_state: &RealmState, id: WriteId) -> (usize, usize) {
+    async fn until_copied(
+        &self,
+        realm_state: &RealmState,
+        id: WriteId,
+        is_local_first: bool,
+    ) -> (usize, usize) {
         let awaited = || {
             let replica = realm_state.replica.lock();
             replica.copies.awaited_replicas(&replica.placement, id)
         };
-        let is_over = realm_state.wait_until(SEAL_TIMEOUT, || self.are_silent(&awaited())).await;
+        let within =
+            if is_local_first { realm_state.replica.lock().copies.lag.timeout() } else { SEAL_TIMEOUT };
+        let is_over = realm_state.wait_until(within, || self.are_silent(&awaited())).await;
+        if is_local_first && !is_over {
+            realm_state.replica.lock().copies.lag.timed_out();
+        }
         let mut replica = realm_state.replica.lock();
         let (copies, possible) = replica.copies.counts(&replica.placement, id);
         replica.copies.forget(id);
         // Only a node with a disk can stand in for silent replicas.
-        (copies, if is_over && self.inner.store.is_durable() { copies } else { possible })
+        (copies, if (is_over || is_local_first) && self.inner.store.is_durable() { copies } else { possible })
     }
 }

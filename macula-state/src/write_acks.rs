@@ -1,10 +1,13 @@
 //! Write acknowledgements: tracks how many replicas have persisted a local update.
 
+mod lag;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
 
+use self::lag::ReplicaLag;
 use super::object::{Delta, ObjectId};
 use super::replica::Replica;
 use crate::content::Kind;
@@ -31,6 +34,7 @@ pub(crate) struct WriteId(u64);
 pub(crate) struct WriteAcks {
     waited: BTreeMap<WriteId, PendingAcks>,
     last: u64,
+    pub(crate) lag: ReplicaLag,
 }
 
 #[derive(Debug)]

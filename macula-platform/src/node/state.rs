@@ -39,6 +39,7 @@ impl SharedState {
         is_cut_off(realm: &Realm) -> bool;
         events() -> &Events;
         end_handover() -> ();
+        is_lagging(realm: &Realm) -> bool;
         is_sealed_ahead(at: UnixMillis) -> bool;
         has_other_sealed_replicas(realm: &Realm, name: &Name) -> bool;
         lost(node: &NodeId) -> ();
@@ -67,6 +68,7 @@ impl SharedState {
         run(stop: CancellationToken) -> ();
         seal(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written) -> Result<usize, StateError>;
         seal_with_blob(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written, content: Bytes) -> Result<usize, StateError>;
+        sealed_promptly(realm: &'a Realm, name: &'a Name) -> Result<(Option<SealedValue>, bool), StateError>;
         sealed(realm: &'a Realm, name: &'a Name) -> Result<(Option<SealedValue>, bool), StateError>;
     }
 }

@@ -6,6 +6,7 @@ use macula_transport::Transport;
 
 use super::Retainer;
 use super::digest::PayloadDigest;
+use super::placement::Lookup;
 use super::shared_store::Shared;
 use crate::pubsub::PubSub;
 use crate::retain::last_value::{Claim, last_value};
@@ -44,7 +45,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         let scope = shared.scope.as_ref()?;
         let realm = scope.realm();
         let version = claim.mark();
-        let before = self.current_claims(shared, realm, topic).await;
+        let before = self.current_claims(shared, realm, topic, Lookup::Complete).await;
         // A value that has become exported finds itself.
         let is_superseded = before.0.iter().any(|it| it.mark().at >= version.at && it.mark() != version);
         if is_superseded || (claim.value.is_none() && last_value(before.0.iter()).is_none()) {

@@ -20,6 +20,13 @@ use crate::Pattern;
 use crate::message::Content;
 use crate::retain::store::{FoundValue, StoreFuture, StoredValue, StoredValues};
 
+/// Whether a lookup of the mesh's value waits for a slow link.
+#[derive(Clone, Copy)]
+pub(super) enum Lookup {
+    Prompt,
+    Complete,
+}
+
 impl Shared {
     /// Returns the values that match `pattern`. Expired ones may be included, and always are with `with_over`. Being cut
     /// off from the mesh counts as a failed query.
@@ -43,10 +50,13 @@ impl Shared {
     }
 
     /// Returns the values that a new one has to supersede.
-    pub(super) async fn predecessors(&self, realm: &Realm, topic: &Name) -> StoredValues {
+    pub(super) async fn predecessors(&self, realm: &Realm, topic: &Name, lookup: Lookup) -> StoredValues {
         let mut found = StoredValues::default();
         if self.concerns_mesh(realm, topic) {
-            found = self.values.last(realm, topic).await;
+            found = match lookup {
+                Lookup::Prompt => self.values.last_promptly(realm, topic).await,
+                Lookup::Complete => self.values.last(realm, topic).await,
+            };
             found.failed = found.failed.max(self.values.is_cut_off(realm).into());
         }
         if let Some(store) = self.scope_store(realm, topic) {

@@ -19,6 +19,7 @@ use macula_transport::Transport;
 use super::Retainer;
 use super::digest::PayloadDigest;
 use super::keys::STORED_PAYLOAD_BYTES_MAX;
+use super::placement::Lookup;
 use super::shared_store::Shared;
 use crate::message::Content;
 use crate::metrics::RefuseReason;
@@ -56,7 +57,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
             digest = Some(hashing.await.map_err(|_| PublishError::Closed)?);
         }
         // If the existing values cannot be read, the local clock determines the order.
-        let before = self.current_claims(shared, realm, topic).await;
+        let before = self.current_claims(shared, realm, topic, Lookup::Prompt).await;
         let mut content = self.core.content(realm, topic, payload);
         // Measure the lifetime from now rather than from the value's timestamp, which can be hours ahead if
         // the previous publisher's clock was fast.
@@ -83,10 +84,16 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         realm: &Realm,
         topic: &Name,
     ) -> Result<bool, DirectoryError> {
-        let before = self.current_claims(shared, realm, topic).await;
+        let mut before = self.current_claims(shared, realm, topic, Lookup::Prompt).await;
+        let is_lagging = shared.values.is_lagging(realm);
+        if is_lagging && last_value(before.0.iter()).is_none() {
+            // Only the replicas can tell whether there is a value to clear.
+            before = self.current_claims(shared, realm, topic, Lookup::Complete).await;
+        }
         let (claims, failed) = &before;
         // A node that is cut off cannot tell whether a value exists, so it always writes a tombstone.
-        let is_cut_off = shared.concerns_mesh(realm, topic) && shared.values.is_cut_off(realm);
+        let is_cut_off = shared.concerns_mesh(realm, topic)
+            && (shared.values.is_cut_off(realm) || (is_lagging && *failed > 0));
         if claims.is_empty() && *failed > 0 && !is_cut_off {
             return Err(DirectoryError::Unreachable {
                 asked: *failed,
@@ -132,10 +139,8 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         // The timestamp appears to be in the future, but no other replica is reachable to confirm that. Keep
         // it, since the local clock may be slow, and an earlier timestamp would lose to the previous value
         // once the replicas are back.
-        if !shared
-            .values
-            .has_other_replicas(shared.main_store(&content.realm, &content.topic), &content.topic)
-        {
+        let store = shared.main_store(&content.realm, &content.topic);
+        if !shared.values.has_other_replicas(store, &content.topic) || shared.values.is_lagging(store) {
             return Some((rank, stored));
         }
         // No other replica accepted a timestamp after the previous value's, so that value came from a fast
@@ -178,6 +183,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         shared: &Shared,
         realm: &Realm,
         topic: &Name,
+        lookup: Lookup,
     ) -> (Vec<Claim>, usize) {
         let mut claims = Vec::new();
         let mut failed = 0;
@@ -187,7 +193,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
                 Err(_) => failed += 1,
             }
         }
-        let found = shared.predecessors(realm, topic).await;
+        let found = shared.predecessors(realm, topic, lookup).await;
         let stored = self.open_values(shared, realm, found.values).await;
         claims.extend(stored.into_iter().map(|(_, claim)| claim));
         (claims, failed + found.failed)

@@ -97,6 +97,16 @@ pub trait LastValues: Send + Sync + 'static {
     /// Returns a topic's value, even if it has expired.
     fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues>;
 
+    /// Like [`last`](Self::last), for a publisher that prefers a failed query to waiting for a slow link.
+    fn last_promptly<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues> {
+        self.last(realm, topic)
+    }
+
+    /// Returns whether a slow link currently makes [`last_promptly`](Self::last_promptly) fail.
+    fn is_lagging(&self, _realm: &Realm) -> bool {
+        false
+    }
+
     /// Returns the values of all topics that start with `prefix`, including expired ones if `with_over` is
     /// set.
     fn find<'a>(

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use macula_dht::Directory;
 use macula_proto::{Frame, Name, NodeId, Realm};
-use macula_transport::Transport;
+use macula_transport::{Target, Transport};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -40,6 +40,12 @@ const DEAD_PEER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Time after which a node without a connection counts as unresponsive.
 const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Round-trip time from which a local-first publish stops waiting for a node.
+const DISTANT_RTT: Duration = Duration::from_millis(100);
+
+/// Number of unacknowledged bytes above which it waits nevertheless, so that a burst slows down instead of being dropped.
+const DISTANT_BYTES_MAX: usize = 256 * 1024;
 
 /// Reports the lost copies of one message.
 #[derive(Clone)]
@@ -253,12 +259,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let links: Vec<Arc<Link>> =
             unacked_copies.iter().map(|unacked_copy| unacked_copy.link.clone()).collect();
         let connect_by = Instant::now() + CONNECT_GRACE_PERIOD;
-        for mut unacked_copy in unacked_copies {
+        let prompt_by = Instant::now() + RECONNECT_INTERVAL;
+        for (mut unacked_copy, link) in unacked_copies.into_iter().zip(&links) {
             let peer = unacked_copy.link.peer();
             let outcome = tokio::select! {
                 biased;
                 outcome = self.outcome(&mut unacked_copy, &links, deadline) => Some(outcome),
                 () = self.unresponsive(peer, connect_by), if misses.is_some() => None,
+                () = self.distant(link, prompt_by), if misses.is_some() => None,
             };
             if let Some(outcome) = outcome {
                 // A responsive node has the message, even if one of its subscribers is slow to acknowledge it.
@@ -269,10 +277,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             } else if let Some(misses) = misses.cloned() {
                 acknowledged.note(peer, Err(MissReason::Silent));
                 misses.handler.doubt(peer);
+                let was_responsive = self.is_responsive(&peer);
                 let inner = self.clone();
                 tokio::spawn(async move {
                     let (peer, outcome) = inner.trace_copy(unacked_copy, deadline).await;
-                    misses.report(peer, outcome);
+                    if !(was_responsive && outcome == Err(MissReason::Silent) && inner.is_responsive(&peer)) {
+                        misses.report(peer, outcome);
+                    }
                 });
             }
         }
@@ -302,6 +313,26 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         while !self.is_silent(&peer)
             && (self.core.transport.is_connected(&peer) || Instant::now() < connect_by)
         {
+            tokio::time::sleep(RECONNECT_INTERVAL).await;
+        }
+    }
+
+    fn is_responsive(&self, peer: &NodeId) -> bool {
+        self.core.transport.is_connected(peer) && !self.is_silent(peer)
+    }
+
+    /// Returns at or after `prompt_by`, once a slow network explains why the peer of `link` has not answered.
+    async fn distant(&self, link: &Link, prompt_by: Instant) {
+        tokio::time::sleep_until(prompt_by).await;
+        let transport = &self.core.transport;
+        loop {
+            if link.unacked_bytes() <= DISTANT_BYTES_MAX && transport.is_connected(&link.peer()) {
+                // Boxed to keep the future of a publish small.
+                let peer = Box::pin(transport.connect(Target::Id(link.peer()))).await;
+                if peer.is_ok_and(|peer| peer.rtt >= DISTANT_RTT) {
+                    return;
+                }
+            }
             tokio::time::sleep(RECONNECT_INTERVAL).await;
         }
     }

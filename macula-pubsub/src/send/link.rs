@@ -309,6 +309,10 @@ impl Link {
         let _ = unacked.map(|unacked| unacked.notify.send(outcome));
     }
 
+    pub(crate) fn unacked_bytes(&self) -> usize {
+        self.state.lock().unacked_bytes
+    }
+
     /// Abandons an unacknowledged frame. Returns whether it was ever written to a lane.
     pub(crate) fn forget(&self, number: AckNumber) -> bool {
         let unacked = self.state.lock().take_unacked(number);

@@ -1,7 +1,7 @@
 //! Sites with scopes of their own, behind modelled routers.
 
 use macula::diagnostics::Verdict;
-use macula::testing::{Injected, MemoryUdp, Router};
+use macula::testing::{Injected, LineFaults, MemoryUdp, Router};
 use macula::trace::{TraceCause, TraceOptions};
 use macula::{Name, Node, NodeBuilder, Publish};
 use macula_gateway::testing::TestGateway;
@@ -538,4 +538,30 @@ async fn a_durable_subscription_of_a_user_follows_the_scope_and_its_imports() {
         assert_eq!(backlog(&van).patterns, ["sites.van.z.#"]);
         stop(van, &lan).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_uplink_does_not_hold_up_retained_values() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let faults = LineFaults::default();
+    let injected =
+        Injected { network: Some(lan.clone()), line_faults: Some(faults.clone()), ..Injected::default() };
+    let van = settled(world.scoped(&lan, "van").injected(injected)).await;
+    let mut backend = subscriber(&server, clean("backend"), "sites/van/z/#").await;
+    publish(&van, RETAIN, &["z/lamp first"]).await;
+    faults.slow(SERVER.parse().unwrap(), 3 * SECOND / 2);
+    publish(&van, RETAIN, &["z/lamp second"]).await;
+    sleep(10 * SECOND).await;
+
+    for number in 0..30 {
+        let message = format!("z/lamp {number}");
+        timeout(3 * SECOND / 4, publish(&van, RETAIN, &[&message])).await.expect("a prompt PUBACK");
+        sleep(SECOND / 2).await;
+    }
+    assert_eq!(received(&mut backend).await.len(), 32);
+    assert_eq!(retained(&server, "sites/van/z/#").await, ["sites/van/z/lamp 29"]);
+    timeout(3 * SECOND / 4, publish(&van, RETAIN, &["z/lamp "])).await.expect("a prompt PUBACK");
+    sleep(MINUTE).await;
+    assert_eq!(retained(&server, "sites/van/z/#").await, NOTHING);
 }

@@ -107,12 +107,15 @@ impl LastValues for RetainedValues {
     }
 
     fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues> {
-        Box::pin(async move {
-            match self.state.sealed(realm, topic).await {
-                Ok((value, is_known)) => found(value, usize::from(!is_known)),
-                Err(_) => found(None, 1),
-            }
-        })
+        Box::pin(async move { found_one(self.state.sealed(realm, topic).await) })
+    }
+
+    fn last_promptly<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues> {
+        Box::pin(async move { found_one(self.state.sealed_promptly(realm, topic).await) })
+    }
+
+    fn is_lagging(&self, realm: &Realm) -> bool {
+        self.state.is_lagging(realm)
     }
 
     fn find<'a>(
@@ -172,6 +175,11 @@ fn store_error(error: StateError) -> DirectoryError {
         StateError::Unsaved(cause) => DirectoryError::Unsaved(cause.to_string()),
         error => DirectoryError::Refused(error.to_string()),
     }
+}
+
+fn found_one(read: Result<(Option<SealedValue>, bool), StateError>) -> StoredValues {
+    let (value, is_confirmed) = read.unwrap_or_default();
+    found(value, usize::from(!is_confirmed))
 }
 
 fn found(values: impl IntoIterator<Item = SealedValue>, failed: usize) -> StoredValues {
