@@ -24,6 +24,11 @@ impl Boundary {
         }
     }
 
+    /// Returns whether nodes outside the scope may get this node's messages on `topic`.
+    pub(crate) fn may_leave(&self, realm: &Realm, topic: &Name) -> bool {
+        self.0.as_ref().is_none_or(|scope| scope.may_leave(realm, topic))
+    }
+
     /// Returns the patterns that the proxy announces in order to get the messages of `wanted`.
     pub(crate) fn patterns(&self, realm: &Realm, wanted: &[Pattern]) -> Vec<String> {
         let Some(scope) = &self.0 else { return wanted.iter().map(Pattern::to_string).collect() };

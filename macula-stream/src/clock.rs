@@ -1,13 +1,58 @@
 //! Connects the [`Timeline`] to the node's clocks and to its log.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Clock, PublicationTime, UnixMillis};
+use macula_proto::{Clock, NodeId, PublicationTime, UnixMillis};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::store::{Entry, Ledger, TIMELINE_KEY};
-use crate::timeline::{ClockTrust, PeerClock, Reading, Recipient, Timeline, WallClock};
+use crate::timeline::{
+    ClockTrust, PLAUSIBLE_MIN, PeerClock, Reading, Recipient, TOLERANCE_MS, Timeline, WallClock, difference,
+};
+
+/// Number of milliseconds by which a clock must change for its peers to follow.
+const STEP_MIN_MS: u64 = 10_000;
+/// Number of milliseconds by which two clocks must differ for one of them to count as wrong.
+const SKEW_MIN_MS: u64 = 30_000;
+
+/// A node's clock, compared with those of the connected peers that trust theirs.
+#[derive(Clone, Copy)]
+pub struct MeshClock<'a>(pub(crate) &'a MessageClock);
+
+impl MeshClock<'_> {
+    /// Returns whether the system clock shows a date that can be right.
+    pub fn is_set(self) -> bool {
+        self.0.read().wall.0 >= PLAUSIBLE_MIN
+    }
+
+    /// Returns a peer and the milliseconds by which its clock is ahead of the system clock, if most peers disagree with that.
+    pub fn skew(self) -> Option<(NodeId, i64)> {
+        let peers = self.0.peers();
+        let mut skewed = peers.leads.iter().filter(|(_, lead)| lead.unsigned_abs() >= SKEW_MIN_MS);
+        let is_majority = 2 * skewed.clone().count() > peers.leads.len();
+        skewed.next().filter(|_| is_majority).map(|(peer, lead)| (*peer, *lead))
+    }
+
+    /// Returns the age of a stored message, by the clock that has dated it. It is zero if that clock was not set.
+    pub fn age(self, publisher: &NodeId, time: PublicationTime) -> Duration {
+        // A publisher that doubts its own clock uses the receiver's.
+        let now = match self.0.lead_of(publisher).filter(|_| !time.is_uncertain) {
+            Some(lead) => self.0.read().wall.0.saturating_add_signed(lead),
+            None => self.0.now().at.0,
+        };
+        let is_comparable = (time.at.0 >= PLAUSIBLE_MIN) == (now >= PLAUSIBLE_MIN);
+        Duration::from_millis(if is_comparable { now.saturating_sub(time.at.0) } else { 0 })
+    }
+}
+
+impl fmt::Debug for MeshClock<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MeshClock").field("skew", &self.skew()).finish()
+    }
+}
 
 /// The source of the times of publication.
 pub(crate) struct MessageClock {
@@ -15,13 +60,36 @@ pub(crate) struct MessageClock {
     wall: Option<Arc<dyn WallClock>>,
     /// Locked after the ledger.
     timeline: Mutex<Timeline>,
+    /// Locked after the timeline.
+    peers: Mutex<PeerClocks>,
+}
+
+/// The state of the exchange of clock readings with peers.
+#[derive(Default)]
+struct PeerClocks {
+    /// Milliseconds by which each connected peer's trusted clock is ahead of the system clock.
+    leads: BTreeMap<NodeId, i64>,
+    /// The peer whose clock was compared last.
+    source: Option<NodeId>,
+    /// Milliseconds by which the system clock was ahead of the timer at the last reading.
+    wall_lead: i64,
+    /// Whether the system clock has been set since the peers were last told.
+    has_stepped: bool,
+    /// Whether it was trusted then.
+    was_trusted: bool,
 }
 
 impl MessageClock {
     pub(crate) fn load(timer: Arc<dyn Clock>, wall: Option<Arc<dyn WallClock>>, ledger: &Ledger) -> Self {
         let trust = wall.as_ref().map_or(ClockTrust::Likely, |wall| wall.trust());
-        let timeline = Timeline::new(ledger.timeline(), ledger.run(), read(&*timer, wall.as_deref()), trust);
-        Self { timer, wall, timeline: Mutex::new(timeline) }
+        let now = read(&*timer, wall.as_deref());
+        let timeline = Timeline::new(ledger.timeline(), ledger.run(), now, trust);
+        let peers = PeerClocks {
+            wall_lead: difference(now.wall, now.timer),
+            was_trusted: timeline.reference(now.timer).is_some(),
+            ..PeerClocks::default()
+        };
+        Self { timer, wall, timeline: Mutex::new(timeline), peers: Mutex::new(peers) }
     }
 
     /// Returns the [`stored_at`](Entry::stored_at) of new entries, and logs what is needed to date them.
@@ -61,9 +129,57 @@ impl MessageClock {
     }
 
     /// Compares clocks with a peer, whose [reference](Self::reference) has taken up to `delay` to arrive.
-    pub(crate) fn compare(&self, reference: u64, delay: Duration) -> Option<PeerClock> {
+    pub(crate) fn compare(&self, peer: NodeId, reference: u64, delay: Duration) -> Option<PeerClock> {
         let (mut timeline, timer) = self.advance();
-        (reference > 0).then(|| timeline.compare(timer, UnixMillis(reference), delay))
+        let mut peers = self.peers();
+        if reference == 0 {
+            if peers.leads.remove(&peer).is_some() && peers.source == Some(peer) {
+                timeline.withdraw_confirmation();
+            }
+            return None;
+        }
+        let low = difference(UnixMillis(reference), timer).saturating_sub(peers.wall_lead);
+        let high = low.saturating_add_unsigned(delay.as_millis() as u64);
+        let lead = peers.leads.entry(peer).or_default();
+        if lead.abs_diff((*lead).clamp(low, high)) >= TOLERANCE_MS.unsigned_abs() {
+            *lead = low;
+        }
+        peers.source = Some(peer);
+        Some(timeline.compare(timer, UnixMillis(reference), delay))
+    }
+
+    /// Returns the milliseconds by which a peer's trusted clock is ahead. The value changes only if a clock does.
+    pub(crate) fn lead_of(&self, peer: &NodeId) -> Option<i64> {
+        self.peers().leads.get(peer).copied()
+    }
+
+    pub(crate) fn forget(&self, peer: &NodeId) {
+        self.peers.lock().leads.remove(peer);
+    }
+
+    /// Returns whether the [reference](Self::reference) has jumped, appeared or gone since the last call.
+    pub(crate) fn take_news(&self) -> bool {
+        let is_trusted = self.reference() > 0;
+        let mut peers = self.peers();
+        let has_stepped = std::mem::take(&mut peers.has_stepped);
+        std::mem::replace(&mut peers.was_trusted, is_trusted) != is_trusted || (has_stepped && is_trusted)
+    }
+
+    /// Locks the peers' clocks, and adjusts their leads if the system clock has been set.
+    fn peers(&self) -> MutexGuard<'_, PeerClocks> {
+        let mut peers = self.peers.lock();
+        let now = self.read();
+        let wall_lead = difference(now.wall, now.timer);
+        let step = wall_lead.saturating_sub(std::mem::replace(&mut peers.wall_lead, wall_lead));
+        if step.unsigned_abs() >= STEP_MIN_MS {
+            peers.has_stepped = true;
+            peers.leads.values_mut().for_each(|lead| *lead = lead.saturating_sub(step));
+        }
+        peers
+    }
+
+    fn read(&self) -> Reading {
+        read(&*self.timer, self.wall.as_deref())
     }
 
     /// Dates an entry whose message has no time. For one from an older release, only the arrival is known.
@@ -74,7 +190,7 @@ impl MessageClock {
 
     fn advance(&self) -> (MutexGuard<'_, Timeline>, UnixMillis) {
         let mut timeline = self.timeline.lock();
-        let now = read(&*self.timer, self.wall.as_deref());
+        let now = self.read();
         timeline.advance(now);
         (timeline, now.timer)
     }

@@ -27,6 +27,10 @@ pub struct DurableConfig {
     /// Whether this node takes over a subscription from an absent node with the same name that it has never met, once
     /// it has one with the same name and patterns. Off by default.
     pub succeeds_namesakes: bool,
+    /// Whether the node is going to join other nodes. If it has never learnt their subscriptions, it then keeps its
+    /// acknowledged messages until it has, and has [joined](crate::Durable::set_joined). Off by default, and without effect
+    /// on a log in memory.
+    pub has_seeds: bool,
     /// The node's scope, whose topics are stored for other nodes only if they are exported. None by default.
     pub scope: Option<Arc<Scope>>,
     /// The system clock, by which messages are dated. By default, [`Environment::clock`](crate::Environment::clock) is
@@ -77,6 +81,7 @@ impl Default for DurableConfig {
             limits: Limits::default(),
             node_name: String::new(),
             succeeds_namesakes: false,
+            has_seeds: false,
             scope: None,
             wall_clock: None,
         }

@@ -10,10 +10,10 @@ use macula_proto::report;
 use macula_transport::Transport;
 use tokio::time::sleep;
 
-use crate::DropReason;
 use crate::interest::{Gossip, Namesakes};
 use crate::service::Shared;
 use crate::store::{Ledger, Reader, ReaderId};
+use crate::{DropReason, unrouted};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Interval, in ticks, at which the log is synced even if no queue requires it.
@@ -57,6 +57,9 @@ impl Shared {
                 self.message_clock.refresh_trust();
             }
             self.message_clock.tick(&mut self.store.ledger());
+            if self.message_clock.take_news() {
+                gossip.announce_clock();
+            }
             let now = self.clock.unix();
             let with_gaps = self.store.ledger().report_gaps(now);
             with_gaps.into_iter().for_each(|reader| self.wake_forwarder(reader));
@@ -75,7 +78,7 @@ impl Shared {
         self.expire_unclaimed(&mut ledger);
         let idle_secs = |id, reader: &Reader| match self.is_active(id, reader) {
             true => 0,
-            false if has_peers || reader.destination.is_local() => {
+            false if has_peers || (reader.destination.is_local() && !unrouted::is_queue(reader)) => {
                 reader.progress.idle_secs.saturating_add(TICK.as_secs())
             }
             false => reader.progress.idle_secs,

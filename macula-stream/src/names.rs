@@ -16,6 +16,9 @@ pub const LINK_PREFIX: &str = "macula-link.";
 /// Prefix of the queue for the messages that match no pattern of a subscription, which is followed by its name.
 pub(crate) const UNCLAIMED_PREFIX: &str = "_unclaimed.";
 
+/// Name of the queue in which a new node keeps its messages until it knows the subscriptions of its mesh.
+pub const UNROUTED_QUEUE: &str = "_unrouted";
+
 /// Returns the advice for an operator whose backlog `name` of node `owner` does not drain. `realm` is the flag that
 /// selects its realm, if one is needed.
 pub(crate) fn remedy(name: &str, owner: &NodeId, realm: &str) -> String {
@@ -24,6 +27,8 @@ pub(crate) fn remedy(name: &str, owner: &NodeId, realm: &str) -> String {
         format!(
             "restore its node and its log's quorum, or end it with `macula_ctl log stop-capture {log}{realm}`"
         )
+    } else if name == UNROUTED_QUEUE {
+        "connect this node to its mesh".into()
     } else if name == GATEWAY_SUBSCRIPTION {
         format!("start that gateway, or retire it with `macula_ctl outbox discard {owner}`")
     } else if name.starts_with(LINK_PREFIX) {

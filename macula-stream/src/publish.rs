@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{NodeId, PublicationTime};
+use macula_proto::{NodeId, PublicationTime, Realm};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::interest::Matches;
@@ -15,7 +15,7 @@ use crate::live_copies;
 use crate::series::SERIES_BYTES;
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal, hash_id};
-use crate::{DurableError, Exemption, Outgoing, position};
+use crate::{DurableError, Exemption, Outgoing, Series, position, unrouted};
 
 /// How long an acknowledged publish waits for a subscribing node before falling back to syncing the outbox. The
 /// wait is skipped for nodes whose backlog is older than this.
@@ -62,15 +62,20 @@ impl Shared {
             self.check_group_backlogs(message.realm, message.topic)?;
         }
         self.update_proxy_liveness();
-        let Matches { mut readers, optional, series_ids } =
+        let is_learning = self.unrouted.is_active();
+        let Matches { mut readers, optional, mut series_ids } =
             self.matcher.readers(&message, self.me, &*self.gate);
-        if readers.is_empty() {
+        let is_unrouted = is_learning && self.may_concern_peers(&message, &readers);
+        if readers.is_empty() && !is_unrouted {
             return Ok(None);
+        }
+        if is_unrouted && series_ids.is_empty() {
+            series_ids.push(Series::id_of(message.topic.as_str()));
         }
         if let Some(Exemption::Skipped(name)) = message.exemption {
             let ledger = self.store.ledger();
             readers.retain(|id| ledger.reader(*id).is_none_or(|reader| !is_local_named(reader, name)));
-            if readers.is_empty() {
+            if readers.is_empty() && !is_unrouted {
                 return Ok(None);
             }
         }
@@ -79,6 +84,15 @@ impl Shared {
         let mut ledger = self.store.ledger();
         if self.store.is_closed() {
             return Err(DurableError::Closed);
+        }
+        if is_unrouted && !self.unrouted.is_active() {
+            // The message may have been matched before the subscriptions arrived.
+            drop(ledger);
+            return self.record(message, time);
+        }
+        let mut ordinals = Vec::new();
+        if is_unrouted {
+            ordinals = self.divert(&mut ledger, message.realm, &mut readers);
         }
         let bytes = encoded.len();
         let refusal = |reader: &Reader| ledger.refusal_of(reader, bytes).filter(|_| !reader.is_expired());
@@ -121,7 +135,6 @@ impl Shared {
         drop(tracker);
 
         let mut owners = Vec::new();
-        let mut ordinals = Vec::new();
         let mut local = 0;
         for tag in entry.iter().flat_map(|entry| &entry.tags) {
             let Some(reader @ Reader { destination, barriers, .. }) = ledger.reader(tag.reader) else {
@@ -150,7 +163,7 @@ impl Shared {
                     ordinals.insert(0, (self.me, previous + 1));
                     self.store.wake_reader(tag.reader);
                 }
-                None => local += 1,
+                None => local += usize::from(!unrouted::is_queue(reader)),
             }
         }
         drop(ledger);
@@ -158,7 +171,7 @@ impl Shared {
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
         owners.sort_unstable();
         owners.dedup();
-        let position = match entry.as_ref().filter(|_| !ordinals.is_empty()) {
+        let position = match entry.as_ref().filter(|_| is_unrouted || !ordinals.is_empty()) {
             Some(entry) => {
                 position::with_series(position::encode(entry.run, entry.index, &ordinals), &series)
             }
@@ -166,6 +179,31 @@ impl Shared {
         };
         let peers = owners.len();
         Ok(Some(Recorded { shared: self.clone(), entry, is_repeated, position, peers, local, dropped }))
+    }
+
+    /// Returns whether a message is for another node's subscription, or must be kept for those that are still unknown.
+    fn may_concern_peers(&self, message: &Outgoing<'_>, readers: &[ReaderId]) -> bool {
+        let is_remote =
+            |id: &ReaderId| self.store.ledger().reader(*id).is_some_and(|it| !it.destination.is_local());
+        (message.is_acknowledged && self.matcher.boundary.may_leave(message.realm, message.topic))
+            || readers.iter().any(is_remote)
+    }
+
+    /// Replaces the remote `readers` with the queue of [`unrouted`] messages. Returns the ordinals that make the proxies
+    /// among them wait for the durable copy.
+    fn divert(&self, ledger: &mut Ledger, realm: &Realm, readers: &mut Vec<ReaderId>) -> Vec<(NodeId, u64)> {
+        let mut ordinals = Vec::new();
+        readers.retain(|id| {
+            let Some(Reader { destination, .. }) = ledger.reader(*id) else { return false };
+            let Some(owner) = destination.remote_owner() else { return true };
+            if destination.definition.is_proxy() {
+                ordinals.push((owner, 0));
+            }
+            false
+        });
+        readers.push(unrouted::queue_of(ledger, realm));
+        readers.sort_unstable();
+        ordinals
     }
 
     /// Stops storing messages for this node's proxy once it has restored its sessions. Waits for its backlog to
@@ -241,6 +279,7 @@ impl Recorded {
         }
         let Some(entry) = &self.entry else { return Ok(BTreeMap::new()) };
         let Shared { store, is_volatile, metrics, .. } = &*self.shared;
+        self.shared.unrouted.on_sent(entry.index);
         let begun = Instant::now();
         // An in-memory outbox provides no durability, so spend the whole timeout waiting for the nodes.
         let prompt = if *is_volatile { within } else { PROMPT.min(within / 2) };
@@ -265,6 +304,7 @@ impl Recorded {
         let mut placements = BTreeMap::new();
         for (reader, is_confirmed) in self.readers(&ledger, entry) {
             let placement = match (is_confirmed, is_on_disk) {
+                (true, _) if unrouted::is_queue(reader) => continue,
                 (true, _) => Placement::Destination,
                 (false, true) => Placement::Outbox,
                 // Without a disk, a proxy that is down must not stop this node's publishers.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use std::{fmt, io};
 
+use macula_proto::erase::boxed;
 use macula_proto::wire::{self, DurableAction};
 use macula_proto::{
     Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, PublicationTime, Realm, Signer, Verifier,
@@ -20,13 +21,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::Authorizer;
 use crate::boundary::Boundary;
-use crate::clock::MessageClock;
+use crate::clock::{MeshClock, MessageClock};
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_versions};
 use crate::live_copies::LiveCopies;
 use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, Store};
+use crate::unrouted::Unrouted;
 use crate::{
     Backlog, DropReason, DurableConfig, DurableError, DurableMetrics, DurableSubscription,
     GATEWAY_SUBSCRIPTION, GroupMessage, Limits, LogUsage, Loss, Outgoing, Recorded, Storage,
@@ -78,6 +80,7 @@ pub(crate) struct Shared {
     pub(crate) adoption_versions: watch::Sender<BTreeMap<u64, u64>>,
     pub(crate) store: Arc<Store>,
     pub(crate) matcher: Matcher,
+    pub(crate) unrouted: Unrouted,
     /// Index of the last message that this node has queued for its own proxy. Changed while the ledger is locked.
     pub(crate) last_for_own_proxy: AtomicU64,
     /// Locked after the ledger.
@@ -124,7 +127,9 @@ impl<T: Transport> Durable<T> {
         let group_backlogs = GroupBacklogs::load(&store.ledger());
         let last_for_own_proxy = AtomicU64::new(store.ledger().synced_index());
         let message_clock = MessageClock::load(clock.clone(), config.wall_clock, &store.ledger());
+        let unrouted = Unrouted::load(&store.ledger(), config.has_seeds && !is_volatile);
         let shared = Arc::new(Shared {
+            unrouted,
             message_clock,
             me: transport.local().id,
             node_name: config.node_name,
@@ -504,6 +509,17 @@ impl<T: Transport> Durable<T> {
         self.shared.matcher.may_match(realm, topic, is_acknowledged)
     }
 
+    /// Returns whether this node is still [learning](DurableConfig::has_seeds) the subscriptions of its mesh. An acknowledged
+    /// message must then be [recorded](Self::record) even without a [match](Self::may_match), so check this first.
+    pub fn is_learning(&self) -> bool {
+        self.shared.unrouted.is_active()
+    }
+
+    /// Records that the node has joined its mesh, or has found that it is the first member.
+    pub fn set_joined(&self) {
+        self.shared.unrouted.on_joined(&self.shared.store.ledger());
+    }
+
     /// Returns a counter that identifies the current set of subscriptions, or zero if there are none. An answer of
     /// [`may_match`](Self::may_match) stays valid while this returns the same value as before that call.
     #[inline]
@@ -540,6 +556,11 @@ impl<T: Transport> Durable<T> {
     /// Returns the time of a message that is published now.
     pub fn now(&self) -> PublicationTime {
         self.shared.message_clock.now()
+    }
+
+    /// Returns the comparison of this node's clock with those of its peers.
+    pub fn clock(&self) -> MeshClock<'_> {
+        MeshClock(&self.shared.message_clock)
     }
 
     /// Describes the ends of this node's backlogs for [`follow_marks`](Self::follow_marks) on `successor`, which takes
@@ -710,6 +731,7 @@ impl<T: Transport> Durable<T> {
             () = forward::run(&self.transport, &self.shared) => {}
             () = self.shared.maintain(&self.gossip) => {}
             () = self.shared.serve_claims() => {}
+            () = boxed(self.shared.replay_unrouted()) => {}
         }
     }
 

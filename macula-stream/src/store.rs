@@ -36,6 +36,7 @@ mod recover;
 mod rescue;
 mod space;
 mod state;
+mod tally;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -53,13 +54,13 @@ use tokio::sync::Notify;
 pub(crate) use self::disk::{Directory, Disk};
 use self::files::Files;
 pub(crate) use self::ids::hash_id;
-pub(crate) use self::ledger::{IDLE_SAVE_SECS, Ledger, TIMELINE_KEY};
+pub(crate) use self::ledger::{COMPARED_KEY, IDLE_SAVE_SECS, Ledger, TIMELINE_KEY};
 pub use self::losses::LossJournal;
 pub(crate) use self::losses::StoredLoss;
 pub use self::memory::MemoryDisk;
 pub(crate) use self::read::Position;
 pub(crate) use self::record::{
-    Barrier, Claims, Destination, Entry, Offset, Origin, Reader, ReaderId, Successor, node_key,
+    Barrier, Claims, Destination, Entry, Offset, Origin, Reader, ReaderId, Successor, Tally, node_key,
 };
 pub(crate) use self::space::Refusal;
 pub(crate) use self::state::RUNS_MAX;

@@ -11,9 +11,9 @@ use macula_proto::{PublicationTime, UnixMillis};
 use prost::Message;
 
 /// The start of 2025. A clock that shows an earlier time has not been set.
-const PLAUSIBLE_MIN: u64 = 1_735_689_600_000;
+pub(crate) const PLAUSIBLE_MIN: u64 = 1_735_689_600_000;
 /// Difference in milliseconds up to which two clocks agree.
-const TOLERANCE_MS: i64 = 2_000;
+pub(crate) const TOLERANCE_MS: i64 = 2_000;
 /// Number of milliseconds by which a clock may go back and still be trusted.
 const SETBACK_MAX_MS: u64 = 60_000;
 /// Number of periods that are remembered. The entries of earlier ones have uncertain times.
@@ -167,6 +167,17 @@ impl Timeline {
         peer
     }
 
+    /// Stops relying on the peer that has confirmed the time, because it no longer trusts its own clock.
+    pub(crate) fn withdraw_confirmation(&mut self) {
+        self.is_disputed = false;
+        if !self.current.is_trusted {
+            self.current.is_confirmed = false;
+            if self.is_plausible {
+                self.current.correction = self.wall_lead;
+            }
+        }
+    }
+
     /// Returns the time for peers to compare with, if this node trusts its own clock. A confirmed one is not passed on,
     /// so that an error cannot circulate.
     pub(crate) fn reference(&self, timer: UnixMillis) -> Option<UnixMillis> {
@@ -238,7 +249,7 @@ impl PeerClock {
     }
 }
 
-const fn difference(one: UnixMillis, other: UnixMillis) -> i64 {
+pub(crate) const fn difference(one: UnixMillis, other: UnixMillis) -> i64 {
     one.0.wrapping_sub(other.0).cast_signed()
 }
 

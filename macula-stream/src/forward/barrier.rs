@@ -20,7 +20,7 @@ use crate::service::Shared;
 use crate::store::{Barrier, Ledger, Origin, Position, Reader, ReaderId};
 
 /// Size of an encoded [`Mark`].
-const MARK_BYTES: usize = 48;
+pub(super) const MARK_BYTES: usize = 48;
 /// Maximum number of marks with which a stream is opened.
 const MARKS_MAX: usize = 16;
 /// How long the old node waits for entries in flight, which then need no barrier.

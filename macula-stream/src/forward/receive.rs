@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::SessionError;
+use super::barrier::MARK_BYTES;
 use super::batch::Batch;
 use crate::access::ReadRights;
 use crate::live_copies::StreamCopies;
 use crate::message::Content;
 use crate::service::Shared;
-use crate::store::{Ledger, Origin, ReaderId, hash_id};
+use crate::store::{Ledger, Origin, ReaderId, Tally, hash_id};
 use crate::{DropReason, unclaimed};
 
 pub(super) struct Receiver<'a> {
@@ -72,8 +73,11 @@ pub(crate) async fn receive(
     if receiver.is_proxy && receiver.open.predecessor == 0 && !shared.live_copies.is_suspended(from) {
         receiver.live_copies = shared.live_copies.open(from, shared.me);
     }
+    if let Some(tally) = Tally::from_bytes(open.payload().as_chunks::<MARK_BYTES>().1) {
+        receiver.count_own_losses(tally);
+    }
     let mut reported = 0;
-    tx.send(receiver.stored(0, &mut reported)?).await?;
+    tx.send(receiver.stored(0, &mut reported, None)?).await?;
     let (batches, to_acknowledge) = watch::channel(0);
     tokio::try_join!(
         receiver.store_batches(rx, batches, reported),
@@ -156,17 +160,43 @@ impl<'a> Receiver<'a> {
         mut batches: watch::Receiver<u64>,
         mut reported: u64,
     ) -> Result<(), SessionError> {
+        let mut last_tally = None;
         while batches.changed().await.is_ok() {
             let count = *batches.borrow_and_update();
+            let tally = self.tally();
+            let new_tally = tally.filter(|_| std::mem::replace(&mut last_tally, tally) != tally);
             // Duplicates must also wait for the sync, because the original entries may not be on disk yet.
             self.shared.store.sync().await?;
-            tx.send(self.stored(count, &mut reported)?).await?;
+            tx.send(self.stored(count, &mut reported, new_tally)?).await?;
         }
         Ok(())
     }
 
+    /// Returns the tally of this run, if this node has published to the subscription.
+    fn tally(&self) -> Option<Tally> {
+        let ledger = self.shared.store.ledger();
+        Some(ledger.reader(self.reader)?.tally(ledger.run())).filter(|tally| tally.messages > 0)
+    }
+
+    /// Reports a gap if a tally that the publisher has kept shows that this node has lost its own messages.
+    fn count_own_losses(&self, kept: Tally) {
+        let mut ledger = self.shared.store.ledger();
+        let lost = ledger.reader(self.reader).map_or(0, |reader| reader.shortfall(kept));
+        if lost > 0 && kept.run != ledger.run() {
+            let missed = ledger.receive(
+                self.reader,
+                kept.to_origin(),
+                lost,
+                Bytes::new(),
+                None,
+                self.shared.clock.unix(),
+            );
+            self.shared.metrics.missed.inc_by(missed);
+        }
+    }
+
     /// Builds an acknowledgement. `reported` is the adoption version that this stream has last reported.
-    fn stored(&self, batches: u64, reported: &mut u64) -> Result<Frame, SessionError> {
+    fn stored(&self, batches: u64, reported: &mut u64, tally: Option<Tally>) -> Result<Frame, SessionError> {
         let version = self.adoption_version();
         let adoptions = if std::mem::replace(reported, version) == version { 0 } else { version };
         let unix_ms = if batches == 0 { self.shared.message_clock.reference() } else { 0 };
@@ -174,7 +204,7 @@ impl<'a> Receiver<'a> {
         Ok(Frame::new(
             FrameKind::DURABLE_STORED,
             &wire::DurableStored { batches, adoptions, unix_ms, keeps_live_copies },
-            Bytes::new(),
+            tally.map(Tally::to_bytes).unwrap_or_default(),
         )?)
     }
 

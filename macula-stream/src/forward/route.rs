@@ -196,7 +196,7 @@ impl Route {
             let time = || shared.message_clock.date(entry, self.recipient);
             prepared.push(wire::DurableEntry {
                 run: entry.run,
-                sequence: entry.index,
+                sequence: entry.original_index.unwrap_or(entry.index),
                 ordinal: self.ordinal.load(Relaxed),
                 is_abridged: false,
                 is_inherited: own.is_none(),

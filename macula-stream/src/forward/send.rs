@@ -20,7 +20,7 @@ use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
 use crate::access::ReadRights;
 use crate::service::Shared;
-use crate::store::{Entry, RUNS_MAX, ReaderId};
+use crate::store::{Entry, RUNS_MAX, ReaderId, Tally};
 use crate::timeline::Recipient;
 
 /// Maximum number of unacknowledged bytes per subscription.
@@ -165,9 +165,13 @@ impl<T: Transport> Forwarder<T> {
     /// Forwards entries over a single stream until either side closes it.
     async fn session(&self, route: &mut Route, rights: &mut ReadRights) -> Result<(), SessionError> {
         let due = self.shared.due_barriers(self.reader).await?;
+        let tally = self.shared.store.ledger().reader(self.reader).and_then(|reader| reader.progress.tally);
         // Marks are positions in the streams to the predecessor, which a successor would wait for in vain.
-        let marks = if route.open.predecessor == 0 { due.marks.clone() } else { Bytes::new() };
-        let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, marks)?;
+        let payload = match route.open.predecessor {
+            0 => [due.marks.clone(), tally.map(Tally::to_bytes).unwrap_or_default()].concat().into(),
+            _ => Bytes::new(),
+        };
+        let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, payload)?;
         let opened = Instant::now();
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
@@ -175,7 +179,8 @@ impl<T: Transport> Forwarder<T> {
         if keeps_live_copies {
             route.live_copies = self.shared.live_copies.open(self.shared.me, route.node);
         }
-        route.recipient = Recipient::Peer(self.shared.message_clock.compare(unix_ms, opened.elapsed()));
+        route.recipient =
+            Recipient::Peer(self.shared.message_clock.compare(route.node, unix_ms, opened.elapsed()));
         self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
 
@@ -203,13 +208,16 @@ impl<T: Transport> Forwarder<T> {
         let mut queues = Merge::front(route.readers());
         let mut runs = 0;
         let mut last_run = None;
+        let clock_lead = self.shared.message_clock.lead_of(&route.node);
         while !draining.is_cancelled() {
             let has_room = window.lock().has_room();
             let entries = match has_room {
                 true => queues.read(&self.shared.store, BATCH_BYTES).await?,
                 false => Vec::new(),
             };
-            let is_current = route.is_current(&self.shared.store.ledger());
+            // Entries are dated by the clock that the peer had when the stream began.
+            let is_same_clock = self.shared.message_clock.lead_of(&route.node) == clock_lead;
+            let is_current = is_same_clock && route.is_current(&self.shared.store.ledger());
             if rights.refresh(&self.shared, self.reader).is_err() || !is_current {
                 break;
             }
@@ -294,6 +302,9 @@ impl<T: Transport> Forwarder<T> {
     /// Returns the number of batches in a DURABLE_STORED, once this node knows the moves of sessions that it reports.
     async fn read_stored(&self, route: &Route, frame: &Frame) -> Result<u64, SessionError> {
         let wire::DurableStored { batches, adoptions, .. } = frame.header()?;
+        if let Some(tally) = Tally::from_bytes(frame.payload()).filter(|_| route.open.predecessor == 0) {
+            self.shared.store.ledger().set_tally(self.reader, tally);
+        }
         if adoptions > 0 {
             self.shared.await_adoptions(&route.node, adoptions).await;
         }

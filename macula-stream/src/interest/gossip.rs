@@ -101,10 +101,14 @@ impl<T: Transport> Gossip<T> {
         match event {
             PeerEvent::Up(peer) => {
                 let is_capable = peer.capabilities.contains(Capabilities::DURABLE);
+                if is_capable {
+                    self.shared.unrouted.on_peer();
+                }
                 let is_first = is_capable && self.advance(FirstComparison::NoPeer, FirstComparison::Running);
                 // Compare with the first capable peer, and with later ones only if the table is not empty. In
                 // a mesh without durable subscriptions, each node therefore sends only one digest.
-                let needs_comparison = is_capable && (is_first || !self.shared.table.lock().is_empty());
+                let needs_comparison = is_capable
+                    && (is_first || self.shared.unrouted.is_active() || !self.shared.table.lock().is_empty());
                 let mut peers = self.state.peers.lock();
                 let known = peers.get(&peer.id);
                 let is_comparing = known.is_some_and(|known| known.is_comparing);
@@ -123,6 +127,7 @@ impl<T: Transport> Gossip<T> {
                 self.state.wake.notify_one();
             }
             PeerEvent::Down { id, .. } => {
+                self.shared.message_clock.forget(id);
                 let removed = self.state.peers.lock().remove(id);
                 if removed.is_some_and(|peer| peer.needs_comparison) {
                     self.advance(FirstComparison::Running, FirstComparison::NoPeer);
@@ -177,6 +182,7 @@ impl<T: Transport> Gossip<T> {
         while self.transport.is_connected(&id) {
             match timeout(EXCHANGE_TIMEOUT, self.compare(id)).await {
                 Ok(Ok(())) => {
+                    self.shared.unrouted.on_compared(&mut self.shared.store.ledger());
                     self.state.first_comparison.send_replace(FirstComparison::Done);
                     break;
                 }
@@ -229,7 +235,7 @@ impl<T: Transport> Gossip<T> {
                 return Ok(tx.finish()?);
             }
             let theirs: wire::DurableDigest = first.header()?;
-            self.shared.message_clock.compare(theirs.unix_ms, DIGEST_DELAY_MAX);
+            self.shared.message_clock.compare(from, theirs.unix_ms, DIGEST_DELAY_MAX);
             if theirs.sum != self.shared.table.lock().sum() {
                 let buckets = differing_buckets(&self.shared.table.lock(), &first);
                 let ours = digest(&self.shared.table.lock(), buckets)?;
@@ -372,6 +378,14 @@ impl<T: Transport> Gossip<T> {
         tx.finish()?;
         // The peer confirms by finishing the stream.
         rx.recv().await?.map_or(Ok(()), |_| Err(SessionError::Protocol))
+    }
+
+    /// Sends this node's clock to all peers, as part of a comparison.
+    pub(crate) fn announce_clock(&self) {
+        for peer in self.state.peers.lock().values_mut() {
+            peer.needs_comparison |= peer.is_capable;
+        }
+        self.state.wake.notify_one();
     }
 
     fn request_comparison(&self, id: NodeId) {

@@ -105,8 +105,9 @@ impl Ledger {
     /// Returns the backlog size up to which a reader loses no messages to a full log. A subscriber that is online may
     /// lag by a segment.
     fn protected_bytes(&self, reader: &Reader) -> u64 {
-        let segment_bytes = self.segment_bytes();
-        if reader.progress.idle_secs == 0 { segment_bytes } else { segment_bytes.min(RESERVED_BYTES) }
+        // Segments shrink as the disk fills up, but the reserve must not.
+        let reserved = self.limits.segment_bytes().min(RESERVED_BYTES);
+        if reader.progress.idle_secs == 0 { self.segment_bytes().max(reserved) } else { reserved }
     }
 
     /// Drops a reader's oldest messages while its backlog is over its limit, if that is its policy.

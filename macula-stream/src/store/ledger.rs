@@ -14,6 +14,7 @@ use super::losses::{LOSSES_KEY, Losses};
 use super::record::{
     Barrier, Change, Destination, DestinationChange, ENTRY_OVERHEAD_BYTES, Entry, FORMAT_VERSION,
     MetadataChange, Offset, Origin, ProgressChange, Reader, ReaderId, Segment, SkippedChange, State, Tag,
+    Tally,
 };
 use super::space::{Refusal, Space};
 use crate::config::Limits;
@@ -37,6 +38,8 @@ const CHECKPOINT_IDS_MIN: u64 = 1_024;
 pub(crate) const IDLE_SAVE_SECS: u64 = 60 * 60;
 /// The metadata key under which the [timeline](crate::timeline) is stored.
 pub(crate) const TIMELINE_KEY: u64 = u64::from_be_bytes(*b"timeline");
+/// The metadata key that is set once a new node has compared its table of subscriptions with a peer's.
+pub(crate) const COMPARED_KEY: u64 = u64::from_be_bytes(*b"compared");
 
 pub(crate) struct Ledger {
     pub(super) state: State,
@@ -197,8 +200,12 @@ impl Ledger {
         self.state
             .metadata
             .iter()
-            .filter(|(key, _)| ![LOSSES_KEY, TIMELINE_KEY].contains(key))
+            .filter(|(key, _)| ![LOSSES_KEY, TIMELINE_KEY, COMPARED_KEY].contains(key))
             .map(|(_, value)| value.as_slice())
+    }
+
+    pub(crate) fn has_metadata(&self, key: u64) -> bool {
+        self.state.metadata.contains_key(&key)
     }
 
     /// Stores a value, or deletes it if `value` is empty.
@@ -224,6 +231,21 @@ impl Ledger {
         id_hash: Option<IdHash>,
         now: UnixMillis,
     ) -> Option<Arc<Entry>> {
+        let tags = self.admit(readers, &message);
+        (!tags.is_empty()).then(|| self.append(tags, None, message, id_hash, now))
+    }
+
+    /// Like [`publish`](Self::publish), for a copy of an entry that keeps its identity and its time.
+    pub(crate) fn republish(&mut self, readers: &[ReaderId], original: &Entry) {
+        let tags = self.admit(readers, &original.message);
+        if !tags.is_empty() {
+            let original_index = Some(original.index);
+            self.append_entry(Entry { index: self.next_index(), tags, original_index, ..original.clone() });
+        }
+    }
+
+    /// Returns a tag for each reader that can queue a message, and counts it as dropped for the others.
+    fn admit(&mut self, readers: &[ReaderId], message: &Bytes) -> Vec<Tag> {
         let mut tags = Vec::with_capacity(readers.len());
         for &id in readers {
             let Some(reader) = self.reader(id) else { continue };
@@ -233,7 +255,7 @@ impl Ledger {
                 Some(Refusal::Backlog | Refusal::Log | Refusal::Displaced) => DropReason::Full,
                 Some(Refusal::Disk(_)) => DropReason::Disk,
                 None => {
-                    tags.push(self.next_tag(id, 0, &message));
+                    tags.push(self.next_tag(id, 0, message));
                     continue;
                 }
             };
@@ -241,7 +263,7 @@ impl Ledger {
             // An expired subscription was promised nothing, and would keep the list of losses from ever being empty.
             if is_expired { self.count(id, 1, reason) } else { self.count_dropped(id, 1, reason) }
         }
-        (!tags.is_empty()).then(|| self.append(tags, None, message, id_hash, now))
+        tags
     }
 
     /// Queues an entry from another node for a local reader, which must not have
@@ -313,13 +335,24 @@ impl Ledger {
         id_hash: Option<IdHash>,
         now: UnixMillis,
     ) -> Arc<Entry> {
+        self.append_entry(Entry {
+            index: self.next_index(),
+            run: self.run,
+            stored_at: now.0,
+            tags,
+            origin,
+            message,
+            id_hash,
+            original_index: None,
+        })
+    }
+
+    fn append_entry(&mut self, entry: Entry) -> Arc<Entry> {
         if !self.unlogged_finals.is_empty() {
             self.changed.extend(mem::take(&mut self.unlogged_finals));
             self.log_progress();
         }
-        let index = self.state.last_index + 1;
-        let change =
-            Change::Entry(Entry { index, run: self.run, stored_at: now.0, tags, origin, message, id_hash });
+        let change = Change::Entry(entry);
         self.log(&change);
         let Change::Entry(entry) = change else { unreachable!("it was just created") };
         // Logging may start a segment, whose checkpoint can reach the disk without the entry and must not have its id.
@@ -375,6 +408,13 @@ impl Ledger {
     pub(crate) fn set_delivered(&mut self, id: ReaderId, ordinal: u64) {
         if let Some(Reader { progress, .. }) = self.state.readers.get_mut(&id) {
             progress.delivered_ordinal = progress.delivered_ordinal.max(ordinal);
+        }
+    }
+
+    /// Keeps the tally of a remote subscription. It is written together with the next cursor.
+    pub(crate) fn set_tally(&mut self, id: ReaderId, tally: Tally) {
+        if let Some(reader) = self.state.readers.get_mut(&id) {
+            reader.progress.tally = Some(tally);
         }
     }
 

@@ -132,6 +132,7 @@ impl Ledger {
             origin: None,
             message: Bytes::new(),
             id_hash: None,
+            original_index: None,
         }))
     }
 }

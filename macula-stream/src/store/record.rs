@@ -252,6 +252,18 @@ pub(crate) struct Progress {
     /// Whether no consumer has attached since `delivered_ordinal` was set at startup. Otherwise the stored value may lag.
     #[prost(bool, tag = "8")]
     pub(super) is_delivered_final: bool,
+    /// The latest tally that the node of a remote subscription has reported.
+    #[prost(message, optional, tag = "9")]
+    pub(crate) tally: Option<Tally>,
+}
+
+/// The [number of messages](super::tally) that a node has published to one of its own subscriptions in one run.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Tally {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) run: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) messages: u64,
 }
 
 /// A position in a reader's queue.
@@ -296,6 +308,9 @@ pub(crate) struct Entry {
     /// The [hash](super::hash_id) of the message's topic and id, if it has an id.
     #[prost(fixed64, optional, tag = "7")]
     pub(crate) id_hash: Option<u64>,
+    /// The index of the [unrouted](crate::unrouted) entry of which this is a copy. Peers know the message by that index.
+    #[prost(uint64, optional, tag = "8")]
+    pub(crate) original_index: Option<u64>,
 }
 
 /// An entry's position in one reader's queue.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, Source, State, Step};
+use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, Source, State, Step, Tally};
 use crate::config::own_bytes_max;
 
 /// Number of runs that are remembered per publisher. A restored backup causes duplicates only if the
@@ -134,6 +134,13 @@ impl State {
             reader.progress.ordinal = reader.progress.ordinal.max(tag.offset.ordinal);
             if let Some(origin) = &entry.origin {
                 reader.record_origin(origin, entry.index);
+            } else if entry.has_message()
+                && reader.destination.is_local()
+                && !reader.destination.is_unannounced
+            {
+                let mut tally = reader.tally(entry.run);
+                tally.messages = tally.messages.saturating_add(1);
+                reader.record_origin(&tally.to_origin(), entry.index);
             }
             segment.ends.insert(tag.reader, tag.offset);
         }
@@ -231,6 +238,13 @@ impl Reader {
         self.sources.get(&origin.source_key()).is_some_and(|source| {
             source.runs.iter().rev().any(|run| run.id == origin.run && run.sequence >= origin.sequence)
         })
+    }
+
+    /// Returns how many of the messages in a tally that a peer has kept are unknown to this reader.
+    pub(crate) fn shortfall(&self, kept: Tally) -> u64 {
+        let known = self.tally(kept.run).messages;
+        let may_be_forgotten = known == 0 && self.own_runs().len() >= RUNS_MAX;
+        if may_be_forgotten { 0 } else { kept.messages.saturating_sub(known) }
     }
 
     /// Returns the ordinal of the last entry received from the publisher of `origin`.

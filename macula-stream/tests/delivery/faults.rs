@@ -103,6 +103,35 @@ async fn a_restored_subscriber_is_told_what_its_backup_lacks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_subscriber_counts_its_own_lost_messages_once() {
+    let mut mesh = Mesh::new(1);
+    let server = mesh.start(1);
+    drop(subscribe(&server, "archive", "#").await);
+    publish(&server, "meter", "kept").await.unwrap();
+    let backup = mesh.disks[&1].after_power_cut(&mut mesh.rng);
+    for site in [2, 3] {
+        mesh.start(site);
+        mesh.connect(site, 1).await;
+        for publisher in [1, 1, site] {
+            publish(mesh.node(publisher), "meter", "lost").await.unwrap();
+        }
+    }
+    mesh.cut_power(1).await;
+    mesh.disks.insert(1, backup);
+
+    for _ in 0..2 {
+        let server = mesh.start(1);
+        for site in [2, 3] {
+            mesh.connect(1, site).await;
+            publish(mesh.node(site), "meter", "new").await.unwrap();
+        }
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(server.losses()[0].messages, 6);
+        mesh.cut_power(1).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backlog_from_many_restarts_arrives_once_despite_a_power_cut_while_it_drains() {
     let mut mesh = Mesh::new(1);
     let (subscriber, mut publisher) = (mesh.start(1), mesh.start(2));

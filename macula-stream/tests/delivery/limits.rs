@@ -186,3 +186,20 @@ async fn a_discarded_backlog_stays_empty_until_the_subscriber_returns() {
     assert_eq!(publish(&publisher, "meter", "two").await.unwrap(), []);
     assert_eq!(next(&mut subscribe(&mesh.start(1), "archive", "#").await).await, "gap of 2");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_others_fill_leaves_small_backlogs_alone() {
+    let mut mesh = Mesh::new(1);
+    mesh.limits.when_full = WhenFull::DropOldest;
+    let publisher = publisher_with_absent_subscriber(&mut mesh).await;
+    let disk = mesh.disks[&2].clone();
+    disk.set_capacity(Some(disk.used_bytes() + 110_000));
+    for number in 0..56 {
+        publish(&publisher, "a", &padded(number)).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+    }
+    disk.set_capacity(Some(disk.used_bytes()));
+    publish(&publisher, "a", &padded(56)).await.unwrap_err();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(publisher.losses(), []);
+}

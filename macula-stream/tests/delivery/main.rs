@@ -12,6 +12,7 @@ mod limits;
 mod live_copies;
 mod mesh;
 mod moves;
+mod newcomers;
 mod outage;
 mod rebuilds;
 mod subscriptions;

@@ -34,6 +34,7 @@ pub(crate) struct Mesh {
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) clock: Arc<SteppingClock>,
     pub(crate) wall_clock: Option<Arc<dyn WallClock>>,
+    pub(crate) has_seeds: bool,
     pub(crate) disks: BTreeMap<u16, MemoryDisk>,
     /// The names of the nodes that succeed their namesakes.
     pub(crate) servers: BTreeMap<u16, &'static str>,
@@ -78,6 +79,7 @@ impl Mesh {
             gate: Arc::new(AllowAll),
             clock: Arc::default(),
             wall_clock: None,
+            has_seeds: false,
             disks: BTreeMap::new(),
             servers: BTreeMap::new(),
             older: BTreeSet::new(),
@@ -109,6 +111,7 @@ impl Mesh {
         let mut config = DurableConfig::default();
         config.storage = storage;
         config.wall_clock.clone_from(&self.wall_clock);
+        config.has_seeds = self.has_seeds;
         config.limits = self.limits;
         config.node_name = self.servers.get(&n).copied().unwrap_or_default().into();
         config.succeeds_namesakes = self.servers.contains_key(&n);
@@ -178,7 +181,7 @@ pub(crate) fn record(
     is_acknowledged: bool,
 ) -> Result<Option<Recorded>, DurableError> {
     let realm = Realm::default();
-    if !node.may_match(&realm, topic, true) {
+    if !node.is_learning() && !node.may_match(&realm, topic, true) {
         return Ok(None);
     }
     let topic = topic.parse().unwrap();

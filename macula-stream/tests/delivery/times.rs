@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_core::Stream as _;
@@ -12,18 +13,21 @@ use macula_stream::{ClockTrust, Delivery, DurableSubscription, WallClock};
 use macula_testkit::in_time;
 use tokio::time::{Instant, sleep};
 
-use crate::mesh::{Mesh, options, publish, subscribe};
+use crate::mesh::{Mesh, id, options, publish, subscribe};
+
+const NOW: u64 = 1_800_000_000_000;
+const HOUR: u64 = 3_600_000;
 
 #[derive(Debug)]
 struct RunningClock {
     started: Instant,
-    start_ms: u64,
+    start_ms: AtomicU64,
     trust: ClockTrust,
 }
 
 impl WallClock for RunningClock {
     fn now(&self) -> UnixMillis {
-        UnixMillis(self.start_ms + u64::try_from(self.started.elapsed().as_millis()).unwrap())
+        UnixMillis(self.start_ms.load(Relaxed) + u64::try_from(self.started.elapsed().as_millis()).unwrap())
     }
 
     fn trust(&self) -> ClockTrust {
@@ -31,8 +35,8 @@ impl WallClock for RunningClock {
     }
 }
 
-fn clock(start_ms: u64, trust: ClockTrust) -> Arc<dyn WallClock> {
-    Arc::new(RunningClock { started: Instant::now(), start_ms, trust })
+fn clock(start_ms: u64, trust: ClockTrust) -> Arc<RunningClock> {
+    Arc::new(RunningClock { started: Instant::now(), start_ms: start_ms.into(), trust })
 }
 
 async fn next(subscription: &mut DurableSubscription) -> Message {
@@ -56,7 +60,7 @@ async fn a_time_is_right_unless_its_run_never_met_a_trusted_clock() {
             mesh.connect(2, 1).await;
             sleep(Duration::from_secs(5)).await;
         }
-        mesh.network.partition(crate::mesh::id(1), crate::mesh::id(2));
+        mesh.network.partition(id(1), id(2));
         times.push(truth.now());
         publish(&board, "meter", "21.5").await.unwrap();
         sleep(Duration::from_secs(600)).await;
@@ -91,4 +95,50 @@ async fn a_dropped_message_returns_if_acknowledgements_are_explicit() {
     sleep(Duration::from_secs(60)).await;
     let again = next(&mut open().await).await;
     assert_eq!((&again.payload[..], again.time), (&b"2"[..], time));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connected_board_notices_that_the_server_was_corrected() {
+    for wrong in [NOW - HOUR, NOW + HOUR] {
+        let truth = clock(NOW, ClockTrust::Never);
+        let of_server = clock(wrong, ClockTrust::Likely);
+        let mut mesh = Mesh::new(3);
+        mesh.wall_clock = Some(of_server.clone());
+        let mut archive = subscribe(&mesh.start(1), "archive", "meter").await;
+        mesh.wall_clock = Some(truth.clone());
+        let board = mesh.start(2);
+        mesh.connect(2, 1).await;
+        publish(&board, "meter", "before").await.unwrap();
+        next(&mut archive).await;
+        assert_eq!(board.clock().skew().map(|(peer, _)| peer), Some(id(1)));
+
+        of_server.start_ms.store(NOW, Relaxed);
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(board.clock().skew(), None);
+        publish(&board, "meter", "after").await.unwrap();
+        let time = next(&mut archive).await.time.unwrap();
+        // A clock that has gone back is no longer trusted.
+        assert_eq!(time.is_uncertain, wrong > NOW);
+        assert!(time.at.0.abs_diff(truth.now().0) < 1_000, "{time:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_age_of_a_message_does_not_depend_on_clocks_that_agree() {
+    use ClockTrust::{Always, Likely, Unknown};
+    for (wrong, trust) in [(0, Unknown), (NOW - HOUR, Likely), (NOW + HOUR, Likely), (NOW - HOUR, Always)] {
+        for (from, to) in [(1, 2), (2, 1)] {
+            let mut mesh = Mesh::new(4);
+            mesh.wall_clock = Some(clock(NOW, Likely));
+            mesh.start(1);
+            mesh.wall_clock = Some(clock(wrong, trust));
+            mesh.start(2);
+            let mut archive = subscribe(mesh.node(to), "archive", "meter").await;
+            mesh.connect(from, to).await;
+            publish(mesh.node(from), "meter", "21.5").await.unwrap();
+            sleep(Duration::from_millis(20_500)).await;
+            let age = mesh.node(to).clock().age(&id(from), next(&mut archive).await.time.unwrap());
+            assert_eq!(age.as_secs(), 20, "{wrong} {trust:?} from {from}");
+        }
+    }
 }

@@ -1,0 +1,66 @@
+//! Nodes that publish before they know the subscriptions of their mesh.
+
+use std::time::Duration;
+
+use macula_stream::{DurableError, UNROUTED_QUEUE};
+use macula_testkit::wait_until;
+use tokio::time::sleep;
+
+use crate::mesh::{Mesh, backlog, next, publish, subscribe};
+
+#[tokio::test(start_paused = true)]
+async fn early_messages_survive_power_cuts_and_arrive_once_and_in_order() {
+    let mut mesh = Mesh::new(1);
+    let server = mesh.start(1);
+    let mut archive = subscribe(&server, "archive", "meter").await;
+    mesh.has_seeds = true;
+    let board = mesh.start(2);
+    publish(&board, "meter", "1").await.unwrap();
+    publish(&board, "door", "open").await.unwrap();
+    mesh.cut_power(2).await;
+
+    // A start without seeds does not show that there is no mesh.
+    mesh.has_seeds = false;
+    let board = mesh.start(2);
+    board.set_joined();
+    sleep(Duration::from_secs(60)).await;
+    let mut display = subscribe(&board, "display", "meter").await;
+    publish(&board, "meter", "2").await.unwrap();
+    assert_eq!(next(&mut display).await, "2");
+    mesh.cut_power(2).await;
+
+    let board = mesh.start(2);
+    mesh.connect(2, 1).await;
+    publish(&board, "meter", "3").await.unwrap();
+    board.set_joined();
+    wait_until("the queue is empty", || !board.is_learning()).await;
+    publish(&board, "meter", "4").await.unwrap();
+    for expected in ["1", "2", "3", "4"] {
+        assert_eq!(next(&mut archive).await, expected);
+    }
+    assert_eq!(backlog(&board, "display").unwrap().matched, 3);
+    assert!(backlog(&board, UNROUTED_QUEUE).is_none());
+    assert!(board.losses().is_empty() && server.losses().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_remembers_that_its_mesh_has_no_subscriptions() {
+    let mut mesh = Mesh::new(2);
+    mesh.has_seeds = true;
+    mesh.start(1).set_joined();
+    assert!(!mesh.node(1).is_learning(), "it is the first member");
+    assert!(mesh.start(2).is_learning());
+    mesh.connect(2, 1).await;
+    sleep(Duration::from_secs(60)).await;
+    mesh.cut_power(2).await;
+    assert!(!mesh.start(2).is_learning());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_early_message_is_refused_if_the_disk_is_full() {
+    let mut mesh = Mesh::new(3);
+    mesh.has_seeds = true;
+    let board = mesh.start(1);
+    mesh.disks[&1].set_capacity(Some(0));
+    assert!(matches!(publish(&board, "meter", "1").await, Err(DurableError::Storage(_))));
+}
