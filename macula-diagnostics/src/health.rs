@@ -67,6 +67,8 @@ pub mod name {
     pub const GATEWAY: &str = "gateway";
     /// The node's scope.
     pub const SCOPE: &str = "scope";
+    /// The system clock.
+    pub const CLOCK: &str = "clock";
     /// The consequences of a restore from a backup.
     pub const RESTORE: &str = "restore";
     /// The WebAssembly plugins that are assigned to the node.

@@ -164,6 +164,9 @@ impl Hub {
     }
 
     async fn admit(&self, login: &Login<'_>) -> Result<Arc<Client>, SignInError> {
+        if !self.node.operator().proxy().knows_policy(RESTORE_TIMEOUT).await {
+            return Err(SignInError::Starting);
+        }
         timeout(RESTORE_TIMEOUT, self.sessions.restored()).await.map_err(|_| SignInError::Starting)?;
         if login.name.is_some() {
             self.users.reload();

@@ -6,17 +6,22 @@
 //! A node accepts a deployment only while its signer is an operator. Once the signer is revoked, the remaining operators
 //! therefore sign the same text again, so that it still reaches new nodes.
 
+mod awaited;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Events, NodeId, Signer, UnixMillis, report};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use self::awaited::AwaitedFlag;
 use super::deployment::{DEPLOYED_BYTES_MAX, Deployment, DeploymentId};
 use super::{AdminLevel, AdminRefusal, AdminRequest, Policy, PolicyErrors, PolicyLoader, PolicySource};
 use crate::last_good::MirroredFile;
@@ -103,6 +108,9 @@ pub struct DeployedPolicy {
     save_failed: Notify,
     /// Notified when a peer may lack the current deployment.
     pub(super) offers_due: Notify,
+    awaited: AwaitedFlag,
+    /// Notified when the policy may no longer be [awaited](Self::is_awaited).
+    learnt: Notify,
 }
 
 #[derive(Default)]
@@ -127,6 +135,7 @@ impl DeployedPolicy {
         is_applied: bool,
     ) -> io::Result<Self> {
         let loader = source.loader();
+        let awaited = AwaitedFlag::load(file.as_deref());
         let file = file.map(MirroredFile::new);
         let load = |stored: &[u8]| {
             let deployment = Deployment::from_stored(stored).ok_or("its signature is invalid")?;
@@ -141,7 +150,12 @@ impl DeployedPolicy {
             }
             loaded => loaded.unwrap_or_default(),
         };
+        if current.is_some() {
+            awaited.clear(true);
+        }
         let deployed = Self {
+            awaited,
+            learnt: Notify::new(),
             events: source.events().clone(),
             source,
             statuses,
@@ -155,6 +169,40 @@ impl DeployedPolicy {
         };
         deployed.set_applied(is_applied);
         Ok(deployed)
+    }
+
+    /// Records that this node is new to its mesh, so that the lack of a deployment means nothing until a peer
+    /// [confirms](Self::inquire) it.
+    pub fn await_first(&self) {
+        if self.status().is_none() {
+            self.awaited.set();
+        }
+    }
+
+    /// Returns whether this node has yet to learn whether a policy is deployed.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.awaited.is_set()
+    }
+
+    pub(super) fn set_known(&self) {
+        self.awaited.clear(!self.last_save.has_failed());
+        self.learnt.notify_waiters();
+    }
+
+    /// Returns whether the node has no policy only because it has yet to learn that of its mesh.
+    pub fn is_awaited(&self) -> bool {
+        self.awaited.is_set() && self.state.lock().is_applied && self.source.own_policy().is_none()
+    }
+
+    /// Waits up to `within` until the policy is no longer [awaited](Self::is_awaited), and returns whether that happened.
+    pub fn known_within(&self, within: Duration) -> impl Future<Output = bool> + Send {
+        boxed(async move {
+            let learnt = self.learnt.notified();
+            if self.is_awaited() {
+                let _ = timeout(within, learnt).await;
+            }
+            !self.is_awaited()
+        })
     }
 
     /// Chooses whether the deployed policy takes the place of the node's own.
@@ -286,6 +334,10 @@ impl DeployedPolicy {
         if self.current_id().is_some_and(|current| current >= id && self.counts(&current)) {
             return Err(Verdict::Settled);
         }
+        // A node that does not know must not tell another that nothing is deployed.
+        if id.version == 0 && self.is_unknown() {
+            return Err(Verdict::Settled);
+        }
         if self.statuses.status(&id.signer) == NodeStatus::Revoked {
             self.state.lock().revoked_signer = Some(id.signer);
             return Err(Verdict::Settled);
@@ -374,6 +426,7 @@ impl DeployedPolicy {
         );
         state.current = Some((deployment, policy));
         self.apply(&state);
+        self.set_known();
         self.offers_due.notify_one();
     }
 

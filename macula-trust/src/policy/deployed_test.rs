@@ -247,7 +247,7 @@ async fn deployment_that_cannot_be_stored_is_in_force_and_stored_later() {
     site.receive(&operator, 1, FIRST).await;
     let refused = site.deployed.deploy(&operator, UnixMillis(2), Some(SECOND.into()), false).await;
     assert!(matches!(refused, Err(DeployError::Storage(_))));
-    let retry = || tokio::time::timeout(3 * SAVE_RETRY_INTERVAL, site.deployed.keep_saved());
+    let retry = || timeout(3 * SAVE_RETRY_INTERVAL, site.deployed.keep_saved());
     retry().await.unwrap_err();
     site.assert_in_force(Some(FIRST));
     assert!(site.deployed.save_failure().unwrap().contains("the deployed policy"));
@@ -257,4 +257,21 @@ async fn deployment_that_cannot_be_stored_is_in_force_and_stored_later() {
     assert_eq!(site.deployed.save_failure(), None);
     site.deployed = open(&site.statuses, &site.dir, true).unwrap();
     site.assert_in_force(Some(FIRST));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_node_awaits_the_policy_across_a_restart() {
+    let mut site = Site::new();
+    let operator = site.certify(1, "operator");
+    let inquiry = DeploymentId { version: 0, signer: site.certify(2, "site").node_id() };
+    assert_eq!(site.deployed.check_offer(inquiry), Err(Verdict::Later), "nothing is deployed");
+    site.deployed.await_first();
+    site.deployed = open(&site.statuses, &site.dir, true).unwrap();
+    assert!(!site.deployed.known_within(Duration::from_secs(60)).await);
+    assert_eq!(site.deployed.check_offer(inquiry), Err(Verdict::Settled));
+
+    site.receive(&operator, 1, FIRST).await;
+    assert!(!site.deployed.is_awaited());
+    assert_eq!(site.deployed.check_offer(inquiry), Err(Verdict::Settled));
+    assert!(!open(&site.statuses, &site.dir, true).unwrap().is_awaited());
 }

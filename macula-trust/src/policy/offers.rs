@@ -3,6 +3,8 @@
 //! A node offers its deployment once to each peer's process. The peer finishes the stream if it has no use for it, asks
 //! for it with an empty `POLICY` frame, or resets the stream to be asked again later. Nothing is sent while no policy was
 //! deployed, or while all peers have answered.
+//!
+//! A new node finds out whether to expect a deployment by offering version 0, which only a peer without one does not decline.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use macula_proto::erase::boxed;
 use macula_proto::{Backoff, Frame, FrameKind, NodeId};
 use macula_transport::{PeerEvent, ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::deployed::{DeployedPolicy, Verdict};
 use super::deployment::DeploymentId;
@@ -23,6 +25,10 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Delays before an offer is repeated.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_hours(1));
+
+/// Delays between a new node's inquiries, and the time allowed for one.
+const INQUIRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
+const INQUIRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Number of peers above which those that are not connected are forgotten, and later asked again.
 const PEERS_REMEMBERED: usize = 4_096;
@@ -83,6 +89,23 @@ impl DeployedPolicy {
         }
     }
 
+    /// Asks the peers of a [new node](Self::await_first) whether a policy is deployed, until that is known. Never returns.
+    pub async fn inquire(&self, transport: impl Transport) {
+        let mut delay = INQUIRY_BACKOFF.min;
+        while self.is_unknown() {
+            let peers = transport.peers();
+            for peer in &peers {
+                if timeout(INQUIRY_TIMEOUT, lacks_deployment(&transport, peer.id)).await == Ok(true) {
+                    self.set_known();
+                    break;
+                }
+            }
+            delay = if peers.is_empty() { INQUIRY_BACKOFF.min } else { INQUIRY_BACKOFF.after(delay) };
+            sleep(delay).await;
+        }
+        std::future::pending().await
+    }
+
     /// Serves a stream that starts with `POLICY_OFFER`.
     pub async fn on_stream(&self, first: &Frame, mut tx: impl StreamTx, mut rx: impl StreamRx) {
         let Some(id) = DeploymentId::from_bytes(first.payload()) else {
@@ -100,6 +123,17 @@ impl DeployedPolicy {
             Verdict::Later => tx.reset(ResetCode::OVERLOADED),
         }
     }
+}
+
+/// Returns whether a peer confirms that it has no deployment.
+async fn lacks_deployment(transport: &impl Transport, peer: NodeId) -> bool {
+    let id = DeploymentId { version: 0, signer: transport.local().id };
+    let Some(offer) = frame(FrameKind::POLICY_OFFER, id.to_bytes()) else { return false };
+    let Ok((_tx, mut rx)) = transport.stream(peer, offer).await else { return false };
+    matches!(
+        rx.recv().await,
+        Ok(Some(_)) | Err(StreamError::Reset(ResetCode::OVERLOADED | ResetCode::UNKNOWN))
+    )
 }
 
 /// Asks for the offered deployment.

@@ -1,5 +1,6 @@
 //! Health reports of a node, evaluated by [`macula_diagnostics::health`].
 
+mod clock;
 mod config;
 mod durable;
 mod facts;
@@ -21,7 +22,7 @@ use crate::diagnostics::Verdict;
 #[non_exhaustive]
 pub struct HealthCheck {
     /// Name of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`, `rpc`,
-    /// `mesh`, `files`, `policy`, `network`, `relay`, `compatibility`, `disk`, `store`, `group`, `state`,
+    /// `mesh`, `files`, `policy`, `network`, `relay`, `compatibility`, `clock`, `disk`, `store`, `group`, `state`,
     /// `gateway`, `scope`, `restore`, `plugins`, `config`, `port_certificate` or `certificate`. Future versions may add more.
     pub name: &'static str,
     /// Severity of the result.

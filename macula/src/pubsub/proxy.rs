@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
 use macula_proto::{Access, Action, Gate as _, Key, Name, NodeId};
-use macula_pubsub::{Group, Pattern, Scope};
+use macula_pubsub::{Group, Message, Pattern, Scope};
 use macula_rpc::{Handler, RegisterOptions, Registration};
 use macula_stream::{DropReason, DurableSubscription, LossJournal};
 
@@ -44,6 +44,17 @@ fn sessions_procedure() -> Name {
 }
 
 impl Proxy<'_> {
+    /// Waits up to `within` for a new node to learn its mesh's policy. Returns `false` if it must not serve clients yet.
+    pub async fn knows_policy(self, within: Duration) -> bool {
+        let deployed = &self.node.inner.authorization.deployed;
+        !deployed.is_awaited() || deployed.known_within(within).await
+    }
+
+    /// Returns the time since a stored message was published, even if the clock of its publisher differs.
+    pub fn age_of(self, message: &Message) -> Option<Duration> {
+        Some(self.node.inner.core.durable.clock().age(&message.publisher, message.time?))
+    }
+
     /// Tells all members that this node is a proxy, until it stops.
     pub fn advertise(self) {
         let core = &self.node.inner.core;

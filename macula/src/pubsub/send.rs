@@ -27,8 +27,9 @@ pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
     let node = node.clone();
     Answer::new(async move {
         let inner = node.inner.clone();
+        wait_for_policy(&inner).await?;
         // This happens on the caller's task, to keep the order with its other messages.
-        let recorded = record(&inner, &message, false)?;
+        let recorded = record(&inner, &message, Mode::default())?;
         node.on_node(async move {
             let recorded = join_and_record(&inner, &message, None, recorded).await?;
             let Publish { topic, realm, payload, options, lifetime, context, .. } = message;
@@ -54,8 +55,11 @@ pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
 pub(super) fn acknowledged(node: &Node, message: Publish, within: Duration) -> Answer<Acknowledged> {
     let node = node.clone();
     Answer::new(async move {
+        wait_for_policy(&node.inner).await?;
+        let skips_join = message.context.on_miss.is_some();
         // This happens on the caller's task, to keep the order with its other messages.
-        let recorded = record(&node.inner, &message, true)?;
+        let recorded =
+            record(&node.inner, &message, Mode { is_acknowledged: true, skips_join, ..Mode::default() })?;
         if !message.is_retained {
             return send_acknowledged(&node.inner, message, recorded, within).await;
         }
@@ -65,9 +69,9 @@ pub(super) fn acknowledged(node: &Node, message: Publish, within: Duration) -> A
 }
 
 /// Stores a message for the durable subscriptions that this node knows.
-fn record(inner: &Inner, message: &Publish, is_acknowledged: bool) -> Result<Option<Recorded>, Error> {
+fn record(inner: &Inner, message: &Publish, mode: Mode) -> Result<Option<Recorded>, Error> {
     let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-    let mode = Mode { is_retained: message.is_retained, is_acknowledged, time: message.time };
+    let mode = Mode { is_retained: message.is_retained, time: message.time, ..mode };
     let Publish { topic, payload, exemption, .. } = message;
     let store = || inner.core.recorder.record(realm, topic, payload, mode, exemption.as_ref());
     let Some(recorded) = &message.recorded else { return store() };
@@ -101,7 +105,8 @@ async fn join_and_record(
     if let Some(on_miss) = on_miss.filter(|_| !inner.discovery.has_arrived()) {
         on_miss.report(&message.topic, None);
     }
-    if recorded.is_some() { Ok(recorded) } else { record(inner, message, within.is_some()) }
+    let mode = Mode { is_acknowledged: within.is_some(), skips_join: true, ..Mode::default() };
+    if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
 }
 
 async fn send_acknowledged(
@@ -237,6 +242,18 @@ fn merge(mut acknowledged: Acknowledged, placements: BTreeMap<NodeId, Placement>
     acknowledged.taken.sort_unstable();
     acknowledged.missed.sort_unstable_by_key(|missed| missed.node);
     acknowledged
+}
+
+/// Waits until a new node knows whether its mesh has a policy, and enforces it.
+async fn wait_for_policy(inner: &Inner) -> Result<(), Error> {
+    let deployed = &inner.authorization.deployed;
+    if deployed.is_awaited() && !deployed.known_within(JOIN_TIMEOUT).await {
+        return Err(Error::NotJoined {
+            waited: JOIN_TIMEOUT,
+            cause: inner.discovery.failure().map(Box::new),
+        });
+    }
+    Ok(())
 }
 
 async fn wait_briefly_for_join(inner: &Inner) {

@@ -583,6 +583,25 @@ async fn deployed_policy_reaches_offline_and_new_nodes_without_its_signer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_node_publishes_once_it_knows_whether_a_policy_is_deployed() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = issuer(dir.path(), "30d").await;
+    let first_publish = async |name| {
+        let ticket = server.operator().mesh().invite(Invite::default()).await.unwrap().to_string();
+        let new = builder(dir.path(), name).ticket(&ticket).set("security.policy_from_mesh", "true");
+        let new = new.start().await.unwrap();
+        let published = new.publish_retained(macula::Publish::new("office.door", "open").unwrap()).await;
+        new.shutdown().await;
+        published
+    };
+    first_publish("early").await.unwrap();
+    server.operator().deploy_policy("[role.authority]\nadmin = \"operator\"\n", false).await.unwrap();
+    let refusal = first_publish("late").await.unwrap_err().to_string();
+    assert!(refusal.contains("no rule"), "{refusal}");
+    server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn policy_that_would_stop_plugins_or_procedures_is_recognised() {
     use macula::plugin::{PluginInfo, PluginStatus};
 

@@ -37,6 +37,7 @@ impl Node {
             .chain(self.gateway_checks())
             .chain(self.scope_check())
             .chain(self.restore_check())
+            .chain(super::clock::clock_check(core.durable.clock()))
             .chain(self.plugin_checks())
             .chain(self.config_checks())
             .chain(self.unsaved_restriction_checks())

@@ -36,6 +36,10 @@ impl Node {
             }
             Some(_) => "the policy in force was deployed in a mesh that this node has left".into(),
             None if status.policy.is_some() => return None,
+            None if status.trouble.is_none() && self.inner.authorization.deployed.is_awaited() => {
+                let message = "this new node serves no clients until it has learnt its mesh's policy";
+                return Some(Finding::warning(POLICY, message, "connect it to its mesh"));
+            }
             None => match status.trouble {
                 Some(trouble) => format!("no policy is in force: {trouble}"),
                 None => {

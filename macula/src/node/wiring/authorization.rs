@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use macula_config::check;
 use macula_config::policy::{LOADER, config_errors};
+use macula_proto::erase::boxed;
 use macula_proto::{Clock, Events, Signer};
 use macula_transport::AnyTransport;
+use macula_trust::MeshFiles;
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::{Consent, DeployedPolicy, NodeGate, PolicySource};
 use parking_lot::Mutex;
@@ -51,6 +53,9 @@ impl Authorization {
         let deployed =
             DeployedPolicy::open(source.clone(), statuses, file.clone(), config.security.policy_from_mesh)
                 .map_err(|cause| StartError::File { path: file.unwrap_or_default(), cause })?;
+        if data.is_some_and(|data| is_newcomer(config, data)) {
+            deployed.await_first();
+        }
         let deployed = Arc::new(deployed);
         let authorization = Self { gate, source, deployed, trust_store, last_refusal: Mutex::default() };
         authorization.configure(config);
@@ -103,6 +108,7 @@ impl Authorization {
     ) {
         tokio::select! {
             () = self.source.clone().watch_file(stop) => {}
+            () = boxed(self.deployed.inquire(transport.clone())) => {}
             () = self.deployed.clone().spread(transport) => {}
             () = self.review_deployment(&*signer) => {}
             () = self.deployed.keep_saved() => {}
@@ -119,4 +125,12 @@ impl Authorization {
             let _ = changes.changed().await;
         }
     }
+}
+
+/// Returns whether the node is to follow the policy of a closed mesh whose members it has never met.
+fn is_newcomer(config: &Config, data: &DataDir) -> bool {
+    config.security.policy_from_mesh
+        && !config.node.isolated
+        && MeshFiles::of(data.path()).used_ticket().is_some()
+        && !data.peers_file().exists()
 }

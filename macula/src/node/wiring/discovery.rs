@@ -67,7 +67,13 @@ impl Discovery {
 
     /// Runs the join loop until `stop` is cancelled.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        self.joiner.clone().run(stop).await;
+        let report_arrival = async {
+            self.arrived().await;
+            if !self.has_left() {
+                self.core().durable.set_joined();
+            }
+        };
+        tokio::join!(self.joiner.clone().run(stop.clone()), stop.run_until_cancelled(report_arrival));
     }
 
     /// Makes one attempt to join through the seed `addr`.
@@ -328,6 +334,7 @@ impl Mesh for Layers {
     }
 
     fn on_joined(&self) {
+        self.core.durable.set_joined();
         self.groups.return_to_mesh();
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct Recorder {
 pub(crate) struct Mode {
     pub(crate) is_retained: bool,
     pub(crate) is_acknowledged: bool,
+    /// Whether the publisher goes ahead even if the subscriptions of the mesh are still unknown.
+    pub(crate) skips_join: bool,
     /// See [`Publish::time`](crate::Publish::time).
     pub(crate) time: Option<PublicationTime>,
 }
@@ -42,6 +44,8 @@ pub(crate) fn config(config: &Config, data: Option<&DataDir>) -> DurableConfig {
     durable.storage = data.map_or(Storage::Memory, |data| Storage::Directory(data.durable_dir()));
     durable.limits = limits(config);
     durable.wall_clock = Some(Arc::new(ConfiguredClock(SystemClock::default(), config.durable.clock)));
+    let has_seeds = config.bootstrap.ticket.is_some() || !config.bootstrap.seeds.is_empty();
+    durable.has_seeds = has_seeds && !config.node.isolated;
     durable.node_name.clone_from(&config.node.name);
     // The authority's key and a chosen name together identify a server that was rebuilt.
     let holds_key = data.is_some_and(|data| MeshFiles::of(data.path()).key_version().is_some());
@@ -99,10 +103,11 @@ impl Recorder {
         mode: Mode,
         exemption: Option<&Exemption>,
     ) -> Result<Option<Recorded>, Error> {
-        if !self.durable.may_match(realm, topic.as_str(), mode.is_acknowledged) {
+        let Mode { is_retained, is_acknowledged, skips_join, time } = mode;
+        let is_kept = is_acknowledged && skips_join && self.durable.is_learning();
+        if !is_kept && !self.durable.may_match(realm, topic.as_str(), is_acknowledged) {
             return Ok(None);
         }
-        let Mode { is_retained, is_acknowledged, time } = mode;
         match self.pubsub.check_publish(realm, topic, payload) {
             Err(error) if is_retained => return Err(RetainError::from(error).into()),
             checked => checked?,
