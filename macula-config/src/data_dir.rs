@@ -416,10 +416,16 @@ fn read_pid(lock: &Path) -> Option<u32> {
     text.trim().parse().ok()
 }
 
+/// Records the holder of the lock. The id only serves error messages, so a full disk must not prevent the start.
 fn write_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     file.rewind()?;
-    writeln!(file, "{}", std::process::id())
+    match writeln!(file, "{}", std::process::id()) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            Ok(())
+        }
+        written => written,
+    }
 }
 
 fn failed(path: &Path, cause: io::Error) -> DataDirError {

@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula::pubsub::durable::{OutboxPosition, Series, Span};
@@ -11,6 +12,7 @@ use macula::{Message, Name, NodeId};
 use macula_http::retained::{QUALITY_HEADER, is_clearing};
 use macula_mqtt::QoS;
 
+use crate::clock;
 use crate::hash::hash;
 use crate::quota::{Account, Charge};
 
@@ -23,6 +25,12 @@ pub const PLUGIN_PATH: &str = "plugin-path";
 
 /// Internal header that records the publish QoS where it cannot be inferred.
 pub const QOS_HEADER: &str = QUALITY_HEADER;
+
+/// Header that holds a message's expiry as Unix time in seconds.
+pub(crate) const EXPIRES: &str = "mqtt-expires";
+
+/// Internal header that holds the seconds from a message's publication to its [expiry](EXPIRES).
+pub(crate) const LIFETIME_HEADER: &str = "mqtt-lifetime";
 
 /// Value of [`QOS_HEADER`] for a QoS 1 message that only a connected member of a shared subscription may take. Older
 /// releases hide the header and ignore this value.
@@ -151,6 +159,20 @@ impl Routed {
         (routed, qos_header(headers).unwrap_or(published))
     }
 
+    /// Restates the expiry of `message` by this gateway's clock, which may differ from that of its publisher.
+    pub(crate) fn restate_expiry(&mut self, message: &Message, age: &dyn Fn() -> Option<Duration>) {
+        let lifetime = message.headers.get(LIFETIME_HEADER);
+        let Some(seconds) = lifetime.and_then(|it| str::from_utf8(it).ok()?.parse().ok()) else { return };
+        let Some(age) = age() else { return };
+        let expires = clock::unix().saturating_add(Duration::from_secs(seconds)).saturating_sub(age);
+        let mut payload = Payload::default();
+        for (name, value) in self.payload.headers.iter() {
+            let value = if name == EXPIRES { expires.as_secs().to_string().into() } else { value.clone() };
+            payload = payload.header(name, value);
+        }
+        self.payload.headers = payload.headers;
+    }
+
     /// Identifies the message by its position, which its live and durable copies have in common.
     pub(crate) fn at(mut self, position: Position) -> Self {
         let _ = self.key.set(hash(&[&position.source.to_le_bytes(), &position.number.to_le_bytes()]));
@@ -227,7 +249,7 @@ impl Routed {
 
 /// Returns whether a header is visible to clients.
 pub fn is_shown(header: &str) -> bool {
-    ![QOS_HEADER, MESSAGE_ID, LINK_HEADER].contains(&header)
+    ![QOS_HEADER, MESSAGE_ID, LINK_HEADER, LIFETIME_HEADER].contains(&header)
 }
 
 /// Returns whether `message` is marked as [`CONNECTED_ONLY`].

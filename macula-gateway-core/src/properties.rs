@@ -7,9 +7,8 @@ use macula::pubsub::{Payload, PublicationTime};
 use macula_mqtt::codec::{Properties, Version, id, put_field, put_string, put_text};
 use macula_mqtt::topics::{self, is_portable};
 
-use crate::message::{Form, PLUGIN_PATH, Routed};
+use crate::message::{EXPIRES, Form, PLUGIN_PATH, Routed};
 pub use crate::namespace::RESPONSE_TOPIC;
-use crate::publish::EXPIRES;
 
 /// Header for the Correlation Data.
 pub const CORRELATION_DATA: &str = "mqtt-correlation-data";

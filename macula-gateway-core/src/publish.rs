@@ -18,15 +18,12 @@ use macula_mqtt::QoS;
 
 use crate::clock;
 use crate::error::Forbidden;
-use crate::message::QOS_HEADER;
+use crate::message::{EXPIRES, LIFETIME_HEADER, QOS_HEADER};
 use crate::namespace::Namespace;
 use crate::users::Rights;
 
 /// How long a QoS 1 or 2 publish waits for subscribers to acknowledge.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Header that holds a message's expiry as Unix time in seconds.
-pub(crate) const EXPIRES: &str = "mqtt-expires";
 
 /// The session from which a message comes.
 pub trait Publisher: Send + Sync {
@@ -210,10 +207,10 @@ pub async fn publish(
     }
     if is_cleared {
         // The value is already gone, so a message whose headers are full must still be published.
-        let marked = payload.clone().header(QOS_HEADER, CLEARED);
-        if marked.check().is_ok() {
-            payload = marked;
-        }
+        add_if_room(&mut payload, QOS_HEADER, CLEARED.into());
+    }
+    if let Some(lifetime) = lifetime.filter(|_| payload.headers.get(EXPIRES).is_some()) {
+        add_if_room(&mut payload, LIFETIME_HEADER, lifetime.as_secs().to_string());
     }
     let mut publish = Publish::to(topic, payload).turn(turn).retained(is_retained);
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {
@@ -226,6 +223,13 @@ pub async fn publish(
             let acknowledged = node.publish_acknowledged(publish.local_first(on_miss), ACK_TIMEOUT).await?;
             Reached::of(node, Acknowledged { unresolved: 0, ..acknowledged })
         }
+    }
+}
+
+fn add_if_room(payload: &mut Payload, header: &str, value: String) {
+    let extended = payload.clone().header(header, value);
+    if extended.check().is_ok() {
+        *payload = extended;
     }
 }
 

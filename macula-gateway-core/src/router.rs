@@ -184,7 +184,12 @@ impl Router {
         let Some(position) = position.filter(|position| position.copy != DurableCopy::None) else {
             let position = position.filter(|_| !self.has_older.load(Relaxed));
             self.record(message, Subscribers::All);
-            return queue(message, position.map(|it| self.position(message, it, false)), audience.iter());
+            return queue(
+                message,
+                position.map(|it| self.position(message, it, false)),
+                &live_age,
+                audience.iter(),
+            );
         };
         let mut cursors = self.cursors.lock();
         let is_next =
@@ -199,6 +204,7 @@ impl Router {
         queue(
             message,
             Some(self.position(message, position, is_next)),
+            &live_age,
             audience.iter().filter(|recipient| is_next || !recipient.is_durable()),
         );
     }
@@ -238,7 +244,8 @@ impl Router {
                 }
                 self.record(message, Subscribers::Durable);
                 let position = self.position(message, position, arrival == Arrival::Direct);
-                queue(message, Some(position), audience.iter().filter(is_recipient));
+                let age = || self.node.operator().proxy().age_of(message);
+                queue(message, Some(position), &age, audience.iter().filter(is_recipient));
             }
             return;
         }
@@ -402,12 +409,23 @@ impl Router {
     }
 }
 
-fn queue<'a>(message: &Message, position: Option<Position>, recipients: impl Iterator<Item = &'a Recipient>) {
+/// Returns the age of a live message, whose time in transit does not count towards its expiry.
+const fn live_age() -> Option<Duration> {
+    Some(Duration::ZERO)
+}
+
+fn queue<'a>(
+    message: &Message,
+    position: Option<Position>,
+    age: &dyn Fn() -> Option<Duration>,
+    recipients: impl Iterator<Item = &'a Recipient>,
+) {
     let mut recipients = recipients.peekable();
     if recipients.peek().is_none() {
         return;
     }
-    let (routed, qos) = Routed::of(message);
+    let (mut routed, qos) = Routed::of(message);
+    routed.restate_expiry(message, age);
     let routed = Arc::new(match position {
         Some(position) => routed.at(position),
         None => routed,

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use macula::Error;
 use macula::plugin::Rejection;
 use macula::pubsub::Turn;
+use macula::pubsub::durable::{DropReason, DurableError, LossJournal};
 use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
@@ -20,11 +22,14 @@ use super::state::SessionState;
 use crate::delivery::SessionName;
 use crate::hash::hash;
 use crate::message::QOS_HEADER;
-use crate::publish::{Outgoing, Will};
+use crate::publish::{Outgoing, PublishFailure, Will};
 use crate::users::Rights;
 
 /// Interval between attempts to publish a will while the disk or a backlog is full.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The name under which lost wills are listed.
+const LOSS_NAME: &str = "wills";
 
 /// Limits the number of wills that wait for another attempt.
 static RETRIES: Semaphore = Semaphore::const_new(1_024);
@@ -126,9 +131,8 @@ impl Wills {
             };
             if let Err(error) = result {
                 tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
-                // A retained status would otherwise stay wrong.
-                if spare.retain && (error.is_temporary() || error.is_storage_failure()) {
-                    let retrying = wills.clone().retry_will(name.clone(), rights, spare);
+                if loss_reason(&error).is_some() || may_retry(&spare, &error) {
+                    let retrying = wills.clone().recover(name.clone(), rights, spare, error);
                     tokio::spawn(boxed(wills.host.node().closed().run_until_cancelled_owned(retrying)));
                 }
             }
@@ -146,18 +150,43 @@ impl Wills {
         self.spawn(publish);
     }
 
-    /// Publishes a will that could not be stored, as soon as that is possible, unless its client is back by then.
-    async fn retry_will(self: Arc<Self>, name: SessionName, rights: Arc<Rights>, message: Outgoing) {
-        let Ok(_place) = RETRIES.try_acquire() else { return };
+    /// Retries a will that could not be stored. It is listed as lost meanwhile, because it would not survive a restart.
+    async fn recover(
+        self: Arc<Self>,
+        name: SessionName,
+        rights: Arc<Rights>,
+        message: Outgoing,
+        error: PublishFailure,
+    ) {
+        let proxy = self.host.node().operator().proxy();
+        let generation = proxy.loss_list_generation();
+        let reason = loss_reason(&error);
+        let count = |change| {
+            if let Some(reason) = reason.filter(|_| proxy.loss_list_generation() == generation) {
+                proxy.adjust_loss(LOSS_NAME, reason, change, &mut LossJournal::default());
+            }
+        };
+        count(1);
+        if may_retry(&message, &error) && self.retry(&name, &rights, message).await {
+            count(-1);
+        }
+    }
+
+    /// Publishes a will as soon as that is possible, unless its client is back by then. Returns whether it was published.
+    async fn retry(&self, name: &SessionName, rights: &Rights, message: Outgoing) -> bool {
+        let Ok(_place) = RETRIES.try_acquire() else { return false };
         loop {
             sleep(RETRY_DELAY).await;
-            if self.host.known(&name).is_some_and(|session| session.is_connected()) {
-                return;
+            if self.host.known(name).is_some_and(|session| session.is_connected()) {
+                return false;
             }
-            match self.host.publish(&rights, message.clone()).await {
-                Ok(_) => return self.host.replication().will_was_late(&name),
-                Err(error) if error.is_temporary() || error.is_storage_failure() => {}
-                Err(_) => return,
+            match self.host.publish(rights, message.clone()).await {
+                Ok(_) => {
+                    self.host.replication().will_was_late(name);
+                    return true;
+                }
+                Err(error) if may_retry(&message, &error) => {}
+                Err(_) => return false,
             }
         }
     }
@@ -193,6 +222,25 @@ impl Wills {
         while let Some(published) = latest().filter(|it| !it.is_cancelled()) {
             published.cancelled().await;
         }
+    }
+}
+
+/// Returns whether to publish a will again. The outbox refuses a message before it is sent, whereas other failures repeat it
+/// for some subscribers, which is worthwhile only to correct a retained status.
+fn may_retry(will: &Outgoing, error: &PublishFailure) -> bool {
+    (error.is_temporary() || error.is_storage_failure())
+        && (will.retain || matches!(error, PublishFailure::Mesh(Error::Durable(_))))
+}
+
+/// Returns the reason under which a will is listed as lost, if it found no room.
+fn loss_reason(error: &PublishFailure) -> Option<DropReason> {
+    use DurableError::{BacklogFull, OutboxFull, Storage};
+    match error {
+        PublishFailure::Mesh(Error::Durable(BacklogFull { .. } | OutboxFull)) => Some(DropReason::Full),
+        PublishFailure::Mesh(Error::Durable(Storage(_))) | PublishFailure::NotStored => {
+            Some(DropReason::Disk)
+        }
+        _ => error.is_storage_failure().then_some(DropReason::Disk),
     }
 }
 

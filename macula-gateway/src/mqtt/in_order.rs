@@ -32,6 +32,11 @@ impl<T: 'static> InOrder<T> {
         self.0.is_empty()
     }
 
+    /// Returns whether `predicate` holds for a result that is waiting for earlier futures.
+    pub(super) fn has_result(&self, predicate: fn(&T) -> bool) -> bool {
+        self.0.iter().any(|work| matches!(work, Work::Done(done) if predicate(done)))
+    }
+
     /// Polls `work` once. Returns its result if it is ready and the queue is empty, and queues it otherwise.
     pub(super) fn begin(&mut self, work: impl Future<Output = T> + Send + 'static) -> Option<T> {
         let mut work: Running<T> = Box::pin(work);
@@ -87,6 +92,7 @@ mod tests {
         assert_eq!(work.begin(async { slow.await.unwrap() }), None);
         assert_eq!(work.begin(async { quick.await.unwrap() }), None);
         assert_eq!(work.begin(async { 3 }), None, "earlier futures are still pending");
+        assert!(work.has_result(|result| *result == 3) && !work.has_result(|result| *result == 0));
         second.send(2).unwrap();
         tokio::select! {
             biased;

@@ -219,6 +219,8 @@ impl ClientConnection {
 
     fn can_accept_packets(&self) -> bool {
         !self.is_stalled
+            // A later message would enter the outbox before the client resends the failed one.
+            && !self.work.has_result(Published::is_stalled)
             && self.client.revocation().is_none()
             && !self.throttle.is_paused()
             && [self.work.len(), self.received.len(), self.released.len()].iter().all(|len| *len < WORK_MAX)

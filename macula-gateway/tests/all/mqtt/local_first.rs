@@ -1,9 +1,12 @@
 //! Publishing while the members of a queue group are unreachable, on the in-memory network with paused time.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use macula::pubsub::durable::DurableSubscription;
 use macula::pubsub::{MissHandler, SubscribeOptions};
+use macula::testing::Faults;
 use macula::{NodeId, Publish};
 use macula_gateway::testing::TestGateway;
 use tokio::sync::mpsc;
@@ -13,7 +16,7 @@ use super::outages::{
     MINUTE, SECOND, Sites, clean, expect, expect_nothing, expect_unordered, member, persistent, publish,
     subscriber,
 };
-use super::probe::Probe;
+use super::probe::{Connect, Probe, block, text};
 
 /// Time to notice that a node is silent, with a margin.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -133,4 +136,94 @@ async fn a_stored_session_gets_what_its_node_publishes_before_the_gateway_has_st
     let mut display = persistent("display").to(&home).await;
     expect(&mut display, 0..50).await;
     expect_nothing(&mut display).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_gateway_keeps_its_messages_for_sessions_that_it_does_not_know_yet() {
+    for latency_ms in [100, 600] {
+        let sites = Sites::new(10_000);
+        let [server] = sites.start().await;
+        let mut backend = subscriber(&server, persistent("backend")).await;
+        let mut worker = member(&server, persistent("worker")).await;
+        sites
+            .mesh
+            .network()
+            .set_faults(Faults { latency: Duration::from_millis(latency_ms), ..Faults::default() });
+
+        let home = sites.mesh.gateway(sites.builder(1)).await;
+        let mut sensor = clean("sensor").to(&home).await;
+        for number in 0..40 {
+            publish(&mut sensor, number..number + 1).await;
+            sleep(SECOND / 4).await;
+        }
+        expect(&mut backend, 0..40).await;
+        expect_nothing(&mut backend).await;
+        // A group may get a message twice if it was being sent during the join.
+        let mut topics = BTreeSet::new();
+        while topics.len() < 40 {
+            let packet = worker.next().await;
+            let (topic, rest) = packet[4..].split_at(packet[3].into());
+            topics.insert(topic.to_vec());
+            worker.send(0x40, &rest[..2]).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_does_not_expire_because_its_publishers_clock_is_behind() {
+    let sites = Sites::new(10_000);
+    let [home, server] = sites.start().await;
+    let mut backend = subscriber(&server, persistent("backend")).await;
+    let publish = async |topic| {
+        let message =
+            Publish::new(topic, "").unwrap().header("mqtt-expires", "600").header("mqtt-lifetime", "600");
+        home.node().publish_acknowledged(message, SECOND).await.unwrap();
+    };
+    publish("n.0").await;
+    sites.split(&[&home], &[&server]).await;
+    publish("n.1").await;
+    sites.mesh.network().heal_all();
+    assert_eq!(backend.topic().await, "n/0");
+    sleep(MINUTE).await;
+    assert_eq!(backend.topic().await, "n/1");
+}
+
+/// Fills the backlog of a subscription to `n.0`, so that it refuses publishers, and returns its consumer.
+async fn block_first_topic(node: &macula::Node) -> DurableSubscription {
+    let options = SubscribeOptions::default().durable("archive").unwrap().backlog_bytes_max(1);
+    let archive = node.subscribe_durable(node.realm(), "n.0", options).await.unwrap();
+    node.publish_acknowledged(Publish::new("n.0", vec![0_u8; 70_000]).unwrap(), SECOND).await.unwrap();
+    archive
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_message_is_stored_after_one_that_the_client_has_to_resend() {
+    let sites = Sites::new(10_000);
+    let [home] = sites.start().await;
+    let _archive = block_first_topic(home.node()).await;
+    let options = SubscribeOptions::default().durable("later").unwrap();
+    let later = home.node().subscribe_durable(home.node().realm(), "n.1", options).await.unwrap();
+    let _slow = home.node().subscribe("slow").await.unwrap();
+
+    let mut sensor = clean("sensor").to(&home).await;
+    for (id, topic) in [(1, "slow"), (2, "n/0"), (3, "n/1")] {
+        sensor.send(0x32, &[text(topic), vec![0, id], block(5, &[])].concat()).await;
+    }
+    sleep(MINUTE).await;
+    assert_eq!(later.queued(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_will_is_listed_as_lost_until_it_is_published() {
+    let sites = Sites::new(10_000);
+    let [home] = sites.start().await;
+    let mut archive = block_first_topic(home.node()).await;
+    drop(Connect { will: Some("n/0"), ..clean("device") }.to(&home).await);
+    sleep(MINUTE).await;
+    assert_eq!(home.node().operator().losses()[0].name, "wills");
+
+    drop(archive.recv().await.unwrap());
+    sleep(MINUTE).await;
+    assert_eq!(archive.queued(), 1);
+    assert_eq!(home.node().operator().losses(), []);
 }
