@@ -3,7 +3,7 @@
 use tokio::time::sleep;
 
 use super::*;
-use crate::objects::{Refusal, Retention};
+use crate::objects::{ConsumerOptions, Objects, Refusal, Retention};
 
 /// Time within which the leader makes any change that it is going to make.
 const SETTLING: Duration = Duration::from_secs(20);
@@ -49,7 +49,7 @@ impl Mesh {
         assert_eq!(replicas.len(), nodes.len());
         *self.membership.barred.lock() = nodes.iter().map(|at| self.node(*at).me()).collect();
         self.log(0).append("secret").await.unwrap();
-        let stored = self.node(0).members()[0].with_objects(|objects| objects.last_index());
+        let stored = self.node(0).members()[0].with_objects(Objects::last_index);
         self.until(|mesh| mesh.copies() == [0]).await;
         for replica in replicas {
             assert!(replica.status().last < Some(stored.0), "{:?}", replica.status());
@@ -167,5 +167,92 @@ async fn site_cannot_fill_the_disk_with_its_logs() {
     log(2, "shop").append("entry").await.unwrap();
 
     log(0, "van.a").retain(Retention { entries: 10, ..Retention::default() }).await.unwrap();
+    assert!(log(1, "van.a").append("more").await.is_err(), "a limit that frees nothing must not help");
+    log(0, "van.a").delete().await.unwrap();
     log(1, "van.a").append("more").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn site_cannot_take_all_consumers() {
+    let mesh = Mesh::fleet(78, 1, 2).await;
+    let open = async |at: usize, number: usize| {
+        let log =
+            mesh.node(at).log(&Realm::default(), format!("log-{}", number / 50).parse().unwrap()).unwrap();
+        log.open_consumer(&format!("run-{number}").parse().unwrap(), ConsumerOptions::default())
+            .await
+            .map(drop)
+    };
+    for number in 0..200 {
+        open(1, number).await.unwrap();
+    }
+    assert!(matches!(open(1, 200).await, Err(CoordinationError::Refused(Refusal::Full { .. }))));
+    open(1, 0).await.unwrap();
+    open(2, 200).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn site_keeps_its_copy_through_an_upgrade_until_it_is_removed() {
+    let mut mesh = Mesh::fleet(20, 2, 0).await;
+    mesh.kill(0).await;
+    mesh.membership.roster.lock().sites.insert(mesh.node(1).me());
+    mesh.start(0);
+    sleep(SETTLING).await;
+    mesh.add_to_fleet(false, Founding::Others);
+    mesh.log(2).append("second").await.unwrap();
+    sleep(SETTLING * 3).await;
+    assert_eq!(mesh.copies(), [0, 1, 2]);
+    assert!(!votes(&mesh.hosts[1]));
+    mesh.node(0).manage(&Realm::default(), Manage::Remove(mesh.node(1).me())).await.unwrap();
+    mesh.until(|mesh| mesh.copies() == [0, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_node_uses_a_sites_own_group_during_an_outage() {
+    let mut mesh = Mesh::fleet(21, 1, 3).await;
+    mesh.give_votes(&[1, 2]).await;
+    mesh.log(3).append("second").await.unwrap();
+    let others = [0, 1, 3].map(|at| mesh.node(at).me());
+    mesh.network.partition_sides(&[mesh.node(2).me()], &others);
+    mesh.node(2).recover(&Realm::default(), true).await.unwrap();
+    *mesh.membership.ordinary.lock() = [1, 2, 3].map(|at| mesh.node(at).me()).into();
+    mesh.network.heal_all();
+    let own_entries = mesh.log(2).read(LogOffset(0)).await.unwrap().entries;
+    for absent in [0, 1] {
+        mesh.kill(absent).await;
+        sleep(SETTLING).await;
+        for at in [1 - absent, 3] {
+            assert!(mesh.log(at).append("without a majority").await.is_err(), "at {at}");
+        }
+        mesh.start(absent);
+        sleep(SETTLING).await;
+        mesh.log(3).append("afterwards").await.unwrap();
+    }
+    assert_eq!(mesh.log(2).read(LogOffset(0)).await.unwrap().entries, own_entries);
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_server_stops_after_a_recovery_at_the_second_one() {
+    let mut mesh = Mesh::fleet(22, 2, 0).await;
+    mesh.kill(0).await;
+    sleep(SETTLING).await;
+    mesh.node(1).recover(&Realm::default(), false).await.unwrap();
+    *mesh.membership.ordinary.lock() = [mesh.node(1).me()].into();
+    mesh.start(0);
+    sleep(SETTLING).await;
+    assert!(mesh.log(0).append("late").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn rebuilt_server_founds_a_group_with_larger_tokens() {
+    let mut mesh = Mesh::fleet(23, 1, 2).await;
+    let token = mesh.lock(1).acquire(TIMEOUT).await.unwrap().token();
+    let known = mesh.node(2).default_client().agent.known().unwrap();
+    sleep(SETTLING).await;
+    mesh.kill(0).await;
+    sleep(SETTLING).await;
+    mesh.add_to_fleet(false, Founding::Alone);
+    // An idle site still reports the old group.
+    mesh.node(3).default_client().agent.learn(mesh.node(2).me(), &known);
+    assert_eq!(mesh.log(3).append("first again").await.unwrap(), LogOffset(0));
+    assert!(mesh.lock(2).acquire(TIMEOUT * 3).await.unwrap().token() > token);
 }

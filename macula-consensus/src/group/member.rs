@@ -11,6 +11,7 @@ pub(crate) mod presence;
 pub(crate) mod recover;
 pub(crate) mod refresh;
 pub(crate) mod replica;
+mod reports;
 pub(crate) mod resume;
 pub(crate) mod rival_groups;
 pub(crate) mod rollback;

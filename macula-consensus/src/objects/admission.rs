@@ -5,8 +5,9 @@
 use macula_proto::NodeId;
 
 use super::answer::{Answer, Refusal};
-use super::command::Retention;
-use super::log::{Log, UNLIMITED};
+use super::command::{QueueOperation, Request};
+use super::limits::{Bounded, CONSUMERS_MAX};
+use super::log::Log;
 use super::machine::Objects;
 use super::names::LogName;
 use super::position::{FencingToken, Nonce};
@@ -14,14 +15,41 @@ use super::position::{FencingToken, Nonce};
 /// Approximate disk space of an entry without its content.
 const ENTRY_BYTES: u64 = 64;
 
+/// Maximum number of consumers of the logs that one site has created.
+const CONSUMERS_OF_SITE_MAX: usize = CONSUMERS_MAX / 5;
+
 impl Objects {
-    /// Returns the size of `target` and of the other logs without a retention policy that `node` has created. It is zero
-    /// if `target` has a policy.
-    pub(crate) fn unlimited_bytes(&self, node: NodeId, target: &LogName) -> u64 {
-        let is_unlimited = |log: &&Log| [Retention::default(), UNLIMITED].contains(&log.retention);
-        let Some(target) = self.logs.by_name.get(target).filter(is_unlimited) else { return 0 };
-        let counted = self.logs.by_name.values().filter(|log| log.creator == node || log.id == target.id);
-        counted.filter(is_unlimited).map(|log| log.bytes + ENTRY_BYTES * (log.next.0 - log.first.0)).sum()
+    /// Returns the refusal of a request that exceeds a site's share of the consumers or of the leader's disk. The latter is
+    /// three quarters of the space that other data leaves free.
+    pub(crate) fn exceeded_share(
+        &self,
+        site: NodeId,
+        request: &Request,
+        free_bytes: Option<u64>,
+    ) -> Option<Refusal> {
+        match request {
+            Request::Append { log, .. } | Request::AppendFenced { log, .. } => {
+                let bytes = |log: &Log| log.bytes + ENTRY_BYTES * (log.next.0 - log.first.0);
+                let used: u64 = self.logs_of(site, log).map(bytes).sum();
+                (used / 3 > free_bytes?).then_some(Refusal::DiskFull)
+            }
+            Request::Queue { log, operation: QueueOperation::OpenConsumer { name, .. } } => {
+                let exists = self.logs.by_name.get(log).is_some_and(|log| log.consumers.contains_key(name));
+                let used: usize = self.logs_of(site, log).map(|log| log.consumers.len()).sum();
+                let full = Refusal::Full { of: Bounded::Consumers, bound: CONSUMERS_OF_SITE_MAX as u64 };
+                (!exists && used >= CONSUMERS_OF_SITE_MAX).then_some(full)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns `target` and the other logs that `node` has created.
+    fn logs_of(&self, node: NodeId, target: &LogName) -> impl Iterator<Item = &Log> {
+        self.logs
+            .by_name
+            .iter()
+            .filter(move |(name, log)| log.creator == node || *name == target)
+            .map(|(_, log)| log)
     }
 
     /// Returns the answer to opening a writer again, if the log tracks it and is not about to evict it.

@@ -105,12 +105,10 @@ impl<S: LogStore> Group<S> {
         Ok(refusal.into())
     }
 
-    /// Returns whether a site appends to logs that have taken three quarters of the space that other data leaves free on
-    /// this member's disk.
-    pub(crate) fn exceeds_share(&self, site: NodeId, request: &Request) -> bool {
-        let (Request::Append { log, .. } | Request::AppendFenced { log, .. }) = request else { return false };
-        let used = self.with_objects(|objects| objects.unlimited_bytes(site, log));
-        self.log_entries.store.free_bytes().is_some_and(|free| used / 3 > free)
+    /// Returns the refusal of a request that exceeds the share of `site`.
+    pub(crate) fn exceeded_share(&self, site: NodeId, request: &Request) -> Option<Refusal> {
+        let free_bytes = self.log_entries.store.free_bytes();
+        self.with_objects(|objects| objects.exceeded_share(site, request, free_bytes))
     }
 
     /// Returns whether this member is the leader and too few voters have free disk space to form a quorum.

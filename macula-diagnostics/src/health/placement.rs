@@ -96,22 +96,37 @@ impl PlacementFacts {
 /// Names the scoped or metered `sites` among a group's `voters`, and the commands that remove them in that order. This is
 /// a problem unless the other voters are a majority, as with two servers and one site.
 pub fn site_voters(realm: &Realm, sites: &[String], voters: usize) -> Option<HealthFinding> {
+    site_members(realm, sites, "a vote and a copy", sites.len() == voters, sites.len() * 2 >= voters)
+}
+
+/// Names the scoped or metered `sites` that are learners, and the commands that remove them.
+pub fn site_learners(realm: &Realm, sites: &[String]) -> Option<HealthFinding> {
+    site_members(realm, sites, "a copy", false, true)
+}
+
+fn site_members(
+    realm: &Realm,
+    sites: &[String],
+    share: &str,
+    needs_server: bool,
+    is_problem: bool,
+) -> Option<HealthFinding> {
     if sites.is_empty() {
         return None;
     }
     let option = if *realm == Realm::default() { String::new() } else { format!(" --realm {realm}") };
-    let add = (sites.len() == voters).then(|| format!("`macula_ctl raft add SERVER{option}`"));
+    let add = needs_server.then(|| format!("`macula_ctl raft add SERVER{option}`"));
     let remove = sites.iter().map(|site| format!("`macula_ctl raft remove {site}{option}`"));
     let commands: Vec<_> = add.into_iter().chain(remove).collect();
     let message = format!(
-        "realm `{realm}` has a vote and a copy of all its logs at {} ({})",
+        "realm `{realm}` has {share} of all its logs at {} ({})",
         count(sites.len(), "site", "sites"),
         sites.join(", ")
     );
     let advice = format!("to keep them on the servers, run {}", commands.join(", then "));
-    Some(match sites.len() * 2 < voters {
-        true => Finding::ok(GROUP, format!("{message}; {advice}")),
-        false => Finding::warning(GROUP, message, advice),
+    Some(match is_problem {
+        false => Finding::ok(GROUP, format!("{message}; {advice}")),
+        true => Finding::warning(GROUP, message, advice),
     })
 }
 
@@ -144,6 +159,8 @@ mod tests {
         assert!(check(1).advice.unwrap().contains("raft add SERVER --realm farm"));
         assert!(check(2).advice.unwrap().ends_with("run `macula_ctl raft remove van --realm farm`"));
         assert!(!check(3).is_problem() && check(3).message.contains("raft remove van"));
+        let copy = site_learners(&Realm::default(), &["van".into()]).unwrap();
+        assert!(copy.advice.unwrap().ends_with("run `macula_ctl raft remove van`"));
     }
 
     #[test]

@@ -28,7 +28,7 @@ impl Shared {
                 sleep(RETRY_DELAY).await;
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Returns a queue with entries, or else removes the queues and lets later messages bypass them.

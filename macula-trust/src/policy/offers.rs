@@ -103,7 +103,7 @@ impl DeployedPolicy {
             delay = if peers.is_empty() { INQUIRY_BACKOFF.min } else { INQUIRY_BACKOFF.after(delay) };
             sleep(delay).await;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Serves a stream that starts with `POLICY_OFFER`.

@@ -3,24 +3,27 @@
 use macula_config::data_dir::GROUPS_BACKUP_MARKER;
 use macula_diagnostics::checkup::{CheckupFinding, production};
 use macula_diagnostics::health::{HealthFinding, placement};
-use macula_platform::RealmStatus;
+use macula_platform::{RealmStatus, VoterId};
 
 use crate::Node;
 
-/// Names the sites that vote. Sites report nothing, since the remedy is an operator's.
+/// Names the sites that vote, or else those that have a copy. Sites report nothing, since the remedy is an operator's.
 pub(super) fn site_voters(node: &Node, status: &RealmStatus) -> Option<HealthFinding> {
     let sites = &node.inner.groups.sites;
     if sites.is_site(&node.node_id()) {
         return None;
     }
+    let site_name = |member: &VoterId| {
+        let id = Some(member.node).filter(|id| sites.is_site(id))?;
+        Some(node.inner.core.names.of(&id).map_or_else(|| id.to_string(), |name| name.to_string()))
+    };
     // Silent voters must be removed first, while the others are still a majority.
     let responsive = status.voters.iter().filter(|voter| !status.silent.contains(voter));
-    let voters = status.silent.iter().chain(responsive).map(|voter| voter.node);
-    let names: Vec<_> = voters
-        .filter(|id| sites.is_site(id))
-        .map(|id| node.inner.core.names.of(&id).map_or_else(|| id.to_string(), |name| name.to_string()))
-        .collect();
-    placement::site_voters(&status.realm, &names, status.voters.len())
+    let voters: Vec<_> = status.silent.iter().chain(responsive).filter_map(site_name).collect();
+    placement::site_voters(&status.realm, &voters, status.voters.len()).or_else(|| {
+        let learners: Vec<_> = status.member.as_ref()?.learners.iter().filter_map(site_name).collect();
+        placement::site_learners(&status.realm, &learners)
+    })
 }
 
 /// Completes the production checklist for groups with few copies.

@@ -77,7 +77,7 @@ pub(super) fn run(released: &Path, current: &Path) -> Result<(), String> {
         compared += 1;
         match found {
             Ok(found) => {
-                breaks.extend(expected.difference(&found).map(|field| format!("`{line}` lacks `{field}`")))
+                breaks.extend(expected.difference(&found).map(|field| format!("`{line}` lacks `{field}`")));
             }
             Err(problem) => breaks.push(problem),
         }

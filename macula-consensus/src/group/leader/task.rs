@@ -3,7 +3,7 @@
 //! On the leader, it renews and expires sessions, manages the membership, trims old log entries, and resumes
 //! granting locks and elections after a recovery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,6 +90,9 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     steady: SteadyClock,
     begun: Instant,
     pub(super) planner: Planner,
+    /// The learners that the group had when this voter started. Sites among them keep their copies, which may be the only
+    /// ones, until an operator removes them. `None` until the engine has a configuration.
+    inherited_learners: Option<BTreeSet<VoterId>>,
     silence: Silence,
     idleness: Idleness,
     /// Reply channels of pending keep-alives.
@@ -135,6 +138,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             steady: SteadyClock::default(),
             begun: Instant::now(),
             planner,
+            inherited_learners: None,
             silence: Silence::default(),
             idleness: Idleness::default(),
             waiting: Default::default(),
@@ -397,12 +401,14 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 self.apply_effects(out);
             }
             LeaderRequest::Offer(voter, answer) => {
-                let status = self.group.status();
+                let mut status = self.group.status();
+                let is_spared = self.set_aside_site_learners(&mut status).contains(&voter);
                 let now = self.agent.env.clock.now();
                 self.update_dismissed();
                 let is_excluded = self.is_excluded(voter.node, &status);
-                let is_wanted =
-                    status.is_leader().then(|| !is_excluded && self.planner.on_offer(now, voter, &status));
+                let is_wanted = status
+                    .is_leader()
+                    .then(|| is_spared || !is_excluded && self.planner.on_offer(now, voter, &status));
                 let _ = answer.send(is_wanted);
             }
             LeaderRequest::Manage(manage, answer) => self.manage(manage, answer),
@@ -470,12 +476,13 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         // Followers ask too, because a site may be recognizable only while it is present.
         let voters = self.group.lead().voters.into_iter().map(|voter| voter.node);
         self.planner.update_site_voters(voters.filter(|node| self.agent.env.peers.is_site(node)).collect());
+        let mut status = self.group.status();
+        self.set_aside_site_learners(&mut status);
         if self.leading.is_none() {
             return;
         }
         self.report_reachability();
         self.update_dismissed();
-        let status = self.group.status();
         self.planner.update_networks(networks);
         if !self.stepping && self.failed_at.is_none_or(|failed| failed.elapsed() >= STEP_RETRY_DELAY) {
             if let Some(step) = self.next_step(&status) {
@@ -516,6 +523,25 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let presence =
             |member: &VoterId| if is_barred(member.node) { Presence::Dead } else { presence(member) };
         self.planner.plan(env.clock.now(), status, presence)
+    }
+
+    /// Takes the inherited learners that are sites out of `status` and returns them, so that the planner neither promotes
+    /// nor removes them.
+    fn set_aside_site_learners(&mut self, status: &mut GroupStatus) -> BTreeSet<VoterId> {
+        if self.inherited_learners.is_none() && !status.voters.is_empty() {
+            let votes = status.voters.contains(&status.me);
+            self.inherited_learners = Some(if votes { status.learners.clone() } else { BTreeSet::new() });
+        }
+        let mut sites = BTreeSet::new();
+        for learner in self.inherited_learners.iter().flatten() {
+            let is_site =
+                self.agent.guard.may_be_member(learner.node) && self.is_excluded(learner.node, status);
+            if is_site && status.learners.remove(learner) {
+                self.planner.forget_offer(&learner.node);
+                sites.insert(*learner);
+            }
+        }
+        sites
     }
 
     /// Returns whether `node` must not be a learner: it lacks the right, or is a site that no operator chose.

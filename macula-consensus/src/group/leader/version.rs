@@ -17,7 +17,7 @@ use crate::group::error::Result;
 use crate::group::member::agent::{Member, send_to_leader_task};
 use crate::group::wire::messenger::{Messenger, VERSION_QUERY_TIMEOUT};
 use crate::group::wire::server::Responder;
-use crate::objects::{Answer, Command, GroupVersion, Objects, Refusal, Request};
+use crate::objects::{Answer, Command, GroupVersion, Objects, Request};
 use crate::raft::{Group, GroupError};
 
 impl<T: Transport, S: LogStore> Responder<T, S> {
@@ -36,9 +36,9 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         }
         if from != self.agent.me()
             && self.agent.env.peers.is_site(&from)
-            && member.group.exceeds_share(from, &request)
+            && let Some(refusal) = member.group.exceeded_share(from, &request)
         {
-            return Box::pin(member.group.refuse_entries(from, &request, Refusal::DiskFull)).await;
+            return Box::pin(member.group.refuse_entries(from, &request, refusal)).await;
         }
         if let Request::OpenSession { ttl, .. } = &mut request {
             // Renewals that cross the internet would arrive too late for a short lease.

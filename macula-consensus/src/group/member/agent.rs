@@ -24,6 +24,7 @@ use crate::group::injected_bug::CoordinationBug;
 use crate::group::leader::request::LeaderRequest;
 use crate::group::member::participation::{Effect, Participation, Role};
 use crate::group::member::replica::Replica;
+use crate::group::member::reports::GroupReport;
 use crate::group::metrics::GroupMetrics;
 use crate::group::wire::fields::NO_STORAGE;
 use crate::group::wire::message::{GroupInfo, Outcome, Reply, RequestBody, RequestEnvelope};
@@ -79,6 +80,10 @@ pub(crate) struct State<S: LogStore> {
     pub(crate) faults: Faults,
     /// Time at which this node stopped trusting its replica.
     pub(crate) aside_since: Option<Timestamp>,
+    /// The group whose information this node last discarded.
+    previous_group: Option<GroupId>,
+    /// Whether sites have reported the group of a server that this node replaces.
+    pub(crate) replaces_server: bool,
 }
 
 /// A running member: the Raft engine and the channel to its task.
@@ -116,6 +121,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             serving_since: None,
             faults: Faults::default(),
             aside_since: None,
+            previous_group: None,
+            replaces_server: false,
         };
         Arc::new(Self {
             guard: Arc::new(Guard::new(env.transport.local().id, realm.clone(), env.gate.clone())),
@@ -220,7 +227,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     pub(crate) fn envelope(&self, body: RequestBody) -> RequestEnvelope {
-        RequestEnvelope { realm: self.realm.clone(), group: None, body }
+        // A former voter may run another group by now, which must not carry out the request.
+        let group = if body == RequestBody::Discover { None } else { self.group_id() };
+        RequestEnvelope { realm: self.realm.clone(), group, body }
     }
 
     /// Builds a reply without a payload.
@@ -362,14 +371,39 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
+    /// Returns whether this node, which knows no group, starts to use the reported one.
+    fn adopts(&self, report: &GroupReport<'_>) -> bool {
+        let previous = self.state.lock().previous_group;
+        let is_new_founder = || {
+            self.config.founding == Founding::Alone
+                && self.config.eligible
+                && !self.env.peers.is_restored()
+                && self.had_replica().is_ok_and(|had| !had)
+        };
+        if previous.is_none() && report.is_of_lost_server() && is_new_founder() {
+            self.state.lock().replaces_server = true;
+            return false;
+        }
+        !report.is_diversion(previous, !self.misses_group())
+    }
+
     /// Merges the group information reported by `from`.
     pub(crate) fn learn(&self, from: NodeId, reported: &GroupInfo) {
-        let may_recover = |node| self.guard.check_recovery(node, self.me()).is_ok();
+        let report = GroupReport {
+            from,
+            info: reported,
+            me: self.me(),
+            realm: &self.realm,
+            peers: &*self.env.peers,
+            guard: &self.guard,
+        };
+        if self.group_id().is_none() && !self.adopts(&report) {
+            return;
+        }
         let is_successor = self.group_id().is_some_and(|ours| reported.replaces.contains(&ours));
-        let is_authorized = is_successor && may_recover(from);
+        let is_authorized = is_successor && report.is_authoritative();
         // A recovery without the right to it creates an unrelated group, which no node follows.
-        let is_unrelated =
-            is_successor && !is_authorized && !reported.voters.iter().any(|voter| may_recover(voter.node));
+        let is_unrelated = is_successor && !report.is_endorsed();
         let unrelated = is_unrelated.then(|| GroupInfo { replaces: Vec::new(), ..reported.clone() });
         let reported = unrelated.as_ref().unwrap_or(reported);
         let mut effects = Vec::new();
@@ -438,7 +472,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Discards stale group information and triggers discovery.
     pub(crate) fn forget_info(&self) {
-        if self.state.lock().participation.forget_info() {
+        let mut state = self.state.lock();
+        let group = state.participation.group();
+        if state.participation.forget_info() {
+            state.previous_group = group;
             self.called.notify_one();
         }
     }

@@ -442,8 +442,9 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         }
         let mut replica =
             Replica::new(self.agent.random_group_id(), self.agent.my_voter().storage, Vec::new());
-        // The node may have granted tokens in a group that it founded after the backup.
-        replica.starts.had_copies = self.agent.env.peers.is_restored();
+        // The node may have granted tokens in a group that it founded after the backup, and so may a lost server.
+        replica.starts.had_copies =
+            self.agent.env.peers.is_restored() || self.agent.state.lock().replaces_server;
         // Write the metadata and the first log entry atomically. A replica without voters would wait forever
         // to be admitted.
         let running =
