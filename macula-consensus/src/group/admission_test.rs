@@ -193,7 +193,7 @@ async fn site_cannot_take_all_consumers() {
 #[tokio::test(start_paused = true)]
 async fn site_keeps_its_copy_through_an_upgrade_until_it_is_removed() {
     let mut mesh = Mesh::fleet(20, 2, 0).await;
-    mesh.kill(0).await;
+    mesh.stop(0).await;
     mesh.membership.roster.lock().sites.insert(mesh.node(1).me());
     mesh.start(0);
     sleep(SETTLING).await;
