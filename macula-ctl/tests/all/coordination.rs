@@ -496,11 +496,15 @@ fn log_rejects_a_stale_fencing_token() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let append = |token: &str| user.ctl(&["log", "append", "ledger", "--token", token, "entry"]);
-    assert_eq!(append("0.17").code(), 0);
-    assert_eq!(append("0.23").code(), 0, "the next holder");
-    let refused = append("0.17");
+    let grant = || user.ctl(&["lock", "run", "till", "--", "printenv", "MACULA_LOCK_TOKEN"]).stdout();
+    let old = grant().trim().to_owned();
+    let new = grant().trim().to_owned();
+    assert_eq!(append(&old).code(), 0);
+    assert_eq!(append("1798761600.123").code(), 9, "a token that was never issued");
+    assert_eq!(append(&new).code(), 0, "the next holder");
+    let refused = append(&old);
     assert_eq!(refused.code(), 9, "{}", refused.stderr());
-    assert!(refused.stderr().contains("0.17 is older than 0.23"), "{}", refused.stderr());
+    assert!(refused.stderr().contains(&format!("{old} is older than {new}")), "{}", refused.stderr());
     assert_eq!(append("seventeen").code(), 2);
     assert_eq!(user.json(&["log", "read", "ledger"]).as_array().unwrap().len(), 2);
 }

@@ -38,7 +38,8 @@ async fn sites_vote_only_at_an_operators_request() {
         site.operator().manage_group(site.realm(), add.clone()).await.unwrap_err();
         operator.manage_group(server.realm(), add).await.unwrap();
     }
-    wait_until("health names both sites", || format!("{:?}", operator.health()).contains("at 2 sites")).await;
+    let both_vote = "a vote and a copy of all its logs at 2 sites";
+    wait_until("health names both sites", || format!("{:?}", operator.health()).contains(both_vote)).await;
 
     let policy = |role: &str| Policy::parse("policy", &format!("[role.{role}]\nlog = ['#']\n")).unwrap();
     let mentions_votes = |lines: Vec<String>| lines.iter().any(|line| line.contains("right to vote"));
