@@ -354,6 +354,8 @@ impl<S: LogStore> RaftLogStorage<Types> for RaftLog<S> {
             shared.last = shared.last.max(Some(through));
         }
         let purged = Write::Set(Slot::Purged, position_out(&through).encode_to_vec().into());
-        self.write_lazily(vec![purged, Write::Purge(through.index)])
+        // The entries remain readable until this is written.
+        let writes = vec![purged, Write::Purge(through.index)];
+        Ok(self.store.write(Batch { group: self.group, writes, urgent: true, done: None })?)
     }
 }
