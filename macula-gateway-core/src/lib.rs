@@ -21,6 +21,8 @@ mod client_requests;
 pub mod clock;
 pub mod connection;
 pub mod delivery;
+#[cfg(feature = "testing")]
+pub mod drops;
 pub mod error;
 pub mod exchanges;
 mod failures;

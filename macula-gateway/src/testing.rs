@@ -49,6 +49,7 @@ use crate::mqtt;
 #[doc(hidden)]
 pub mod protocol {
     pub use macula_gateway_core::bugs::SessionBug;
+    pub use macula_gateway_core::drops::DroppedMessage;
     pub use macula_gateway_core::protocol::*;
 }
 

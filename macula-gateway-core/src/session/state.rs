@@ -324,6 +324,14 @@ impl SessionState {
 
     /// Counts an acknowledged message for which there is no room. A replica only remembers it, since the owner may have it.
     pub(super) fn give_up_message(&mut self, message: Arc<Routed>) {
+        #[cfg(feature = "testing")]
+        crate::drops::DroppedMessage {
+            node: self.replication.node(),
+            client: &self.name.id,
+            payload: &message.payload,
+            is_replica: self.ownership.is_copy(),
+        }
+        .report();
         let backlog = self.queue.remember();
         if self.ownership.is_copy() {
             backlog.dropped(message);
