@@ -39,7 +39,6 @@ pub mod fuzzing;
 mod generation;
 mod handover;
 mod inbound;
-mod journal;
 mod limits;
 mod listing;
 #[cfg(any(test, feature = "testing"))]

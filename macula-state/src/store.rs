@@ -7,7 +7,7 @@
 //!           realm, object        ──▶ nothing; the journal's records of this object are obsolete
 //! ```
 //!
-//! Small writes go to a [journal](super::journal), and their patches stay in memory. The first write that does not
+//! Small writes go to a [journal](Journal), and their patches stay in memory. The first write that does not
 //! fit in it *folds* them into the database, in the same transaction. Opening the store writes nothing.
 //!
 //! All objects are also held in memory and replicated on other nodes. An unreadable object is therefore
@@ -27,6 +27,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use macula_proto::Realm;
+use macula_storage::journal::{Journal, JournalId};
 use macula_storage::{
     Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, create_verified, discard_staged,
     is_damage, is_disk_full, open_verified, quarantine, staging_path, with_suffix,
@@ -41,7 +42,6 @@ use redb::{
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::context::CausalContext;
 use super::counter::Counter;
-use super::journal::{Journal, JournalId};
 use super::object::{Object, ObjectId};
 use super::patches::{Patch, Patches};
 use super::register::Register;
@@ -61,12 +61,6 @@ const JOURNAL_MARKS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::n
 
 /// The key of the journal's id in [`JOURNAL_MARKS`].
 const JOURNAL_ID_KEY: &[u8] = &[];
-
-/// Maximum size of a write that goes to the journal.
-const JOURNALLED_BYTES_MAX: usize = 32 << 10;
-
-/// Free space below which the journal is bypassed, so that it accepts no changes that cannot be folded.
-const JOURNAL_FREE_BYTES_MIN: u64 = 16 << 20;
 
 /// Disk space reserved so that deletions succeed on a full disk.
 const SPARE_BYTES: u64 = 1 << 20;
@@ -431,12 +425,12 @@ impl StateFile {
     fn suits_journal(&self, changes: &[(Realm, Vec<Saved>)]) -> bool {
         let all = || changes.iter().flat_map(|(_, saved)| saved);
         all().all(|saved| !saved.is_new)
-            && all().map(Saved::bytes).sum::<usize>() <= JOURNALLED_BYTES_MAX
+            && all().map(Saved::bytes).sum::<usize>() <= Journal::WRITE_BYTES_MAX
             && self.has_room_for_journal()
     }
 
     fn has_room_for_journal(&self) -> bool {
-        self.spare.free_bytes().is_none_or(|free| free >= JOURNAL_FREE_BYTES_MIN)
+        self.spare.free_bytes().is_none_or(|free| free >= Journal::FREE_BYTES_MIN)
     }
 
     fn fold_and_restart(&self, unfolded: &mut Unfolded, later: &Patches) -> Result<(), Error> {
@@ -650,9 +644,16 @@ fn replay(database: &Database, journal: &Journal) -> Result<Patches, Error> {
     };
     let id = marks.get(JOURNAL_ID_KEY)?.and_then(|id| id.value().try_into().ok());
     let Some(id) = id.map(JournalId) else { return Ok(patches) };
-    for body in journal.replay(id)? {
-        let record =
-            Patches::from_bytes(body).map_err(|cause| Error::Corrupted(format!("journal: {cause}")))?;
+    let replay = journal.replay(id)?;
+    if replay.has_gap {
+        tracing::warn!(
+            record = replay.bodies.len(),
+            "the journal of shared state has a gap; later changes will be restored if another node has them"
+        );
+    }
+    for body in replay.bodies {
+        let record = Patches::from_bytes(body.into())
+            .map_err(|cause| Error::Corrupted(format!("journal: {cause}")))?;
         patches.extend(record);
     }
     for mark in marks.iter()? {

@@ -1,8 +1,8 @@
 //! File handling shared by Macula's redb stores: Raft groups, shared state and the gateway's sessions.
 //!
 //! This crate covers opening a database, classifying its errors, replacing, quarantining or compacting its
-//! file, reserving disk space, and [snapshots](snapshot) for backups. Each store has its own tables and its own
-//! way of batching writes.
+//! file, reserving disk space, [journals](journal), and [snapshots](snapshot) for backups. Each store has its own
+//! tables and its own way of batching writes.
 //!
 //! Batching is not shared because the needs differ: Raft syncs every record of its journal, shared state
 //! coalesces by object and may defer a sync, and the gateway orders by session.

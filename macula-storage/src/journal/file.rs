@@ -1,4 +1,4 @@
-//! The journal of small writes that have not been folded into the database yet.
+//! A journal of small writes that have not been folded into their database yet.
 //!
 //! ```text
 //!   file:    record 0 │ record 1 │ gap │ record 2 │ obsolete records or zeros
@@ -11,49 +11,67 @@
 //! ends at the first missing record, so it always yields a state that was once written. The file is filled with
 //! zeros in advance, so that a sync need not update its size.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use macula_storage::journal::SECTOR_BYTES;
-use macula_storage::snapshot::{FileId, change_in_place};
-use macula_storage::sync_directory;
 use macula_transport::sys::{private_options, read_exact_at, sync_data, write_all_at};
 use redb::StorageBackend;
 
-/// Size of the file. It bounds the duration of a fold, and the memory for the changes that await it.
-const JOURNAL_BYTES: usize = 256 << 10;
+use super::record::SECTOR_BYTES;
+use crate::file::sync_directory;
+use crate::snapshot::{FileId, change_in_place};
+
+/// Size of the file, unless the store chooses another.
+const DEFAULT_BYTES: usize = 256 << 10;
 
 /// Unit in which the file is filled. After larger writes, Linux caches it in larger units, and counts a whole
 /// unit as written for each record.
 const PAGE_BYTES: usize = 4_096;
 
-type Record<'a> = macula_storage::journal::Record<'a, 4>;
+type Record<'a> = super::record::Record<'a, 4>;
 
 /// The random id that ties the records between two folds to the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct JournalId(pub(super) [u8; 8]);
+pub struct JournalId(pub [u8; 8]);
 
 impl JournalId {
+    /// Creates the id of a new journal.
     #[allow(clippy::disallowed_methods, reason = "the random number is only an identifier")]
-    pub(super) fn random() -> Self {
+    pub fn random() -> Self {
         Self(rand::random())
     }
 }
 
 /// Whether opening the journal creates a missing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OpenMode {
+pub enum OpenMode {
+    /// A missing file is an error.
     Existing,
+    /// A missing file is created.
     Create,
 }
 
 type Backend = Box<dyn StorageBackend>;
 type OpenFn = Box<dyn Fn(OpenMode) -> io::Result<Backend> + Send + Sync>;
 
-pub(super) struct Journal {
+/// The records that were found in a journal.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Replay {
+    /// The bodies up to the first missing record.
+    pub bodies: Vec<Vec<u8>>,
+    /// Whether further records follow the missing one.
+    pub has_gap: bool,
+    /// Whether the file exists and has its full size.
+    pub is_file_complete: bool,
+}
+
+/// A file of fixed size, to which a store appends the changes between two commits of its database.
+pub struct Journal {
     open: OpenFn,
+    bytes: usize,
     /// The file, once it has been filled with zeros.
     file: Option<Backend>,
     /// The position of the next record, or `None` if the journal accepts none until it is restarted.
@@ -69,39 +87,53 @@ struct Position {
 }
 
 impl Journal {
+    /// Maximum size of a write that should go to the journal.
+    pub const WRITE_BYTES_MAX: usize = 32 << 10;
+
+    /// Free space below which a store should bypass the journal, so that it accepts no changes that cannot be folded.
+    pub const FREE_BYTES_MIN: u64 = 16 << 20;
+
     /// Creates the journal in the file at `path`, without opening it.
-    pub(super) fn at(path: PathBuf) -> Self {
+    pub fn at(path: PathBuf) -> Self {
         Self::opened_by(Box::new(move |mode| Ok(Box::new(JournalFile::open(&path, mode)?))))
     }
 
-    pub(super) fn opened_by(open: OpenFn) -> Self {
-        Self { open, file: None, next: None, has_unsynced: false }
+    /// Creates a journal in the storage that `open` returns.
+    pub fn opened_by(open: OpenFn) -> Self {
+        Self { open, bytes: DEFAULT_BYTES, file: None, next: None, has_unsynced: false }
     }
 
-    /// Returns the bodies of the records of `journal`, which are durable afterwards.
-    pub(super) fn replay(&self, journal: JournalId) -> io::Result<Vec<Bytes>> {
+    /// Sets the size of the file, which bounds the duration of a fold and the memory for the changes that await it.
+    #[must_use]
+    pub const fn with_bytes(mut self, bytes: usize) -> Self {
+        self.bytes = bytes;
+        self
+    }
+
+    /// Returns the records of `journal`, which are durable afterwards.
+    pub fn replay(&self, journal: JournalId) -> io::Result<Replay> {
         let file = match (self.open)(OpenMode::Existing) {
-            Err(cause) if cause.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(cause) if cause.kind() == ErrorKind::NotFound => return Ok(Replay::default()),
             opened => opened?,
         };
-        let mut content = vec![0; file.len()?.min(JOURNAL_BYTES as u64) as usize];
+        let mut content = vec![0; file.len()?.min(self.bytes as u64) as usize];
         file.read(0, &mut content)?;
-        let bodies = bodies(&content.into(), journal);
-        if !bodies.is_empty() {
+        let replay = parse(&content, journal, self.bytes);
+        if !replay.bodies.is_empty() {
             // A process that was killed may have left records in the page cache.
             file.sync_data()?;
         }
-        Ok(bodies)
+        Ok(replay)
     }
 
     /// Starts `journal` at the beginning of the file. The database must contain all earlier records.
-    pub(super) fn restart(&mut self, journal: JournalId) -> io::Result<()> {
+    pub fn restart(&mut self, journal: JournalId) -> io::Result<()> {
         self.next = None;
         self.has_unsynced = false;
         if self.file.is_none() {
             let file = (self.open)(OpenMode::Create)?;
             file.set_len(0)?;
-            for offset in (0..JOURNAL_BYTES).step_by(PAGE_BYTES) {
+            for offset in (0..self.bytes).step_by(PAGE_BYTES) {
                 file.write(offset as u64, &[0; PAGE_BYTES])?;
             }
             file.sync_data()?;
@@ -111,12 +143,17 @@ impl Journal {
         Ok(())
     }
 
+    /// Returns whether the journal accepts records.
+    pub const fn is_started(&self) -> bool {
+        self.next.is_some()
+    }
+
     /// Writes a record, which survives the end of the process but not yet a power loss. Returns `false` if the
     /// journal is full or not started.
-    pub(super) fn append(&mut self, body: &[u8]) -> io::Result<bool> {
+    pub fn append(&mut self, body: &[u8]) -> io::Result<bool> {
         let (Some(file), Some(next)) = (&self.file, &mut self.next) else { return Ok(false) };
         let end = next.offset + Record::HEADER_BYTES + body.len();
-        if end > JOURNAL_BYTES {
+        if end > self.bytes {
             return Ok(false);
         }
         let header = Record::new(u64::from_le_bytes(next.journal.0), next.number.into(), body).header();
@@ -128,7 +165,7 @@ impl Journal {
     }
 
     /// Makes all records durable.
-    pub(super) fn sync(&mut self) -> io::Result<()> {
+    pub fn sync(&mut self) -> io::Result<()> {
         if let Some(file) = self.file.as_ref().filter(|_| self.has_unsynced) {
             file.sync_data()?;
         }
@@ -140,19 +177,19 @@ impl Journal {
     }
 
     /// Refuses further records until the next [`restart`](Self::restart).
-    pub(super) const fn stop(&mut self) {
+    pub const fn stop(&mut self) {
         self.next = None;
     }
 
     /// Closes the file without syncing it.
-    pub(super) fn close(&mut self) {
+    pub fn close(&mut self) {
         self.file = None;
         self.next = None;
         self.has_unsynced = false;
     }
 
     /// Empties and closes the file. The database must contain all records.
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         if let Some(file) = &self.file {
             // Records that remain are ignored, since the database names another journal.
             let _ = file.set_len(0);
@@ -161,8 +198,14 @@ impl Journal {
     }
 }
 
-/// Returns the bodies of the consecutive records of `journal`.
-fn bodies(content: &Bytes, journal: JournalId) -> Vec<Bytes> {
+impl fmt::Debug for Journal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Journal").field("next", &self.next).finish_non_exhaustive()
+    }
+}
+
+/// Finds the consecutive records of `journal` in a file whose full size is `bytes`.
+fn parse(content: &[u8], journal: JournalId, bytes: usize) -> Replay {
     let read =
         |offset| Record::read(content, offset).filter(|record| record.journal.to_le_bytes() == journal.0);
     let mut bodies = Vec::new();
@@ -176,18 +219,11 @@ fn bodies(content: &Bytes, journal: JournalId) -> Vec<Bytes> {
             break;
         };
         end = offset + Record::HEADER_BYTES + record.body.len();
-        bodies.push(content.slice_ref(record.body));
+        bodies.push(record.body.to_vec());
     }
-    if (end.next_multiple_of(SECTOR_BYTES)..content.len())
-        .step_by(SECTOR_BYTES)
-        .any(|offset| read(offset).is_some())
-    {
-        tracing::warn!(
-            record = bodies.len(),
-            "the journal of shared state has a gap; later changes will be restored if another node has them"
-        );
-    }
-    bodies
+    let mut rest = (end.next_multiple_of(SECTOR_BYTES)..content.len()).step_by(SECTOR_BYTES);
+    let has_gap = rest.any(|offset| read(offset).is_some());
+    Replay { bodies, has_gap, is_file_complete: content.len() == bytes }
 }
 
 /// A file whose writes fail once it has been deleted or replaced. The database's lock protects it.
