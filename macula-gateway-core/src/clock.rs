@@ -6,20 +6,27 @@ use tokio::time::Instant;
 
 #[cfg(feature = "testing")]
 thread_local! {
-    /// The readings of both clocks when this thread began to simulate time.
-    static START: std::cell::OnceCell<(SystemTime, Instant)> = const { std::cell::OnceCell::new() };
+    /// The readings of both clocks when this thread began to simulate time, or `None` if the system clock is simulated.
+    static START: std::cell::OnceCell<Option<(SystemTime, Instant)>> = const { std::cell::OnceCell::new() };
 }
 
 /// Makes this thread's wall clock advance with tokio's clock.
 #[cfg(feature = "testing")]
 pub fn simulate() {
-    START.with(|start| _ = start.set((SystemTime::now(), Instant::now())));
+    START.with(|start| _ = start.set(Some((SystemTime::now(), Instant::now()))));
+}
+
+/// Declares that the system clock is itself simulated on this thread, so that [`simulate`] does not replace it.
+#[cfg(feature = "testing")]
+pub fn follow_simulated_system_clock() {
+    START.with(|start| _ = start.set(None));
 }
 
 /// Returns the wall-clock time according to tokio's clock, if this thread [simulates](simulate) it.
 #[cfg(feature = "testing")]
 pub(crate) fn simulated_time() -> Option<SystemTime> {
-    START.with(|start| start.get().map(|(wall, instant)| *wall + instant.elapsed()))
+    let start = START.with(|start| start.get().copied())?;
+    Some(start.map_or_else(SystemTime::now, |(wall, instant)| wall + instant.elapsed()))
 }
 
 /// Returns the wall-clock time. On the thread of a test mesh, it advances with tokio's clock.

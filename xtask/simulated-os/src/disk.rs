@@ -14,6 +14,11 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 
+use crate::space::{self, Extent, PAGE_BYTES};
+
+/// The size that a disk reports.
+pub(crate) const TOTAL_BYTES: u64 = 32 << 30;
+
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
@@ -26,9 +31,20 @@ static CREATION_TIMES: Mutex<BTreeMap<(u64, Duration), Duration>> = Mutex::new(B
 pub struct Disk {
     root: PathBuf,
     is_full: AtomicBool,
+    capacity_bytes: Mutex<Option<u64>>,
+    synced: Mutex<DiskUsage>,
     /// The files with unsynced writes, by inode.
     dirty: Mutex<BTreeMap<u64, SyncedContent>>,
     before_next_sync: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+}
+
+/// The wear of a disk, without the file system's own metadata.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct DiskUsage {
+    /// Bytes written, in whole pages. A page counts once between two syncs of its file.
+    pub bytes: u64,
+    /// Number of syncs of files and directories.
+    pub syncs: u64,
 }
 
 /// The fate of unsynced writes.
@@ -57,6 +73,8 @@ impl Disk {
         let disk = Arc::new(Self {
             root: root.canonicalize()?,
             is_full: AtomicBool::new(false),
+            capacity_bytes: Mutex::default(),
+            synced: Mutex::default(),
             dirty: Mutex::default(),
             before_next_sync: Mutex::default(),
         });
@@ -67,6 +85,23 @@ impl Disk {
     /// Sets whether all writes fail with `ENOSPC`.
     pub fn set_full(&self, is_full: bool) {
         self.is_full.store(is_full, Relaxed);
+    }
+
+    /// Limits the space of all files. Beyond it, only writes that need new pages fail, and deleting a file makes room.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        *self.capacity_bytes.lock() = bytes;
+    }
+
+    /// Returns the space of all files.
+    pub fn used_bytes(&self) -> u64 {
+        space::used_bytes(&self.root)
+    }
+
+    /// Returns the writes since the disk was mounted, including unsynced ones.
+    pub fn usage(&self) -> DiskUsage {
+        let mut usage = *self.synced.lock();
+        usage.bytes += self.dirty.lock().values().map(SyncedContent::changed_bytes).sum::<u64>();
+        usage
     }
 
     /// Calls `action` at the start of the next sync, which is when a power cut loses the most.
@@ -107,8 +142,25 @@ impl Disk {
         if let Some(disk) = disks.iter().find(is_dirty) {
             return Some(disk.clone());
         }
-        let path = fs::read_link(link_to(fd)).ok()?;
-        disks.into_iter().find(|disk| path.starts_with(&disk.root))
+        Self::at(&fs::read_link(link_to(fd)).ok()?)
+    }
+
+    pub(crate) fn at(path: &Path) -> Option<Arc<Self>> {
+        DISKS.lock().iter().filter_map(Weak::upgrade).find(|disk| path.starts_with(&disk.root))
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.capacity_bytes.lock().map_or(TOTAL_BYTES, |capacity| capacity.saturating_sub(self.used_bytes()))
+    }
+
+    /// Takes the space for a range of a file. Returns `false` if there is not enough.
+    pub(crate) fn allocate(&self, file: Extent, range: &Range<u64>) -> bool {
+        let growth = file.growth(range);
+        let fits = growth == 0 || growth <= self.free_bytes();
+        if fits {
+            file.fill(range);
+        }
+        fits
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -138,7 +190,10 @@ impl Disk {
     pub(crate) fn sync(&self, inode: u64) {
         let action = self.before_next_sync.lock().take();
         action.into_iter().for_each(|action| action());
-        self.dirty.lock().remove(&inode);
+        let bytes = self.dirty.lock().remove(&inode).map_or(0, |file| file.changed_bytes());
+        let mut usage = self.synced.lock();
+        usage.bytes += bytes;
+        usage.syncs += 1;
     }
 
     fn copy_directory(&self, from: &Path, to: &Path, unsynced: Unsynced) -> io::Result<()> {
@@ -153,6 +208,7 @@ impl Disk {
             } else if metadata.is_file() {
                 fs::copy(entry.path(), &target)?;
                 let copy = File::options().write(true).open(target)?;
+                space::copy_holes(metadata.ino(), copy.metadata()?.ino());
                 if let Some(synced) = self.dirty.lock().get(&metadata.ino()) {
                     synced.revert(&copy, unsynced)?;
                 }
@@ -165,6 +221,12 @@ impl Disk {
 }
 
 impl SyncedContent {
+    fn changed_bytes(&self) -> u64 {
+        let mut pages: Vec<u64> = self.sectors.keys().map(|offset| offset / PAGE_BYTES).collect();
+        pages.dedup();
+        pages.len() as u64 * PAGE_BYTES
+    }
+
     fn revert(&self, copy: &File, unsynced: Unsynced) -> io::Result<()> {
         let is_lost = || unsynced == Unsynced::Lost || (unsynced == Unsynced::Torn && rand::random());
         let length = copy.metadata()?.len();
@@ -194,6 +256,27 @@ mod tests {
         Disk::mount(before).unwrap().reboot_into(&after, Unsynced::Lost).unwrap();
         let created = |root: &Path| fs::metadata(root.join("Cargo.toml")).unwrap().created().ok();
         assert_eq!(created(&after), created(before));
+    }
+
+    #[test]
+    fn only_new_pages_need_space() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Disk::mount(directory.path()).unwrap();
+        let free_pages = || rustix::fs::statvfs(&disk.root).unwrap().f_bavail;
+        disk.set_capacity(Some(3 * PAGE_BYTES));
+        let sparse = File::create(disk.root.join("sparse")).unwrap();
+        sparse.set_len(100 * PAGE_BYTES).unwrap();
+        sparse.write_all_at(&[1], 0).unwrap();
+        assert_eq!(free_pages(), 2);
+        let reserve = File::create(disk.root.join("reserve")).unwrap();
+        rustix::fs::fallocate(&reserve, rustix::fs::FallocateFlags::empty(), 0, 2 * PAGE_BYTES).unwrap();
+        assert_eq!(free_pages(), 0);
+
+        sparse.write_all_at(&[2], 1).unwrap();
+        assert_eq!(sparse.write_all_at(&[3], PAGE_BYTES).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        reserve.set_len(0).unwrap();
+        sparse.write_all_at(&[3], PAGE_BYTES).unwrap();
+        assert_eq!(disk.usage(), DiskUsage { bytes: 2 * PAGE_BYTES, syncs: 0 });
     }
 
     #[test]

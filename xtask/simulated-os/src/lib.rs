@@ -6,16 +6,19 @@
 //! | Timers | tokio's paused clock |
 //! | The wall clock | A fixed date, which advances with that clock |
 //! | Blocking tasks | They run in order, while all other tasks are waiting |
-//! | Disks | Real files, whose unsynced writes a [`Disk`] tracks |
+//! | Disks | Real files, whose unsynced writes and space a [`Disk`] tracks |
 //!
-//! [`std::time::Instant`], memory addresses, free disk space and threads that the program starts itself remain real.
+//! A node that runs on a [`Machine`] also has a wall clock of its own, and a simulated [`std::time::Instant`]. Memory addresses
+//! and threads that the program starts itself remain real.
 
 mod disk;
 mod environment;
+mod executor;
 #[allow(unsafe_code)]
 mod overrides;
 mod runtime;
+mod space;
 
-pub use disk::{Disk, Unsynced};
+pub use disk::{Disk, DiskUsage, Unsynced};
 pub use environment::step_wall_clock;
-pub use runtime::run;
+pub use runtime::{Machine, run};

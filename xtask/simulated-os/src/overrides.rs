@@ -1,14 +1,17 @@
 //! Functions that the linker prefers to those of the C library. Each has the contract of the original, and makes its
 //! system call unless the simulation is responsible.
 
+use std::ffi::CStr;
 use std::mem::MaybeUninit;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use libc::{c_char, c_int, c_long, c_uint, c_void, clockid_t, iovec, off64_t, ssize_t, syscall, timespec};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, TOTAL_BYTES};
 use crate::environment;
+use crate::space::{Extent, PAGE_BYTES};
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, count: usize, flags: c_uint) -> ssize_t {
@@ -23,7 +26,12 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, count: usize, flags: c_uint) -> 
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
-    let Some(now) = environment::unix_time().filter(|_| clock == libc::CLOCK_REALTIME) else {
+    let simulated = match clock {
+        libc::CLOCK_REALTIME => environment::unix_time(),
+        libc::CLOCK_MONOTONIC => environment::monotonic_time(uptime),
+        _ => None,
+    };
+    let Some(now) = simulated else {
         // SAFETY: the arguments are the caller's.
         return unsafe { syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
     };
@@ -84,41 +92,88 @@ unsafe extern "C" fn statx(
     result
 }
 
+#[unsafe(no_mangle)]
+extern "C" fn ftruncate64(fd: c_int, length: off64_t) -> c_int {
+    if let Some((_, file)) = locate(fd) {
+        file.resize(length as u64);
+    }
+    // SAFETY: the call has no pointers.
+    unsafe { syscall(libc::SYS_ftruncate, fd, length) as c_int }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn fallocate64(fd: c_int, mode: c_int, offset: off64_t, length: off64_t) -> c_int {
+    if locate(fd).is_some_and(|(disk, file)| !disk.allocate(file, &(offset as u64..(offset + length) as u64)))
+    {
+        return no_space();
+    }
+    // SAFETY: the call has no pointers.
+    unsafe { syscall(libc::SYS_fallocate, fd, mode, offset, length) as c_int }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn statvfs64(path: *const c_char, status: *mut libc::statvfs64) -> c_int {
+    // SAFETY: the arguments are the caller's, and both structures are the same on 64-bit systems.
+    let result = unsafe { libc::statvfs(path, status.cast()) };
+    // SAFETY: the caller passes a C string.
+    let path = unsafe { CStr::from_ptr(path) }.to_string_lossy();
+    if let Some(disk) = Disk::at(Path::new(&*path)).filter(|_| result == 0) {
+        // SAFETY: the call above has written to `status`.
+        let status = unsafe { &mut *status };
+        status.f_frsize = PAGE_BYTES;
+        status.f_blocks = TOTAL_BYTES / PAGE_BYTES;
+        status.f_bavail = disk.free_bytes() / PAGE_BYTES;
+    }
+    result
+}
+
+fn uptime() -> Duration {
+    let mut time = timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` is writable.
+    unsafe { syscall(libc::SYS_clock_gettime, libc::CLOCK_MONOTONIC, &raw mut time) };
+    Duration::from_secs(time.tv_sec as u64)
+}
+
+fn no_space() -> c_int {
+    // SAFETY: this is the address of the thread's `errno`.
+    unsafe { libc::__errno_location().write(libc::ENOSPC) };
+    -1
+}
+
 fn tracked_write(
     fd: c_int,
     offset: Option<off64_t>,
     count: usize,
     write: impl FnOnce() -> c_long,
 ) -> ssize_t {
-    if let Some((disk, inode)) = locate(fd) {
-        if disk.is_full() {
-            // SAFETY: this is the address of the thread's `errno`.
-            unsafe { libc::__errno_location().write(libc::ENOSPC) };
-            return -1;
-        }
+    if let Some((disk, file)) = locate(fd) {
         // SAFETY: the call has no pointers.
         let offset = offset.unwrap_or_else(|| unsafe { libc::lseek64(fd, 0, libc::SEEK_CUR) }) as u64;
-        disk.before_write(fd, inode, offset..offset + count as u64).expect("the file should be readable");
+        let range = offset..offset + count as u64;
+        if disk.is_full() || !disk.allocate(file, &range) {
+            return no_space() as ssize_t;
+        }
+        disk.before_write(fd, file.inode, range).expect("the file should be readable");
     }
     write() as ssize_t
 }
 
 fn tracked_sync(call: c_long, fd: c_int) -> c_int {
-    let Some((disk, inode)) = locate(fd) else {
+    let Some((disk, file)) = locate(fd) else {
         // SAFETY: the call has no pointers.
         return unsafe { syscall(call, fd) } as c_int;
     };
-    disk.sync(inode);
+    disk.sync(file.inode);
     0
 }
 
-/// Returns the simulated disk and the inode of a file or directory.
-fn locate(fd: c_int) -> Option<(Arc<Disk>, u64)> {
+/// Returns the simulated disk and the extent of a file or directory.
+fn locate(fd: c_int) -> Option<(Arc<Disk>, Extent)> {
     let mut status = MaybeUninit::uninit();
     // SAFETY: `status` is writable, and is initialised if the call succeeds.
     let status = unsafe { (libc::fstat64(fd, status.as_mut_ptr()) == 0).then(|| status.assume_init()) }?;
     if !matches!(status.st_mode & libc::S_IFMT, libc::S_IFREG | libc::S_IFDIR) {
         return None;
     }
-    Some((Disk::of(fd, status.st_ino)?, status.st_ino))
+    Some((Disk::of(fd, status.st_ino)?, Extent { inode: status.st_ino, length: status.st_size as u64 }))
 }

@@ -1,29 +1,32 @@
-//! A tokio runtime whose two threads never run at the same time.
+//! Runs a simulation and its machines in turns.
 
-use std::sync::OnceLock;
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::ops::ControlFlow;
+use std::pin::{Pin, pin};
+use std::rc::{Rc, Weak};
+use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
-use tokio::runtime::Builder;
-use tokio::time::Instant;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::time::{Instant, sleep_until};
 
-use crate::environment;
+use crate::environment::{self, MONOTONIC, Monotonic};
+use crate::executor;
 
 /// Unoptimised futures of whole nodes are large.
 const STACK_BYTES: usize = 16 << 20;
 
-/// The state of the thread for blocking tasks, which ends whenever it has run them all.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Worker {
-    Absent,
-    Waiting,
-    Running,
+thread_local! {
+    static MACHINES: RefCell<Vec<Weak<Machine>>> = const { RefCell::new(Vec::new()) };
 }
 
-static WORKER: Mutex<Worker> = Mutex::new(Worker::Absent);
-static WORKER_CHANGED: Condvar = Condvar::new();
-static STARTED_AT: OnceLock<Instant> = OnceLock::new();
+/// A runtime with its own wall clock, and without sockets. Dropping it freezes its tasks, as SIGKILL would.
+pub struct Machine {
+    runtime: &'static Runtime,
+    clock_error_ms: Cell<i64>,
+}
 
 /// Runs a simulation. Tasks that are left at its end are never polled or dropped.
 ///
@@ -42,46 +45,65 @@ pub fn run<F: Future<Output: Send>>(seed: u64, simulation: impl FnOnce() -> F + 
     })
 }
 
-fn block_on<F: Future>(future: F) -> F::Output {
-    let runtime = Builder::new_current_thread()
-        .enable_all()
-        .start_paused(true)
-        .max_blocking_threads(1)
-        .thread_keep_alive(Duration::ZERO)
-        // This is the only callback that runs on the spawning thread.
-        .thread_name_fn(|| {
-            set_worker(Worker::Waiting);
-            "blocking".to_owned()
-        })
-        .on_thread_start(|| wait_for_worker(Worker::Running))
-        .on_thread_stop(|| set_worker(Worker::Absent))
-        .on_thread_park(run_blocking_tasks)
-        // A paused clock advances only while the runtime is parked.
-        .on_thread_unpark(advance_wall_clock)
-        .build()
-        .expect("the runtime should start");
-    Box::leak(Box::new(runtime)).block_on(async {
-        advance_wall_clock();
-        future.await
-    })
-}
+impl Machine {
+    /// Simulated time for which one machine runs before the next. A round trip between two takes about this long.
+    pub const TURN: Duration = Duration::from_millis(10);
 
-fn advance_wall_clock() {
-    environment::set_elapsed(STARTED_AT.get_or_init(Instant::now).elapsed());
-}
+    /// Adds a machine to the [running](run) simulation.
+    pub fn boot() -> Rc<Self> {
+        let runtime = executor::build(&mut Builder::new_current_thread(), Monotonic::SimulatedInTasks);
+        let machine = Rc::new(Self { runtime, clock_error_ms: Cell::new(0) });
+        MACHINES.with_borrow_mut(|machines| machines.push(Rc::downgrade(&machine)));
+        machine
+    }
 
-fn run_blocking_tasks() {
-    if *WORKER.lock() == Worker::Waiting {
-        set_worker(Worker::Running);
-        wait_for_worker(Worker::Absent);
+    /// Returns the runtime on which to spawn the machine's tasks.
+    pub fn runtime(&self) -> &'static Handle {
+        self.runtime.handle()
+    }
+
+    /// Sets how far the wall clock is ahead. It stops at the Unix epoch.
+    pub fn set_clock_error(&self, millis: i64) {
+        self.clock_error_ms.set(millis);
+    }
+
+    fn run_until(&self, end: Instant) {
+        environment::set_clock_error(self.clock_error_ms.get());
+        MONOTONIC.set(Monotonic::Simulated);
+        self.runtime.block_on(async {
+            executor::update_clocks();
+            sleep_until(end).await;
+        });
+        MONOTONIC.set(Monotonic::Real);
+        environment::set_clock_error(0);
     }
 }
 
-fn set_worker(state: Worker) {
-    *WORKER.lock() = state;
-    WORKER_CHANGED.notify_all();
+fn block_on<F: Future>(simulation: F) -> F::Output {
+    let runtime = executor::build(Builder::new_current_thread().enable_all(), Monotonic::Real);
+    let mut simulation = pin!(simulation);
+    loop {
+        match runtime.block_on(take_turn(simulation.as_mut())) {
+            ControlFlow::Break(output) => return output,
+            ControlFlow::Continue(end) => run_machines(end),
+        }
+    }
 }
 
-fn wait_for_worker(wanted: Worker) {
-    WORKER_CHANGED.wait_while(&mut WORKER.lock(), |state| *state != wanted);
+/// Returns the simulation's output, or the time at which its turn ended. Without machines, a turn never ends.
+async fn take_turn<F: Future>(mut simulation: Pin<&mut F>) -> ControlFlow<F::Output, Instant> {
+    executor::update_clocks();
+    let mut turn = pin!(tokio::time::sleep(Machine::TURN));
+    poll_fn(|context| match simulation.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(ControlFlow::Break(output)),
+        Poll::Pending if MACHINES.with_borrow(Vec::is_empty) => Poll::Pending,
+        Poll::Pending => turn.as_mut().poll(context).map(|()| ControlFlow::Continue(Instant::now())),
+    })
+    .await
+}
+
+fn run_machines(end: Instant) {
+    MACHINES.with_borrow_mut(|machines| {
+        machines.retain(|machine| machine.upgrade().inspect(|machine| machine.run_until(end)).is_some());
+    });
 }
