@@ -232,7 +232,7 @@ impl QuicConfig {
             #[cfg(feature = "testing")]
             line_faults: None,
             #[cfg(feature = "testing")]
-            memory_udp: None,
+            memory_udp: super::MemoryUdp::current_default(),
         }
     }
 

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::runtime::{self, Handle};
 
 pub use self::router::Router;
 use self::router::RouterState;
@@ -24,6 +25,8 @@ const FIRST_DYNAMIC_PORT: u16 = 49_152;
 
 /// Number of hops that a packet survives by default.
 const HOP_LIMIT: u32 = 64;
+
+static RUNTIME_DEFAULTS: Mutex<Vec<(runtime::Id, MemoryUdp)>> = Mutex::new(Vec::new());
 
 /// An isolated in-memory UDP network, or a site behind one of its routers. Clones refer to the same network.
 #[derive(Clone, Debug, Default)]
@@ -68,6 +71,16 @@ impl MemoryUdp {
         let site = Arc::new(Network { uplink, ..Network::default() });
         self.0.sites.lock().push(Arc::downgrade(&site));
         Self(site)
+    }
+
+    /// Makes this the default network of the transports that are configured on `runtime`, such as those for enrolment.
+    pub fn set_as_default(&self, runtime: &Handle) {
+        RUNTIME_DEFAULTS.lock().push((runtime.id(), self.clone()));
+    }
+
+    pub(crate) fn current_default() -> Option<Self> {
+        let current = Handle::try_current().ok()?.id();
+        RUNTIME_DEFAULTS.lock().iter().rfind(|(id, _)| *id == current).map(|(_, network)| network.clone())
     }
 
     /// Changes the settings of this site's router. Its mappings stay in place.

@@ -14,14 +14,16 @@
 //! effective faults and leader changes. A run fails if any of these counts is zero, or if an injected bug
 //! goes undetected.
 //!
-//! The [`sessions`] subcommand tests MQTT sessions instead, and [`backlogs`] accounts for every acknowledged
-//! message while machines are replaced and backlogs fill up.
+//! The subcommands test delivery instead. [`deployment`] simulates a server with its sites, and [`sessions`] clients that roam
+//! among gateways. [`backlogs`] accounts for every acknowledged message while machines are replaced and backlogs fill up.
 
 mod backlogs;
+mod batch;
 mod bug;
 mod check;
 mod clock;
 mod control;
+mod deployment;
 mod disk;
 mod driver;
 mod faults;
@@ -57,7 +59,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run MQTT clients against simulated gateways under faults, and verify what they receive
+    /// Simulate a server and scoped sites with bad uplinks, clocks and disks, and verify what their clients receive
+    Deployment(deployment::Options),
+    /// Let MQTT clients roam among simulated gateways under faults, and verify what they receive
     Sessions(sessions::Options),
     /// Replace and retire simulated machines and fill backlogs, and verify that every loss is counted
     Backlogs(backlogs::Options),
@@ -69,6 +73,7 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let outcome = match arguments.command {
+        Some(Command::Deployment(options)) => deployment::run(&options),
         Some(Command::Sessions(options)) => sessions::run(&options),
         Some(Command::Backlogs(options)) => backlogs::run(&options),
         Some(Command::Node(options)) => node::run(options),

@@ -4,6 +4,8 @@ use std::fmt;
 use std::process::Command;
 
 use macula::testing::RedbStore;
+use parking_lot::Mutex;
+use tokio::runtime::{self, Handle};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
@@ -13,6 +15,8 @@ use crate::sessions::history;
 
 /// The environment variable that tells a child process its seed.
 const SEED_VARIABLE: &str = "TORTURE_SEED";
+
+static RUNTIME_NAMES: Mutex<Vec<(runtime::Id, String)>> = Mutex::new(Vec::new());
 
 /// The result of one seed.
 pub(crate) struct Outcome {
@@ -55,11 +59,22 @@ pub(crate) fn spawn(seed: u64, extra_arguments: &[String]) -> Outcome {
     Outcome { report, output }
 }
 
+/// Adds `name` to the log lines of a runtime's tasks.
+pub(crate) fn name_runtime(runtime: &Handle, name: String) {
+    RUNTIME_NAMES.lock().push((runtime.id(), name));
+}
+
 /// Timestamps log lines with the history's clock.
 struct VirtualTime;
 
 impl FormatTime for VirtualTime {
     fn format_time(&self, writer: &mut Writer<'_>) -> fmt::Result {
-        write!(writer, "{:8.3}", history::now().as_secs_f64())
+        write!(writer, "{:8.3}", history::now().as_secs_f64())?;
+        let current = Handle::try_current().ok().map(|runtime| runtime.id());
+        let names = RUNTIME_NAMES.lock();
+        names
+            .iter()
+            .filter(|(id, _)| Some(*id) == current)
+            .try_for_each(|(_, name)| write!(writer, " [{name}]"))
     }
 }

@@ -37,9 +37,9 @@ use tokio::task::{JoinSet, LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::replay::{self, Outcome};
+use crate::batch::{Batch, faults_argument};
+use crate::replay;
 use crate::report::{Report, name};
-use crate::simulated;
 use client::{Client, PROFILES};
 use cluster::Cluster;
 use history::{Event, MESH, Recorder};
@@ -74,34 +74,14 @@ const SMALL_QUOTA: &str = "12000";
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Seeds to run: `7..8` is seed 7 alone
-    #[arg(long, value_name = "A..B", default_value = "1..11", value_parser = simulated::seeds)]
-    seeds: Range<u64>,
+    #[command(flatten)]
+    batch: Batch,
     /// Faults from which each seed chooses [default: all]
     #[arg(long, value_delimiter = ',')]
     faults: Vec<SessionFault>,
-    /// Period in which faults begin, in simulated seconds
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    seconds: u64,
-    /// Numbers of the planned faults to leave out
-    #[arg(long, value_delimiter = ',')]
-    without: Vec<usize>,
     /// Inject this bug, and succeed at the first seed that fails only with it
     #[arg(long, value_name = "BUG", value_parser = PossibleValuesParser::new(BUGS.map(|(name, _)| name)))]
     plant: Option<String>,
-    /// Ignore `--plant`
-    #[arg(long, hide = true)]
-    control: bool,
-    /// Do not search for a shorter list of faults when a seed fails
-    #[arg(long)]
-    no_shrink: bool,
-    /// Number of seeds to run in parallel
-    #[arg(long, default_value_t = 1)]
-    jobs: usize,
-
-    /// Print the whole history of each seed
-    #[arg(long, short)]
-    verbose: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -160,8 +140,8 @@ impl Setup {
         let mut faults = options.faults().to_vec();
         faults.shuffle(&mut rng);
         faults.truncate(rng.random_range(FAULT_KINDS));
-        let mut plan = plan::new(&faults, gateways, Duration::from_secs(options.seconds), &mut rng);
-        plan.retain(|fault| !options.without.contains(&fault.number));
+        let mut plan = plan::new(&faults, gateways, Duration::from_secs(options.batch.seconds), &mut rng);
+        plan.retain(|fault| !options.batch.without.contains(&fault.number));
         let queue_messages_max = ["4", "16", "1000"][rng.random_range(0..3)];
         let has_scope = rng.random_bool(0.25);
         let mut settings = vec![("gateway.queue_messages_max", queue_messages_max)];
@@ -175,70 +155,15 @@ impl Setup {
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     replay::run_if_child(|seed| run_seed(seed, options));
     if let Some(bug) = &options.plant {
-        return find_bug(bug, options);
+        return options.batch.find_bug(bug);
     }
-    simulated::run_seeds(options.seeds.clone(), options.jobs, |seed| {
-        let mut outcome = replay::spawn(seed, &[]);
-        if !outcome.report.problems.is_empty() {
-            let without =
-                if options.no_shrink { options.without.clone() } else { shrink(seed, options, &mut outcome) };
-            outcome.output += &format!("repeat with: {}\n", command(seed, options, &without));
-        }
-        print!("{}", outcome.output);
-        outcome.report
-    })
-}
-
-fn find_bug(bug: &str, options: &Options) -> Result<(), String> {
-    for seed in options.seeds.clone() {
-        if let Some(problem) = replay::spawn(seed, &[]).report.problems.first()
-            && replay::spawn(seed, &["--control".to_owned()]).report.problems.is_empty()
-        {
-            println!("{bug}: found by seed {seed}: {problem}");
-            return Ok(());
-        }
-    }
-    Err(format!("{bug}: not found"))
-}
-
-/// Leaves out each fault without which the seed still has its first kind of violation, and returns their numbers.
-fn shrink(seed: u64, options: &Options, outcome: &mut Outcome) -> Vec<usize> {
-    let kind = outcome.report.counters().find(|it| it.starts_with(check::VIOLATIONS)).map(str::to_owned);
-    let mut without = options.without.clone();
-    for fault in Setup::new(seed, options).plan.iter().rev() {
-        without.push(fault.number);
-        let shorter = replay::spawn(seed, &[without_argument(&without)]);
-        let has_kind = kind.as_ref().is_none_or(|kind| shorter.report.counters().any(|it| it == kind));
-        if has_kind && !shorter.report.problems.is_empty() {
-            *outcome = shorter;
-        } else {
-            without.pop();
-        }
-    }
-    without
-}
-
-fn without_argument(numbers: &[usize]) -> String {
-    format!("--without={}", numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(","))
-}
-
-fn command(seed: u64, options: &Options, without: &[usize]) -> String {
-    let mut command = format!(
-        "cargo xtask torture sessions --no-shrink --seeds={seed}..{} --seconds={}",
-        seed + 1,
-        options.seconds
-    );
-    if !options.faults.is_empty() {
-        command += &format!(" --faults={}", options.faults.iter().map(name).collect::<Vec<_>>().join(","));
-    }
-    if !without.is_empty() {
-        command += &format!(" {}", without_argument(without));
-    }
-    command
+    let command = format!("sessions{}", faults_argument(&options.faults));
+    options.batch.run(&command, |seed| Setup::new(seed, options).plan.iter().map(|it| it.number).collect())
 }
 
 async fn run_seed(seed: u64, options: &Options) -> Report {
-    let bug = BUGS.into_iter().find(|(name, _)| options.plant.as_deref() == Some(name) && !options.control);
+    let bug =
+        BUGS.into_iter().find(|(name, _)| options.plant.as_deref() == Some(name) && !options.batch.control);
     bug.into_iter().for_each(|(_, bug)| bug.plant());
     let Setup { gateways, has_scope, has_link, settings, faults, plan } = Setup::new(seed, options);
     let has_quota = settings.iter().any(|(_, value)| *value == SMALL_QUOTA);
@@ -253,7 +178,7 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
         took_effect: RefCell::default(),
         stop: CancellationToken::new(),
     });
-    let duration = Duration::from_secs(options.seconds);
+    let duration = Duration::from_secs(options.batch.seconds);
     let scenario =
         timeout(duration + HANG_TIMEOUT, Box::pin(run_scenario(&world, plan, has_link, duration, seed)));
     let tasks = LocalSet::new();
@@ -271,8 +196,8 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
     let took_effect = world.took_effect.take();
     took_effect.iter().for_each(|fault| report.count(&format!("fault `{}`", name(fault)), 1));
     report.count("faults", took_effect.len());
-    if options.verbose || !report.problems.is_empty() {
-        println!("seed {seed}\n{}", explain::run(&history, &violations, options.verbose));
+    if options.batch.verbose || !report.problems.is_empty() {
+        println!("seed {seed}\n{}", explain::run(&history, &violations, options.batch.verbose));
     }
     report
 }

@@ -9,17 +9,17 @@ use super::history::{Event, MessageId, Recorder, Topic};
 
 pub(crate) const PUBLISH: u8 = 0x30;
 pub(crate) const PUBACK: u8 = 0x40;
-const PUBREC: u8 = 0x50;
-const PUBREL: u8 = 0x62;
-const PUBCOMP: u8 = 0x70;
-const SUBSCRIBE: u8 = 0x82;
-const SUBACK: u8 = 0x90;
+pub(crate) const PUBREC: u8 = 0x50;
+pub(crate) const PUBREL: u8 = 0x62;
+pub(crate) const PUBCOMP: u8 = 0x70;
+pub(crate) const SUBSCRIBE: u8 = 0x82;
+pub(crate) const SUBACK: u8 = 0x90;
 const UNSUBSCRIBE: u8 = 0xA2;
 const UNSUBACK: u8 = 0xB0;
-const DISCONNECT: u8 = 0xE0;
+pub(crate) const DISCONNECT: u8 = 0xE0;
 
-const DUP: u8 = 0b1000;
-const RETAIN: u8 = 0b1;
+pub(crate) const DUP: u8 = 0b1000;
+pub(crate) const RETAIN: u8 = 0b1;
 
 /// The lowest reason code that reports a failure.
 pub(crate) const FAILURE: u8 = 0x80;
@@ -45,10 +45,10 @@ impl Packet {
 
 /// A received PUBLISH.
 pub(crate) struct Publish {
-    pub(super) topic: String,
+    pub(crate) topic: String,
     pub(crate) payload: String,
     content_type: Option<String>,
-    qos: u8,
+    pub(crate) qos: u8,
     pub(crate) packet_id: u16,
 }
 

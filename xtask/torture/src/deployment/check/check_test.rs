@@ -1,0 +1,154 @@
+//! Each excuse must reject an anomaly at another node or time.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::Findings;
+use super::Violation::{self, *};
+use crate::deployment::history::*;
+
+const SHOP: HostIndex = 1;
+const VAN: HostIndex = 2;
+const SENSOR: ClientIndex = 0;
+const CONSUMER: ClientIndex = 1;
+
+const fn at(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Returns a history in which the shop's sensor publishes at 100 s and 101 s, and one consumer gets both messages.
+fn history(role: Role, host: HostIndex, topic: Topic) -> History {
+    let places = (0..3).map(|site| Place { site, number: 0, has_clock: true }).collect();
+    let mut history = History { places, ..History::default() };
+    for (role, host) in [(Role::Sensor, SHOP), (role, host)] {
+        let client = history.add_client(role, host);
+        history.clients[client]
+            .connections
+            .push(Connection { ready: Some(at(0)), ..Connection::opened(at(0)) });
+    }
+    for (message, time) in [at(100), at(101)].into_iter().enumerate() {
+        history.messages.push(Message {
+            sent: vec![time],
+            acknowledged: Some(time),
+            ..Message::new(SENSOR, SHOP, topic, 1)
+        });
+        history.clients[CONSUMER].deliveries.push(Delivery {
+            message,
+            at: time,
+            topic: topic.name(SHOP, host),
+            is_replay: false,
+            time: Some(StatedTime { seconds: time.as_secs_f64(), is_uncertain: false }),
+        });
+    }
+    history
+}
+
+fn violations(history: &mut History, faults: &[(HostIndex, Condition, Range<u64>)]) -> Vec<Violation> {
+    history.disturbances.clear();
+    for (host, condition, period) in faults.iter().cloned() {
+        history.disturbances.push(Disturbance { host, condition, period: at(period.start)..at(period.end) });
+    }
+    Findings::of(history).violations.into_keys().collect()
+}
+
+#[test]
+fn only_the_disk_that_held_a_message_excuses_its_loss() {
+    let mut history = history(Role::Backend, SERVER, Topic::Reading);
+    assert_eq!(violations(&mut history, &[]), []);
+    history.clients[CONSUMER].deliveries.pop();
+    let cut = || (SHOP, Condition::BadUplink, 90..130);
+    assert_eq!(violations(&mut history, &[cut(), (SHOP, Condition::Destroyed, 120..130)]), []);
+    assert_eq!(violations(&mut history, &[(SHOP, Condition::Destroyed, 120..130)]), [Lost]);
+    assert_eq!(violations(&mut history, &[cut(), (VAN, Condition::Destroyed, 120..130)]), [Lost]);
+    assert_eq!(violations(&mut history, &[cut(), (SHOP, Condition::Restored(at(110)), 120..130)]), [Lost]);
+    assert_eq!(violations(&mut history, &[cut(), (SHOP, Condition::Crashed, 120..130)]), [Lost]);
+    assert_eq!(violations(&mut history, &[(SHOP, Condition::Enrolling, 0..130)]), [Lost]);
+}
+
+#[test]
+fn a_restore_must_report_its_losses() {
+    let mut history = history(Role::Capture, SERVER, Topic::Reading);
+    history.clients[CONSUMER].deliveries.clear();
+    let restore = [(SERVER, Condition::Restored(at(90)), 120..130)];
+    history.losses.push(ReportedLoss {
+        reporter: SERVER,
+        owner: SERVER,
+        name: "_capture.readings".into(),
+        messages: 1,
+    });
+    assert_eq!(violations(&mut history, &restore), [Unreported]);
+    history.losses[0].messages = 2;
+    assert_eq!(violations(&mut history, &restore), []);
+    assert_eq!(violations(&mut history, &[(SERVER, Condition::Restored(at(110)), 120..130)]), [Lost]);
+}
+
+#[test]
+fn a_duplicate_needs_a_recent_crash_of_its_gateway() {
+    let mut history = history(Role::Backend, SERVER, Topic::Reading);
+    let again = Delivery { at: at(200), ..history.clients[CONSUMER].deliveries[0].clone() };
+    history.clients[CONSUMER].deliveries.push(again);
+    assert_eq!(violations(&mut history, &[(SERVER, Condition::Crashed, 110..120)]), []);
+    assert_eq!(violations(&mut history, &[(SERVER, Condition::Crashed, 150..160)]), [Duplicate]);
+    assert_eq!(violations(&mut history, &[(SERVER, Condition::Stopped, 110..120)]), [Duplicate]);
+    assert_eq!(violations(&mut history, &[(SHOP, Condition::Crashed, 110..120)]), [Duplicate]);
+}
+
+#[test]
+fn a_full_disk_does_not_excuse_reordering() {
+    let mut history = history(Role::Backend, SERVER, Topic::Reading);
+    history.clients[CONSUMER].deliveries.reverse();
+    assert_eq!(violations(&mut history, &[(SHOP, Condition::FullDisk, 90..120)]), [Order]);
+}
+
+#[test]
+fn topics_stay_in_their_scope() {
+    assert_eq!(violations(&mut history(Role::Hub, SHOP, Topic::Motion), &[]), []);
+    assert_eq!(violations(&mut history(Role::Hub, VAN, Topic::Reading), &[]), [Leak]);
+    assert_eq!(violations(&mut history(Role::Archive, SERVER, Topic::Motion), &[]), [Leak]);
+}
+
+#[test]
+fn the_uplink_does_not_excuse_a_local_delay() {
+    let mut history = history(Role::Hub, SHOP, Topic::Reading);
+    history.clients[CONSUMER].deliveries[1].at += Duration::from_millis(300);
+    assert_eq!(violations(&mut history, &[(SHOP, Condition::FullDisk, 90..120)]), []);
+    assert_eq!(violations(&mut history, &[(SHOP, Condition::BadUplink, 90..120)]), [Delay]);
+    assert_eq!(violations(&mut history, &[(SERVER, Condition::Crashed, 90..120)]), [Delay]);
+}
+
+#[test]
+fn a_corrected_clock_does_not_excuse_a_wrong_time() {
+    let mut history = history(Role::Archive, SERVER, Topic::Reading);
+    history.clients[CONSUMER].deliveries[0].time = Some(StatedTime { seconds: 500.0, is_uncertain: false });
+    assert_eq!(violations(&mut history, &[(SERVER, Condition::WrongClock, 50..120)]), []);
+    assert_eq!(violations(&mut history, &[(SERVER, Condition::WrongClock, 50..80)]), [Time]);
+    assert_eq!(violations(&mut history, &[(SHOP, Condition::WrongClock, 50..120)]), [Time]);
+}
+
+#[test]
+fn a_message_expires_neither_early_nor_late() {
+    let mut history = history(Role::Backend, SERVER, Topic::Alert);
+    let clock = [(SHOP, Condition::WrongClock, 50..150)];
+    history.clients[CONSUMER].deliveries[1].at = at(120);
+    assert_eq!(violations(&mut history, &clock), [Expiry]);
+    history.clients[CONSUMER].deliveries.pop();
+    assert_eq!(violations(&mut history, &clock), [Lost]);
+}
+
+#[test]
+fn a_connected_client_has_no_will_published() {
+    let mut history = history(Role::Backend, SERVER, Topic::Status);
+    history.messages[1].is_will = true;
+    history.messages[1].acknowledged = None;
+    assert_eq!(violations(&mut history, &[(SHOP, Condition::BadUplink, 90..120)]), [Will]);
+}
+
+#[test]
+fn both_sides_of_a_scope_have_the_last_value() {
+    let mut history = history(Role::Backend, SERVER, Topic::State);
+    for (at_server, expected) in [(1, &[][..]), (0, &[Retained])] {
+        history.retained.insert(SERVER, [("sites/shop/meter/state".to_owned(), at_server)].into());
+        history.retained.insert(SHOP, [("meter/state".to_owned(), 1)].into());
+        assert_eq!(violations(&mut history, &[]), expected);
+    }
+}

@@ -1,0 +1,256 @@
+//! Checks one consumer for leaked, lost, duplicated and reordered messages.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Findings, Violation};
+use crate::deployment::history::{
+    ClientRecord, Condition, Delivery, Ending, History, LIFETIME, Message, MessageIndex, ReportedLoss, Role,
+};
+
+/// Time in which a client's packet takes effect, and a durable subscription's acknowledgement reaches the disk.
+const PROCESSING_TIME: Duration = Duration::from_millis(1_500);
+
+/// Time for which a gateway may keep a delivered message on its disk.
+const SESSION_REPEAT_PERIOD: Duration = Duration::from_secs(35);
+
+enum Absence {
+    Excused(&'static str),
+    /// Allowed only if `health` reports it.
+    Counted(&'static str),
+    Lost,
+}
+
+pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord) {
+    let history = findings.history;
+    let mut received = BTreeMap::new();
+    let mut newest = BTreeMap::new();
+    for delivery in &client.deliveries {
+        let index = delivery.message;
+        let message = &history.messages[index];
+        let topic = message.topic.name(message.site, history.places[client.host].site);
+        if !history.wants(client, message) || delivery.topic != topic {
+            findings.blame(Violation::Leak, client, &format!("got on {}", delivery.topic), index);
+        } else if delivery.is_replay {
+            continue;
+        } else if let Some(previous) = received.insert(index, delivery.at) {
+            match repetition_excuse(history, client, delivery, previous) {
+                Some(limit) => findings.excuse(limit),
+                None => {
+                    let what = format!("got at {previous:.2?} and {:.2?}", delivery.at);
+                    findings.blame(Violation::Duplicate, client, &what, index);
+                }
+            }
+        } else if message.acknowledged.is_some() {
+            check_order(findings, client, delivery, newest.entry(message.publisher).or_insert(index));
+        } else if message.is_will {
+            check_will(findings, client, delivery);
+        }
+    }
+    check_losses(findings, client, &received);
+}
+
+fn check_losses(
+    findings: &mut Findings<'_>,
+    client: &ClientRecord,
+    received: &BTreeMap<MessageIndex, Duration>,
+) {
+    let history = findings.history;
+    let mut counted = Vec::new();
+    for (index, message) in history.messages.iter().enumerate() {
+        let is_due = history.wants(client, message) && !message.clears;
+        let Some(acknowledged) = message.acknowledged.filter(|_| is_due) else { continue };
+        findings.report.count("deliveries due", 1);
+        if received.contains_key(&index) {
+            continue;
+        }
+        match absence(history, client, message, acknowledged) {
+            Absence::Excused(limit) => findings.excuse(limit),
+            Absence::Counted(limit) => {
+                findings.excuse(limit);
+                counted.push(index);
+            }
+            Absence::Lost => findings.blame(Violation::Lost, client, "never got", index),
+        }
+    }
+    let is_its_own = |loss: &ReportedLoss| {
+        let is_for_gateway = client.role.uses_mqtt() && loss.name == "gateway-sessions";
+        loss.owner == client.host && (is_for_gateway || loss.name.contains(client.role.name()))
+    };
+    let reported = reported(history, |loss| loss.reporter == client.host && is_its_own(loss));
+    if counted.len() > reported {
+        let what = format!("has {reported} reported losses, but lacks {counted:?}, such as");
+        findings.blame(Violation::Unreported, client, &what, counted[0]);
+    }
+}
+
+fn reported(history: &History, is_meant: impl Fn(&ReportedLoss) -> bool) -> usize {
+    history.losses.iter().chain(&history.former_losses).filter(|it| is_meant(it)).map(|it| it.messages).sum()
+}
+
+fn absence(history: &History, client: &ClientRecord, message: &Message, acknowledged: Duration) -> Absence {
+    let origin = history.origin(message);
+    let published = history.earliest(message);
+    let arrived = history.transferred(origin, client.host, acknowledged);
+    let delivered = history.delivered(origin, client, acknowledged);
+    if !is_subscription_known(history, client, message) {
+        return Absence::Excused("a subscription that the publisher could not know (DELIVERY.md, limit 2)");
+    }
+    if message.topic.expires()
+        && client.role.uses_mqtt()
+        && delivered > published + LIFETIME - PROCESSING_TIME
+    {
+        return Absence::Excused("the message's expiry (MQTT.md, Expiry)");
+    }
+    if message.is_will {
+        let period = published..published + PROCESSING_TIME;
+        let is_listed = reported(history, |loss| loss.reporter == origin && loss.name == "wills") > 0;
+        if history.had(origin, period, |it| it.is_down() || (it == Condition::FullDisk && is_listed)) {
+            return Absence::Excused(
+                "a client that returned before its will was stored (MQTT.md, Wills and takeover)",
+            );
+        }
+    }
+    let is_undone = |condition| match condition {
+        Condition::Restored(backup) => backup <= acknowledged,
+        _ => condition == Condition::Destroyed,
+    };
+    if history
+        .during(origin, acknowledged..arrived)
+        .any(|it| it.period.start >= published && is_undone(it.condition))
+    {
+        return Absence::Excused("a lost outbox (DELIVERY.md, limit 1)");
+    }
+    // A capture's entries stay on the server's disk.
+    let safe = if client.role == Role::Capture { Duration::MAX } else { delivered };
+    let mut absence = Absence::Lost;
+    for loss in history.during(client.host, published..safe) {
+        match loss.condition {
+            Condition::Destroyed => {
+                return Absence::Excused("a destroyed destination (DELIVERY.md, Loss by subscriber)");
+            }
+            Condition::Restored(backup) if backup <= arrived && published <= loss.period.start => {
+                let compared = history.transferred(origin, client.host, loss.period.end);
+                if history.had(origin, published..compared, Condition::loses_disk) {
+                    return Absence::Excused(
+                        "a restore that no publisher could count (DELIVERY.md, Loss by subscriber)",
+                    );
+                }
+                absence = Absence::Counted("a restored destination, and counted (BACKUP.md, Restoring)");
+            }
+            _ => {}
+        }
+    }
+    absence
+}
+
+/// The server's consumers are older than all sites, so even a new board has to serve them.
+fn is_subscription_known(history: &History, client: &ClientRecord, message: &Message) -> bool {
+    if !matches!(client.role, Role::Hub | Role::Valve) {
+        return true;
+    }
+    let published = history.earliest(message);
+    let earlier =
+        &client.connections[..client.connections.partition_point(|it| it.period.start <= published)];
+    let session =
+        &earlier[earlier.iter().rposition(|it| !it.has_session && it.ready.is_some()).unwrap_or(0)..];
+    let Some(subscribed) = session.iter().find_map(|it| it.ready) else { return false };
+    let origin = history.origin(message);
+    let known = history.transferred(client.host, origin, subscribed);
+    let is_forgotten = history.during(origin, subscribed..published).any(|it| {
+        matches!(it.condition, Condition::Restored(backup) if backup <= known)
+            && published <= history.transferred(client.host, origin, it.period.end)
+    });
+    known < published
+        && !is_forgotten
+        && !history.had(client.host, subscribed..published, |it| it == Condition::Destroyed)
+}
+
+fn repetition_excuse(
+    history: &History,
+    client: &ClientRecord,
+    delivery: &Delivery,
+    previous: Duration,
+) -> Option<&'static str> {
+    let message = &history.messages[delivery.message];
+    let origin = history.origin(message);
+    let sending = message.sent[0]..*message.sent.last()?;
+    let was_forgotten = history.had(origin, sending, |it| it.loses_disk() || it == Condition::FullDisk);
+    if message.sent.len() > 1 && (message.qos == 1 || was_forgotten) {
+        return Some("a publisher that resent a message (MQTT.md, Exactly once)");
+    }
+    let is_exactly_once = client.role.uses_mqtt() && message.qos.min(client.qos) == 2;
+    let was_interrupted =
+        client.connections.iter().any(|it| (previous..previous + PROCESSING_TIME).contains(&it.period.end));
+    if was_interrupted && !is_exactly_once {
+        return Some("a consumer that left before acknowledging (DELIVERY.md, Loss by subscriber)");
+    }
+    let is_repeated = history.during(client.host, previous..delivery.at).any(|it| match it.condition {
+        Condition::Restored(backup) => backup <= previous + SESSION_REPEAT_PERIOD,
+        Condition::Stopped | Condition::Crashed
+            if history.had(it.host, previous..it.period.start, |it| it == Condition::FullDisk) =>
+        {
+            true
+        }
+        Condition::Crashed | Condition::Destroyed => {
+            client.role.uses_mqtt() && !is_exactly_once && it.period.start <= previous + SESSION_REPEAT_PERIOD
+        }
+        _ => false,
+    });
+    if is_repeated {
+        return Some("a gateway that lost its acknowledgements (GATEWAY.md, Disk writes)");
+    }
+    (message.is_will && is_will_stored(history, message))
+        .then_some("a stored will (MQTT.md, Wills and takeover)")
+}
+
+/// Returns whether a will may have been on the disk from which its gateway started.
+fn is_will_stored(history: &History, will: &Message) -> bool {
+    let origin = history.origin(will);
+    let period = &history.connection_of(will).period;
+    let deleted = history.transferred(origin, origin, period.end).saturating_add(PROCESSING_TIME);
+    history.during(origin, period.start..Duration::MAX).any(|it| match it.condition {
+        Condition::Restored(backup) => backup <= deleted,
+        condition => condition.is_down() && it.period.start <= deleted,
+    })
+}
+
+fn check_will(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Delivery) {
+    let will = &findings.history.messages[delivery.message];
+    if findings.history.connection_of(will).ending != Some(Ending::Closed)
+        && !is_will_stored(findings.history, will)
+    {
+        findings.blame(Violation::Will, client, &format!("got at {:.2?}", delivery.at), delivery.message);
+    }
+}
+
+/// `newest` is the latest message of the same publisher that the client has received.
+fn check_order(
+    findings: &mut Findings<'_>,
+    client: &ClientRecord,
+    delivery: &Delivery,
+    newest: &mut MessageIndex,
+) {
+    let history = findings.history;
+    let position = |index: MessageIndex| {
+        let message = &history.messages[index];
+        (history.earliest(message), message.is_will, index)
+    };
+    if position(delivery.message) >= position(*newest) {
+        *newest = delivery.message;
+        return;
+    }
+    let message = &history.messages[delivery.message];
+    if history.messages[*newest].is_will && message.sent.len() > 1 {
+        // The client has resent it on its next connection.
+    } else if !is_subscription_known(history, client, message) {
+        findings.excuse("a backlog from before the subscription (DELIVERY.md, Parked backlogs)");
+    } else {
+        findings.blame(
+            Violation::Order,
+            client,
+            &format!("got at {:.2?}, after #{newest},", delivery.at),
+            delivery.message,
+        );
+    }
+}

@@ -1,0 +1,83 @@
+//! Checks that each retained topic ends with one value on both sides of its scope, which is the last one published.
+
+use std::time::Duration;
+
+use super::{Findings, Violation};
+use crate::deployment::history::{
+    CLOUD, Condition, Ending, History, Message, MessageIndex, SERVER, SiteIndex, Topic,
+};
+
+/// Time in which a replica syncs a value that it has received.
+const SYNC_TIME: Duration = Duration::from_secs(15);
+
+pub(super) fn check(findings: &mut Findings<'_>) {
+    let history = findings.history;
+    for place in history.places.iter().filter(|it| it.site != CLOUD && it.number == 0) {
+        // A retired site has no values.
+        if history.retained.keys().any(|host| history.places[*host].site == place.site) {
+            Topic::RETAINED.into_iter().for_each(|topic| check_topic(findings, place.site, topic));
+        }
+    }
+}
+
+fn check_topic(findings: &mut Findings<'_>, site: SiteIndex, topic: Topic) {
+    let history = findings.history;
+    let mut allowed = possible_values(history, site, topic);
+    for (host, values) in &history.retained {
+        let viewer = history.places[*host];
+        let value = values.get(&topic.name(site, viewer.site)).copied();
+        let text = format!("{viewer} has {value:?} for {}", topic.name(site, CLOUD));
+        if viewer.site == CLOUD && topic == Topic::Scene {
+            value.into_iter().for_each(|_| findings.add(Violation::Leak, text.clone()));
+        } else if viewer.site == CLOUD || viewer.site == site {
+            findings.report.count("retained values", 1);
+            match allowed.contains(&value) {
+                true => allowed = vec![value],
+                false => findings.add(Violation::Retained, format!("{text} instead of {allowed:?}")),
+            }
+        }
+    }
+}
+
+/// Returns the last value that was safely stored, and all later ones.
+fn possible_values(history: &History, site: SiteIndex, topic: Topic) -> Vec<Option<MessageIndex>> {
+    let mut values = vec![None];
+    let mut will = None;
+    for (index, message) in
+        history.messages.iter().enumerate().filter(|(_, it)| it.site == site && it.topic == topic)
+    {
+        if message.is_will {
+            values.extend(will.take().map(Some));
+            let ending = history.connection_of(message).ending;
+            will = matches!(ending, Some(Ending::Closed | Ending::Vanished)).then_some(index);
+            continue;
+        }
+        if is_safe(history, message) {
+            values.clear();
+        }
+        values.push((!message.clears).then_some(index));
+    }
+    values.extend(will.map(Some));
+    values
+}
+
+/// Returns whether a value was acknowledged, and a disk has had it ever since (BACKUP.md, Restoring).
+fn is_safe(history: &History, message: &Message) -> bool {
+    let Some(acknowledged) = message.acknowledged else { return false };
+    let origin = history.origin(message);
+    let lost_at = |host, stored| {
+        let loss = history.during(host, acknowledged..Duration::MAX).find(|it| match it.condition {
+            Condition::Restored(backup) => backup <= stored,
+            condition => condition == Condition::Destroyed,
+        });
+        loss.map(|it| it.period.start)
+    };
+    let Some(lost) = lost_at(origin, acknowledged) else { return true };
+    let has_copy = |host: &usize| {
+        history.places[*host].site == message.site || (*host == SERVER && message.topic.is_exported())
+    };
+    (0..history.places.len()).filter(has_copy).any(|host| {
+        let synced = history.transferred(origin, host, acknowledged).saturating_add(SYNC_TIME);
+        synced < lost && lost_at(host, synced).is_none()
+    })
+}

@@ -1,0 +1,92 @@
+//! Checks the times of publication and the expiry of one consumer's messages.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::timeline::TRANSFER_TIME;
+use super::{Findings, Violation};
+use crate::deployment::history::{ClientRecord, Condition, Delivery, History, LIFETIME, Message, SERVER};
+
+/// The difference up to which two clocks agree, and the time that a gateway takes to accept a message.
+const TOLERANCE: Duration = Duration::from_secs(3);
+
+/// Time in which a node notices that its clock was set.
+const NOTICE_TIME: Duration = Duration::from_secs(5);
+
+pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord) {
+    // A delivery that has begun is completed even after the expiry.
+    let mut begun = BTreeSet::new();
+    for delivery in &client.deliveries {
+        let message = &findings.history.messages[delivery.message];
+        let Some(accepted) = message.acknowledged.filter(|_| !message.is_will) else { continue };
+        if !client.role.uses_mqtt() {
+            check_time(findings, client, delivery, accepted);
+        } else if message.topic.expires() && begun.insert(delivery.message) {
+            check_expiry(findings, client, delivery, accepted);
+        }
+    }
+}
+
+fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Delivery, accepted: Duration) {
+    let history = findings.history;
+    let message = &history.messages[delivery.message];
+    let origin = history.origin(message);
+    findings.report.count("times of publication", 1);
+    let Some(time) = delivery.time else {
+        return findings.blame(Violation::Time, client, "got no time for", delivery.message);
+    };
+    let earliest = message.sent[0].as_secs_f64() - TOLERANCE.as_secs_f64();
+    let is_right = (earliest..(accepted + TOLERANCE).as_secs_f64()).contains(&time.seconds);
+    let arrived = history.transferred(origin, SERVER, accepted).min(delivery.at);
+    // A node goes by a peer's clock until it hears of the correction.
+    let was_wrong = |host| {
+        history.during(host, Duration::ZERO..arrived).any(|it| {
+            let corrected = history.transferred(SERVER, origin, it.period.end.saturating_add(NOTICE_TIME));
+            it.condition == Condition::WrongClock
+                && message.sent[0] <= corrected.saturating_add(TRANSFER_TIME)
+        })
+    };
+    let was_server_wrong = was_wrong(SERVER) || history.partner(SERVER).is_some_and(was_wrong);
+    let may_be_uncertain = was_server_wrong
+        || was_wrong(origin)
+        || history.had(origin, message.sent[0]..arrived, Condition::is_down);
+    match (time.is_uncertain, is_right) {
+        (false, true) => {}
+        (true, _) if may_be_uncertain => findings.excuse("an uncertain time (HISTORY.md, Wrong clocks)"),
+        (false, false) if was_server_wrong => {
+            findings.excuse("a server's wrong clock (HISTORY.md, Wrong clocks)")
+        }
+        _ => findings.blame(Violation::Time, client, &format!("got {time:.1?} for"), delivery.message),
+    }
+}
+
+fn check_expiry(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Delivery, accepted: Duration) {
+    let history = findings.history;
+    let expiry = accepted + LIFETIME + TOLERANCE;
+    if delivery.at <= expiry {
+        return;
+    }
+    let message = &history.messages[delivery.message];
+    let arrived = history.transferred(history.origin(message), client.host, accepted).min(expiry);
+    if client.connections.iter().any(|it| (message.sent[0]..arrived + TOLERANCE).contains(&it.period.end)) {
+        findings.excuse("a delivery that began before the expiry (MQTT.md, Expiry)");
+    } else if is_age_unknown(history, client, message, delivery.at) {
+        findings.excuse("a restart with a wrong clock (MQTT.md, Expiry)");
+    } else {
+        findings.blame(Violation::Expiry, client, &format!("got at {:.2?}", delivery.at), delivery.message);
+    }
+}
+
+/// Returns whether a node that held the message until `until` restarted, and could not tell for how long it was down.
+pub(super) fn is_age_unknown(
+    history: &History,
+    client: &ClientRecord,
+    message: &Message,
+    until: Duration,
+) -> bool {
+    let hosts = [history.origin(message), client.host];
+    let had = |is_meant: fn(Condition) -> bool| {
+        hosts.iter().any(|host| history.had(*host, message.sent[0]..until, is_meant))
+    };
+    had(Condition::is_down) && had(|it| it == Condition::WrongClock)
+}
