@@ -26,6 +26,7 @@ jobs:
           - name: torture
             run: |
               cargo xtask torture --minutes 20 --seed "$SEED"
+              cargo xtask torture deployment --seeds "${SEED}00..$((SEED + 1))00" --jobs 4
               cargo xtask torture sessions --seeds "${SEED}00..$((SEED + 1))00" --jobs 4
               cargo xtask torture sessions --seeds "${SEED}00..$((SEED + 1))00" --jobs 4 --faults restore,power-cut,partition,move
               cargo xtask torture backlogs --seeds "${SEED}00..${SEED}24" --jobs 4
@@ -35,6 +36,10 @@ jobs:
                 cargo xtask torture sessions --plant "$bug" --faults partition,move,drop,subscribe --seeds 1..100
               done
               cargo xtask torture sessions --plant renumber --faults power-cut,move --seeds 1..200
+              for bug in leak-topics drop-backlog wait-for-uplink trust-clock ignore-expiry forget-will erase-outbox \
+                skip-policy wrong-scope retire-other hide-losses; do
+                cargo xtask torture deployment --plant "$bug" --seeds 1..50
+              done
           - name: proof
             run: cargo xtask proof crashes partition loss slow
           - name: costs
