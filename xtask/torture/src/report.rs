@@ -20,12 +20,20 @@ const PROBLEMS_SHOWN: usize = 10;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     counts: BTreeMap<String, usize>,
+    /// The totals of which some counters are a share.
+    totals: BTreeMap<String, usize>,
     pub(crate) problems: Vec<String>,
 }
 
 impl Report {
     pub(crate) fn count(&mut self, what: &str, count: usize) {
         *self.counts.entry(what.to_owned()).or_default() += count;
+    }
+
+    /// Like [`count`](Self::count), for a counter that is also printed as a share of `total`.
+    pub(crate) fn count_share(&mut self, what: &str, count: usize, total: usize) {
+        self.count(what, count);
+        *self.totals.entry(what.to_owned()).or_default() += total;
     }
 
     /// Counts how often each fault in `wanted` took effect.
@@ -44,6 +52,7 @@ impl Report {
     /// Merges the report of another run into this one.
     pub(crate) fn add(&mut self, other: Self) {
         other.counts.iter().for_each(|(what, count)| self.count(what, *count));
+        other.totals.iter().for_each(|(what, total)| self.count_share(what, 0, *total));
         self.problems.extend(other.problems);
     }
 
@@ -65,7 +74,16 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.counts.iter().try_for_each(|(what, count)| writeln!(f, "  {what}: {count}"))?;
+        for (what, &count) in &self.counts {
+            match self.totals.get(what).filter(|total| **total > 0) {
+                Some(&total) => writeln!(
+                    f,
+                    "  {what}: {count} of {total} ({:.2} %)",
+                    100.0 * count as f64 / total as f64
+                )?,
+                None => writeln!(f, "  {what}: {count}")?,
+            }
+        }
         for problem in self.problems.iter().take(PROBLEMS_SHOWN) {
             writeln!(f, "  WRONG: {problem}")?;
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!   plan ──► faults ──► cluster: gateways ◀── client, session, archive
 //!              └───────────► history ◀──────────┘
-//!                               └──► facts ──► check ──► explain
+//!                               └──► facts ──► excuses ──► check ──► explain
 //! ```
 //!
 //! The seed determines the whole run: see [`replay`].
@@ -12,6 +12,8 @@ mod archive;
 mod check;
 mod client;
 pub(crate) mod cluster;
+mod evictions;
+mod excuses;
 mod explain;
 mod facts;
 mod faults;
@@ -168,6 +170,7 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
     let Setup { gateways, has_scope, has_link, settings, faults, plan } = Setup::new(seed, options);
     let has_quota = settings.iter().any(|(_, value)| *value == SMALL_QUOTA);
     let recorder = Recorder::start();
+    evictions::start_recording();
     recorder.record(MESH, Event::Note(format!("{settings:?}, scope: {has_scope}, link: {has_link}")));
     let world = Rc::new(World {
         cluster: Cluster::new(seed, gateways).with_settings(settings).with_scope(has_scope),
@@ -188,6 +191,7 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
 
     let mut history = recorder.take();
     history.has_quota = has_quota;
+    history.evictions = evictions::take();
     history.without_replicas = (0..gateways).filter(|it| world.cluster.partners(*it).is_empty()).collect();
     let (mut report, violations) = check::all(&history);
     if world.has_platform() {

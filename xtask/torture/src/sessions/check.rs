@@ -1,53 +1,20 @@
-//! Checks a history against the delivery guarantees.
-//!
-//! The guarantees have three limits, and the anomalies that they allow are counted separately:
-//!
-//! 1. A message that is only in one outbox is lost with that disk, and so is a session without a current replica.
-//!    A machine that stops while its disk is full loses the progress of its sessions in the same way, but no messages.
-//! 2. A gateway stores messages only for the subscriptions that it knows. While it is cut off, it does not learn that a
-//!    session has moved to a gateway without a replica. Its messages then arrive through the replicas, and may be late.
-//!    No gateway learns of a move to a gateway whose disk is full.
-//! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
-//!    old one is down and a replica has the session, QoS 2 deduplication does, unless the publisher keeps
-//!    repeating a packet identifier and a payload. Nor does order span a publisher's move
-//!    while an outage holds up its earlier messages. No message may be lost.
+//! Checks a history against the delivery guarantees, and counts the anomalies that have an [excuse](super::excuses).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::time::Duration;
 
 use super::client::WORKERS;
-use super::facts::{Facts, Message, SeparatedMove, Subscription};
-use super::history::{Cause, Event, History, MessageId, Outage};
-use super::session::SWITCH_TOPIC;
+use super::excuses::{Anomaly, EXCUSES, Excuse, Limits};
+use super::facts::{Delivery, Facts, Subscription};
+use super::history::{Event, History, MessageId, Presence};
+use crate::batch::VIOLATIONS;
 use crate::report::{ALLOWED, Report};
-
-/// Prefix of the counters of violations.
-pub(super) const VIOLATIONS: &str = "violations of kind";
-
-const COUNTED: &str = "a quota, messages that were counted as lost";
-const LOST_DISK: &str = "limit 1, messages on a destroyed disk";
-const LOST_STATUS: &str = "limit 1, statuses whose will or value was on a destroyed disk";
-const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
-const UNKNOWN_MOVE: &str = "limit 2, reorderings after a move that the publisher could not see";
-const STRANDED: &str = "limit 3, reorderings after a publisher's move during an outage";
-const ABSENT_SESSION: &str = "limit 3, moves without a session";
-const ACROSS_MOVE: &str = "limit 3, duplicates and reorderings across such a move";
 
 /// Time within which a clean client is disconnected once its gateway can learn of a gap.
 const DISCONNECT_TIME: Duration = Duration::from_secs(10);
 
-/// Time within which a connected client gets its backlog.
-const DRAIN_TIME: Duration = Duration::from_secs(10);
-
-/// Time for which subscribers wait for a backlog that a returning gateway has lost.
-const LOST_BACKLOG_TIME: Duration = Duration::from_secs(60);
-
-/// Number of gateways that hold a session: its owner and two replicas.
-const SESSION_HOLDERS: usize = 3;
-
-/// Time that a subscription needs to reach the other gateways, if an outage follows it.
-const ANNOUNCE_TIME: Duration = Duration::from_secs(1);
+/// Time within which a new session is on disk.
+const STORE_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Kind {
@@ -75,62 +42,61 @@ pub(super) struct Violation {
 struct Checker<'a> {
     history: &'a History,
     facts: &'a Facts,
-    report: Report,
+    limits: Limits<'a>,
+    /// Number of the cases that were checked for each anomaly.
+    checked: BTreeMap<Anomaly, usize>,
+    excused: BTreeMap<Excuse, usize>,
     violations: Vec<Violation>,
 }
 
 /// Returns the counters and all violations.
 pub(super) fn all(history: &History) -> (Report, Vec<Violation>) {
-    let facts = Facts::new(history);
-    let mut checker = Checker { history, facts: &facts, report: Report::default(), violations: Vec::new() };
-    checker.allow(UNKNOWN_SUBSCRIPTION, 0);
-    checker.allow(UNKNOWN_MOVE, 0);
-    checker.allow(ACROSS_MOVE, 0);
-    checker.allow(ABSENT_SESSION, facts.moves.iter().filter(|moved| !moved.is_resumed).count());
-    for subscription in &facts.subscriptions {
-        checker.check_completeness(subscription);
-        // A shared subscription promises no order.
-        if !WORKERS.contains(&subscription.client) {
-            checker.check_count(subscription);
-            checker.check_deliveries(subscription);
-        }
+    let facts = &Facts::new(history);
+    let mut checker = Checker {
+        history,
+        facts,
+        limits: Limits::new(history, facts),
+        checked: BTreeMap::new(),
+        excused: BTreeMap::new(),
+        violations: Vec::new(),
+    };
+    let (workers, others): (Vec<_>, Vec<_>) =
+        facts.subscriptions.iter().partition(|it| WORKERS.contains(&it.client));
+    for subscription in others {
+        let deliveries = Vec::from_iter(&subscription.deliveries);
+        checker.check_completeness(subscription, &deliveries);
+        checker.check_order(subscription);
+        checker.check_duplicates(&deliveries);
     }
-    checker.check_clients();
-
-    let Checker { mut report, violations, .. } = checker;
-    report.count(
-        "acknowledged messages",
-        facts.messages.values().filter(|message| message.is_acknowledged).count(),
-    );
-    report.count("deliveries", facts.subscriptions.iter().map(|it| it.deliveries.len()).sum());
-    for violation in &violations {
-        report.count(&format!("{VIOLATIONS} {:?}", violation.kind), 1);
-        report.problems.push(format!("{} {}", violation.client, violation.text));
+    // A shared subscription delivers to any member, and promises no order.
+    let mut shared: Vec<_> = workers.iter().flat_map(|it| &it.deliveries).collect();
+    shared.sort_by_key(|it| it.at);
+    for worker in workers {
+        checker.check_completeness(worker, &shared);
     }
-    (report, violations)
+    checker.check_duplicates(&shared);
+    checker.check_sessions();
+    checker.check_final_states();
+    (checker.report(), checker.violations)
 }
 
-impl<'a> Checker<'a> {
+impl Checker<'_> {
     /// Checks that a persistent session gets all acknowledged messages, and that a clean one is disconnected after
     /// a gap.
-    fn check_completeness(&mut self, subscription: &Subscription) {
+    fn check_completeness(&mut self, subscription: &Subscription, deliveries: &[&Delivery]) {
         let facts = self.facts;
         let client = subscription.client;
-        let partners =
-            facts.subscriptions.iter().filter(|it| WORKERS.contains(&client) && WORKERS.contains(&it.client));
-        let deliveries = partners.chain([subscription]).flat_map(|it| &it.deliveries);
-        let received: BTreeSet<MessageId> = deliveries.map(|it| it.message).collect();
-        let mut counted =
-            if self.history.has_quota { subscription.counted + subscription.counted_on_lost_disk } else { 0 };
+        let received: BTreeSet<MessageId> = deliveries.iter().map(|it| it.message).collect();
+        let counted = self.check_count(subscription, &received);
         for (&id, message) in &facts.messages {
-            if !message.is_acknowledged || received.contains(&id) || !is_sent_after(message, subscription) {
+            if !message.is_acknowledged
+                || subscription.terms_of(message).next().is_none()
+                || message.first_sent > subscription.closed_at && !subscription.is_persistent
+            {
                 continue;
             }
-            let has_lapsed = subscription
-                .lapses
-                .iter()
-                .any(|(topic, period)| *topic == message.topic && period.contains(&message.first_sent));
-            if has_lapsed {
+            self.count(Anomaly::Loss);
+            if received.contains(&id) {
                 continue;
             }
             let previous =
@@ -138,319 +104,213 @@ impl<'a> Checker<'a> {
             let next = received.range(id..).next().copied().filter(|it| it.publisher == id.publisher);
             let following = subscription.deliveries.iter().find(|delivery| Some(delivery.message) == next);
             let at = following.map_or(Duration::MAX, |delivery| delivery.at);
-            let has_stayed =
-                subscription.is_open || subscription.closed_at.saturating_sub(at) > DISCONNECT_TIME;
-            let is_gap = previous.is_some() && has_stayed;
-            if !subscription.is_persistent && !is_gap {
-                continue;
-            }
-            if self.was_unknown(subscription, message) {
-                self.allow(UNKNOWN_SUBSCRIPTION, 1);
-                continue;
-            }
-            if self.was_on_lost_disk(message)
-                || (WORKERS.contains(&client) && self.was_with_lost_worker(message))
-            {
-                self.allow(LOST_DISK, 1);
-                continue;
-            }
-            if counted > 0 {
-                counted -= 1;
-                self.allow(COUNTED, 1);
-                continue;
-            }
+            let has_stayed = subscription.closed_at >= at.saturating_add(DISCONNECT_TIME);
+            let excuse = counted
+                .contains(&id)
+                .then_some(Excuse::Counted)
+                .or_else(|| self.limits.loss(subscription, message));
             let messages = [previous, Some(id), next].into_iter().flatten().collect();
             if subscription.is_persistent {
-                self.violations.push(Violation {
-                    kind: Kind::Lost,
+                self.judge(
+                    excuse,
+                    Violation { kind: Kind::Lost, client, at, messages, text: format!("never got {id}") },
+                );
+            } else if previous.is_some() && has_stayed {
+                let next = next.and_then(|it| facts.messages.get(&it));
+                let has_crossed = next.is_some_and(|next| self.limits.has_publisher_crossed(message, next));
+                let text = format!("missed {id} and stayed connected");
+                self.judge(
+                    excuse.or(has_crossed.then_some(Excuse::CutOffPublisher)),
+                    Violation { kind: Kind::Gap, client, at, messages, text },
+                );
+            }
+        }
+    }
+
+    /// Checks that the gateways count only messages that they have dropped and the client lacks. Returns those that the
+    /// count covers.
+    fn check_count(&mut self, subscription: &Subscription, received: &BTreeSet<MessageId>) -> Vec<MessageId> {
+        let Subscription { client, counted, counted_on_lost_disk, .. } = *subscription;
+        let evictions = self.history.evictions.iter().filter(|it| it.client == client);
+        let mut dropped = Vec::from_iter(evictions.clone().map(|it| it.message).collect::<BTreeSet<_>>());
+        // A resent message may have been published several times, and each copy counts.
+        let missing_copies = |id: &MessageId| {
+            let resent =
+                self.facts.messages.get(id).filter(|it| self.limits.republication(client, it).is_some());
+            let missing = resent.map_or(1, |it| it.gateways.len()) - usize::from(received.contains(id));
+            missing.min(evictions.clone().filter(|it| it.message == *id).count())
+        };
+        let missing: usize = dropped.iter().map(missing_copies).sum();
+        dropped.retain(|id| !received.contains(id));
+        if counted > missing {
+            let text = format!("lacks {missing} dropped messages, but {counted} were counted as lost");
+            self.violations.push(Violation::of_client(Kind::Overcounted, client, Duration::MAX, text));
+        }
+        // An owner counts all that it drops. The rest of the count is for messages that it expected from a replica.
+        dropped.sort_by_cached_key(|id| {
+            let is_needed = self.facts.messages.get(id).is_some_and(|it| {
+                it.is_acknowledged
+                    && subscription.terms_of(it).next().is_some()
+                    && self.limits.loss(subscription, it).is_none()
+            });
+            (evictions.clone().all(|it| it.message != *id || it.is_replica), !is_needed)
+        });
+        dropped.truncate(if self.history.has_quota { counted + counted_on_lost_disk } else { 0 });
+        dropped
+    }
+
+    /// Checks that first deliveries are in each publisher's order. A late message needs an excuse for each that overtook it.
+    fn check_order(&mut self, subscription: &Subscription) {
+        let facts = self.facts;
+        let mut seen = BTreeSet::new();
+        for &Delivery { at, client, message: id, .. } in &subscription.deliveries {
+            let Some(message) = facts.messages.get(&id) else { continue };
+            if !seen.insert(id) || subscription.terms_of(message).next().is_none() {
+                continue;
+            }
+            self.count(Anomaly::Order);
+            let overtakers = seen.range(id..).skip(1).take_while(|it| it.publisher == id.publisher);
+            let excuses = overtakers.map(|later| {
+                (self.limits.reordering(subscription, message, &facts.messages[later], at), *later)
+            });
+            if let Some((excuse, later)) = excuses.min() {
+                let text = format!(
+                    "got {id} after {later} (sent to {:?} and {:?})",
+                    message.gateways, facts.messages[&later].gateways
+                );
+                self.judge(
+                    excuse,
+                    Violation { kind: Kind::Reordered, client, at, messages: vec![id, later], text },
+                );
+            }
+        }
+    }
+
+    /// Checks that each repetition of a message has a cause of its own.
+    fn check_duplicates(&mut self, deliveries: &[&Delivery]) {
+        // The deliveries of each message that have not explained a repetition yet.
+        let mut unrepeated: BTreeMap<MessageId, Vec<&Delivery>> = BTreeMap::new();
+        let mut publications = BTreeMap::new();
+        for &delivery in deliveries {
+            let Delivery { at, client, message: id, qos, .. } = *delivery;
+            let Some(message) = self.facts.messages.get(&id) else {
+                self.violations.push(Violation::of_client(
+                    Kind::Other,
                     client,
                     at,
-                    messages,
-                    text: format!("never got {id}"),
-                });
-            } else {
-                let moves = next.map(|next| self.publisher_moves(id, next)).unwrap_or_default();
-                let text = format!("missed {id} and stayed connected");
-                self.report_unless_moved(&moves, Violation { kind: Kind::Gap, client, at, messages, text });
-            }
-        }
-    }
-
-    /// Checks that the gateways report no more losses than the client has had.
-    fn check_count(&mut self, subscription: &Subscription) {
-        let received: BTreeSet<MessageId> = subscription.deliveries.iter().map(|it| it.message).collect();
-        let messages = self.facts.messages.iter();
-        let missing = messages
-            .filter(|(id, it)| subscription.topics.contains(&it.topic) && !received.contains(id))
-            .count();
-        if subscription.counted > missing {
-            let text = format!("lacks {missing} messages, but {} were counted as lost", subscription.counted);
-            self.report_client(Kind::Overcounted, subscription.client, Duration::MAX, text);
-        }
-    }
-
-    /// Checks that no message is repeated at QoS 2, and that first deliveries are in each publisher's order.
-    fn check_deliveries(&mut self, subscription: &Subscription) {
-        let facts = self.facts;
-        let client = subscription.client;
-        let mut seen = BTreeSet::new();
-        let mut latest: BTreeMap<&str, MessageId> = BTreeMap::new();
-        for delivery in &subscription.deliveries {
-            let id = delivery.message;
-            let at = delivery.at;
-            let Some(message) = facts.messages.get(&id) else {
-                self.report_client(Kind::Other, client, at, format!("got {id}, which was never sent"));
+                    format!("got {id}, which was never sent"),
+                ));
                 continue;
             };
-            let is_first = seen.insert(id);
-            let newest = latest.get(id.publisher).map_or(id, |newest| id.max(*newest));
-            latest.insert(id.publisher, newest);
-            let (kind, later, text) = if !is_first && delivery.qos == 2 && message.qos == 2 {
-                (Kind::Duplicated, id, format!("got {id} again at QoS 2"))
-            } else if is_first && id < newest && is_sent_after(message, subscription) {
-                (
-                    Kind::Reordered,
-                    newest,
-                    format!(
-                        "got {id} after {newest} (sent to {:?} and {:?})",
-                        message.gateways, facts.messages[&newest].gateways
-                    ),
-                )
-            } else {
-                continue;
-            };
-            // Such a message is not owed, but may still come live, through a replica or as a resend.
-            if kind == Kind::Reordered
-                && [message, &facts.messages[&later]].iter().any(|it| self.was_unknown(subscription, it))
-            {
-                self.allow(UNKNOWN_SUBSCRIPTION, 1);
+            self.count(Anomaly::Duplicate);
+            let earlier = unrepeated.entry(id).or_default();
+            if earlier.is_empty() {
+                earlier.push(delivery);
                 continue;
             }
-            if kind == Kind::Reordered
-                && (self.has_moved_unseen(subscription, message)
-                    || self.has_moved_unannounced(subscription, message, at))
-            {
-                self.allow(UNKNOWN_MOVE, 1);
-                continue;
-            }
-            if kind == Kind::Reordered && self.was_stranded(message, &facts.messages[&later], at) {
-                self.allow(STRANDED, 1);
-                continue;
-            }
-            let mut moves = self.publisher_moves(id, later);
-            if kind == Kind::Duplicated && message.topic == SWITCH_TOPIC && !moves.is_empty() {
-                self.allow(ACROSS_MOVE, 1);
-                continue;
-            }
-            moves.extend(facts.moves.iter().filter(|moved| {
-                moved.client == client && moved.at <= at && message.first_sent <= moved.healed_at
-            }));
-            self.report_unless_moved(&moves, Violation { kind, client, at, messages: vec![id, later], text });
+            let redelivery = |previous: &Delivery| self.limits.redelivery(message, previous, delivery);
+            let original = earlier.extract_if(.., |it| redelivery(it).is_some()).next();
+            earlier.push(delivery);
+            let excuse = original.and_then(redelivery).or_else(|| {
+                let count = publications.entry(id).or_insert(1);
+                *count += 1;
+                self.limits.republication(client, message).filter(|_| *count <= message.gateways.len())
+            });
+            let text = format!("got {id} again at QoS {}", qos.min(message.qos));
+            self.judge(excuse, Violation { kind: Kind::Duplicated, client, at, messages: vec![id], text });
         }
     }
 
-    /// Checks sessions, retained statuses and the number of connections.
-    fn check_clients(&mut self) {
-        let history = self.history;
-        let facts = self.facts;
-        for entry in &facts.lost_sessions {
-            let text = "found no session, although its previous gateway was reachable".to_owned();
-            self.report_client(Kind::SessionLost, entry.client, entry.at, text);
+    /// Checks that persistent clients find their sessions.
+    fn check_sessions(&mut self) {
+        for (client, connections) in &self.facts.connections {
+            // A CONNACK does not wait until the empty session is on disk.
+            let stored =
+                connections.iter().skip_while(|it| !it.has_state && it.until <= it.from + STORE_TIME);
+            for connection in stored.skip(1).filter(|it| it.session != Presence::Clean) {
+                self.count(Anomaly::Session);
+                if connection.session == Presence::Absent {
+                    let text = "found no session, although a gateway with a copy was reachable".to_owned();
+                    self.judge(
+                        self.limits.absent_session(client, connection),
+                        Violation::of_client(Kind::SessionLost, client, connection.from, text),
+                    );
+                }
+            }
         }
-        let connections = history.connections();
-        for entry in &history.entries {
-            let truth = if connections.contains_key(entry.client) { "online" } else { "offline" };
-            let (kind, text) = match &entry.event {
-                Event::Status { gateway, payload }
-                    if !payload.as_ref().is_some_and(|it| it.starts_with(truth)) =>
-                {
-                    (Kind::WrongStatus, format!("is {truth}, but g{gateway} retains {payload:?}"))
+    }
+
+    /// Checks retained statuses and the number of connections.
+    fn check_final_states(&mut self) {
+        let connections = self.history.connections();
+        for entry in &self.history.entries {
+            let violation = |kind, text| Violation::of_client(kind, entry.client, entry.at, text);
+            match &entry.event {
+                Event::Status { gateway, payload } => {
+                    self.count(Anomaly::Status);
+                    let truth = if connections.contains_key(entry.client) { "online" } else { "offline" };
+                    if !payload.as_ref().is_some_and(|it| it.starts_with(truth)) {
+                        let text = format!("is {truth}, but g{gateway} retains {payload:?}");
+                        self.judge(
+                            self.limits.wrong_status(entry.client, payload.is_some()),
+                            violation(Kind::WrongStatus, text),
+                        );
+                    }
                 }
                 Event::OpenConnections(count) if *count > 1 => {
-                    (Kind::SeveralConnections, format!("has {count} connections"))
+                    self.violations
+                        .push(violation(Kind::SeveralConnections, format!("has {count} connections")));
                 }
-                Event::Failure(text) => (Kind::Other, text.clone()),
-                _ => continue,
-            };
-            if kind == Kind::WrongStatus && history.data_losses().any(|loss| self.was_isolated(loss)) {
-                self.allow(LOST_STATUS, 1);
-                continue;
+                Event::Failure(text) => self.violations.push(violation(Kind::Other, text.clone())),
+                _ => {}
             }
-            self.report_client(kind, entry.client, entry.at, text);
         }
     }
 
-    /// Returns whether a gateway has lost its data while the others could not all have a copy.
-    fn was_isolated(&self, loss: &Outage) -> bool {
-        let overlapping =
-            self.history.outages.iter().filter(|it| it.from <= loss.from && loss.from <= it.until);
-        overlapping.count() > 1 || self.history.without_replicas.contains(&loss.side[0])
+    fn count(&mut self, anomaly: Anomaly) {
+        *self.checked.entry(anomaly).or_default() += 1;
     }
 
-    /// Returns whether a gateway that got the message was cut off from the subscription ever since it was made.
-    fn was_unknown(&self, subscription: &Subscription, message: &Message) -> bool {
-        let Some(&(subscribed_at, home)) = subscription.starts.get(&message.topic) else { return true };
-        let history = self.history;
-        // A gateway announces only the subscriptions that it has stored.
-        let mut announced_at = subscribed_at;
-        for (_, period) in history.full_disks.iter().filter(|(gateway, _)| *gateway == home) {
-            announced_at = if period.contains(&announced_at) { *period.end() } else { announced_at };
+    fn judge(&mut self, excuse: Option<Excuse>, violation: Violation) {
+        match excuse {
+            Some(excuse) => *self.excused.entry(excuse).or_default() += 1,
+            None => self.violations.push(violation),
         }
-        let known_at = |gateway: &usize| {
-            // A gateway that has lost its data has to learn the subscriptions again.
-            let losses =
-                history.data_losses().filter(|it| it.side == [*gateway] && it.from <= message.last_sent);
-            let since = losses.map(|loss| loss.from).fold(announced_at, Duration::max);
-            let homes = subscription.arrivals.iter().filter(|(at, _)| *at <= since && since > announced_at);
-            let home = homes.map(|(_, gateway)| *gateway).next_back().unwrap_or(home);
-            // If it had the session itself, only the client's next gateway can tell it.
-            let next = subscription.arrivals.iter().find(|(at, _)| (since..=message.first_sent).contains(at));
-            let home = next.filter(|_| home == *gateway && since > announced_at).map_or(home, |it| it.1);
-            history.next_contact(*gateway, home, since, ANNOUNCE_TIME)
-        };
-        message.gateways.iter().any(|gateway| message.first_sent <= known_at(gateway))
     }
 
-    /// Returns whether a gateway that got the message lost its disk before all the others could store it.
-    fn was_on_lost_disk(&self, message: &Message) -> bool {
-        let mut losses = self
-            .history
-            .outages
-            .iter()
-            .filter(|it| it.cause == Cause::DiskLost && message.first_sent <= it.from);
-        losses.any(|loss| {
-            let source = loss.side[0];
-            let contact =
-                |other: &usize| self.history.next_transfer(source, *other, message.last_sent, ANNOUNCE_TIME);
-            message.gateways.contains(&source)
-                && (self.facts.gateways.iter().any(|other| contact(other) > loss.from)
-                    || self.was_held_up(message, loss))
-        })
-    }
-
-    /// Returns whether a message was still in the outbox at the `loss` of its disk, because subscribers were waiting for the
-    /// backlog on a disk that was lost earlier.
-    fn was_held_up(&self, message: &Message, loss: &Outage) -> bool {
-        let is_awaited = |earlier: &Outage| {
-            earlier.from < loss.from
-                && loss.from < earlier.until.saturating_add(LOST_BACKLOG_TIME)
-                && self.has_lost_backlog(earlier)
-        };
-        self.history.outages.iter().any(is_awaited)
-            && self
-                .history
-                .lost_backlogs
-                .iter()
-                .any(|it| *it.end() == loss.from && it.contains(&message.last_sent))
-    }
-
-    fn has_lost_backlog(&self, outage: &Outage) -> bool {
-        self.history.lost_backlogs.iter().any(|period| *period.end() == outage.from)
-    }
-
-    /// Returns whether a gateway lost its disk while it may have had the message for a member of the shared subscription.
-    /// Only that gateway stores such a message.
-    fn was_with_lost_worker(&self, message: &Message) -> bool {
-        let history = self.history;
-        let mut losses = history.outages.iter().filter(|it| it.cause == Cause::DiskLost);
-        losses.any(|loss| {
-            message.first_sent <= loss.from && !self.could_drain_workers(message.last_sent..loss.from)
-        })
-    }
-
-    /// Returns whether all members of the shared subscription were connected to a healthy mesh for some time in `period`.
-    fn could_drain_workers(&self, period: Range<Duration>) -> bool {
-        let history = self.history;
-        let mut disturbances: Vec<_> = history.outages.iter().map(|it| it.from..=it.until).collect();
-        disturbances.extend(history.full_disks.iter().map(|(_, period)| period.clone()));
-        disturbances.extend(WORKERS.iter().flat_map(|worker| history.absences(worker)));
-        let mut starts = disturbances.iter().map(|it| *it.end()).chain([period.start]);
-        starts.any(|start| {
-            let end = start.saturating_add(DRAIN_TIME);
-            period.start <= start
-                && end <= period.end
-                && disturbances.iter().all(|it| *it.end() <= start || end <= *it.start())
-        })
-    }
-
-    /// Returns whether a publisher has moved between two messages, and a gateway was out of reach before the earlier one was
-    /// delivered. Subscribers do not wait long for a backlog that cannot come.
-    fn was_stranded(&self, earlier: &Message, later: &Message, delivered_at: Duration) -> bool {
-        let period = earlier.first_sent..=delivered_at;
-        let outages = self.history.outages.iter().filter(|it| it.cause != Cause::Join).map(|it| {
-            let wait = if self.has_lost_backlog(it) { LOST_BACKLOG_TIME } else { Duration::ZERO };
-            it.from..=it.until.saturating_add(wait)
-        });
-        let mut periods = outages.chain(self.history.full_disks.iter().map(|(_, period)| period.clone()));
-        earlier.gateways.union(&later.gateways).count() > 1
-            && periods.any(|it| it.start() <= period.end() && period.start() <= it.end())
-    }
-
-    /// Returns whether the session moved while the message's gateway was cut off, in a mesh that is large enough for
-    /// the new gateway to have had no replica.
-    fn has_moved_unseen(&self, subscription: &Subscription, message: &Message) -> bool {
-        let has_moved = |outage: &Outage| {
-            subscription.arrivals.iter().any(|&(at, gateway)| {
-                (outage.from..=outage.until).contains(&at)
-                    && message.gateways.iter().any(|source| outage.separates(*source, gateway))
-            })
-        };
-        let mut outages = self.history.outages.iter().filter(|outage| outage.cause == Cause::Network);
-        self.facts.gateways.len() > SESSION_HOLDERS
-            && outages
-                .any(|outage| (outage.from..=outage.until).contains(&message.first_sent) && has_moved(outage))
-    }
-
-    /// Returns whether the session moved to a gateway whose full disk kept it from announcing that, while the message was
-    /// on its way.
-    fn has_moved_unannounced(
-        &self,
-        subscription: &Subscription,
-        message: &Message,
-        delivered_at: Duration,
-    ) -> bool {
-        self.history.full_disks.iter().any(|(full, period)| {
-            let is_affected = |&(at, gateway): &(Duration, usize)| {
-                gateway == *full && period.contains(&at) && at <= delivered_at
+    fn report(&self) -> Report {
+        let mut report = Report::default();
+        report.count(
+            "acknowledged messages",
+            self.facts.messages.values().filter(|it| it.is_acknowledged).count(),
+        );
+        report.count("deliveries", self.facts.subscriptions.iter().map(|it| it.deliveries.len()).sum());
+        for description in EXCUSES {
+            let name = match description.anomaly {
+                Anomaly::Loss => "lost messages",
+                Anomaly::Order => "reorderings",
+                Anomaly::Duplicate => "duplicates",
+                Anomaly::Status => "wrong statuses",
+                Anomaly::Session => "missing sessions",
             };
-            message.first_sent <= *period.end() && subscription.arrivals.iter().any(is_affected)
-        })
-    }
-
-    /// Returns the publisher's moves between its first transmission of `earlier` and its last one of `later`.
-    fn publisher_moves(&self, earlier: MessageId, later: MessageId) -> Vec<&'a SeparatedMove> {
-        let facts = self.facts;
-        let (Some(first), Some(last)) = (facts.messages.get(&earlier), facts.messages.get(&later)) else {
-            return Vec::new();
-        };
-        let moves = facts.moves.iter().filter(|moved| moved.client == earlier.publisher);
-        moves.filter(|moved| first.first_sent < moved.at && moved.at <= last.last_sent).collect()
-    }
-
-    fn report_unless_moved(&mut self, moves: &[&SeparatedMove], mut violation: Violation) {
-        if moves.iter().any(|moved| !moved.is_failover || violation.kind != Kind::Duplicated) {
-            self.allow(ACROSS_MOVE, 1);
-        } else {
-            if let Some(moved) = moves.last() {
-                let SeparatedMove { client, at, .. } = moved;
-                violation.text = format!("{} ({client} failed over at {at:.3?})", violation.text);
-            }
-            self.violations.push(violation);
+            let excused = self.excused.get(&description.excuse).copied().unwrap_or(0);
+            let checked = self.checked.get(&description.anomaly).copied().unwrap_or(0);
+            report.count_share(
+                &format!("{ALLOWED} the manual, {name} {}", description.label),
+                excused,
+                checked,
+            );
         }
-    }
-
-    fn report_client(&mut self, kind: Kind, client: &'static str, at: Duration, text: String) {
-        self.violations.push(Violation { kind, client, at, messages: Vec::new(), text });
-    }
-
-    fn allow(&mut self, limit: &str, count: usize) {
-        self.report.count(&format!("{ALLOWED} {limit}"), count);
+        for violation in &self.violations {
+            report.count(&format!("{VIOLATIONS} {:?}", violation.kind), 1);
+            report.problems.push(format!("{} {}", violation.client, violation.text));
+        }
+        report
     }
 }
 
-fn is_sent_after(message: &Message, subscription: &Subscription) -> bool {
-    subscription
-        .starts
-        .get(&message.topic)
-        .is_some_and(|(subscribed_at, _)| *subscribed_at < message.first_sent)
+impl Violation {
+    fn of_client(kind: Kind, client: &'static str, at: Duration, text: String) -> Self {
+        Self { kind, client, at, messages: Vec::new(), text }
+    }
 }

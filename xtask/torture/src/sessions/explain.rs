@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::check::{Kind, Violation};
-use super::history::{Entry, Event, History, MESH, MessageId};
+use super::history::{Entry, Event, Eviction, History, MESH, MessageId, Outage};
 
 /// Maximum number of violations of each kind to explain.
 const SHOWN_PER_KIND: usize = 2;
@@ -16,6 +16,9 @@ const RECENT_EVENTS: usize = 30;
 pub(super) fn run(history: &History, violations: &[Violation], is_verbose: bool) -> String {
     let in_timeline = |entry: &&Entry| is_verbose || entry.client == MESH;
     let mut lines: Vec<String> = history.entries.iter().filter(in_timeline).map(line).collect();
+    if is_verbose {
+        lines.extend(conditions(history));
+    }
     let mut by_kind: BTreeMap<Kind, Vec<&Violation>> = BTreeMap::new();
     for violation in violations {
         by_kind.entry(violation.kind).or_default().push(violation);
@@ -33,6 +36,24 @@ pub(super) fn run(history: &History, violations: &[Violation], is_verbose: bool)
         }
     }
     lines.join("\n")
+}
+
+/// Describes the conditions on which excuses depend, and which the events do not show.
+fn conditions(history: &History) -> Vec<String> {
+    let mut lines = Vec::new();
+    for Outage { side, from, until, cause } in &history.outages {
+        lines.push(format!("outage {:.3?} {cause:?} at {side:?}", from..=until));
+    }
+    lines.extend(
+        history.full_disks.iter().map(|(gateway, period)| format!("full disk {period:.3?} at g{gateway}")),
+    );
+    lines.extend(history.lost_backlogs.iter().map(|period| format!("lost backlog {period:.3?}")));
+    lines.extend(history.without_replicas.iter().map(|gateway| format!("no replica for g{gateway}")));
+    for Eviction { at, gateway, client, message, is_replica } in &history.evictions {
+        let role = if *is_replica { "replica" } else { "owner" };
+        lines.push(format!("eviction {at:.3?} of {message} for {client} by its {role} g{gateway}"));
+    }
+    lines
 }
 
 /// Returns the events of the violation's messages, between the faults and the connections of their clients.

@@ -1,37 +1,41 @@
-//! A history regrouped by message, subscription and move.
+//! A history regrouped by message, connection and subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
-use super::history::{Cause, Entry, Event, History, MessageId, Outage, Presence, Topic};
-
-/// Time that a replica needs to catch up after an outage.
-const CATCH_UP_TIME: Duration = Duration::from_secs(10);
-
-/// Time within which a new session is on disk.
-const STORE_TIME: Duration = Duration::from_millis(100);
+use super::history::{Event, History, MessageId, Presence, Topic};
 
 #[derive(Default)]
 pub(super) struct Facts {
     pub(super) messages: BTreeMap<MessageId, Message>,
     pub(super) subscriptions: Vec<Subscription>,
-    pub(super) moves: Vec<SeparatedMove>,
-    /// The gateways that have accepted a client.
+    /// Each client's connections, in order.
+    pub(super) connections: BTreeMap<&'static str, Vec<Connection>>,
     pub(super) gateways: BTreeSet<usize>,
-    /// Connections that found no session although the client's previous gateway was reachable.
-    pub(super) lost_sessions: Vec<Entry>,
 }
 
-#[derive(Default)]
 pub(super) struct Message {
+    pub(super) id: MessageId,
     pub(super) topic: Topic,
     pub(super) qos: u8,
     pub(super) first_sent: Duration,
     pub(super) last_sent: Duration,
-    /// The gateways to which it was sent.
-    pub(super) gateways: BTreeSet<usize>,
+    /// The gateway of each transmission.
+    pub(super) gateways: Vec<usize>,
     pub(super) is_acknowledged: bool,
+}
+
+pub(super) struct Connection {
+    pub(super) gateway: usize,
+    pub(super) session: Presence,
+    /// The times and gateways of the attempts since the previous connection, including the one that succeeded.
+    pub(super) attempts: Vec<(Duration, usize)>,
+    pub(super) from: Duration,
+    /// `Duration::MAX` if it is open at the end.
+    pub(super) until: Duration,
+    /// Whether a subscription or a message was acknowledged.
+    pub(super) has_state: bool,
 }
 
 /// All connections of a persistent client, or one connection of a clean client.
@@ -39,38 +43,42 @@ pub(super) struct Message {
 pub(super) struct Subscription {
     pub(super) client: &'static str,
     pub(super) is_persistent: bool,
-    /// The time and the gateway of the first SUBACK since each topic's last UNSUBSCRIBE.
-    pub(super) starts: BTreeMap<Topic, (Duration, usize)>,
+    pub(super) terms: Vec<Term>,
     /// The periods without a subscription: from a CONNACK without a session until a later connection has repeated it.
     pub(super) lapses: Vec<(Topic, Range<Duration>)>,
-    /// Every topic to which the client has subscribed.
-    pub(super) topics: BTreeSet<Topic>,
     /// Number of messages that were reported as lost.
     pub(super) counted: usize,
     pub(super) counted_on_lost_disk: usize,
     pub(super) deliveries: Vec<Delivery>,
-    /// The times at which a persistent client changed its gateway, and the new ones.
-    pub(super) arrivals: Vec<(Duration, usize)>,
-    /// Whether the client is connected at the end of the history.
-    pub(super) is_open: bool,
-    /// The time at which the last connection ended.
+    /// The time at which the last connection ended, or `Duration::MAX`.
     pub(super) closed_at: Duration,
+}
+
+/// The period from a SUBACK to the next UNSUBSCRIBE of its topic. A repeated SUBSCRIBE starts an overlapping one.
+pub(super) struct Term {
+    pub(super) topic: Topic,
+    pub(super) gateway: usize,
+    pub(super) from: Duration,
+    /// `Duration::MAX` if the client stays subscribed.
+    pub(super) until: Duration,
 }
 
 pub(super) struct Delivery {
     pub(super) at: Duration,
+    pub(super) client: &'static str,
+    /// The index among the client's connections.
+    pub(super) connection: usize,
     pub(super) message: MessageId,
     pub(super) qos: u8,
 }
 
-/// A persistent client's move to a gateway that could not reach its previous one.
-pub(super) struct SeparatedMove {
-    pub(super) client: &'static str,
-    pub(super) at: Duration,
-    pub(super) healed_at: Duration,
-    pub(super) is_resumed: bool,
-    /// Whether the session was resumed from a current replica, because the previous gateway was down.
-    pub(super) is_failover: bool,
+impl Subscription {
+    /// Returns the terms in which a message was sent. The client is owed the message if there is one.
+    pub(super) fn terms_of(&self, message: &Message) -> impl Iterator<Item = &Term> {
+        self.terms.iter().filter(|it| {
+            it.topic == message.topic && it.from < message.first_sent && message.first_sent <= it.until
+        })
+    }
 }
 
 impl Facts {
@@ -83,154 +91,123 @@ impl Facts {
         facts
     }
 
+    pub(super) fn connection_of(&self, delivery: &Delivery) -> &Connection {
+        &self.connections[delivery.client][delivery.connection]
+    }
+
+    /// Returns the gateways that may have owned a client's session in `period`: that of its latest connection, and those
+    /// that it has tried since.
+    pub(super) fn owners(&self, client: &str, period: &RangeInclusive<Duration>) -> BTreeSet<usize> {
+        let mut owners = BTreeSet::new();
+        for connection in self.connections.get(client).into_iter().flatten() {
+            if connection.from < *period.start() {
+                owners = BTreeSet::from([connection.gateway]);
+            } else {
+                owners.extend(
+                    connection
+                        .attempts
+                        .iter()
+                        .filter(|(at, _)| at <= period.end())
+                        .map(|(_, gateway)| gateway),
+                );
+            }
+        }
+        owners
+    }
+
+    /// Returns the times at which a client changed its gateway, and the new ones.
+    pub(super) fn arrivals(&self, client: &str) -> impl DoubleEndedIterator<Item = (Duration, usize)> {
+        let pairs = self.connections[client].windows(2);
+        let moves = pairs.filter(|it| it[0].gateway != it[1].gateway && it[1].session != Presence::Clean);
+        moves.map(|it| (it[1].from, it[1].gateway))
+    }
+
     fn add_client(&mut self, history: &History, client: &'static str) {
         let mut subscription = Subscription { client, ..Subscription::default() };
-        let mut current = 0;
-        // A CONNACK does not wait until the empty session is on disk.
-        let mut has_state = false;
-        let mut last_connected_at = None;
-        let mut connecting_at = Duration::ZERO;
-        // The gateways that may own the session: that of the last connection, and those tried since.
-        let mut owners = Vec::new();
+        let mut connections: Vec<Connection> = Vec::new();
+        let mut attempts = Vec::new();
         let mut unrepeated = BTreeMap::new();
         for entry in history.entries.iter().filter(|entry| entry.client == client) {
             let at = entry.at;
-            has_state |= matches!(entry.event, Event::Subscribed(_) | Event::Acknowledged(_))
-                || (subscription.is_open && last_connected_at.is_some_and(|since| at > since + STORE_TIME));
-            match entry.event {
-                Event::Connecting { gateway } => {
-                    connecting_at = at;
-                    owners.push(gateway);
-                }
-                Event::Connected { gateway, session } => {
+            match (&entry.event, connections.last_mut()) {
+                (&Event::Connecting { gateway }, _) => attempts.push((at, gateway)),
+                (&Event::Connected { gateway, session }, _) => {
                     if session == Presence::Clean {
                         self.subscriptions.push(subscription);
                         subscription = Subscription { client, ..Subscription::default() };
-                    } else if let Some(loss) = last_connected_at
-                        .and_then(|since| lost_only_copy(history, current, since, at, gateway))
-                    {
-                        // The client starts afresh, from whatever its gateway finds.
-                        subscription.starts.clear();
-                        self.moves.push(SeparatedMove {
-                            client,
-                            at,
-                            healed_at: loss.until,
-                            is_resumed: false,
-                            is_failover: false,
-                        });
-                    } else if last_connected_at.is_some() {
-                        subscription.arrivals.extend((gateway != current).then_some((at, gateway)));
-                        let is_resumed = session == Presence::Present;
-                        let outages = separations(history, &owners, gateway, connecting_at, at);
-                        let is_failover = is_resumed
-                            && outages
-                                .iter()
-                                .all(|outage| leaves_current_replica(history, outage, gateway, at));
-                        // Another outage may separate the same gateways before these end.
-                        let ended_at = outages.iter().map(|outage| outage.until).max();
-                        let contact = |owner: &usize| {
-                            Some(history.next_contact(*owner, gateway, ended_at?, Duration::ZERO))
-                        };
-                        match owners.iter().filter_map(contact).max() {
-                            Some(healed_at) => {
-                                self.moves.push(SeparatedMove {
-                                    client,
-                                    at,
-                                    healed_at,
-                                    is_resumed,
-                                    is_failover,
-                                });
-                            }
-                            None if is_resumed || !has_state => {}
-                            None => self.lost_sessions.push(entry.clone()),
-                        }
                     }
-                    for topic in subscription.starts.keys().filter(|_| session == Presence::Absent) {
-                        unrepeated.entry(*topic).or_insert(at);
+                    for term in
+                        subscription.terms.iter().filter(|it| it.until > at && session == Presence::Absent)
+                    {
+                        unrepeated.entry(term.topic).or_insert(at);
                     }
                     subscription.is_persistent = session != Presence::Clean;
-                    subscription.is_open = true;
-                    last_connected_at = Some(at);
-                    current = gateway;
+                    subscription.closed_at = Duration::MAX;
                     self.gateways.insert(gateway);
-                    owners = vec![gateway];
+                    let attempts = std::mem::take(&mut attempts);
+                    connections.push(Connection {
+                        gateway,
+                        session,
+                        attempts,
+                        from: at,
+                        until: Duration::MAX,
+                        has_state: false,
+                    });
                 }
-                Event::Closed(_) => {
-                    subscription.is_open = false;
+                (Event::Closed(_), Some(current)) => {
+                    current.until = at;
                     subscription.closed_at = at;
                 }
-                Event::Subscribed(topic) => {
-                    subscription.starts.entry(topic).or_insert((at, current));
-                    subscription.topics.insert(topic);
-                    if let Some(since) =
-                        unrepeated.remove(&topic).filter(|since| last_connected_at > Some(*since))
-                    {
+                (&Event::Subscribed(topic), Some(current)) => {
+                    current.has_state = true;
+                    subscription.terms.push(Term {
+                        topic,
+                        gateway: current.gateway,
+                        from: at,
+                        until: Duration::MAX,
+                    });
+                    if let Some(since) = unrepeated.remove(&topic).filter(|since| current.from > *since) {
                         subscription.lapses.push((topic, since..at));
                     }
                 }
-                Event::Counted(count) => subscription.counted = count,
-                Event::CountedOnLostDisk(count) => subscription.counted_on_lost_disk = count,
-                Event::Unsubscribing(topic) => _ = subscription.starts.remove(&topic),
-                Event::Delivered { message, qos, .. } => {
-                    subscription.deliveries.push(Delivery { at, message, qos });
+                (&Event::Unsubscribing(topic), _) => {
+                    for term in subscription.terms.iter_mut().filter(|it| it.topic == topic) {
+                        term.until = term.until.min(at);
+                    }
                 }
-                Event::Sent { message, topic, qos } => {
-                    let message = self.messages.entry(message).or_insert_with(|| Message {
+                (&Event::Counted(count), _) => subscription.counted = count,
+                (&Event::CountedOnLostDisk(count), _) => subscription.counted_on_lost_disk = count,
+                (&Event::Status { gateway, .. }, _) => _ = self.gateways.insert(gateway),
+                (&Event::Delivered { message, qos, .. }, Some(_)) => {
+                    subscription.deliveries.push(Delivery {
+                        at,
+                        client,
+                        connection: connections.len() - 1,
+                        message,
+                        qos,
+                    });
+                }
+                (&Event::Sent { message: id, topic, qos }, Some(current)) => {
+                    let message = self.messages.entry(id).or_insert_with(|| Message {
+                        id,
                         topic,
                         qos,
                         first_sent: at,
-                        ..Message::default()
+                        last_sent: at,
+                        gateways: Vec::new(),
+                        is_acknowledged: false,
                     });
                     message.last_sent = at;
-                    message.gateways.insert(current);
+                    message.gateways.push(current.gateway);
                 }
-                Event::Acknowledged(message) => {
-                    self.messages.entry(message).or_default().is_acknowledged = true;
+                (&Event::Acknowledged(id), Some(current)) => {
+                    current.has_state = true;
+                    self.messages.entry(id).and_modify(|message| message.is_acknowledged = true);
                 }
                 _ => {}
             }
         }
         self.subscriptions.push(subscription);
+        self.connections.insert(client, connections);
     }
-}
-
-/// Returns the outages that separated `gateway` from one of `owners` between the two times.
-fn separations<'a>(
-    history: &'a History,
-    owners: &[usize],
-    gateway: usize,
-    from: Duration,
-    until: Duration,
-) -> Vec<&'a Outage> {
-    history
-        .outages
-        .iter()
-        .filter(|outage| outage.cause != Cause::Join && outage.from <= until && from <= outage.until)
-        .filter(|outage| owners.iter().any(|owner| outage.separates(*owner, gateway)))
-        .collect()
-}
-
-/// Returns whether `outage` is a gateway's failure, and nothing else has disturbed its replica on `gateway` before `until`.
-fn leaves_current_replica(history: &History, outage: &Outage, gateway: usize, until: Duration) -> bool {
-    let since = outage.from.saturating_sub(CATCH_UP_TIME);
-    let overlapping = separations(history, &outage.side, gateway, since, until);
-    outage.cause == Cause::Down && outage.side != [gateway] && overlapping.len() == 1
-}
-
-/// Returns a loss of the disk of `gateway` between the two times, unless all other gateways were at hand as replicas
-/// for the client's `next` gateway.
-fn lost_only_copy(
-    history: &History,
-    gateway: usize,
-    from: Duration,
-    until: Duration,
-    next: usize,
-) -> Option<&Outage> {
-    let loss = history.data_losses().find(|it| it.side == [gateway] && (from..=until).contains(&it.from))?;
-    let overlapping = history
-        .outages
-        .iter()
-        .filter(|it| it.from <= until && loss.from.saturating_sub(CATCH_UP_TIME) <= it.until);
-    let is_unjoined = next == gateway && until <= loss.until;
-    (overlapping.count() > 1 || is_unjoined || history.without_replicas.contains(&gateway)).then_some(loss)
 }

@@ -103,6 +103,9 @@ impl Injector {
         self.begin(fault);
         let outage = (kind != Fault::Late)
             .then(|| self.world.recorder.begin_outage(fault.victims.clone(), Cause::Network));
+        if kind == Fault::Late {
+            self.world.recorder.delay(fault.length);
+        }
         self.active.borrow_mut().push((kind, fault.clone()));
         self.update_network();
         sleep(fault.length).await;
@@ -125,7 +128,10 @@ impl Injector {
         let mut rng = StdRng::seed_from_u64(fault.seed);
         let delay_max = if rng.random() { SYNC_TIMEOUT } else { Duration::ZERO };
         match fault.kind {
-            SessionFault::Restart => cluster.shut_down(victim).await,
+            SessionFault::Restart => {
+                self.world.recorder.shutdown();
+                cluster.shut_down(victim).await;
+            }
             SessionFault::PowerCut if rng.random() => cluster.crash(victim, Unsynced::Torn, delay_max).await,
             SessionFault::PowerCut => cluster.crash(victim, Unsynced::Lost, delay_max).await,
             SessionFault::Kill => cluster.crash(victim, Unsynced::Kept, delay_max).await,
@@ -145,9 +151,11 @@ impl Injector {
         let image = cluster.data_dir(victim).with_extension(format!("image-{}", fault.number));
         disk.copy_to(&image, Unsynced::Kept).expect("the directory should be copied");
         self.note(format!("{fault} takes its image"));
+        let taken_at = now();
         sleep(fault.length).await;
         if cluster.running().contains(&victim) {
             let outage = self.begin_outage(fault, Cause::DiskLost);
+            self.world.recorder.rollback(taken_at);
             cluster.kill(victim).await;
             let current = cluster.replace_data_dir(victim);
             fs::remove_dir_all(&current)
@@ -172,6 +180,7 @@ impl Injector {
                 continue;
             }
             let outage = self.begin_outage(fault, Cause::DiskLost);
+            self.world.recorder.rollback(taken_at);
             cluster.kill(victim).await;
             self.world.records.borrow_mut().undone.push((victim, taken_at..=now()));
             let is_behind = rng.random_bool(0.3) && !self.is_clock_behind.replace(true);

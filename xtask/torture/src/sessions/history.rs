@@ -132,6 +132,29 @@ impl Outage {
     pub(super) fn separates(&self, one: usize, other: usize) -> bool {
         self.side.contains(&one) != self.side.contains(&other)
     }
+
+    pub(super) fn overlaps(&self, period: &RangeInclusive<Duration>) -> bool {
+        overlap(&(self.from..=self.until), period)
+    }
+
+    /// Returns whether the outage began with the end of the process of `gateway`.
+    pub(super) fn stops(&self, gateway: usize) -> bool {
+        self.side == [gateway] && matches!(self.cause, Cause::Down | Cause::DiskLost)
+    }
+}
+
+pub(super) fn overlap(one: &RangeInclusive<Duration>, other: &RangeInclusive<Duration>) -> bool {
+    one.start() <= other.end() && other.start() <= one.end()
+}
+
+/// A message for which one copy of a session had no room.
+#[derive(Clone, Debug)]
+pub(super) struct Eviction {
+    pub(super) at: Duration,
+    pub(super) gateway: usize,
+    pub(super) client: String,
+    pub(super) message: MessageId,
+    pub(super) is_replica: bool,
 }
 
 #[derive(Default, Debug)]
@@ -142,6 +165,13 @@ pub(super) struct History {
     pub(super) full_disks: Vec<(usize, RangeInclusive<Duration>)>,
     /// For each destroyed disk with undelivered messages, the period from the oldest of them to its loss.
     pub(super) lost_backlogs: Vec<RangeInclusive<Duration>>,
+    /// For each disk that went back in time, the period from its image or backup to its loss.
+    pub(super) rollbacks: Vec<RangeInclusive<Duration>>,
+    /// The times at which a gateway began to shut down gracefully.
+    pub(super) shutdowns: Vec<Duration>,
+    /// The periods in which the whole network delayed and lost packets.
+    pub(super) delays: Vec<RangeInclusive<Duration>>,
+    pub(super) evictions: Vec<Eviction>,
     /// The gateways that are alone in their scope, or outside it.
     pub(super) without_replicas: Vec<usize>,
     /// Whether the sessions' disk quota is small enough to be reached.
@@ -181,6 +211,36 @@ impl History {
                 .any(|(gateway, period)| outage.side == [*gateway] && period.contains(&outage.from));
             outage.cause == Cause::DiskLost || (outage.cause == Cause::Down && was_full)
         })
+    }
+
+    /// Returns the time from which one of the [`data_losses`](Self::data_losses) has undone its gateway's writes.
+    pub(super) fn undone_since(&self, loss: &Outage) -> Duration {
+        let rollback = self.rollbacks.iter().find(|it| *it.end() == loss.from);
+        let copied_at = match loss.cause {
+            Cause::DiskLost => rollback.map_or(Duration::ZERO, |it| *it.start()),
+            _ => loss.from,
+        };
+        let full = self.full_disks.iter().rev().filter(|(gateway, _)| loss.side == [*gateway]);
+        full.fold(
+            copied_at,
+            |since, (_, period)| if period.contains(&since) { *period.start() } else { since },
+        )
+    }
+
+    /// Returns the periods in which two gateways could not pass messages to each other and store them. They may be the same.
+    pub(super) fn obstacles(
+        &self,
+        one: usize,
+        other: usize,
+    ) -> impl Iterator<Item = RangeInclusive<Duration>> {
+        let outages = self.outages.iter().filter(move |it| it.separates(one, other) || it.stops(one));
+        let full = self.full_disks.iter().filter(move |(gateway, _)| [one, other].contains(gateway));
+        outages.map(|it| it.from..=it.until).chain(full.map(|(_, period)| period.clone()))
+    }
+
+    /// Returns whether one of the [`obstacles`](Self::obstacles) overlaps `period`.
+    pub(super) fn is_obstructed(&self, one: usize, other: usize, period: &RangeInclusive<Duration>) -> bool {
+        self.obstacles(one, other).any(|it| overlap(&it, period))
     }
 
     /// Returns the periods between a client's connections.
@@ -245,6 +305,18 @@ impl Recorder {
 
     pub(super) fn lost_backlog(&self, age: Duration) {
         self.0.borrow_mut().lost_backlogs.push(now().saturating_sub(age)..=now());
+    }
+
+    pub(super) fn rollback(&self, copied_at: Duration) {
+        self.0.borrow_mut().rollbacks.push(copied_at..=now());
+    }
+
+    pub(super) fn shutdown(&self) {
+        self.0.borrow_mut().shutdowns.push(now());
+    }
+
+    pub(super) fn delay(&self, length: Duration) {
+        self.0.borrow_mut().delays.push(now()..=now() + length);
     }
 
     pub(super) fn take(&self) -> History {
