@@ -51,9 +51,19 @@ pub(crate) struct MarkTimeouts {
     /// Recent timeouts, by local reader, waiting publisher and marked publisher. They keep a series of barriers for
     /// one dead node from timing out one by one.
     timed_out: Mutex<BTreeMap<(ReaderId, NodeId, NodeId), Instant>>,
-    /// The last ordinal received from each marked publisher, and the time since which a stream has waited for the next.
-    /// Clients carry the marks of a publisher that is gone for good to other nodes, which must not all wait again.
-    awaited: Mutex<BTreeMap<(ReaderId, NodeId), (u64, Instant)>>,
+    /// The wait for each marked publisher. Clients carry the marks of a backlog that is gone for good to other nodes, which
+    /// must not all wait again.
+    awaited: Mutex<BTreeMap<(ReaderId, NodeId), Wait>>,
+}
+
+/// The wait of all streams for the next entry of a marked publisher.
+#[derive(Clone, Copy)]
+struct Wait {
+    /// The ordinal of the last entry that has arrived.
+    received: u64,
+    since: Instant,
+    /// The highest mark that has timed out although its publisher was present.
+    abandoned: u64,
 }
 
 /// The barriers at the front of a reader's queue.
@@ -63,6 +73,22 @@ pub(super) struct DueBarriers {
     pub(super) messages: u64,
     /// The payload of DURABLE_OPEN.
     pub(super) marks: Bytes,
+}
+
+impl MarkTimeouts {
+    /// Records that a present publisher has sent nothing `since` its entry `received`, so that no stream waits for `mark`.
+    fn abandon(&self, id: ReaderId, mark: Mark, received: u64, since: Instant) {
+        if let Some(wait) = self.awaited.lock().get_mut(&(id, mark.publisher)) {
+            *wait = Wait { received, since, abandoned: wait.abandoned.max(mark.ordinal) };
+        }
+    }
+
+    fn is_abandoned(&self, id: ReaderId, mark: Mark, received: u64) -> bool {
+        let awaited = self.awaited.lock();
+        awaited
+            .get(&(id, mark.publisher))
+            .is_some_and(|wait| wait.received == received && mark.ordinal <= wait.abandoned)
+    }
 }
 
 impl Mark {
@@ -235,11 +261,12 @@ impl Shared {
         if awaited.len() >= AWAITED_MAX {
             awaited.clear();
         }
-        let (ordinal, since) = awaited.entry((id, mark.publisher)).or_insert((received, Instant::now()));
-        if std::mem::replace(ordinal, received) != received {
-            *since = Instant::now();
+        let fresh = Wait { received, since: Instant::now(), abandoned: 0 };
+        let wait = awaited.entry((id, mark.publisher)).or_insert(fresh);
+        if wait.received != received {
+            *wait = fresh;
         }
-        since.elapsed()
+        wait.since.elapsed()
     }
 
     /// Returns `true` once the reader has the marked entry, or `false` if its publisher makes no progress.
@@ -250,15 +277,21 @@ impl Shared {
         let mut ordinal = received(&self.store.ledger());
         let mut progressed_at = Instant::now();
         while ordinal < mark.ordinal {
+            if self.mark_timeouts.is_abandoned(id, mark, ordinal) {
+                return false;
+            }
             let next = self.store.wait_for(|ledger| Some(received(ledger)).filter(|next| *next > ordinal));
             let outcome = timeout(ABSENT_TIMEOUT, next).await;
-            let is_expected =
-                self.liveness.is_present(&mark.publisher) && progressed_at.elapsed() < PRESENT_TIMEOUT;
+            let is_present = self.liveness.is_present(&mark.publisher);
             match outcome {
                 Ok(Ok(next)) => ordinal = next,
                 // The publisher cannot make progress while the queue is full.
                 Err(_) if is_full(&self.store.ledger()) => {}
-                Err(_) if is_expected => continue,
+                Err(_) if is_present && progressed_at.elapsed() < PRESENT_TIMEOUT => continue,
+                Err(_) if is_present => {
+                    self.mark_timeouts.abandon(id, mark, ordinal, progressed_at);
+                    return false;
+                }
                 _ => return false,
             }
             progressed_at = Instant::now();

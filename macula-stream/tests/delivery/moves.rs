@@ -119,3 +119,31 @@ async fn a_dead_publisher_is_not_awaited_again_when_its_mark_is_passed_on() {
     let delivery = async { tokio::join!(publish(&third, "meter.a", "third"), next(&mut archive)).1 };
     assert_eq!(timeout(Duration::from_secs(5), delivery).await.unwrap(), "third");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_that_a_present_publisher_has_lost_is_awaited_only_once() {
+    let mut mesh = Mesh::new(1);
+    let mut archive = subscribe(&mesh.start(SUBSCRIBER), "archive", "meter.#").await;
+    let [old, second, third] = [1, 2, 4].map(|node| mesh.start(node));
+    for node in [1, 2, 4] {
+        mesh.connect(node, SUBSCRIBER).await;
+    }
+    mesh.network.partition(id(1), id(SUBSCRIBER));
+    publish(&old, "meter.a", "first").await.unwrap();
+    let mut marks = old.outbox_marks(id(2)).await;
+    mesh.network.heal_all();
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(next(&mut archive).await, "first");
+
+    // The mark now names an entry that its publisher does not have.
+    *marks.last_mut().unwrap() += 1;
+    second.follow_marks(&marks);
+    third.follow_marks(&marks);
+    publish(&second, "meter.a", "second").await.unwrap();
+    assert!(timeout(Duration::from_secs(45), archive.recv()).await.is_err());
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(next(&mut archive).await, "second");
+
+    let delivery = async { tokio::join!(publish(&third, "meter.a", "third"), next(&mut archive)).1 };
+    assert_eq!(timeout(Duration::from_secs(5), delivery).await.unwrap(), "third");
+}
