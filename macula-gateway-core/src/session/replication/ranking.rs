@@ -13,11 +13,16 @@ use macula::NodeId;
 use macula::network::{MemberNetwork, Reachability};
 use tokio::time::Instant;
 
+use super::REPLICAS;
+
 /// How long the location of a departed gateway is remembered, to determine the successor for its sessions.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
 /// Maximum interval between the departures of two gateways that are assumed to have failed together.
 const FAILED_TOGETHER_WITHIN: Duration = Duration::from_secs(15);
+
+/// Time within which the first successor of a departed gateway has taken over all the sessions of which it has a replica.
+const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The live and recently departed gateways, including this one.
 #[derive(Default)]
@@ -125,7 +130,18 @@ impl Ranking {
         if is_owner_live && matches!(own, Some(((Suitability::Excluded, _), _))) {
             return usize::MAX;
         }
-        self.keys(owner).filter(|other| own.is_none_or(|own| *other < own)).count()
+        let preferred = || self.keys(owner).filter(|other| own.is_none_or(|own| *other < own));
+        match preferred().count() {
+            1 if preferred().any(|(_, first)| self.has_had_its_turn(&first, owner, gateway)) => 0,
+            rank => rank,
+        }
+    }
+
+    /// Returns whether the `first` successor of `owner` would have told the `second` by now of the sessions that it has taken
+    /// over. It lacks the others, because it has restarted, has just joined or was cut off.
+    fn has_had_its_turn(&self, first: &NodeId, owner: &NodeId, second: &NodeId) -> bool {
+        let departed = self.gateways.get(owner).and_then(|owner| owner.departed);
+        departed.is_some_and(|at| at.elapsed() >= SUCCESSION_TIMEOUT) && self.rank(first, second) < REPLICAS
     }
 
     /// Returns whether two gateways are known to share an uplink.
@@ -247,6 +263,20 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(delay)).await;
             ranking.update(gateways(1, &[HOME, Some("public")]));
             assert_eq!(ranking.rank(&id(0), &id(successor)), 0, "after {delay} s");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_second_replica_succeeds_later_if_it_would_have_heard_from_the_first() {
+        let public = Some("public");
+        for (survivors, later) in [([public; 3], [0, 0, 2]), ([public, HOME, HOME], [0, 1, 2])] {
+            let mut ranking = Ranking::default();
+            ranking.update(gateways(0, &[HOME]));
+            ranking.update(gateways(1, &survivors));
+            let ranks = || [1, 2, 3].map(|number| ranking.rank(&id(0), &id(number)));
+            assert_eq!(ranks(), [0, 1, 2]);
+            tokio::time::sleep(SUCCESSION_TIMEOUT).await;
+            assert_eq!(ranks(), later);
         }
     }
 
