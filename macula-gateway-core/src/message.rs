@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::pubsub::durable::{OutboxPosition, Series, Span};
+pub(crate) use macula::pubsub::proxy::expiry::EXPIRES;
+pub use macula::pubsub::proxy::expiry::LINK_HEADER;
+use macula::pubsub::proxy::expiry::{self, LIFETIME};
 use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload, PublicationTime};
 use macula::{Message, Name, NodeId};
 use macula_http::retained::{QUALITY_HEADER, is_clearing};
@@ -16,21 +19,12 @@ use crate::clock;
 use crate::hash::hash;
 use crate::quota::{Account, Charge};
 
-/// Internal header that lists the nodes at which a message has crossed a link, to prevent loops.
-pub const LINK_HEADER: &str = "macula-link";
-
 /// Header that lists the plugins which led to a message. Clients cannot set it, because those plugins would skip the
 /// message.
 pub const PLUGIN_PATH: &str = "plugin-path";
 
 /// Internal header that records the publish QoS where it cannot be inferred.
 pub const QOS_HEADER: &str = QUALITY_HEADER;
-
-/// Header that holds a message's expiry as Unix time in seconds.
-pub(crate) const EXPIRES: &str = "mqtt-expires";
-
-/// Internal header that holds the seconds from a message's publication to its [expiry](EXPIRES).
-pub(crate) const LIFETIME_HEADER: &str = "mqtt-lifetime";
 
 /// Value of [`QOS_HEADER`] for a QoS 1 message that only a connected member of a shared subscription may take. Older
 /// releases hide the header and ignore this value.
@@ -161,16 +155,28 @@ impl Routed {
 
     /// Restates the expiry of `message` by this gateway's clock, which may differ from that of its publisher.
     pub(crate) fn restate_expiry(&mut self, message: &Message, age: &dyn Fn() -> Option<Duration>) {
-        let lifetime = message.headers.get(LIFETIME_HEADER);
-        let Some(seconds) = lifetime.and_then(|it| str::from_utf8(it).ok()?.parse().ok()) else { return };
-        let Some(age) = age() else { return };
-        let expires = clock::unix().saturating_add(Duration::from_secs(seconds)).saturating_sub(age);
-        let mut payload = Payload::default();
-        for (name, value) in self.payload.headers.iter() {
-            let value = if name == EXPIRES { expires.as_secs().to_string().into() } else { value.clone() };
-            payload = payload.header(name, value);
+        if let Some(lifetime) = expiry::read(&message.headers, LIFETIME)
+            && let Some(age) = age()
+        {
+            let expires = clock::unix().saturating_add(lifetime).saturating_sub(age);
+            expiry::write(&mut self.payload.headers, EXPIRES, expires);
         }
-        self.payload.headers = payload.headers;
+    }
+
+    /// Like [`of`](Self::of) for a live message, whose time in transit does not count towards its expiry.
+    pub(crate) fn of_live(message: &Message) -> (Self, QoS) {
+        let (mut routed, qos) = Self::of(message);
+        routed.restate_expiry(message, &|| Some(Duration::ZERO));
+        (routed, qos)
+    }
+
+    /// Returns the payload for publishing the message again, with the lifetime that remains.
+    pub(crate) fn payload_to_pass_on(&self) -> Payload {
+        let mut payload = self.payload.clone();
+        if let Some(lifetime) = time_until_expiry(&payload.headers) {
+            expiry::write(&mut payload.headers, LIFETIME, lifetime);
+        }
+        payload
     }
 
     /// Identifies the message by its position, which its live and durable copies have in common.
@@ -247,9 +253,14 @@ impl Routed {
     }
 }
 
+/// Returns the remaining lifetime of a message whose expiry is stated by this gateway's clock.
+pub fn time_until_expiry(headers: &Headers) -> Option<Duration> {
+    Some(expiry::remaining(expiry::read(headers, EXPIRES)?, clock::unix()))
+}
+
 /// Returns whether a header is visible to clients.
 pub fn is_shown(header: &str) -> bool {
-    ![QOS_HEADER, MESSAGE_ID, LINK_HEADER, LIFETIME_HEADER].contains(&header)
+    ![QOS_HEADER, MESSAGE_ID, LINK_HEADER, LIFETIME].contains(&header)
 }
 
 /// Returns whether `message` is marked as [`CONNECTED_ONLY`].

@@ -9,8 +9,9 @@ use macula::authorization::Right;
 use macula::directory::DirectoryError;
 use macula::plugin::Rejection;
 use macula::pubsub::durable::DurableError;
+use macula::pubsub::proxy::expiry;
 use macula::pubsub::{
-    Acknowledged, MissHandler, MissReason, Payload, PublishError, Published, RetainError, Turn,
+    Acknowledged, MESSAGE_ID, MissHandler, MissReason, Payload, PublishError, Published, RetainError, Turn,
 };
 use macula::{Error, Name, Node, Publish};
 use macula_http::retained::CLEARED;
@@ -18,7 +19,7 @@ use macula_mqtt::QoS;
 
 use crate::clock;
 use crate::error::Forbidden;
-use crate::message::{EXPIRES, LIFETIME_HEADER, QOS_HEADER};
+use crate::message::{EXPIRES, QOS_HEADER};
 use crate::namespace::Namespace;
 use crate::users::Rights;
 
@@ -192,10 +193,12 @@ pub async fn publish(
         session.publishes(&topic, &payload.bytes);
     }
     let topic = Namespace::of(node).export(topic, &mut payload)?;
+    // A will has an id, and must be on the disk before the record that it was published.
+    let defers_sync = retain && qos == QoS::AtMostOnce && payload.headers.get(MESSAGE_ID).is_none();
     let is_cleared = retain && payload.bytes.is_empty();
     if is_cleared {
         turn.wait_for_topic(&topic).await;
-        node.clear_retained(node.realm(), topic.as_str()).await?;
+        node.operator().proxy().clear_retained(&topic, on_miss.clone(), defers_sync).await?;
     }
     let is_retained = retain && !is_cleared;
     // Record the QoS in a header where it would be lost: retained values do not store it, and the mesh has no
@@ -210,18 +213,22 @@ pub async fn publish(
         add_if_room(&mut payload, QOS_HEADER, CLEARED.into());
     }
     if let Some(lifetime) = lifetime.filter(|_| payload.headers.get(EXPIRES).is_some()) {
-        add_if_room(&mut payload, LIFETIME_HEADER, lifetime.as_secs().to_string());
+        expiry::write(&mut payload.headers, expiry::LIFETIME, lifetime);
     }
-    let mut publish = Publish::to(topic, payload).turn(turn).retained(is_retained);
+    let mut publish = Publish::to(topic, payload).turn(turn).retained(is_retained).defer_sync(defers_sync);
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {
         publish = publish.retain_for(lifetime);
     }
     let is_awaited = qos != QoS::AtMostOnce;
-    match on_miss.filter(|_| is_awaited) {
+    match on_miss {
         None => send(node, publish, is_awaited).await,
+        Some(on_miss) if !is_awaited => send(node, publish.local_first(on_miss), false).await,
         Some(on_miss) => {
             let acknowledged = node.publish_acknowledged(publish.local_first(on_miss), ACK_TIMEOUT).await?;
-            Reached::of(node, Acknowledged { unresolved: 0, ..acknowledged })
+            // The client must not be told that there are no subscribers while they are unknown.
+            let unknown = usize::from(acknowledged.unresolved > 0);
+            let reached = Reached::of(node, Acknowledged { unresolved: 0, ..acknowledged })?;
+            Ok(Reached { recipients: reached.recipients.max(unknown), ..reached })
         }
     }
 }

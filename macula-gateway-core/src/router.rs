@@ -53,7 +53,7 @@ use self::similar::SimilarPatterns;
 use crate::clock::Moment;
 use crate::delivery::{SessionId, Subscription};
 use crate::legacy::TopicSeries;
-use crate::message::{Position, Routed, has_retain_flag};
+use crate::message::{EXPIRES, Position, Routed, has_retain_flag};
 use crate::namespace::Namespace;
 
 /// Number of messages routed before yielding to the connections.
@@ -181,7 +181,8 @@ impl Router {
         let audience = self.audience(&message.topic);
         let me = self.node.node_id();
         let position = OutboxPosition::of(message, &me);
-        let Some(position) = position.filter(|position| position.copy != DurableCopy::None) else {
+        let is_stored = |it: &OutboxPosition| it.copy != DurableCopy::None || self.is_stored_later(message);
+        let Some(position) = position.filter(is_stored) else {
             let position = position.filter(|_| !self.has_older.load(Relaxed));
             self.record(message, Subscribers::All);
             return queue(
@@ -192,8 +193,9 @@ impl Router {
             );
         };
         let mut cursors = self.cursors.lock();
-        let is_next =
-            cursors.is_next(&message.publisher, position) && congested(&audience, message).is_none();
+        let is_next = cursors.is_next(&message.publisher, position)
+            && congested(&audience, message).is_none()
+            && !self.may_have_aged(message);
         if is_next {
             // This node's own messages are chained by sequence number.
             let copy =
@@ -207,6 +209,27 @@ impl Router {
             &live_age,
             audience.iter().filter(|recipient| is_next || !recipient.is_durable()),
         );
+    }
+
+    /// Returns whether an expiring message seems to have been held up in transit. Only its durable copy can tell, because that
+    /// is dated by a comparison of both clocks.
+    fn may_have_aged(&self, message: &Message) -> bool {
+        message.headers.get(EXPIRES).is_some()
+            && message.publisher != self.node.node_id()
+            && self.node.operator().proxy().age_of(message).is_some_and(|age| age > Duration::from_secs(1))
+    }
+
+    /// Returns whether a new node is going to send a durable copy of a live message, after those of its earlier ones.
+    fn is_stored_later(&self, message: &Message) -> bool {
+        let me = self.node.node_id();
+        if message.publisher == me || !OutboxPosition::is_unrouted(message) || self.has_older.load(Relaxed) {
+            return false;
+        }
+        let operator = self.node.operator();
+        let realm = self.node.realm();
+        let topic = self.namespace.key(&message.topic);
+        operator.local_backlog(&realm, GATEWAY_SUBSCRIPTION).is_some()
+            && operator.allows(&Principal::Node(me), &realm, Right::Durable, topic.as_str())
     }
 
     /// Routes a message from the gateway's durable subscription. Waits for clients that are catching up.

@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::checkpoint::{Checkpoint, CheckpointFile};
 use crate::context::LinkContext;
 use crate::frame::LinkMessage;
+use crate::lifetime;
 use crate::path::{LocalMarks, Path, Stamp};
 use crate::subscriptions;
 
@@ -473,6 +474,7 @@ impl Importer {
             let value = if is_path { self.stamp.append_to(&header.value) } else { header.value.clone() };
             payload = payload.header(&header.name, value);
         }
+        lifetime::import(&self.link.hub.node, &mut payload.headers);
         // Another mesh forwards this mark among the headers, but a broker only sets the retain flag.
         if message.is_cleared && subscriptions::is_bridge(&self.link.name) {
             payload = payload.header(QUALITY_HEADER, CLEARED);

@@ -30,6 +30,7 @@ mod frame;
 pub mod fuzzing;
 mod inbox;
 mod legacy;
+mod lifetime;
 mod metrics;
 mod outbox;
 mod path;

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::context::LinkContext;
 use crate::frame::{Header, Hello, LinkMessage};
+use crate::lifetime;
 use crate::path::{Mark, Path, Stamp};
 use crate::progress::SharedProgress;
 use crate::snapshot::Snapshot;
@@ -352,8 +353,12 @@ impl Outbox {
     pub(crate) async fn next(&mut self) -> Result<Vec<LinkMessage>, String> {
         self.source.check()?;
         if let Some(first) = self.resend_from.take() {
-            let again: Vec<LinkMessage> =
-                self.sent.range(first..).take(BATCH).map(|(_, sent)| sent.encoded.clone()).collect();
+            let again: Vec<LinkMessage> = self
+                .sent
+                .range(first..)
+                .take(BATCH)
+                .map(|(_, sent)| lifetime::export(sent.encoded.clone(), sent.original.lifetime()))
+                .collect();
             self.resend_from = again.last().map(|message| message.number + 1);
             return Ok(again);
         }
@@ -486,6 +491,7 @@ impl Outbox {
             is_echo,
             time: message.time.map_or(0, PublicationTime::to_wire),
         };
+        let encoded = lifetime::export(encoded, original.lifetime());
         self.sent_bytes += encoded.payload.len();
         self.sent.insert(self.last_number, Sent { original, encoded: encoded.clone() });
         Some(encoded)

@@ -10,12 +10,14 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::authorization::Right;
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription, Span, SpanTracker};
+use macula::pubsub::proxy::expiry;
 use macula::pubsub::{Feed, FeedInterest, Pattern, SubscribeOptions};
 use macula::{Error, Message};
 use macula_proto::report;
 use tokio::time::Instant;
 
 use crate::context::LinkContext;
+use crate::lifetime;
 use crate::path::Stamp;
 use crate::progress::spans_of;
 use crate::status::SubscriptionRef;
@@ -41,6 +43,8 @@ pub(crate) struct Unconfirmed {
     fetched: Instant,
     /// The time for which the message had been queued when it was fetched.
     age: Duration,
+    /// The time until its expiry at that moment.
+    lifetime: Option<Duration>,
 }
 
 /// A link's subscription, which is reopened as needed when the policy changes.
@@ -216,6 +220,12 @@ impl Source {
                     bytes += message.payload.len();
                     let mut held = Unconfirmed::new(message, true);
                     held.age = age;
+                    held.lifetime = held.lifetime.and_then(|lifetime| {
+                        Some(expiry::remaining(
+                            lifetime,
+                            self.link.hub.node.operator().proxy().age_of(&held.message)?,
+                        ))
+                    });
                     if stamp.as_ref().is_some_and(|stamp| !stamp.is_on(&held.message.headers)) {
                         let positions = spans_of(&held.message, &self.link.scope.sent);
                         held.spans = positions.map(|at| self.spans.advance(at.source, at.last)).collect();
@@ -261,12 +271,18 @@ impl Unconfirmed {
     pub(crate) fn new(message: Message, is_stored: bool) -> Self {
         Self {
             is_awaited: message.is_awaited(),
+            lifetime: lifetime::of(&message),
             message,
             is_stored,
             spans: Vec::new(),
             fetched: Instant::now(),
             age: Duration::ZERO,
         }
+    }
+
+    /// Returns the time until the message expires, if it does.
+    pub(crate) fn lifetime(&self) -> Option<Duration> {
+        Some(expiry::remaining(self.lifetime?, self.fetched.elapsed()))
     }
 
     /// Returns the time since the message was queued.

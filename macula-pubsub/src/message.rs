@@ -216,6 +216,13 @@ impl Payload {
         self.header(MESSAGE_ID, id.to_owned())
     }
 
+    /// Sets the [id](Self::id), unless the message has one or no further header fits.
+    #[must_use]
+    pub fn or_id(self, id: &str) -> Self {
+        let identified = self.headers.id().is_none().then(|| self.clone().id(id));
+        identified.filter(|identified| identified.check().is_ok()).unwrap_or(self)
+    }
+
     /// Checks the payload against the limits of the protocol. A node may have a lower limit for the content that it
     /// publishes; see [`check_within`](Self::check_within).
     ///

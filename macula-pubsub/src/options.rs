@@ -296,10 +296,19 @@ pub(crate) struct SendOptions {
     /// Whether copies for unresponsive nodes are left to a background task; see
     /// [`SendContext::on_miss`](crate::SendContext::on_miss).
     pub(crate) skips_silent: bool,
+    /// Whether some queue groups are served separately, so that no copy may be addressed to all groups of a node.
+    pub(crate) omits_groups: bool,
 }
 
 impl From<PublishOptions> for SendOptions {
     fn from(options: PublishOptions) -> Self {
-        Self { options, retained_as: 0, is_acknowledged: false, is_to_all: false, skips_silent: false }
+        Self {
+            options,
+            retained_as: 0,
+            is_acknowledged: false,
+            is_to_all: false,
+            skips_silent: false,
+            omits_groups: false,
+        }
     }
 }

@@ -25,6 +25,7 @@ use crate::retain::Retainer;
 use crate::retain::shared_store::Shared;
 use crate::sealed::Sealed;
 use crate::send::recent::RecentRoutes;
+use crate::send::uplink::Uplink;
 use crate::{
     Acknowledged, Bus, LastValues, Pattern, Payload, PubSubConfig, PubSubMetrics, PublishError,
     PublishOptions, Published, RouteInfo, Scope, SendContext, StoredValueReader, SubscribeError,
@@ -86,6 +87,7 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     pub(crate) retainer: Arc<Retainer<T, D>>,
     /// Announces interests to the other members of the scope, if [there is one](PubSub::set_scope).
     pub(crate) scope_announcer: OnceLock<Arc<Announcer<D, Sealed<Interests>>>>,
+    pub(crate) uplink: Uplink,
     pub(crate) recent: RecentRoutes,
     /// The last acknowledgement number assigned by this node.
     pub(crate) acknowledged: AtomicU64,
@@ -114,6 +116,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             core,
             inbox,
             scope_announcer: OnceLock::new(),
+            uplink: Uplink::new(),
             recent: RecentRoutes::new(),
             acknowledged: AtomicU64::new(0),
             copy_observer: OnceLock::new(),
@@ -234,7 +237,10 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
         // From here on, dropping `subscription` rolls everything back.
         let mut subscription = Subscription::new(subscriber.clone(), inner.clone());
-        subscription.announced = inner.announce_interests(&subscriber, &subscription).await?;
+        subscription.announced = match inner.core.scope().filter(|_| required == Coverage::Part) {
+            Some(scope) => inner.announce_scope_first(scope, subscriber).await?,
+            None => inner.announce_interests(&subscriber, None).await?,
+        };
         Ok(subscription)
     }
 
@@ -289,6 +295,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         if !matches!(tokio::time::timeout(inner.core.config.shutdown_timeout, farewell).await, Ok(Ok(()))) {
             tracing::debug!("could not withdraw all subscriptions; the remaining ones will expire");
         }
+        inner.uplink.stop.cancel();
     }
 
     /// Announces all subscriptions and retained values again, after the directory has restarted.
@@ -321,6 +328,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// the next message is published.
     pub fn mesh_joined(&self) {
         self.inner.core.routes.reset(self.inner.core.clock.now(), &self.inner.core.metrics);
+    }
+
+    /// Sets whether the node has yet to join its mesh. [Local-first](SendContext::on_miss) messages wait briefly for that
+    /// before they leave its scope.
+    pub fn set_joining(&self, is_joining: bool) {
+        self.inner.uplink.is_joining.send_replace(is_joining);
     }
 
     /// Returns the trees that this node is a member of, sorted by realm and pattern.

@@ -6,6 +6,7 @@
 //!         └ dispatch.rs        numbers the message and hands it to the recipients
 //!             ├ link.rs        lane and send queue of one peer
 //!             └ selective.rs   filters, trees, group.rs, acknowledged.rs, traced.rs
+//!   scope_first.rs, uplink.rs  serve a scope at once, and the rest of the mesh in the background
 //!   outdated.rs                peers that cannot receive long topics or large payloads
 //!   progress.rs, pause.rs      wait for queued copies and yield to the sending tasks
 //!   sequence.rs                holds a message back until earlier ones on other topics are sent
@@ -26,6 +27,8 @@ pub(crate) mod publish;
 pub(crate) mod publisher;
 pub(crate) mod recent;
 mod repeat;
+mod scope_first;
 mod selective;
 pub(crate) mod sequence;
 pub(crate) mod traced;
+pub(crate) mod uplink;

@@ -14,7 +14,23 @@ use macula_pubsub::{Group, Pattern, Scope};
 #[derive(Default)]
 pub(crate) struct Boundary(pub(crate) Option<Arc<Scope>>);
 
+/// The side of the boundary on which another node is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    Scope,
+    /// Outside the scope, which includes all nodes if there is none.
+    Mesh,
+}
+
+impl Side {
+    pub(crate) const ALL: [Self; 2] = [Self::Scope, Self::Mesh];
+}
+
 impl Boundary {
+    pub(crate) fn side_of(&self, node: &NodeId) -> Side {
+        if self.0.as_ref().is_some_and(|scope| scope.has_member(node)) { Side::Scope } else { Side::Mesh }
+    }
+
     /// Returns whether this node's message may be stored for `owner`. An [internal](Self::mark) pattern applies only
     /// within the owner's scope.
     pub(crate) fn admits(&self, owner: &NodeId, realm: &Realm, topic: &Name, is_internal: bool) -> bool {

@@ -43,6 +43,15 @@ impl MeshClock<'_> {
             Some(lead) => self.0.read().wall.0.saturating_add_signed(lead),
             None => self.0.now().at.0,
         };
+        Self::elapsed(time, now)
+    }
+
+    /// Like [`age`](Self::age), for a message that this node has dated.
+    pub fn own_age(self, time: PublicationTime) -> Duration {
+        Self::elapsed(time, self.0.now().at.0)
+    }
+
+    const fn elapsed(time: PublicationTime, now: u64) -> Duration {
         let is_comparable = (time.at.0 >= PLAUSIBLE_MIN) == (now >= PLAUSIBLE_MIN);
         Duration::from_millis(if is_comparable { now.saturating_sub(time.at.0) } else { 0 })
     }

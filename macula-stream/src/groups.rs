@@ -5,7 +5,8 @@
 //! ```
 //!
 //! A backlog belongs to the group and not to a proxy, so the first member that becomes reachable gets its messages.
-//! It is created for the first undelivered message, and removed when it has been empty for a while.
+//! It is created for the first undelivered message, and removed when it has been empty for a while. A local-first
+//! message for a group outside the node's scope always takes this way, because its publisher cannot wait for a member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,17 +14,18 @@ use std::time::Duration;
 
 use macula_proto::erase::boxed;
 use macula_proto::{Gate, Name, NodeId, PublicationTime, Realm, wire};
-use macula_pubsub::{Group, Message, Payload, SubscribeOptions};
+use macula_pubsub::{Group, Message, Payload, Sequence, SubscribeOptions, Turn};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use crate::boundary::Side;
 use crate::drop_reason::DropReason;
 use crate::names::backlog_name;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, Refusal};
-use crate::{Delivery, DurableError, DurableSubscription, OutboxPosition, Outgoing};
+use crate::{Delivery, DurableError, DurableSubscription, MeshClock, OutboxPosition, Outgoing};
 
 /// Number and total payload size of one group's messages that are delivered concurrently.
 const WINDOW_MESSAGES: usize = 64;
@@ -58,8 +60,12 @@ pub struct GroupMessage {
     pub payload: Payload,
     /// The time of publication.
     pub time: Option<PublicationTime>,
+    /// The time since then, even if the clock has been corrected.
+    pub age: Duration,
     /// Whether it was published as the topic's retained value.
     pub is_retained: bool,
+    /// Its position among the messages that are delivered concurrently.
+    pub turn: Turn,
 }
 
 /// An index of the readers that hold the backlogs of groups.
@@ -76,7 +82,15 @@ struct Redelivery {
     realm: Realm,
     group: Group,
     /// Messages that have been read but not taken by a member, oldest first.
-    window: VecDeque<Message>,
+    window: VecDeque<Fetched>,
+}
+
+/// A message in the window of a [`Redelivery`].
+struct Fetched {
+    message: Message,
+    at: Instant,
+    /// Its age at that moment.
+    age: Duration,
 }
 
 impl GroupBacklogs {
@@ -104,13 +118,18 @@ impl GroupBacklogs {
     }
 }
 
+/// Returns the id by which a node recognizes an entry's message if it arrives for a group again.
+pub(crate) fn message_id(run: u64, index: u64) -> String {
+    format!("outbox-{run:x}-{index:x}")
+}
+
 fn is_for_group(reader: &Reader) -> bool {
     !reader.destination.group.is_empty()
 }
 
 impl Shared {
-    /// Returns the groups that match `topic`, each with a proxy whose announcement has not expired. With a `gate`,
-    /// only authorised proxies count.
+    /// Returns the groups that match `topic`, each with a proxy whose announcement has not expired, preferably a remote
+    /// one. With a `gate`, only authorised proxies count.
     pub(crate) fn persistent_groups(
         &self,
         realm: &Realm,
@@ -120,7 +139,23 @@ impl Shared {
         let mut groups = BTreeMap::new();
         for (id, group) in self.matcher.groups(realm, topic, self.me, gate) {
             if let Some(reader) = self.store.ledger().reader(id).filter(|reader| !reader.is_expired()) {
-                groups.insert(group, reader.destination.remote_owner().unwrap_or(self.me));
+                let proxy = reader.destination.remote_owner().or_else(|| groups.get(&group).copied());
+                groups.insert(group, proxy.unwrap_or(self.me));
+            }
+        }
+        groups
+    }
+
+    /// Returns the groups that must get `message`, and have a persistent member at another node on one of `sides`.
+    pub(crate) fn groups_on(&self, message: &Outgoing<'_>, sides: &[Side]) -> Vec<Group> {
+        let mut groups = Vec::new();
+        if message.is_acknowledged && !sides.is_empty() {
+            for (group, proxy) in self.persistent_groups(message.realm, message.topic, Some(&*self.gate)) {
+                // Without a disk, the publisher would wait for a proxy that is down.
+                let can_store = !self.is_volatile || self.liveness.is_present(&proxy);
+                if proxy != self.me && can_store && sides.contains(&self.matcher.boundary.side_of(&proxy)) {
+                    groups.push(group);
+                }
             }
         }
         groups
@@ -155,16 +190,13 @@ impl Shared {
         groups: &[Group],
     ) -> Result<Option<u64>, DurableError> {
         let encoded = bytes::Bytes::from(message.encode(time, 0));
-        let expiry = *self.default_expiry.lock();
         let mut ledger = self.store.ledger();
         if self.store.is_closed() {
             return Err(DurableError::Closed);
         }
         let mut readers = BTreeSet::new();
         for group in groups {
-            let known = self.group_backlogs.find(&ledger, message.realm, group).map(|(id, _)| id);
-            let id =
-                known.unwrap_or_else(|| self.add_group_backlog(&mut ledger, message.realm, group, expiry));
+            let id = self.group_backlog(&mut ledger, message.realm, group);
             self.check_room(&ledger, id)?;
             readers.insert(id);
         }
@@ -173,19 +205,20 @@ impl Shared {
         }
         let now = self.message_clock.stamp(&mut ledger);
         let entry = ledger.publish(&Vec::from_iter(readers), encoded, None, now);
+        for tag in entry.iter().flat_map(|entry| &entry.tags) {
+            self.store.wake_reader(tag.reader);
+        }
         drop(ledger);
         self.store.wake_writer();
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
         Ok(entry.map(|entry| entry.index))
     }
 
-    fn add_group_backlog(
-        &self,
-        ledger: &mut Ledger,
-        realm: &Realm,
-        group: &Group,
-        expiry: Duration,
-    ) -> ReaderId {
+    /// Returns the backlog of a group, and creates it if necessary.
+    pub(crate) fn group_backlog(&self, ledger: &mut Ledger, realm: &Realm, group: &Group) -> ReaderId {
+        if let Some((id, _)) = self.group_backlogs.find(ledger, realm, group) {
+            return id;
+        }
         let definition = wire::DurableDefinition {
             name: backlog_name(group).map(|name| name.to_string()).unwrap_or_default(),
             // The policy applies to the proxies that announce the group, and not to this node.
@@ -196,7 +229,7 @@ impl Shared {
             subscription: rand::random(),
             realm: realm.to_wire(),
             definition,
-            expiry_secs: expiry.as_secs().max(1),
+            expiry_secs: ledger.limits().expiry.as_secs().max(1),
             group: group.to_string(),
             ..Destination::default()
         });
@@ -315,14 +348,15 @@ impl Redelivery {
         subscription: &mut DurableSubscription,
         deadline: Instant,
     ) -> Result<(), DurableError> {
-        let mut bytes: usize = self.window.iter().map(|message| message.payload.len()).sum();
+        let mut bytes: usize = self.window.iter().map(|it| it.message.payload.len()).sum();
         while self.window.len() < WINDOW_MESSAGES && bytes < WINDOW_BYTES {
             let until = if self.window.is_empty() { Instant::now() + UNUSED_TIMEOUT } else { deadline };
             let Ok(delivery) = timeout_at(until, subscription.recv()).await else { break };
             // The messages of a gap were counted and logged when they were dropped.
             if let Delivery::Message(message) = delivery? {
                 bytes += message.payload.len();
-                self.window.push_back(message);
+                let age = message.time.map(|time| MeshClock(&self.shared.message_clock).own_age(time));
+                self.window.push_back(Fetched { message, at: Instant::now(), age: age.unwrap_or_default() });
             }
         }
         Ok(())
@@ -335,35 +369,30 @@ impl Redelivery {
         F: Future<Output = bool> + Send + 'static,
     {
         let mut attempts = JoinSet::new();
-        for (index, message) in self.window.iter().take(count).enumerate() {
-            let delivering = deliver(self.outgoing(message));
+        let sequence = Arc::<Sequence>::default();
+        for (index, fetched) in self.window.iter().take(count).enumerate() {
+            let delivering = deliver(self.outgoing(fetched, sequence.turn(&fetched.message.topic)));
             attempts.spawn(boxed(async move { delivering.await.then_some(index) }));
         }
         let mut taken: Vec<usize> = attempts.join_all().await.into_iter().flatten().collect();
         taken.sort_unstable();
         for index in taken.iter().rev() {
-            if let Some(mut message) = self.window.remove(*index) {
+            if let Some(Fetched { mut message, .. }) = self.window.remove(*index) {
                 message.acknowledge();
             }
         }
         !taken.is_empty()
     }
 
-    fn outgoing(&self, message: &Message) -> GroupMessage {
+    fn outgoing(&self, Fetched { message, at, age }: &Fetched, turn: Turn) -> GroupMessage {
         let mut payload = Payload {
             bytes: message.payload.clone(),
             content_type: message.content_type.clone(),
             headers: message.headers.clone(),
         };
         // An id lets a node recognize a message whose acknowledgement was lost.
-        if let Some(position) =
-            OutboxPosition::of(message, &self.shared.me).filter(|_| message.id().is_none())
-        {
-            let identified =
-                payload.clone().id(&format!("outbox-{:x}-{:x}", position.run, position.sequence));
-            if identified.check().is_ok() {
-                payload = identified;
-            }
+        if let Some(position) = OutboxPosition::of(message, &self.shared.me) {
+            payload = payload.or_id(&message_id(position.run, position.sequence));
         }
         GroupMessage {
             group: self.group.clone(),
@@ -371,14 +400,16 @@ impl Redelivery {
             topic: message.topic.clone(),
             payload,
             time: message.time,
+            age: *age + at.elapsed(),
             is_retained: message.is_last_value(),
+            turn,
         }
     }
 
     /// Returns a proxy that still announces the group. This ignores the policy, because a node that has just
     /// started may lack the proxies' certificates.
     fn announcer(&self) -> Option<NodeId> {
-        self.window.iter().find_map(|message| {
+        self.window.iter().find_map(|Fetched { message, .. }| {
             self.shared.persistent_groups(&self.realm, &message.topic, None).remove(&self.group)
         })
     }

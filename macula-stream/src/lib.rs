@@ -46,6 +46,7 @@ mod config;
 mod deprecated;
 mod drop_reason;
 mod error;
+pub mod expiry;
 mod forward;
 #[cfg(feature = "testing")]
 #[doc(hidden)]

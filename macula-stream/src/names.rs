@@ -19,6 +19,9 @@ pub(crate) const UNCLAIMED_PREFIX: &str = "_unclaimed.";
 /// Name of the queue in which a new node keeps its messages until it knows the subscriptions of its mesh.
 pub const UNROUTED_QUEUE: &str = "_unrouted";
 
+/// Name of the same queue for the other nodes of a scope.
+pub(crate) const UNROUTED_SCOPE_QUEUE: &str = "_unrouted.scope";
+
 /// Returns the advice for an operator whose backlog `name` of node `owner` does not drain. `realm` is the flag that
 /// selects its realm, if one is needed.
 pub(crate) fn remedy(name: &str, owner: &NodeId, realm: &str) -> String {
@@ -27,7 +30,7 @@ pub(crate) fn remedy(name: &str, owner: &NodeId, realm: &str) -> String {
         format!(
             "restore its node and its log's quorum, or end it with `macula_ctl log stop-capture {log}{realm}`"
         )
-    } else if name == UNROUTED_QUEUE {
+    } else if name.starts_with(UNROUTED_QUEUE) {
         "connect this node to its mesh".into()
     } else if name == GATEWAY_SUBSCRIPTION {
         format!("start that gateway, or retire it with `macula_ctl outbox discard {owner}`")

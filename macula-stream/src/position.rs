@@ -67,6 +67,11 @@ impl OutboxPosition {
         Self::decode(split_series(&message.outbox_position).0, proxy)
     }
 
+    /// Returns whether the publisher of a live message did not know all proxies yet. It stores the message for them later.
+    pub fn is_unrouted(message: &Message) -> bool {
+        Self::of(message, &unknown_proxy()).is_some_and(|position| position.copy == DurableCopy::Queued(0))
+    }
+
     /// Returns the series of a message, starting with that of its topic. Older publishers list none.
     pub fn series_of(message: &Message) -> impl Iterator<Item = Series> {
         Series::decode(split_series(&message.outbox_position).1)
@@ -92,6 +97,11 @@ impl OutboxPosition {
         };
         Some(Self { run, sequence, copy })
     }
+}
+
+/// Returns the id that stands for all proxies of an [unrouted](OutboxPosition::is_unrouted) message.
+pub(crate) fn unknown_proxy() -> NodeId {
+    NodeId::try_from(&[0_u8; 32][..]).expect("the length is right")
 }
 
 /// Encodes a position with the message's ordinal for each proxy.

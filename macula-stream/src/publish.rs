@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{NodeId, PublicationTime, Realm};
+use macula_pubsub::Group;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::boundary::Side;
+use crate::groups::message_id;
 use crate::interest::Matches;
 use crate::live_copies;
 use crate::series::SERIES_BYTES;
@@ -38,6 +41,10 @@ pub struct Recorded {
     pub local: usize,
     /// Number of subscriptions that dropped the message for lack of space.
     pub dropped: usize,
+    /// The queue groups that get the message from this node's outbox, and need no live copy.
+    pub groups: Vec<Group>,
+    /// The id for its live copies to other queue groups, if those may turn out to get it from the outbox too.
+    pub id_for_groups: Option<String>,
 }
 
 /// Storage location of a message for one subscribing node, ordered from least to most durable.
@@ -57,16 +64,25 @@ impl Shared {
         self: &Arc<Self>,
         message: Outgoing<'_>,
         time: Option<PublicationTime>,
+        is_local_first: bool,
     ) -> Result<Option<Recorded>, DurableError> {
         if message.is_acknowledged {
             self.check_group_backlogs(message.realm, message.topic)?;
         }
         self.update_proxy_liveness();
-        let is_learning = self.unrouted.is_active();
+        let mut unknown: Vec<Side> =
+            Side::ALL.into_iter().filter(|it| self.unrouted.is_active_for(*it)).collect();
         let Matches { mut readers, optional, mut series_ids } =
             self.matcher.readers(&message, self.me, &*self.gate);
-        let is_unrouted = is_learning && self.may_concern_peers(&message, &readers);
-        if readers.is_empty() && !is_unrouted {
+        unknown.retain(|side| self.may_concern(*side, &message, &readers));
+        let is_unrouted = !unknown.is_empty();
+        let mut groups = self.groups_on(&message, &unknown);
+        let mut distant_groups = Vec::new();
+        if is_local_first && self.matcher.boundary.0.is_some() && !unknown.contains(&Side::Mesh) {
+            distant_groups = self.groups_on(&message, &[Side::Mesh]);
+        }
+        let is_needed = is_unrouted || !distant_groups.is_empty();
+        if readers.is_empty() && !is_needed {
             return Ok(None);
         }
         if is_unrouted && series_ids.is_empty() {
@@ -75,7 +91,7 @@ impl Shared {
         if let Some(Exemption::Skipped(name)) = message.exemption {
             let ledger = self.store.ledger();
             readers.retain(|id| ledger.reader(*id).is_none_or(|reader| !is_local_named(reader, name)));
-            if readers.is_empty() && !is_unrouted {
+            if readers.is_empty() && !is_needed {
                 return Ok(None);
             }
         }
@@ -85,15 +101,20 @@ impl Shared {
         if self.store.is_closed() {
             return Err(DurableError::Closed);
         }
-        if is_unrouted && !self.unrouted.is_active() {
+        if unknown.iter().any(|side| !self.unrouted.is_active_for(*side)) {
             // The message may have been matched before the subscriptions arrived.
             drop(ledger);
-            return self.record(message, time);
+            return self.record(message, time, is_local_first);
         }
         let mut ordinals = Vec::new();
-        if is_unrouted {
-            ordinals = self.divert(&mut ledger, message.realm, &mut readers);
+        for side in unknown {
+            ordinals.append(&mut self.divert(&mut ledger, message.realm, side, &mut readers));
         }
+        for group in distant_groups {
+            readers.push(self.group_backlog(&mut ledger, message.realm, &group));
+            groups.push(group);
+        }
+        readers.sort_unstable();
         let bytes = encoded.len();
         let refusal = |reader: &Reader| ledger.refusal_of(reader, bytes).filter(|_| !reader.is_expired());
         if optional.and_then(|id| refusal(ledger.reader(id)?)).is_some() {
@@ -163,6 +184,7 @@ impl Shared {
                     ordinals.insert(0, (self.me, previous + 1));
                     self.store.wake_reader(tag.reader);
                 }
+                None if !destination.group.is_empty() => _ = self.store.wake_reader(tag.reader),
                 None => local += usize::from(!unrouted::is_queue(reader)),
             }
         }
@@ -171,38 +193,62 @@ impl Shared {
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
         owners.sort_unstable();
         owners.dedup();
-        let position = match entry.as_ref().filter(|_| is_unrouted || !ordinals.is_empty()) {
+        ordinals.extend(is_unrouted.then(|| (position::unknown_proxy(), 0)));
+        let position = match entry.as_ref().filter(|_| !ordinals.is_empty()) {
             Some(entry) => {
                 position::with_series(position::encode(entry.run, entry.index, &ordinals), &series)
             }
             None => Bytes::new(),
         };
         let peers = owners.len();
-        Ok(Some(Recorded { shared: self.clone(), entry, is_repeated, position, peers, local, dropped }))
+        let id_for_groups = entry.as_ref().filter(|_| is_unrouted).map(|it| message_id(it.run, it.index));
+        Ok(Some(Recorded {
+            shared: self.clone(),
+            entry,
+            is_repeated,
+            position,
+            peers,
+            local,
+            dropped,
+            groups,
+            id_for_groups,
+        }))
     }
 
-    /// Returns whether a message is for another node's subscription, or must be kept for those that are still unknown.
-    fn may_concern_peers(&self, message: &Outgoing<'_>, readers: &[ReaderId]) -> bool {
-        let is_remote =
-            |id: &ReaderId| self.store.ledger().reader(*id).is_some_and(|it| !it.destination.is_local());
-        (message.is_acknowledged && self.matcher.boundary.may_leave(message.realm, message.topic))
-            || readers.iter().any(is_remote)
+    /// Returns whether a message is for a subscription on one side, or must be kept for those that are still unknown.
+    fn may_concern(&self, side: Side, message: &Outgoing<'_>, readers: &[ReaderId]) -> bool {
+        // A node that never finds its mesh must not store all the traffic of its site.
+        let may_be_wanted = self.matcher.boundary.may_leave(message.realm, message.topic)
+            || (side == Side::Scope && self.unrouted.has_peer());
+        (message.is_acknowledged && may_be_wanted)
+            || readers.iter().any(|id| self.side_of_reader(&self.store.ledger(), *id) == Some(side))
     }
 
-    /// Replaces the remote `readers` with the queue of [`unrouted`] messages. Returns the ordinals that make the proxies
-    /// among them wait for the durable copy.
-    fn divert(&self, ledger: &mut Ledger, realm: &Realm, readers: &mut Vec<ReaderId>) -> Vec<(NodeId, u64)> {
+    /// Returns `None` for a local reader.
+    pub(crate) fn side_of_reader(&self, ledger: &Ledger, id: ReaderId) -> Option<Side> {
+        Some(self.matcher.boundary.side_of(&ledger.reader(id)?.destination.remote_owner()?))
+    }
+
+    /// Replaces the `readers` on one side with the queue of [`unrouted`] messages. Returns the ordinals that make the
+    /// proxies among them wait for the durable copy.
+    fn divert(
+        &self,
+        ledger: &mut Ledger,
+        realm: &Realm,
+        side: Side,
+        readers: &mut Vec<ReaderId>,
+    ) -> Vec<(NodeId, u64)> {
         let mut ordinals = Vec::new();
         readers.retain(|id| {
             let Some(Reader { destination, .. }) = ledger.reader(*id) else { return false };
-            let Some(owner) = destination.remote_owner() else { return true };
+            let owner = destination.remote_owner().filter(|it| self.matcher.boundary.side_of(it) == side);
+            let Some(owner) = owner else { return true };
             if destination.definition.is_proxy() {
                 ordinals.push((owner, 0));
             }
             false
         });
-        readers.push(unrouted::queue_of(ledger, realm));
-        readers.sort_unstable();
+        readers.push(unrouted::queue_of(ledger, realm, side));
         ordinals
     }
 
@@ -279,7 +325,6 @@ impl Recorded {
         }
         let Some(entry) = &self.entry else { return Ok(BTreeMap::new()) };
         let Shared { store, is_volatile, metrics, .. } = &*self.shared;
-        self.shared.unrouted.on_sent(entry.index);
         let begun = Instant::now();
         // An in-memory outbox provides no durability, so spend the whole timeout waiting for the nodes.
         let prompt = if *is_volatile { within } else { PROMPT.min(within / 2) };
@@ -304,7 +349,7 @@ impl Recorded {
         let mut placements = BTreeMap::new();
         for (reader, is_confirmed) in self.readers(&ledger, entry) {
             let placement = match (is_confirmed, is_on_disk) {
-                (true, _) if unrouted::is_queue(reader) => continue,
+                _ if unrouted::is_queue(reader) && (is_confirmed || *is_volatile) => continue,
                 (true, _) => Placement::Destination,
                 (false, true) => Placement::Outbox,
                 // Without a disk, a proxy that is down must not stop this node's publishers.

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Authorizer;
-use crate::boundary::Boundary;
+use crate::boundary::{Boundary, Side};
 use crate::clock::{MeshClock, MessageClock};
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
@@ -127,7 +127,8 @@ impl<T: Transport> Durable<T> {
         let group_backlogs = GroupBacklogs::load(&store.ledger());
         let last_for_own_proxy = AtomicU64::new(store.ledger().synced_index());
         let message_clock = MessageClock::load(clock.clone(), config.wall_clock, &store.ledger());
-        let unrouted = Unrouted::load(&store.ledger(), config.has_seeds && !is_volatile);
+        let scope_realm = config.scope.as_ref().map(|scope| scope.realm().clone());
+        let unrouted = Unrouted::load(&store.ledger(), config.has_seeds, scope_realm, is_volatile);
         let shared = Arc::new(Shared {
             unrouted,
             message_clock,
@@ -212,7 +213,7 @@ impl<T: Transport> Durable<T> {
         self.shared.claim(realm, options.name.as_str(), &patterns, false);
         let is_announced = options.is_announced;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, options);
-        self.publish_definition(reader, announcement).await?;
+        self.publish_definition(reader, announcement, Side::Mesh).await?;
         let is_first_consumer = self.shared.store.ledger().begin_delivery(reader);
         if !is_announced {
             subscription.commit().await?;
@@ -324,7 +325,7 @@ impl<T: Transport> Durable<T> {
         definition: wire::DurableDefinition,
     ) -> Result<(), DurableError> {
         let (reader, announcement) = self.shared.define(realm, self.destination(definition, None))?;
-        self.publish_definition(reader, announcement).await
+        self.publish_definition(reader, announcement, Side::Scope).await
     }
 
     /// Records that the proxy's stored sessions receive live messages. Until then, this node's own messages are stored
@@ -358,9 +359,10 @@ impl<T: Transport> Durable<T> {
         &self,
         reader: ReaderId,
         announcement: Option<Announcement>,
+        awaited: Side,
     ) -> Result<(), DurableError> {
         if announcement.is_some() {
-            self.sync_and_spread(announcement).await?;
+            self.sync_and_spread_to(announcement, awaited).await?;
             self.shared.confirm(reader);
         }
         Ok(())
@@ -444,7 +446,15 @@ impl<T: Transport> Durable<T> {
 
     /// Persists and announces a change. Both start on the first poll, and complete even if this is cancelled.
     async fn sync_and_spread(&self, announcement: Option<Announcement>) -> Result<(), DurableError> {
-        let spread = self.gossip.spread(announcement.into_iter().collect(), None);
+        self.sync_and_spread_to(announcement, Side::Mesh).await
+    }
+
+    async fn sync_and_spread_to(
+        &self,
+        announcement: Option<Announcement>,
+        awaited: Side,
+    ) -> Result<(), DurableError> {
+        let spread = self.gossip.spread(announcement.into_iter().collect(), None, awaited);
         let (synced, ()) = tokio::join!(self.shared.store.sync(), spread);
         synced
     }
@@ -515,6 +525,27 @@ impl<T: Transport> Durable<T> {
         self.shared.unrouted.is_active()
     }
 
+    /// Waits until this node is no longer [learning](Self::is_learning).
+    pub async fn learnt(&self) {
+        self.shared.unrouted.finished().await;
+    }
+
+    /// Starts [learning](Self::is_learning) if a node without seeds joins its first mesh. Hold the result during the attempt.
+    pub fn begin_join(&self) -> impl Sized + Send + '_ {
+        self.shared.unrouted.begin_join(&self.shared.store.ledger())
+    }
+
+    /// Waits until a new node with a scope has the subscriptions that some peers know, and returns those. It keeps
+    /// [learning](Self::is_learning) until the caller [confirms](Self::confirm_source) that one is outside the scope.
+    pub async fn unconfirmed_sources(&self) -> Vec<NodeId> {
+        self.shared.unrouted.unconfirmed_sources().await
+    }
+
+    /// See [`unconfirmed_sources`](Self::unconfirmed_sources).
+    pub fn confirm_source(&self) {
+        self.shared.unrouted.on_informed(&mut self.shared.store.ledger());
+    }
+
     /// Records that the node has joined its mesh, or has found that it is the first member.
     pub fn set_joined(&self) {
         self.shared.unrouted.on_joined(&self.shared.store.ledger());
@@ -550,7 +581,20 @@ impl<T: Transport> Durable<T> {
         message: Outgoing<'_>,
         time: Option<PublicationTime>,
     ) -> Result<Option<Recorded>, DurableError> {
-        self.shared.record(message, time)
+        self.shared.record(message, time, false)
+    }
+
+    /// Like [`record_at`](Self::record_at), for a publisher that does not wait for the nodes outside its scope. The message
+    /// is also stored for their [persistent groups](Self::persistent_groups), which [`Recorded::groups`] lists.
+    ///
+    /// # Errors
+    /// As for [`record`](Self::record).
+    pub fn record_local_first(
+        &self,
+        message: Outgoing<'_>,
+        time: Option<PublicationTime>,
+    ) -> Result<Option<Recorded>, DurableError> {
+        self.shared.record(message, time, true)
     }
 
     /// Returns the time of a message that is published now.

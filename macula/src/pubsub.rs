@@ -203,7 +203,9 @@ impl Node {
         if message.is_retained {
             return Ok(self.publish_retained(message).await?.published);
         }
-        let pubsub = self.inner.core.pubsub.with_context(SendContext::new(message.context.turn.clone()));
+        let mut context = SendContext::new(message.context.turn.clone());
+        context.on_miss.clone_from(&message.context.on_miss);
+        let pubsub = self.inner.core.pubsub.with_context(context);
         Ok(self.begin(&pubsub, message)?.end().await?)
     }
 
@@ -347,11 +349,15 @@ impl Node {
     /// [`Error::Directory`] if the directory could not be read or updated, [`Error::NotJoined`] if joining
     /// took more than 10 s.
     pub fn clear_retained(&self, realm: Realm, topic: &str) -> Answer<bool> {
+        self.clear_retained_with(realm, topic, SendContext::default())
+    }
+
+    fn clear_retained_with(&self, realm: Realm, topic: &str, context: SendContext) -> Answer<bool> {
         let inner = self.inner.clone();
         let peer = self.node_id();
         self.on_node_with(topic.parse::<Name>(), move |topic| async move {
             wait_for_join(&inner).await?;
-            let was_cleared = inner.core.pubsub.clear_retained(&realm, &topic).await?;
+            let was_cleared = inner.core.pubsub.with_context(context).clear_retained(&realm, &topic).await?;
             // Checked afterwards, because a node may always withdraw a value that only it holds.
             if !was_cleared {
                 let access = Access { peer, realm: &realm, action: Action::Publish(&topic) };

@@ -28,7 +28,7 @@ pub use macula_platform::node::NodeStore;
 pub use macula_platform::{Plant, RedbStore, StoreError, StoreMetrics, StoreOptions};
 pub use macula_proto::{Clock, Timestamp, UnixMillis};
 pub use macula_transport::memory::{Faults, MemoryNetwork};
-pub use macula_transport::{LineFaults, MemoryUdp, Router};
+pub use macula_transport::{Bottleneck, LineFaults, MemoryUdp, Router};
 
 /// A function that opens the store of a node's groups.
 pub type OpenStore = Box<dyn FnOnce(StoreOptions, StoreMetrics) -> Result<RedbStore, StoreError> + Send>;

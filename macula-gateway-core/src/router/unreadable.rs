@@ -44,8 +44,8 @@ impl Offers {
             tracing::debug!(topic = %message.topic, "dropped a QoS 0 message that no local member may read");
             return;
         };
-        let (routed, _) = Routed::of(&message);
-        let mut payload = routed.payload.header(QOS_HEADER, "0");
+        let (routed, _) = Routed::of_live(&message);
+        let mut payload = routed.payload_to_pass_on().header(QOS_HEADER, "0");
         let namespace = Namespace::of(&self.node);
         let Ok(topic) = namespace.export(routed.topic, &mut payload) else { return };
         let publish = Publish::to(topic, payload);

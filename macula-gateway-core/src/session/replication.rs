@@ -168,6 +168,11 @@ impl Replication {
     /// publish must wait for all subscribers, because sessions on older gateways only receive live messages.
     pub(crate) fn publishing(&self, topic: &Name) -> Option<MissHandler> {
         self.0.lapses.with(|lapses| lapses.published(topic, self.uptime()));
+        self.miss_handler()
+    }
+
+    /// Like [`publishing`](Self::publishing), for a message that need not be recorded.
+    pub(crate) fn miss_handler(&self) -> Option<MissHandler> {
         (!self.has_older()).then(|| self.0.on_miss.clone())
     }
 

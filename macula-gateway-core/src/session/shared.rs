@@ -190,14 +190,13 @@ impl Host {
 }
 
 fn outgoing(namespace: &Namespace, message: &Routed, eligible: Eligible) -> Option<Publish> {
-    let mut payload = message.payload.clone();
+    let mut payload = message.payload_to_pass_on();
     let topic = namespace.export(message.topic.clone(), &mut payload).ok()?;
     if eligible == Eligible::Connected {
         payload = payload.header(QOS_HEADER, CONNECTED_ONLY);
     }
     // An id lets a node recognize a message whose acknowledgement was lost.
-    let identified = payload.clone().id(&format!("passed-{:x}", message.key()));
-    Some(Publish::to(topic, if identified.check().is_ok() { identified } else { payload }))
+    Some(Publish::to(topic, payload.or_id(&format!("passed-{:x}", message.key()))))
 }
 
 impl Session {

@@ -27,4 +27,5 @@ mod scopes;
 mod simulated;
 mod sites;
 mod stale_values;
+mod uplink;
 mod websocket;

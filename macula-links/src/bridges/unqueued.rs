@@ -21,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::config::Bridge;
 use crate::context::LinkContext;
 use crate::frame::{Header, LinkMessage};
+use crate::lifetime;
 use crate::path::Stamp;
 use crate::source::{BATCH, subscribe_live};
 
@@ -204,7 +205,7 @@ async fn collect(
                 continue;
             };
             let is_wanted = !bridge.queues(mapping, message.is_awaited()) && !stamp.is_on(&message.headers);
-            let message = convert(&message);
+            let message = lifetime::export(convert(&message), lifetime::of(&message));
             if message.is_retained || message.is_cleared {
                 shared.record(&message, is_wanted);
             }

@@ -90,7 +90,7 @@ impl Feed {
 
 impl FeedHandle {
     /// Returns a handle that also accepts patterns that the gate [allows in part](macula_proto::Gate::allows_part).
-    /// The feed then receives only their allowed topics and retained values.
+    /// The feed then receives only their allowed topics and retained values. See [`PubSub::subscribe_partly`].
     #[must_use]
     pub fn partial(&self) -> Self {
         Self { coverage: Coverage::Part, ..self.clone() }

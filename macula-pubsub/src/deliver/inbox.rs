@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_dht::Directory;
+use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, Name, NodeId};
 use macula_transport::{LaneId, Transport};
 use parking_lot::{Mutex, MutexGuard};
@@ -175,14 +176,14 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
     pub(crate) async fn send_acks(self: &Arc<Self>) {
         loop {
             let publisher = self.acks.next_to_notify().await;
-            self.core.tasks.spawn(self.clone().send_acks_to(publisher));
+            self.core.tasks.spawn(boxed(self.clone().send_acks_to(publisher)));
         }
     }
 
     /// Starts sending all acknowledgements that are currently queued.
     pub(crate) fn flush_acks(self: &Arc<Self>) {
         while let Some(publisher) = self.acks.try_next_to_notify() {
-            self.core.tasks.spawn(self.clone().send_acks_to(publisher));
+            self.core.tasks.spawn(boxed(self.clone().send_acks_to(publisher)));
         }
     }
 

@@ -14,6 +14,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Like [`subscribe`](Self::subscribe), but also accepts a pattern that the gate [allows in
     /// part](macula_proto::Gate::allows_part). The subscription then receives only the allowed topics.
     ///
+    /// On a node with a [scope](crate::Scope), this does not wait for a slow uplink. The nodes outside the scope then learn
+    /// of the subscription later.
+    ///
     /// # Errors
     /// As for [`subscribe`](Self::subscribe).
     pub async fn subscribe_partly(

@@ -18,7 +18,7 @@ use super::key::TreeKey;
 use super::member::ANNOUNCE_DELAY;
 use super::wire::TreeContent;
 use super::{Fanout, State, Trees};
-use crate::Subscription;
+use crate::deliver::local::Subscriber;
 use crate::fanout::tree::Tree;
 use crate::interest::keys;
 
@@ -48,13 +48,13 @@ impl<T: Transport, D: Directory> Trees<T, D> {
     /// directory key is full, by joining the pattern's tree.
     pub(crate) async fn announce_subscription(
         self: &Arc<Self>,
-        subscription: &Subscription,
+        subscriber: &Subscriber,
         key: &Key,
     ) -> Result<Announced, DirectoryError> {
-        let realm = subscription.realm();
-        let pattern = subscription.pattern();
+        let realm = &subscriber.realm;
+        let pattern = &subscriber.want.pattern;
         let announced = self.core.announcer.sync(key).await;
-        if subscription.group().is_some() {
+        if subscriber.want.group.is_some() {
             return announced;
         }
         let set_unlisted = |is_unlisted| {

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use macula_dht::{Announced, Announcer, Directory, DirectoryError};
+use macula_proto::erase::boxed;
 use macula_transport::Transport;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::table::Interests;
-use crate::Subscription;
+use crate::Scope;
 use crate::deliver::local::Subscriber;
 use crate::interest::keys::{Reach, Want, announced_at};
 use crate::pubsub::Inner;
@@ -32,11 +35,37 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         true
     }
 
-    /// Announces the records of a new subscription, and returns the result for the last one.
+    /// Announces the records of a new subscription within `scope`, and waits for the others only while the uplink is
+    /// prompt. They are retried until the directory has them.
+    pub(crate) async fn announce_scope_first(
+        self: &Arc<Self>,
+        scope: &Scope,
+        subscriber: Arc<Subscriber>,
+    ) -> Result<Announced, DirectoryError> {
+        let announced = self.announce_interests(&subscriber, Some(Reach::Scope)).await?;
+        let (done, result) = oneshot::channel();
+        let inner = self.clone();
+        tokio::spawn(boxed(async move {
+            let announcing = inner.announce_interests(&subscriber, Some(Reach::Mesh));
+            if let Some(Err(error)) = inner.uplink.stop.run_until_cancelled(announcing).await {
+                let records = subscriber.records.get().into_iter().flatten();
+                inner.core.announcer.sync_later(records.filter(|it| it.0 == Reach::Mesh).map(|it| it.1));
+                let _ = done.send(error);
+            }
+        }));
+        if scope.has_prompt_uplink(&self.core.transport)
+            && let Ok(Ok(error @ DirectoryError::Refused(_))) = timeout(Scope::UPLINK_WAIT_MAX, result).await
+        {
+            return Err(error);
+        }
+        Ok(announced)
+    }
+
+    /// Announces the records of a new subscription, or `only` those for one directory. Returns the result for the last one.
     pub(crate) async fn announce_interests(
         self: &Arc<Self>,
         subscriber: &Subscriber,
-        subscription: &Subscription,
+        only: Option<Reach>,
     ) -> Result<Announced, DirectoryError> {
         let pattern = &subscriber.want.pattern;
         let is_scoped =
@@ -45,8 +74,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let main = (!is_scoped).then(|| (Reach::Mesh, announced_at(&subscriber.realm, pattern)));
         let mut announced = Announced::default();
         for &(reach, key) in subscriber.records.get().into_iter().flatten() {
+            if only.is_some_and(|only| only != reach) {
+                continue;
+            }
             announced = match main == Some((reach, key)) {
-                true => self.trees.announce_subscription(subscription, &key).await?,
+                true => self.trees.announce_subscription(subscriber, &key).await?,
                 false => self.announcer_for(reach).sync(&key).await?,
             };
         }
@@ -77,9 +109,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     fn wants_of(&self, subscriber: &Subscriber) -> Vec<(Reach, Want)> {
         let Subscriber { realm, want, .. } = subscriber;
-        let Some(scope) = self.core.scope().filter(|scope| scope.overlaps(realm, &want.pattern)) else {
+        let Some(scope) = self.core.scope().filter(|scope| scope.realm() == realm) else {
             return vec![(Reach::Mesh, want.clone())];
         };
+        if !scope.overlaps(realm, &want.pattern) {
+            return vec![(Reach::Scope, want.clone()), (Reach::Mesh, want.clone())];
+        }
         let inbound = scope.inbound_parts(realm, &want.pattern).into_iter();
         let inbound = inbound.map(|pattern| (Reach::Mesh, Want { pattern, ..want.clone() }));
         [(Reach::Scope, want.clone())].into_iter().chain(inbound).collect()

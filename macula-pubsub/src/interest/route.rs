@@ -138,6 +138,8 @@ pub(crate) struct TopicRoute {
 #[derive(Debug)]
 pub(crate) struct Order {
     pub(crate) last_sequence: u64,
+    /// The highest number that may have been sent beyond the node's scope.
+    pub(crate) last_sent_to_all: u64,
     /// The send plan used for the previous message.
     pub(crate) plan: Option<Box<Plan>>,
 }
@@ -251,7 +253,7 @@ impl<D: Directory> Routes<D> {
         let reaches: &[Reach] = match self.scope.get() {
             Some((scope, _)) if !scope.may_leave(realm, topic) => &[Reach::Scope],
             // The records of the mesh come last, because only they say who is in a tree.
-            Some((scope, _)) if scope.contains(realm, topic.as_str()) => &[Reach::Scope, Reach::Mesh],
+            Some((scope, _)) if scope.realm() == realm => &[Reach::Scope, Reach::Mesh],
             _ => &[Reach::Mesh],
         };
         let keys = keys::resolved_at(realm, topic);
@@ -266,7 +268,7 @@ impl<D: Directory> Routes<D> {
             watches,
             pages: PageWatches::default(),
             context: self.context.clone(),
-            order: Mutex::new(Order { last_sequence, plan: None }),
+            order: Mutex::new(Order { last_sequence, last_sent_to_all: last_sequence, plan: None }),
             complete: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             waiting: tokio::sync::Mutex::default(),
@@ -298,7 +300,7 @@ impl<D: Directory> Routes<D> {
         }
         let mut subscribers = Subscribers::new(generation, route.unnamed());
         // A tree may lead out of the scope.
-        let direct_max = self.direct_max.get().filter(|_| route.reaches.contains(&Reach::Mesh));
+        let direct_max = self.direct_max.get().filter(|_| route.reaches_mesh());
         // A server is connected to the private sites anyway, and a tree would connect them to each other.
         let serves_sites = !self.is_private(&self.me) && peers.len() <= SITES_DIRECT_MAX;
         let count = |id: &NodeId| !(serves_sites && self.is_private(id));
@@ -412,7 +414,7 @@ impl TopicRoute {
         self.pages.is_current(generation, || self.page_keys())
     }
 
-    fn watch_pages(&self) -> Vec<Arc<Watch>> {
+    pub(crate) fn watch_pages(&self) -> Vec<Arc<Watch>> {
         self.pages.update(|| self.page_keys(), &self.context.watch)
     }
 
@@ -437,6 +439,11 @@ impl TopicRoute {
             }
         }
         pages
+    }
+
+    /// Returns whether the topic's messages may leave the node's scope, if it has one.
+    pub(crate) fn reaches_mesh(&self) -> bool {
+        self.reaches.contains(&Reach::Mesh)
     }
 
     pub(crate) const fn realm(&self) -> &Realm {

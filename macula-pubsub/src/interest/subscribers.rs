@@ -35,7 +35,7 @@ pub(crate) struct Subscribers {
 }
 
 /// A peer and the messages that it wants.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct SelectivePeer {
     link: Arc<Link>,
     selection: Selection,
@@ -88,6 +88,37 @@ impl Subscribers {
     /// Creates an empty list.
     pub(crate) fn new(generation: u64, unnamed: usize) -> Self {
         Self { generation, unnamed, ..Self::default() }
+    }
+
+    /// Returns the trees and the peers that `is_kept` selects, without `omitted_groups`.
+    pub(crate) fn subset(&self, is_kept: &dyn Fn(&NodeId) -> bool, omitted_groups: &[Group]) -> Self {
+        let links = |all: &[Arc<Link>]| all.iter().filter(|link| is_kept(&link.peer())).cloned().collect();
+        let peers =
+            |all: &[SelectivePeer]| all.iter().filter(|it| is_kept(&it.link.peer())).cloned().collect();
+        let mut groups = BTreeMap::new();
+        for (group, members) in self.groups.iter().filter(|(group, _)| !omitted_groups.contains(group)) {
+            groups.insert(group.clone(), peers(members));
+        }
+        Self {
+            links: links(&self.links),
+            selective: peers(&self.selective),
+            groups,
+            trees: self.trees.clone(),
+            uncovered: links(&self.uncovered),
+            ..*self
+        }
+    }
+
+    /// Makes all listed peers direct recipients, and leaves out the others.
+    pub(crate) fn without_trees(mut self) -> Self {
+        self.selective.iter_mut().for_each(|peer| peer.is_covered = false);
+        Self { trees: Vec::new(), uncovered: Vec::new(), covered: 0, unnamed: 0, ..self }
+    }
+
+    /// Returns the queue groups in which a peer accepts `payload`.
+    pub(crate) fn groups(&self, payload: &Payload) -> impl Iterator<Item = &Group> {
+        let accepts = |peer: &SelectivePeer| peer.selection.is_for(|filter| filter.accepts(payload));
+        self.groups.iter().filter(move |(_, peers)| peers.iter().any(accepts)).map(|(group, _)| group)
     }
 
     /// Returns whether there are no filters, queue groups or trees, so that [`links`](Self::links) lists all

@@ -6,11 +6,14 @@
 //!     └──────────── PUBLISHED frame with the outcome ◀──────────────┘
 //! ```
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula_dht::Directory;
+use macula_proto::erase::boxed;
 use macula_proto::{Frame, Name, NodeId, Realm};
 use macula_transport::{Target, Transport};
 use tokio::sync::watch;
@@ -19,6 +22,7 @@ use tokio::time::Instant;
 
 use super::outcome::{Acknowledged, MissReason};
 use super::progress::UnackedCopy;
+use super::uplink::DISTANT_RTT;
 use crate::deliver::audience::Audience;
 use crate::deliver::receipt::{Outcome, Tracker};
 use crate::group::Scope;
@@ -41,22 +45,29 @@ const DEAD_PEER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Time after which a node without a connection counts as unresponsive.
 const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Round-trip time from which a local-first publish stops waiting for a node.
-const DISTANT_RTT: Duration = Duration::from_millis(100);
-
-/// Number of unacknowledged bytes above which it waits nevertheless, so that a burst slows down instead of being dropped.
+/// Number of unacknowledged bytes above which a local-first publish waits even for a distant node, so that a burst slows
+/// down instead of being dropped.
 const DISTANT_BYTES_MAX: usize = 256 * 1024;
 
 /// Reports the lost copies of one message.
 #[derive(Clone)]
-struct Misses {
+pub(super) struct Misses {
     handler: MissHandler,
     topic: Name,
 }
 
 impl Misses {
+    pub(super) fn of(context: &SendContext, topic: &Name) -> Option<Self> {
+        Some(Self { handler: context.on_miss.clone()?, topic: topic.clone() })
+    }
+
+    /// Reports that any node may have missed the message.
+    pub(super) fn report_unknown(&self) {
+        self.handler.report(&self.topic, None);
+    }
+
     /// Reports `node` unless it has answered, in which case its subscribers know the outcome.
-    fn report(&self, node: NodeId, outcome: Result<Outcome, MissReason>) {
+    pub(super) fn report(&self, node: NodeId, outcome: Result<Outcome, MissReason>) {
         use MissReason::{Forgotten, Full, Silent, Unreachable};
         if let Err(Silent | Unreachable | Full | Forgotten) = outcome {
             self.handler.report(&self.topic, Some(node));
@@ -142,13 +153,21 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         payload.check()?;
         let route = self.inner.route_for(realm, topic, &Payload::default())?;
         route.ready(Instant::now() + within.min(self.inner.core.config.lookup_timeout)).await;
+        self.context.turn.wait().await;
         let Some((mut content, pick)) = self.inner.address_group(&route, payload, group) else {
             return Ok(false);
         };
         content.retained_as = if is_last_value { content.sequence } else { 0 };
         content.time = self.context.time;
         let terms = SendOptions { is_acknowledged: true, ..PublishOptions::default().into() };
-        Ok(self.inner.serve_group(&content, pick, terms, deadline).await.is_some())
+        let mut serving = pin!(self.inner.serve_group(&content, pick, terms, deadline));
+        let node = poll_fn(|context| {
+            // The first poll sends the message.
+            let polled = serving.as_mut().poll(context);
+            self.context.turn.end();
+            polled
+        });
+        Ok(node.await.is_some())
     }
 }
 
@@ -166,15 +185,21 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let is_to_all = context.all_or_none;
         let timeout = if is_to_all { within } else { within.min(self.core.config.lookup_timeout) };
         let skips_silent = context.on_miss.is_some();
-        let terms = SendOptions { is_acknowledged: true, is_to_all, skips_silent, ..terms };
-        let misses = context.on_miss.clone().map(|handler| Misses { handler, topic: route.topic().clone() });
+        let omits_groups = !context.skipped_groups.is_empty() || context.id_for_groups.is_some();
+        let terms = SendOptions { is_acknowledged: true, is_to_all, skips_silent, omits_groups, ..terms };
+        if let Some(scope) = self.scope_to_serve_first(&route, context) {
+            let sent =
+                boxed(self.send_scope_first(scope, route, payload, terms, context, now + within)).await?;
+            self.core.metrics.acknowledged_seconds.observe(now.elapsed());
+            return Ok(sent.acknowledged);
+        }
+        let misses = Misses::of(context, route.topic());
         let (progress, unresolved) = self.look_up(route, payload, terms, context, now + timeout).await?;
-        if let Some(Misses { handler, topic }) = misses.as_ref().filter(|_| unresolved > 0) {
-            handler.report(topic, None);
+        if let Some(misses) = misses.as_ref().filter(|_| unresolved > 0) {
+            misses.report_unknown();
         }
         let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
-        let acknowledged =
-            self.await_all(progress, terms, deadline, misses.as_ref(), &context.stored_groups).await;
+        let acknowledged = self.await_all(progress, terms, deadline, misses.as_ref(), context).await;
         self.core.metrics.acknowledged_seconds.observe(now.elapsed());
         Ok(Acknowledged { unresolved, ..acknowledged })
     }
@@ -221,13 +246,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         AckNumber(self.acknowledged.fetch_add(1, Relaxed) + 1)
     }
 
-    async fn await_all(
+    pub(super) async fn await_all(
         self: &Arc<Self>,
         progress: Progress,
         terms: SendOptions,
         deadline: Instant,
         misses: Option<&Misses>,
-        stored_groups: &[Group],
+        context: &SendContext,
     ) -> Acknowledged {
         let mut acknowledged =
             Acknowledged { unnamed: progress.published.unnamed, ..Acknowledged::default() };
@@ -241,11 +266,21 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // Allocated on first use, since most messages have no queue groups.
         let mut groups = None;
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
+            if context.skipped_groups.contains(&pick.group) {
+                continue;
+            }
             let inner = self.clone();
-            let content = content.clone();
+            let mut content = content.clone();
+            let pick = match &context.id_for_groups {
+                Some(id) => {
+                    content.payload = content.payload.or_id(id);
+                    pick.reorder(&content)
+                }
+                None => pick,
+            };
             let group = pick.group.clone();
             let misses = misses.cloned();
-            let is_stored = stored_groups.contains(&group);
+            let is_stored = context.stored_groups.contains(&group);
             groups.get_or_insert_with(JoinSet::new).spawn(async move {
                 let node = match misses {
                     None => inner.serve_group(&content, pick, terms, deadline).await,
@@ -279,12 +314,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 misses.handler.doubt(peer);
                 let was_responsive = self.is_responsive(&peer);
                 let inner = self.clone();
-                tokio::spawn(async move {
+                tokio::spawn(boxed(async move {
                     let (peer, outcome) = inner.trace_copy(unacked_copy, deadline).await;
                     if !(was_responsive && outcome == Err(MissReason::Silent) && inner.is_responsive(&peer)) {
                         misses.report(peer, outcome);
                     }
-                });
+                }));
             }
         }
         if let Some(outcome) = local_outcome {
@@ -301,10 +336,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
         }
         self.core.metrics.group_unserved.inc_by(acknowledged.unserved.len() as u64);
-        acknowledged.taken.sort_unstable();
-        acknowledged.missed.sort_unstable_by_key(|missed| missed.node);
-        acknowledged.groups.sort_unstable();
-        acknowledged.unserved.sort_unstable();
+        acknowledged.sort();
         acknowledged
     }
 
@@ -317,7 +349,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    fn is_responsive(&self, peer: &NodeId) -> bool {
+    pub(super) fn is_responsive(&self, peer: &NodeId) -> bool {
         self.core.transport.is_connected(peer) && !self.is_silent(peer)
     }
 
@@ -393,10 +425,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut serving = Box::pin(async move {
             let peers = pick.peers();
             let node = inner.try_members(&content, pick, terms, deadline, Some(&current)).await;
-            for peer in peers {
-                if node.is_none() && (inner.is_silent(&peer) || !inner.core.transport.is_connected(&peer)) {
-                    misses.report(peer, Err(MissReason::Unreachable));
-                }
+            if node.is_none() {
+                inner.report_unresponsive(&peers, &misses);
             }
             node
         });
@@ -405,8 +435,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             node = &mut serving => return node,
             () = self.member_unresponsive(watched) => {}
         }
-        tokio::spawn(serving);
+        tokio::spawn(boxed(async { _ = serving.await }));
         None
+    }
+
+    pub(super) fn report_unresponsive(&self, peers: &[NodeId], misses: &Misses) {
+        for peer in peers.iter().filter(|peer| !self.is_responsive(peer)) {
+            misses.report(*peer, Err(MissReason::Unreachable));
+        }
     }
 
     /// Returns once the member that is currently being tried is [unresponsive](Self::unresponsive).

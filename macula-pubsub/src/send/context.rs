@@ -22,14 +22,24 @@ pub struct SendContext {
     pub time: Option<PublicationTime>,
     /// If set, an acknowledged publish does not wait for unresponsive nodes. Their copies are retransmitted in
     /// the background, and the handler is told about those that are not acknowledged.
+    ///
+    /// On a node with a [scope](crate::Scope), no publish then waits for a slow uplink. An acknowledged one counts as
+    /// [unresolved](crate::Acknowledged::unresolved) if it returns before the nodes outside the scope have answered.
     pub on_miss: Option<MissHandler>,
     /// Queue groups for which the caller stores the message if they end up
     /// [unserved](crate::Acknowledged::unserved). With [`on_miss`](Self::on_miss), their unresponsive members
     /// are skipped, and neither retried in the background nor reported.
     pub stored_groups: Vec<Group>,
+    /// Queue groups to which the caller delivers an acknowledged message itself.
+    pub skipped_groups: Vec<Group>,
+    /// The [id](crate::Payload::or_id) of an acknowledged message's copies for queue groups, if the caller may deliver it
+    /// to them again.
+    pub id_for_groups: Option<String>,
     /// Whether an acknowledged message is sent only once all subscribers have been looked up; see
     /// [`publish_to_all`](crate::PubSub::publish_to_all).
     pub all_or_none: bool,
+    /// Whether a retained value is synced to the disk within seconds, instead of before the call returns.
+    pub defers_sync: bool,
 }
 
 /// Callback for acknowledged messages that may not have reached a subscribing node.
@@ -54,7 +64,10 @@ impl SendContext {
             && self.outbox_position.is_empty()
             && self.time.is_none()
             && self.on_miss.is_none()
+            && self.skipped_groups.is_empty()
+            && self.id_for_groups.is_none()
             && !self.all_or_none
+            && !self.defers_sync
     }
 }
 

@@ -69,6 +69,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         plan.unload();
         if progress.is_ok() {
             order.last_sequence += 1;
+            order.last_sent_to_all = order.last_sequence;
             self.count_published(route, bytes);
         }
         progress
@@ -123,6 +124,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut progress = Progress::of(count);
         self.send_batch(&batch, remote, aliases, options, &mut progress).ok()?;
         order.last_sequence += count as u64;
+        order.last_sent_to_all = order.last_sequence;
         self.core.metrics.published.inc_by(count as u64);
         tracing::trace!(realm = %route.realm(), topic = %route.topic(), messages = count, "published");
         self.core.metrics.message_bytes.add(&sizes);

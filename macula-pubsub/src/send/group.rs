@@ -105,6 +105,11 @@ impl Pick {
         Self { group, members }
     }
 
+    /// Orders the candidates again, for a message that has been given an id.
+    pub(crate) fn reorder(self, content: &Content) -> Self {
+        Self::for_message(content, self.group, self.members)
+    }
+
     /// Returns the number of remaining candidates.
     pub(crate) fn left(&self) -> usize {
         self.members.len()

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Contact, Frame, NodeId, Series};
 use macula_transport::{LaneError, LaneId, LaneSender, Outgoing, Target, Transport, TransportError};
 use parking_lot::{Mutex, MutexGuard};
@@ -329,7 +330,7 @@ impl Link {
         state.lane = None;
         state.draining = true;
         drop(state);
-        tasks.spawn(self.clone().drain(transport.clone()));
+        tasks.spawn(boxed(self.clone().drain(transport.clone())));
     }
 
     /// Returns whether the peer on the open lane cannot receive `frame`, and records the miss if so.
@@ -360,7 +361,7 @@ impl Link {
     ) {
         if !state.waiting.is_empty() && !std::mem::replace(&mut state.draining, true) {
             drop(state);
-            tasks.spawn(self.clone().drain(transport.clone()));
+            tasks.spawn(boxed(self.clone().drain(transport.clone())));
         }
     }
 

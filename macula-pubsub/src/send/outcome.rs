@@ -34,6 +34,18 @@ pub struct Published {
 }
 
 impl Published {
+    /// Adds the result for further recipients of the same message.
+    pub(crate) const fn merge(&mut self, other: Self) {
+        self.peers += other.peers;
+        self.local += other.local;
+        self.dropped += other.dropped;
+        self.failed += other.failed;
+        self.unnamed += other.unnamed;
+        self.by_trees += other.by_trees;
+        self.groups += other.groups;
+        self.unserved += other.unserved;
+    }
+
     /// Combines two results, keeping the lower recipient counts and adding up the losses.
     #[must_use]
     pub fn and(self, others: Self) -> Self {
@@ -81,6 +93,24 @@ impl Acknowledged {
 }
 
 impl Acknowledged {
+    /// Adds the result for further recipients of the same message.
+    pub(crate) fn merge(&mut self, mut other: Self) {
+        self.taken.append(&mut other.taken);
+        self.missed.append(&mut other.missed);
+        self.groups.append(&mut other.groups);
+        self.unserved.append(&mut other.unserved);
+        self.unnamed += other.unnamed;
+        self.unresolved += other.unresolved;
+        self.sort();
+    }
+
+    pub(crate) fn sort(&mut self) {
+        self.taken.sort_unstable();
+        self.missed.sort_unstable_by_key(|missed| missed.node);
+        self.groups.sort_unstable();
+        self.unserved.sort_unstable();
+    }
+
     /// Records the outcome for one node.
     pub(crate) fn note(&mut self, node: NodeId, outcome: Result<Outcome, MissReason>) {
         match outcome {

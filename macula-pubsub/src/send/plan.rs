@@ -41,6 +41,11 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// Returns a plan for sending one message to some of the recipients.
+    pub(crate) const fn part(&self, content: Content, remote: Subscribers, local: Audience) -> Self {
+        Self { content, remote, local, aliases: Vec::new(), checked_at: None, ..*self }
+    }
+
     /// Loads the next message, resetting the aliases if its header differs.
     #[inline]
     pub(crate) fn load(&mut self, sequence: u64, payload: Payload, terms: SendOptions) {

@@ -62,6 +62,25 @@ impl Progress {
         Self { published: Published::default(), messages, pending: None }
     }
 
+    /// Removes and returns the outstanding work that may have to wait for a peer that `is_selected`.
+    pub(crate) fn split_off(&mut self, is_selected: impl Fn(&NodeId) -> bool) -> Option<Self> {
+        let pending = self.pending.as_mut()?;
+        let mut split = Pending {
+            waiting: std::mem::take(&mut pending.waiting),
+            unacked_copies: pending
+                .unacked_copies
+                .extract_if(.., |it| is_selected(&it.link.peer()))
+                .collect(),
+            unserved: pending.unserved.extract_if(.., |it| it.peers().iter().any(&is_selected)).collect(),
+            ..Pending::default()
+        };
+        if split.waiting.is_empty() && split.unacked_copies.is_empty() && split.unserved.is_empty() {
+            return None;
+        }
+        split.content.clone_from(&pending.content);
+        Some(Self { pending: Some(split.into()), ..Self::of(self.messages) })
+    }
+
     fn pending(&mut self) -> &mut Pending {
         self.pending.get_or_insert_default()
     }

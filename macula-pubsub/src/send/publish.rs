@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::Directory;
+use macula_proto::erase::boxed;
 use macula_proto::{Name, NameError, NodeId, Realm};
 use macula_transport::Transport;
 use tokio::time::Instant;
@@ -107,6 +108,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<Sending<'_>, PublishError> {
         let inner = &self.inner;
         if route.is_complete()
+            && inner.scope_to_serve_first(route, &self.context).is_none()
             && self.context.turn.is_due()
             && let Some(mut order) = route.order()
         {
@@ -187,6 +189,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         terms: SendOptions,
         context: &SendContext,
     ) -> Result<Published, PublishError> {
+        if let Some(scope) = self.scope_to_serve_first(&route, context) {
+            let sending = self.send_scope_first(scope, route, payload, terms, context, Instant::now());
+            return Ok(boxed(sending).await?.published);
+        }
         let waited = self.core.config.lookup_timeout;
         let (progress, unresolved) =
             self.look_up(route, payload, terms, context, Instant::now() + waited).await?;

@@ -42,7 +42,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Option<Sending<'_>> {
         let inner = &*self.inner;
         let mut order = route.order()?;
-        let Order { last_sequence, plan } = &mut *order;
+        let Order { last_sequence, last_sent_to_all, plan } = &mut *order;
         let plan = plan.as_deref_mut().filter(|plan| plan.is_repeatable(content_type, options.wait))?;
         let is_valid = plan.checked_at == Some(inner.core.routes.generation(route, &*inner.core.gate))
             && plan.local.is_current(&inner.core.local)
@@ -59,6 +59,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let mut progress = Progress::of(1);
         inner.send_batch(&batch, remote, aliases, options, &mut progress).ok()?;
         *last_sequence += 1;
+        *last_sent_to_all = *last_sequence;
         inner.count_published(route, bytes.len());
         Some(inner.paced(progress, options, bytes.len(), &remote.links))
     }

@@ -52,7 +52,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         terms: SendOptions,
     ) -> Result<Progress, PayloadError> {
         let SendOptions { options, is_acknowledged, .. } = terms;
-        let copies = self.copies(plan, is_acknowledged);
+        let mut copies = self.copies(plan, is_acknowledged);
+        copies.scope.grouped |= terms.omits_groups;
         let Plan { content, remote, local, .. } = plan;
         let number = is_acknowledged.then(|| self.next_number());
         let has_trees = !copies.spread.is_empty();

@@ -21,15 +21,17 @@ use std::time::Duration;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use macula_proto::erase::boxed;
 use macula_proto::{Backoff, Capabilities, Frame, FrameKind, NodeId, decode, wire};
+use macula_pubsub::Scope;
 use macula_transport::{PeerEvent, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::announcement::Announcement;
 use super::registry::Accepted;
 use super::table::{BUCKETS, Buckets, Table, Versions};
+use crate::boundary::Side;
 use crate::forward::SessionError;
 use crate::service::Shared;
 
@@ -182,7 +184,7 @@ impl<T: Transport> Gossip<T> {
         while self.transport.is_connected(&id) {
             match timeout(EXCHANGE_TIMEOUT, self.compare(id)).await {
                 Ok(Ok(())) => {
-                    self.shared.unrouted.on_compared(&mut self.shared.store.ledger());
+                    self.shared.unrouted.on_compared(&mut self.shared.store.ledger(), id);
                     self.state.first_comparison.send_replace(FirstComparison::Done);
                     break;
                 }
@@ -231,7 +233,8 @@ impl<T: Transport> Gossip<T> {
                 if lacks_base {
                     boxed(self.compare(from)).await?;
                 }
-                let _ = timeout(FORWARD_TIMEOUT, self.spread(news, Some(from))).await;
+                let awaited = self.shared.matcher.boundary.side_of(&from);
+                let _ = timeout(FORWARD_TIMEOUT, self.spread(news, Some(from), awaited)).await;
                 return Ok(tx.finish()?);
             }
             let theirs: wire::DurableDigest = first.header()?;
@@ -304,15 +307,23 @@ impl<T: Transport> Gossip<T> {
     }
 
     /// Pushes announcements to all peers except `source`, and waits briefly for responsive peers to acknowledge
-    /// them.
-    pub(crate) async fn spread(&self, announcements: Vec<Announcement>, source: Option<NodeId>) {
-        let pushes = self.push_to_peers(announcements, source);
-        let confirmed = async {
-            for push in pushes {
-                let _ = push.await;
-            }
-        };
-        let _ = timeout(SPREAD_TIMEOUT, confirmed).await;
+    /// them. If only the scope is `awaited`, a slow uplink causes no delay.
+    pub(crate) async fn spread(
+        &self,
+        announcements: Vec<Announcement>,
+        source: Option<NodeId>,
+        awaited: Side,
+    ) {
+        let begun = Instant::now();
+        let scope = self.shared.matcher.boundary.0.as_ref().filter(|_| awaited == Side::Scope);
+        for (id, push) in self.push_to_peers(announcements, source) {
+            let time_limit = match scope.filter(|scope| !scope.has_member(&id)) {
+                None => SPREAD_TIMEOUT,
+                Some(scope) if scope.has_prompt_uplink(&self.transport) => Scope::UPLINK_WAIT_MAX,
+                Some(_) => continue,
+            };
+            let _ = timeout_at(begun + time_limit, push).await;
+        }
     }
 
     pub(crate) fn spread_later(&self, announcement: Option<Announcement>) {
@@ -324,7 +335,7 @@ impl<T: Transport> Gossip<T> {
         &self,
         announcements: Vec<Announcement>,
         source: Option<NodeId>,
-    ) -> Vec<tokio::task::JoinHandle<()>> {
+    ) -> Vec<(NodeId, tokio::task::JoinHandle<()>)> {
         if announcements.is_empty() {
             return Vec::new();
         }
@@ -355,7 +366,7 @@ impl<T: Transport> Gossip<T> {
                 && self.transport.silent_for(&id).is_none()
                 && !self.shared.liveness.is_suspect(&id)
             {
-                pushes.push(push);
+                pushes.push((id, push));
             }
         }
         pushes

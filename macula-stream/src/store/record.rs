@@ -488,9 +488,9 @@ impl Destination {
     }
 
     /// Returns whether the consumer may see an entry only once it is on disk. After a power failure, the entry could
-    /// otherwise return with another sequence number. Peers and the proxy detect duplicates by outbox position.
+    /// otherwise return with another sequence number. Peers, the proxy and groups detect duplicates by outbox position.
     pub(crate) fn awaits_sync(&self) -> bool {
-        self.is_local() && !self.definition.is_proxy()
+        self.is_local() && !self.definition.is_proxy() && self.group.is_empty()
     }
 
     /// Returns the subscribing node, or `None` for a local subscription.

@@ -1,11 +1,11 @@
 //! Copies the unrouted messages into the backlogs of the subscriptions that the node has learnt.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use macula_proto::Realm;
 use tokio::time::{Duration, sleep};
 
-use super::{JoinProgress, first_queue};
+use super::first_queue;
+use crate::boundary::Side;
+use crate::groups::message_id;
 use crate::message::Content;
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, Position, ReaderId};
@@ -21,20 +21,22 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 impl Shared {
     /// Empties the queues once the subscriptions are known. Never returns.
     pub(crate) async fn replay_unrouted(&self) {
-        let _ = self.unrouted.progress.subscribe().wait_for(JoinProgress::is_complete).await;
-        while let Some((queue, realm)) = self.next_unrouted_queue() {
-            if let Err(error) = self.replay_batch(queue, &realm).await {
+        loop {
+            self.unrouted.wait_for(&|progress| self.unrouted.due_side(progress).is_some()).await;
+            let Some(side) = self.unrouted.due_side(&self.unrouted.progress.borrow()) else { continue };
+            if let Some((queue, realm)) = self.next_unrouted_queue(side)
+                && let Err(error) = self.replay_batch(queue, &realm, side).await
+            {
                 tracing::debug!(%error, "could not route the messages from before the first join; retrying");
                 sleep(RETRY_DELAY).await;
             }
         }
-        std::future::pending::<()>().await;
     }
 
     /// Returns a queue with entries, or else removes the queues and lets later messages bypass them.
-    fn next_unrouted_queue(&self) -> Option<(ReaderId, Realm)> {
+    fn next_unrouted_queue(&self, side: Side) -> Option<(ReaderId, Realm)> {
         let mut ledger = self.store.ledger();
-        while let Some((queue, realm)) = first_queue(&ledger) {
+        while let Some((queue, realm)) = first_queue(&ledger, side) {
             if ledger.reader(queue).is_some_and(|reader| !reader.is_drained()) {
                 return Some((queue, realm));
             }
@@ -44,12 +46,12 @@ impl Shared {
         None
     }
 
-    async fn replay_batch(&self, queue: ReaderId, realm: &Realm) -> Result<(), DurableError> {
+    async fn replay_batch(&self, queue: ReaderId, realm: &Realm, side: Side) -> Result<(), DurableError> {
         // Only the entries that are on disk can be read.
         self.store.sync().await?;
         for entry in self.store.read(&mut Position::front(queue), READ_BYTES).await? {
             let mut readers = match Content::decode(&entry.message) {
-                Some(content) => self.route_late(realm, &entry, &content)?,
+                Some(content) => self.route_late(realm, side, &entry, &content)?,
                 None => Vec::new(),
             };
             let mut ledger = self.store.ledger();
@@ -57,7 +59,7 @@ impl Shared {
                 return Err(DurableError::Storage(cause));
             }
             // Local subscriptions got the message when it was published.
-            readers.retain(|id| ledger.reader(*id).is_some_and(|it| !it.destination.is_local()));
+            readers.retain(|id| self.side_of_reader(&ledger, *id) == Some(side));
             // The copy is logged first, so that a power cut can only repeat it.
             ledger.republish(&readers, &entry);
             dequeue(&mut ledger, queue, &entry);
@@ -68,10 +70,11 @@ impl Shared {
         Ok(())
     }
 
-    /// Stores a message for the queue groups that its publisher did not know, and returns its matching readers.
+    /// Stores a message for the queue groups on one side, and returns its matching readers.
     fn route_late(
         &self,
         realm: &Realm,
+        side: Side,
         entry: &Entry,
         content: &Content,
     ) -> Result<Vec<ReaderId>, DurableError> {
@@ -83,12 +86,12 @@ impl Shared {
             is_acknowledged: content.is_acknowledged,
             exemption: None,
         };
-        if message.is_acknowledged && entry.index <= self.unrouted.last_without_groups.load(Relaxed) {
-            let groups = self.persistent_groups(realm, message.topic, Some(&*self.gate)).into_iter();
-            let groups: Vec<_> =
-                groups.filter_map(|(group, proxy)| (proxy != self.me).then_some(group)).collect();
+        let groups = self.groups_on(&message, &[side]);
+        if !groups.is_empty() {
+            // The publisher may have found a group in the directory, and has then used the same id.
+            let payload = &content.payload.clone().or_id(&message_id(entry.run, entry.index));
             let time = content.time.unwrap_or_else(|| self.message_clock.date(entry, Recipient::Local));
-            self.append_for_groups(message, Some(time), &groups)?;
+            self.append_for_groups(Outgoing { payload, ..message }, Some(time), &groups)?;
         }
         Ok(self.matcher.readers(&message, self.me, &*self.gate).readers)
     }

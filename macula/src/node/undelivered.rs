@@ -79,7 +79,7 @@ impl Operator<'_> {
         let inner = &self.node.inner;
         let had_peers = *inner.departure.had_peers.lock();
         let is_only_copy = |backlog: &Backlog| match backlog.is_local && backlog.group.is_none() {
-            true if backlog.name == UNROUTED_QUEUE => true,
+            true if backlog.name.starts_with(UNROUTED_QUEUE) => true,
             // Publishers have sent these to the sessions' replicas too.
             true => had_peers && backlog.name != GATEWAY_SUBSCRIPTION,
             false => backlog.parked != Some(Parked::Stopped),

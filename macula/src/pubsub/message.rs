@@ -216,9 +216,19 @@ impl Publish {
     ///
     /// If a queue group's member is unresponsive, the message is stored for the group if it has a persistent
     /// member. Any other group is treated like an ordinary subscriber.
+    ///
+    /// On a node with a scope, any such message reaches the scope's subscribers at once, even an unacknowledged one. The
+    /// call waits for other nodes only while the uplink is prompt, so its result may not list them.
     #[must_use]
     pub fn local_first(mut self, on_miss: MissHandler) -> Self {
         self.context.on_miss = Some(on_miss);
+        self
+    }
+
+    /// Sets whether a retained value is synced to the disk within about 15 s, instead of before it is published.
+    #[must_use]
+    pub const fn defer_sync(mut self, defers_sync: bool) -> Self {
+        self.context.defers_sync = defers_sync;
         self
     }
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
 use macula_proto::{Access, Action, Gate as _, Key, Name, NodeId};
-use macula_pubsub::{Group, Message, Pattern, Scope};
+use macula_pubsub::{Group, Message, MissHandler, Pattern, Scope, SendContext};
 use macula_rpc::{Handler, RegisterOptions, Registration};
+pub use macula_stream::expiry;
 use macula_stream::{DropReason, DurableSubscription, LossJournal};
 
 use crate::gateway::SESSIONS_PROCEDURE;
@@ -50,9 +51,34 @@ impl Proxy<'_> {
         !deployed.is_awaited() || deployed.known_within(within).await
     }
 
-    /// Returns the time since a stored message was published, even if the clock of its publisher differs.
+    /// Waits until this node can find the proxies that may have its clients. A node with a scope needs no uplink for that,
+    /// and any other has to [arrive](Node::arrived).
+    pub async fn site_found(self) {
+        self.node.inner.discovery.site_found().await;
+    }
+
+    /// Returns the time since a stored message was published in this mesh, even if the clock of its publisher differs.
     pub fn age_of(self, message: &Message) -> Option<Duration> {
-        Some(self.node.inner.core.durable.clock().age(&message.publisher, message.time?))
+        let time = expiry::imported_at(&message.headers).or(message.time)?;
+        Some(self.node.inner.core.durable.clock().age(&message.publisher, time))
+    }
+
+    /// Returns the Unix time with which this node dates its messages. It follows a peer if the system clock is not trusted.
+    pub fn unix_time(self) -> Duration {
+        Duration::from_millis(self.node.inner.core.durable.now().at.0)
+    }
+
+    /// Like [`Node::clear_retained`], with the options [`Publish::local_first`] and [`Publish::defer_sync`].
+    pub fn clear_retained(
+        self,
+        topic: &Name,
+        on_miss: Option<MissHandler>,
+        defers_sync: bool,
+    ) -> Answer<bool> {
+        let mut context = SendContext::default();
+        context.on_miss = on_miss;
+        context.defers_sync = defers_sync;
+        self.node.clear_retained_with(self.node.realm(), topic.as_str(), context)
     }
 
     /// Tells all members that this node is a proxy, until it stops.

@@ -6,10 +6,11 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use macula_diagnostics::spans;
-use macula_proto::{Name, NodeId, PublicationTime, Realm};
+use macula_proto::erase::boxed;
+use macula_proto::{Liveness as _, Name, NodeId, PublicationTime, Realm};
 use macula_pubsub::{Acknowledged, Group, MissReason, Missed, Payload, Retained};
 use macula_stream::{Outgoing, Placement, Recorded};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::message::add_recorded;
 use crate::node::Inner;
@@ -58,8 +59,11 @@ pub(super) fn acknowledged(node: &Node, message: Publish, within: Duration) -> A
         wait_for_policy(&node.inner).await?;
         let skips_join = message.context.on_miss.is_some();
         // This happens on the caller's task, to keep the order with its other messages.
-        let recorded =
-            record(&node.inner, &message, Mode { is_acknowledged: true, skips_join, ..Mode::default() })?;
+        let mut recorded = None;
+        if !is_learning_without_disk(&node.inner) {
+            recorded =
+                record(&node.inner, &message, Mode { is_acknowledged: true, skips_join, ..Mode::default() })?;
+        }
         if !message.is_retained {
             return send_acknowledged(&node.inner, message, recorded, within).await;
         }
@@ -71,7 +75,8 @@ pub(super) fn acknowledged(node: &Node, message: Publish, within: Duration) -> A
 /// Stores a message for the durable subscriptions that this node knows.
 fn record(inner: &Inner, message: &Publish, mode: Mode) -> Result<Option<Recorded>, Error> {
     let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-    let mode = Mode { is_retained: message.is_retained, time: message.time, ..mode };
+    let is_local_first = message.context.on_miss.is_some();
+    let mode = Mode { is_retained: message.is_retained, is_local_first, time: message.time, ..mode };
     let Publish { topic, payload, exemption, .. } = message;
     let store = || inner.core.recorder.record(realm, topic, payload, mode, exemption.as_ref());
     let Some(recorded) = &message.recorded else { return store() };
@@ -94,19 +99,29 @@ async fn join_and_record(
     recorded: Option<Recorded>,
 ) -> Result<Option<Recorded>, Error> {
     let on_miss = message.context.on_miss.as_ref();
-    let has_groups = || within.is_some() && GroupFallback::of(inner, message).is_some();
-    if recorded.is_some() || on_miss.is_some() || has_groups() {
-        wait_briefly_for_join(inner).await;
+    let has_groups = || within.is_some() && GroupFallback::of(inner, message, None).is_some();
+    if let Some(on_miss) = on_miss {
+        if !inner.discovery.site_found_by(OFFLINE_AFTER).await && within.is_some() {
+            on_miss.report(&message.topic, None);
+        }
+    } else if recorded.is_some() || has_groups() {
+        inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
     } else if let Some(within) = within.filter(|_| !message.is_retained) {
         inner.discovery.arrived_within(within).await?;
     } else {
         wait_for_join(inner).await?;
     }
-    if let Some(on_miss) = on_miss.filter(|_| !inner.discovery.has_arrived()) {
-        on_miss.report(&message.topic, None);
+    if let Some(within) = within.filter(|_| is_learning_without_disk(inner) && !inner.discovery.is_alone()) {
+        let learning = timeout(within, boxed(inner.core.durable.learnt()));
+        learning.await.map_err(|_| Error::NotJoined { waited: within, cause: None })?;
     }
     let mode = Mode { is_acknowledged: within.is_some(), skips_join: true, ..Mode::default() };
     if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
+}
+
+/// Returns whether a message would only be kept in memory for the durable subscriptions, without waiting for their nodes.
+fn is_learning_without_disk(inner: &Inner) -> bool {
+    !inner.core.durable.is_persistent() && inner.core.durable.is_learning()
 }
 
 async fn send_acknowledged(
@@ -119,7 +134,7 @@ async fn send_acknowledged(
     let time = message.time.unwrap_or_else(|| inner.core.durable.now());
     let was_recorded = recorded.is_some();
     let recorded = join_and_record(inner, &message, Some(within), recorded).await?;
-    let fallback = GroupFallback::of(inner, &message);
+    let fallback = GroupFallback::of(inner, &message, recorded.as_ref());
     // The other messages have waited for the join under a timeout of their own.
     if !was_recorded && fallback.is_none() && !message.is_retained {
         within = within.saturating_sub(started.elapsed());
@@ -131,7 +146,11 @@ async fn send_acknowledged(
     context.all_or_none &= recorded.is_none() && fallback.is_none();
     context.time = Some(time);
     context.stored_groups = fallback.iter().flat_map(GroupFallback::groups).collect();
-    context.outbox_position = recorded.as_ref().map(|it| it.position.clone()).unwrap_or_default();
+    if let Some(recorded) = &recorded {
+        context.outbox_position = recorded.position.clone();
+        context.skipped_groups.clone_from(&recorded.groups);
+        context.id_for_groups.clone_from(&recorded.id_for_groups);
+    }
     let pubsub = inner.core.pubsub.with_context(context);
     let live = pin!(async {
         Ok::<_, Error>(if is_retained {
@@ -171,15 +190,21 @@ struct GroupFallback<'a> {
 }
 
 impl<'a> GroupFallback<'a> {
-    /// Returns `None` if no such group matches the message.
-    fn of(inner: &'a Inner, message: &Publish) -> Option<Self> {
+    /// Returns `None` if no such group matches the message, except those for which it is `recorded`.
+    fn of(inner: &'a Inner, message: &Publish, recorded: Option<&Recorded>) -> Option<Self> {
         let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-        let groups = inner.core.durable.persistent_groups(realm, &message.topic);
+        let mut groups = inner.core.durable.persistent_groups(realm, &message.topic);
+        for group in recorded.iter().flat_map(|it| &it.groups) {
+            groups.remove(group);
+        }
         (!groups.is_empty()).then(|| Self {
             inner,
             realm: realm.clone(),
             topic: message.topic.clone(),
-            payload: message.payload.clone(),
+            payload: match recorded.and_then(|it| it.id_for_groups.as_ref()) {
+                Some(id) => message.payload.clone().or_id(id),
+                None => message.payload.clone(),
+            },
             is_retained: message.is_retained,
             time: message.time,
             groups,
@@ -217,9 +242,17 @@ impl<'a> GroupFallback<'a> {
             // The message is retried from memory, which is no promise that it arrives.
             acknowledged.unserved.extend(unserved);
             acknowledged.unserved.sort_unstable();
-            return Ok(acknowledged);
         }
-        Ok(merge(acknowledged, groups.into_values().map(|proxy| (proxy, Placement::Outbox)).collect()))
+        let mut placements = BTreeMap::new();
+        for proxy in groups.into_values() {
+            if durable.is_persistent() {
+                placements.insert(proxy, Placement::Outbox);
+            } else if inner.core.peer_view.is_present(&proxy) {
+                // As for other sessions, only a proxy that is down does not stop this node's publishers.
+                placements.insert(proxy, Placement::Memory);
+            }
+        }
+        Ok(merge(acknowledged, placements))
     }
 }
 
@@ -256,17 +289,13 @@ async fn wait_for_policy(inner: &Inner) -> Result<(), Error> {
     Ok(())
 }
 
-async fn wait_briefly_for_join(inner: &Inner) {
-    inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
-}
-
 /// Waits until the node can serve retained values. Reads ignore the error, and report a failed lookup.
 pub(super) async fn wait_for_join(inner: &Inner) -> Result<(), Error> {
     if inner.discovery.has_arrived() {
         return Ok(());
     }
-    if inner.groups.works_offline(serves_clients(inner)) {
-        wait_briefly_for_join(inner).await;
+    if inner.core.scope.is_some() || inner.groups.works_offline(serves_clients(inner)) {
+        inner.discovery.site_found_by(OFFLINE_AFTER).await;
         return Ok(());
     }
     inner.discovery.arrived_within(JOIN_TIMEOUT).await.map(drop)

@@ -62,11 +62,14 @@ impl Replication {
             Ok(_) => node.operator().proxy().advertise(),
             Err(error) => tracing::warn!(%error, "could not register the procedure for session takeover"),
         }
-        if timeout_at(self.0.started + find::JOIN_TIMEOUT, node.arrived()).await.is_err() {
+        if timeout_at(self.0.started + find::JOIN_TIMEOUT, node.operator().proxy().site_found())
+            .await
+            .is_err()
+        {
             // Local clients must not wait for the uplink.
             reclaiming = None;
         }
-        let _ = timeout(ARRIVAL_TIMEOUT, node.arrived()).await;
+        let _ = timeout(ARRIVAL_TIMEOUT, node.operator().proxy().site_found()).await;
         let closed = node.closed();
         let mut events = node.member_events();
         let begun = Instant::now();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::rpc::CallError;
 use macula::{CallRequest, Error, Node, NodeId};
@@ -182,14 +183,18 @@ impl Replication {
     pub(crate) async fn find(&self, name: &SessionName, is_known: bool) -> (Vec<(NodeId, Snapshot)>, bool) {
         let mut begun = Instant::now();
         let mut discovered = self.0.has_discovered.subscribe();
+        let operator = self.0.node.operator();
         let arrives_within =
-            async |time| timeout_at(self.0.started + time, self.0.node.arrived()).await.is_ok();
+            async |time| timeout_at(self.0.started + time, operator.proxy().site_found()).await.is_ok();
         // A node that has found members is not offline, although a failed one can delay its arrival.
         let has_arrived = arrives_within(JOIN_TIMEOUT).await
-            || (self.0.node.members().len() > 1 && arrives_within(FIND_TIMEOUT).await);
+            || (self.0.node.members().iter().filter(|it| !self.is_foreign(&it.id())).count() > 1
+                && arrives_within(FIND_TIMEOUT).await);
         if !has_arrived {
             return (Vec::new(), false);
         }
+        // Before the join, a scope may have members that this gateway has never met.
+        let has_joined = self.0.node.arrived().now_or_never().is_some();
         let has_discovered =
             timeout_at(begun + FIND_TIMEOUT, discovered.wait_for(|has_discovered| *has_discovered))
                 .await
@@ -245,7 +250,10 @@ impl Replication {
             unanswered.iter().for_each(|id| lapses.unanswered(id, self.uptime()));
             lapses.has_absent()
         });
-        (found, has_discovered && has_located == Some(true) && unanswered.is_empty() && !has_absent)
+        (
+            found,
+            has_joined && has_discovered && has_located == Some(true) && unanswered.is_empty() && !has_absent,
+        )
     }
 }
 

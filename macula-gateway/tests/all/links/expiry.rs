@@ -1,9 +1,11 @@
-//! Expiry of an accepted link whose dialling side stays away.
+//! Expiry of an accepted link whose dialling side stays away, and of its messages.
 
 use std::time::Duration;
 
 use macula::Publish;
 use macula::pubsub::durable::DropReason;
+use macula::pubsub::proxy::expiry::{self, EXPIRES, LIFETIME};
+use macula::pubsub::{PublicationTime, UnixMillis};
 use macula_gateway::testing::TestGateway;
 use macula_testkit::wait_until;
 use tokio::time;
@@ -123,4 +125,27 @@ async fn publishers_do_not_wait_for_a_disconnected_link_whose_queue_moves_to_dis
         }
     };
     time::timeout(TIMEOUT, until_stored).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_message_crosses_a_link_with_its_remaining_lifetime() {
+    let house = Site::new();
+    let garden = Site::new();
+    let acceptor = garden.start().await;
+    let dialler = connect(&house, &garden, &acceptor).await;
+    let mut pump = dialler.node.subscribe("garden.pump").await.unwrap();
+
+    let proxy = dialler.node.operator().proxy();
+    let now = Duration::from_secs(proxy.unix_time().as_secs());
+    let time = PublicationTime::certain(UnixMillis(1_000 * now.saturating_sub(HOUR).as_secs()));
+    let message =
+        Publish::new("garden.pump", "on").unwrap().header(EXPIRES, "10800").header(LIFETIME, "10800");
+    acceptor.node.publish_acknowledged(message.time(Some(time)), TIMEOUT).await.unwrap();
+
+    let message = time::timeout(TIMEOUT, pump.recv()).await.unwrap().unwrap();
+    let is_about =
+        |header, expected| expiry::read(&message.headers, header).unwrap().abs_diff(expected) < HOUR / 2;
+    assert!(is_about(LIFETIME, 2 * HOUR) && is_about(EXPIRES, now + 2 * HOUR), "{:?}", message.headers);
+    assert_eq!(message.time, Some(time));
+    assert!(proxy.age_of(&message).unwrap() < HOUR / 2, "the first hour must not count twice");
 }

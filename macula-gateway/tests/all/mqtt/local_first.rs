@@ -1,14 +1,14 @@
 //! Publishing while the members of a queue group are unreachable, on the in-memory network with paused time.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use macula::pubsub::durable::DurableSubscription;
 use macula::pubsub::{MissHandler, SubscribeOptions};
 use macula::testing::Faults;
-use macula::{NodeId, Publish};
+use macula::{Node, NodeId, Publish};
 use macula_gateway::testing::TestGateway;
+use macula_testkit::wait_until;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -63,6 +63,19 @@ async fn a_silent_persistent_member_gets_only_the_stored_copy() {
     sites.mesh.network().heal_all();
     expect_unordered(&mut worker, 0..1).await;
     expect_nothing(&mut worker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_without_a_disk_does_not_acknowledge_for_a_silent_persistent_member() {
+    let sites = Sites::new(10_000);
+    let [server] = sites.start().await;
+    let home = sites.mesh.gateway(Node::builder()).await;
+    let mut worker = member(&server, persistent("worker")).await;
+    let mut sensor = start_sensor(&home, &mut worker).await;
+
+    sites.mesh.partition(&[&home], &[&server]);
+    sensor.send(0x32, &[text("n/0"), vec![0, 7], block(5, &[])].concat()).await;
+    assert_eq!(sensor.next().await, [0xE0, 1, 0x89]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,7 +134,7 @@ async fn a_stored_session_gets_what_its_node_publishes_before_the_gateway_has_st
     sleep(SECOND).await;
     sites.mesh.crash(home).await;
 
-    let publish = async |node: &macula::Node, numbers: Range<u32>| {
+    let publish = async |node: &Node, numbers: Range<u32>| {
         for number in numbers {
             let message = Publish::new(&format!("n.{number}"), "").unwrap();
             assert!(node.publish_acknowledged(message, MINUTE).await.unwrap().is_complete());
@@ -140,7 +153,7 @@ async fn a_stored_session_gets_what_its_node_publishes_before_the_gateway_has_st
 
 #[tokio::test(start_paused = true)]
 async fn a_new_gateway_keeps_its_messages_for_sessions_that_it_does_not_know_yet() {
-    for latency_ms in [100, 600] {
+    for (latency_ms, has_disk) in [(100, true), (600, true), (600, false)] {
         let sites = Sites::new(10_000);
         let [server] = sites.start().await;
         let mut backend = subscriber(&server, persistent("backend")).await;
@@ -150,7 +163,7 @@ async fn a_new_gateway_keeps_its_messages_for_sessions_that_it_does_not_know_yet
             .network()
             .set_faults(Faults { latency: Duration::from_millis(latency_ms), ..Faults::default() });
 
-        let home = sites.mesh.gateway(sites.builder(1)).await;
+        let home = sites.mesh.gateway(if has_disk { sites.builder(1) } else { Node::builder() }).await;
         let mut sensor = clean("sensor").to(&home).await;
         for number in 0..40 {
             publish(&mut sensor, number..number + 1).await;
@@ -158,15 +171,28 @@ async fn a_new_gateway_keeps_its_messages_for_sessions_that_it_does_not_know_yet
         }
         expect(&mut backend, 0..40).await;
         expect_nothing(&mut backend).await;
-        // A group may get a message twice if it was being sent during the join.
-        let mut topics = BTreeSet::new();
-        while topics.len() < 40 {
-            let packet = worker.next().await;
-            let (topic, rest) = packet[4..].split_at(packet[3].into());
-            topics.insert(topic.to_vec());
-            worker.send(0x40, &rest[..2]).await;
-        }
+        expect_unordered(&mut worker, 0..40).await;
+        expect_nothing(&mut worker).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_gateway_keeps_its_messages_while_it_joins() {
+    let sites = Sites::new(10_000);
+    let [server] = sites.start().await;
+    let mut backend = subscriber(&server, persistent("backend")).await;
+    let home =
+        TestGateway::start(sites.builder(1).in_memory(sites.mesh.network()).start().await.unwrap()).await;
+    let mut sensor = clean("sensor").to(&home).await;
+    sites.mesh.network().set_faults(Faults { latency: SECOND / 2, ..Faults::default() });
+
+    let joining = tokio::spawn(home.node().join(&server.node().listen_addrs()[0].to_string()));
+    wait_until("the server to see the node", || server.node().members().len() == 2).await;
+    publish(&mut sensor, 0..10).await;
+    joining.await.unwrap().unwrap();
+    publish(&mut sensor, 10..20).await;
+    expect(&mut backend, 0..20).await;
+    expect_nothing(&mut backend).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -188,8 +214,31 @@ async fn a_message_does_not_expire_because_its_publishers_clock_is_behind() {
     assert_eq!(backend.topic().await, "n/1");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_message_for_a_group_expires_by_its_age() {
+    let sites = Sites::new(10_000);
+    let [home, server] = sites.start().await;
+    let mut worker = member(&server, persistent("worker")).await;
+    let publish = async |topic, expires: &'static str, lifetime: &'static str| {
+        let message = Publish::new(topic, "")
+            .unwrap()
+            .header("mqtt-expires", expires)
+            .header("mqtt-lifetime", lifetime);
+        home.node().publish_acknowledged(message, SECOND).await.unwrap();
+    };
+    publish("n.0", "600", "600").await;
+    expect(&mut worker, 0..1).await;
+    sites.split(&[&home], &[&server]).await;
+    publish("n.expired", "9000000000", "30").await;
+    publish("n.1", "600", "600").await;
+    sleep(MINUTE).await;
+    sites.mesh.network().heal_all();
+    expect(&mut worker, 1..2).await;
+    expect_nothing(&mut worker).await;
+}
+
 /// Fills the backlog of a subscription to `n.0`, so that it refuses publishers, and returns its consumer.
-async fn block_first_topic(node: &macula::Node) -> DurableSubscription {
+async fn block_first_topic(node: &Node) -> DurableSubscription {
     let options = SubscribeOptions::default().durable("archive").unwrap().backlog_bytes_max(1);
     let archive = node.subscribe_durable(node.realm(), "n.0", options).await.unwrap();
     node.publish_acknowledged(Publish::new("n.0", vec![0_u8; 70_000]).unwrap(), SECOND).await.unwrap();

@@ -12,23 +12,27 @@ use macula_discovery::{
     TargetStatus,
 };
 use macula_membership::{Event, EventReceiver, Membership, MembershipError};
-use macula_proto::{Clock, Contact, NetworkInfo, NodeId, Reachability, Timestamp, report};
-use macula_transport::{AddressBook, AnyTransport, Target, Transport as _};
+use macula_proto::erase::boxed;
+use macula_proto::{Capabilities, Clock, Contact, NetworkInfo, NodeId, Reachability, Timestamp, report};
+use macula_pubsub::Scope;
+use macula_transport::{AddressBook, AnyTransport, PeerInfo, Target, Transport as _};
 use macula_trust::Ticket;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 use crate::error::JoinError;
 use crate::node::core::Core;
 use crate::node::wiring::groups::Groups;
-use crate::node::wiring::{anchors, network};
+use crate::node::wiring::{anchors, first_seeds, network};
 
 /// Time allowed for discovering nodes by multicast and joining through them.
 const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time for which joining waits to learn the mesh's durable subscriptions.
 const DURABLE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time for which joining then waits until messages go straight to those subscriptions.
+const REPLAY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Time to wait for a peer to acknowledge that this node is leaving.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,11 +48,22 @@ impl Discovery {
         core: Core,
         groups: Groups,
         clock: Arc<dyn Clock>,
-        seeds: SeedList,
+        mut seeds: SeedList,
         files: Option<SavedFiles>,
         rng_seed: u64,
     ) -> Self {
+        let saved = files.as_ref().filter(|_| seeds.is_empty()).and_then(|it| first_seeds::load(&it.peers));
+        for line in saved.unwrap_or_default().lines() {
+            // An issuer at another site may have the same private address as this node.
+            let is_own =
+                line.parse::<SocketAddr>().is_ok_and(|it| core.transport.local().addrs.contains(&it));
+            if let Some(seed) = line.parse::<Seed>().ok().filter(|_| !is_own) {
+                // Seeds beyond the list's capacity can be skipped.
+                let _ = seeds.add(seed, SeedOrigin::LastRun);
+            }
+        }
         let sources = PeerSources { seeds: Arc::new(Mutex::new(seeds)), ..PeerSources::default() };
+        core.pubsub.set_joining(true);
         let events = core.events.clone();
         let joiner = Joiner::new(
             Layers { core, groups, synced: Mutex::default() },
@@ -69,6 +84,7 @@ impl Discovery {
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let report_arrival = async {
             self.arrived().await;
+            self.core().pubsub.set_joining(false);
             if !self.has_left() {
                 self.core().durable.set_joined();
             }
@@ -134,6 +150,26 @@ impl Discovery {
     /// Like [`arrived`](Self::arrived), but gives up silently once the node has been running for `uptime`.
     pub(crate) async fn arrived_or_running_for(&self, uptime: Duration) {
         self.arrived_or_timeout(uptime.saturating_sub(self.started.elapsed())).await;
+    }
+
+    /// Like [`arrived`](Self::arrived), but a node with a scope waits only for the other members that it knows.
+    pub(crate) async fn site_found(&self) {
+        let Some(scope) = &self.core().scope else { return self.arrived().await };
+        let members = async {
+            // A prompt join tells it of new members and subscriptions.
+            sleep_until(self.started + Scope::UPLINK_WAIT_MAX).await;
+            scope.members_found().await;
+        };
+        tokio::select! {
+            biased;
+            () = self.arrived() => {}
+            () = members => {}
+        }
+    }
+
+    /// Like [`site_found`](Self::site_found), but returns `false` once the node has been running for `uptime`.
+    pub(crate) async fn site_found_by(&self, uptime: Duration) -> bool {
+        self.has_arrived() || timeout_at(self.started + uptime, boxed(self.site_found())).await.is_ok()
     }
 
     /// Waits briefly for a join through multicast discovery, if its first replies are still pending.
@@ -316,6 +352,9 @@ impl Mesh for Layers {
             return Ok(());
         }
         let was_alone = self.peer_count() == 0;
+        let has_table = |it: &PeerInfo| it.id == peer && it.capabilities.contains(Capabilities::DURABLE);
+        let joining =
+            self.core.transport.peers().iter().any(has_table).then(|| self.core.durable.begin_join());
         if was_alone {
             network::wait_for_first_test(&self.core, peer).await;
         }
@@ -325,6 +364,11 @@ impl Mesh for Layers {
         self.core.durable.caught_up(DURABLE_SYNC_TIMEOUT).await;
         if let Some(scope) = &self.core.scope {
             scope.caught_up(&self.core.membership).await;
+        }
+        drop(joining);
+        self.core.durable.set_joined();
+        if self.core.durable.is_learning() {
+            let _ = tokio::time::timeout(REPLAY_TIMEOUT, boxed(self.core.durable.learnt())).await;
         }
         if was_alone {
             self.core.pubsub.mesh_joined();

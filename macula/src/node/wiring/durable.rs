@@ -4,13 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_config::WhenFull;
+use macula_discovery::PeersFile;
 use macula_proto::{Name, PublicationTime, Realm, SystemClock};
 use macula_pubsub::{Payload, PubSub, RetainError, SendContext};
-use macula_stream::{Durable, DurableConfig, Exemption, GroupMessage, Limits, Outgoing, Recorded, Storage};
+use macula_stream::{
+    Durable, DurableConfig, Exemption, GroupMessage, Limits, Outgoing, Recorded, Storage, expiry,
+};
 use macula_transport::AnyTransport;
 use macula_trust::MeshFiles;
 use tokio_util::sync::CancellationToken;
 
+use super::first_seeds;
 use crate::Error;
 use crate::config::{Config, KEYS};
 use crate::data_dir::DataDir;
@@ -34,6 +38,8 @@ pub(crate) struct Mode {
     pub(crate) is_acknowledged: bool,
     /// Whether the publisher goes ahead even if the subscriptions of the mesh are still unknown.
     pub(crate) skips_join: bool,
+    /// See [`Publish::local_first`](crate::Publish::local_first).
+    pub(crate) is_local_first: bool,
     /// See [`Publish::time`](crate::Publish::time).
     pub(crate) time: Option<PublicationTime>,
 }
@@ -44,7 +50,9 @@ pub(crate) fn config(config: &Config, data: Option<&DataDir>) -> DurableConfig {
     durable.storage = data.map_or(Storage::Memory, |data| Storage::Directory(data.durable_dir()));
     durable.limits = limits(config);
     durable.wall_clock = Some(Arc::new(ConfiguredClock(SystemClock::default(), config.durable.clock)));
-    let has_seeds = config.bootstrap.ticket.is_some() || !config.bootstrap.seeds.is_empty();
+    let saved_seeds = data.and_then(|data| first_seeds::load(&PeersFile::new(data.peers_file())));
+    let has_seeds =
+        saved_seeds.is_some() || config.bootstrap.ticket.is_some() || !config.bootstrap.seeds.is_empty();
     durable.has_seeds = has_seeds && !config.node.isolated;
     durable.node_name.clone_from(&config.node.name);
     // The authority's key and a chosen name together identify a server that was rebuilt.
@@ -75,11 +83,18 @@ impl Recorder {
     /// Runs durable delivery, including the retries for queue groups, until `stop` is cancelled.
     pub(crate) async fn run(&self, stop: CancellationToken) {
         let pubsub = self.pubsub.clone();
-        let deliver = move |message: GroupMessage| {
+        let durable = self.durable.clone();
+        let deliver = move |mut message: GroupMessage| {
+            // The member gets a live message, whose lifetime starts when it arrives.
+            let headers = &mut message.payload.headers;
+            if let Some(lifetime) = expiry::read(headers, expiry::LIFETIME) {
+                let age = expiry::imported_at(headers).map_or(message.age, |at| durable.clock().own_age(at));
+                expiry::write(headers, expiry::LIFETIME, expiry::remaining(lifetime, age));
+            }
             let pubsub = pubsub.clone();
             async move {
-                let GroupMessage { group, realm, topic, payload, is_retained, time, .. } = message;
-                let mut context = SendContext::default();
+                let GroupMessage { group, realm, topic, payload, is_retained, time, turn, .. } = message;
+                let mut context = SendContext::new(turn);
                 context.time = time;
                 let pubsub = pubsub.with_context(context);
                 let taken =
@@ -103,7 +118,7 @@ impl Recorder {
         mode: Mode,
         exemption: Option<&Exemption>,
     ) -> Result<Option<Recorded>, Error> {
-        let Mode { is_retained, is_acknowledged, skips_join, time } = mode;
+        let Mode { is_retained, is_acknowledged, skips_join, is_local_first, time } = mode;
         let is_kept = is_acknowledged && skips_join && self.durable.is_learning();
         if !is_kept && !self.durable.may_match(realm, topic.as_str(), is_acknowledged) {
             return Ok(None);
@@ -117,6 +132,9 @@ impl Recorder {
             self.pubsub.check_retained_size(realm, topic, payload.bytes.len())?;
         }
         let message = Outgoing { realm, topic, payload, is_retained, is_acknowledged, exemption };
-        Ok(self.durable.record_at(message, time)?)
+        match is_local_first {
+            true => Ok(self.durable.record_local_first(message, time)?),
+            false => Ok(self.durable.record_at(message, time)?),
+        }
     }
 }

@@ -15,6 +15,7 @@ use macula_trust::{
 use tokio_util::sync::CancellationToken;
 
 use super::durable::is_chosen_name;
+use super::first_seeds;
 use super::restoration::record;
 use crate::StartError;
 use crate::config::{Config, ConfigError};
@@ -89,7 +90,7 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
             tracing::warn!(%error, "could not use the ticket; starting with the existing certificate");
             Ok(())
         }
-        outcome => Ok(outcome?),
+        outcome => Ok(outcome.map(|()| first_seeds::save(&files, ticket))?),
     }
 }
 

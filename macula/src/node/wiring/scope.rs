@@ -22,7 +22,7 @@ use macula_transport::{AnyRx, AnyTx, Claims, Identity};
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::certified_scope;
 use macula_trust::{NodeStatus, StatusSource};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -38,6 +38,9 @@ use crate::node::wiring::discovery::Discovery;
 
 /// How long a joining node waits for the records of the other members.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Interval at which a new node checks whether it has met a node outside its scope.
+const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A node's part in its scope.
 pub(crate) struct ScopeMember {
@@ -132,6 +135,29 @@ impl ScopeMember {
         let _ = timeout(CATCH_UP_TIMEOUT, all).await;
     }
 
+    /// Waits for the records of all known members, including absent ones.
+    pub(crate) async fn members_found(&self) {
+        for peer in self.scope.members().iter().filter(|peer| **peer != self.me) {
+            self.directory.caught_up(peer).await;
+        }
+    }
+
+    /// Tells a new node's outbox when it has the durable subscriptions from a node outside the scope. Never returns.
+    async fn confirm_sources(&self, core: &Core) {
+        let own = ScopeTag::parse(&self.tag).map(|tag| tag.identity);
+        let is_outside = |member: &Member| ScopeTag::of(member).map(|tag| tag.identity) != own;
+        loop {
+            let sources = core.durable.unconfirmed_sources().await;
+            let mut events = core.membership.subscribe();
+            if core.membership.members().iter().any(|it| sources.contains(&it.id()) && is_outside(it)) {
+                core.durable.confirm_source();
+            }
+            if let Ok(Err(_)) = timeout(SOURCE_POLL_INTERVAL, events.recv()).await {
+                sleep(SOURCE_POLL_INTERVAL).await;
+            }
+        }
+    }
+
     /// Serves a stream that starts with `DHT_MIRROR`. It can arrive before the sender's tag.
     pub(crate) async fn on_stream(&self, from: NodeId, first: &Frame, tx: AnyTx, rx: AnyRx) {
         let identity = |tag| Some(ScopeTag::parse(tag)?.identity);
@@ -144,8 +170,13 @@ impl ScopeMember {
     }
 
     pub(crate) async fn run(self: Arc<Self>, discovery: Arc<Discovery>, stop: CancellationToken) {
-        let work =
-            async { tokio::join!(self.follow_members(discovery.core()), self.finish_migration(&discovery)) };
+        let work = async {
+            tokio::join!(
+                self.follow_members(discovery.core()),
+                self.confirm_sources(discovery.core()),
+                self.finish_migration(&discovery)
+            )
+        };
         stop.run_until_cancelled(work).await;
     }
 
