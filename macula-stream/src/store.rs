@@ -13,9 +13,9 @@
 //! The log also records subscriptions and cursors, so a single sync covers both a message and its deduplication
 //! state. Changes made while a sync is in progress are batched into the next one (group commit).
 //!
-//! Every message is written, but the log is synced only when a publisher or a peer waits for that, or when a
-//! backlog is a second old. If the subscribers answer promptly, the kernel decides when a write reaches the
-//! disk.
+//! The log is synced only when a publisher or a peer waits for that, or when a backlog is a second old. If the
+//! subscribers answer promptly, the kernel decides when a write reaches the disk, and a message that is only for
+//! gateways is [not written at all](held).
 //!
 //! The log is not a redb table, because a B-tree rewrites several pages per commit, which wears out an SD
 //! card. Here a message costs its own size in writes.
@@ -26,6 +26,7 @@ mod commit;
 mod disk;
 mod files;
 mod frame;
+mod held;
 mod ids;
 mod ledger;
 mod losses;
@@ -63,7 +64,7 @@ pub(crate) use self::record::{
     Barrier, Claims, Destination, Entry, Offset, Origin, Reader, ReaderId, Successor, Tally, node_key,
 };
 pub(crate) use self::space::Refusal;
-pub(crate) use self::state::RUNS_MAX;
+pub(crate) use self::state::{PROMPT, RUNS_MAX};
 use crate::config::Limits;
 use crate::{DurableError, DurableMetrics};
 
@@ -119,7 +120,9 @@ impl Store {
         let mut ledger = self.ledger();
         let messages = ledger.advance(reader, offset, next_stored_at);
         // A forwarder's cursor need not be persisted immediately, because the peer discards duplicates.
-        if let Some(local) = ledger.reader(reader).map(|it| &it.destination).filter(|it| it.is_local()) {
+        if let Some(local) = ledger.reader(reader).map(|it| &it.destination).filter(|it| it.is_local())
+            && ledger.changed.contains(&reader)
+        {
             match local.definition.is_proxy() {
                 true => ledger.sync_soon(),
                 false => self.has_acknowledgements.store(true, Relaxed),

@@ -20,7 +20,7 @@ use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
 use crate::access::ReadRights;
 use crate::service::Shared;
-use crate::store::{Entry, RUNS_MAX, ReaderId, Tally};
+use crate::store::{Entry, PROMPT, RUNS_MAX, ReaderId, Tally};
 use crate::timeline::Recipient;
 
 /// Maximum number of unacknowledged bytes per subscription.
@@ -65,6 +65,7 @@ struct Window {
 struct InFlight {
     ends: Ends,
     bytes: usize,
+    sent_at: Instant,
     first_stored_at: u64,
     last_stored_at: u64,
 }
@@ -274,6 +275,7 @@ impl<T: Transport> Forwarder<T> {
         window.lock().push(InFlight {
             ends,
             bytes: batch.len(),
+            sent_at: Instant::now(),
             first_stored_at: first.stored_at,
             last_stored_at: last.stored_at,
         });
@@ -292,6 +294,12 @@ impl<T: Transport> Forwarder<T> {
     ) -> Result<(), SessionError> {
         while let Some(frame) = rx.recv().await? {
             let batches = self.read_stored(route, &frame).await?;
+            let is_slow =
+                window.lock().batches.front().is_some_and(|batch| batch.sent_at.elapsed() >= PROMPT);
+            match is_slow {
+                true => self.shared.store.ledger().slow.insert(self.reader),
+                false => self.shared.store.ledger().slow.remove(&self.reader),
+            };
             let (ends, next_stored_at) = window.lock().acknowledge(batches).ok_or(SessionError::Protocol)?;
             self.release(route, &ends, next_stored_at);
             self.signal.notify_one();

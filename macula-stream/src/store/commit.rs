@@ -74,6 +74,9 @@ impl Ledger {
             || !obsolete.is_empty()
             || compaction.is_some();
         self.ticks_until_sync.take_if(|_| is_synced);
+        if is_synced || !self.buffer.writes.is_empty() {
+            self.release_held();
+        }
         let writes = mem::take(&mut self.buffer.writes);
         let mark = self.buffer.logged;
         (is_synced || !writes.is_empty()).then_some(Commit { writes, is_synced, obsolete, compaction, mark })
@@ -118,7 +121,8 @@ impl Ledger {
         self.ticks_until_sync = self.ticks_until_sync.map(|ticks| ticks.saturating_sub(1));
         let is_sync_due = self.ticks_until_sync.take_if(|ticks| *ticks == 0).is_some() || is_sync_due;
         let synced = self.buffer.synced.index;
-        let is_at_risk = |reader: &Reader| reader.tail.index > synced && !reader.is_drained();
+        let is_at_risk =
+            |reader: &Reader| reader.tail.index > synced && !reader.is_drained() && reader.is_overdue(now);
         if self.failure.is_none() && (is_sync_due || self.state.readers.values().any(is_at_risk)) {
             self.request_sync();
         }

@@ -9,6 +9,7 @@ use macula_proto::UnixMillis;
 
 use super::buffer::{Buffer, Mark, Write};
 use super::frame::FRAME_HEADER_BYTES;
+use super::held::HeldEntries;
 use super::ids::{IdHash, RecentIds};
 use super::losses::{LOSSES_KEY, Losses};
 use super::record::{
@@ -44,6 +45,7 @@ pub(crate) const COMPARED_KEY: u64 = u64::from_be_bytes(*b"compared");
 pub(crate) struct Ledger {
     pub(super) state: State,
     pub(super) buffer: Buffer,
+    pub(super) held: HeldEntries,
     pub(super) limits: Limits,
     pub(crate) run: u64,
     /// Total size of all segments.
@@ -56,6 +58,8 @@ pub(crate) struct Ledger {
     unlogged_finals: Vec<ReaderId>,
     /// Readers whose progress has not been logged.
     pub(super) changed: BTreeSet<ReaderId>,
+    /// Readers whose node took longer than [`PROMPT`](super::PROMPT) for its last acknowledgement.
+    pub(crate) slow: BTreeSet<ReaderId>,
     pub(super) wants_sync: bool,
     /// Number of ticks after which the log is synced, unless that happens earlier for another reason.
     pub(super) ticks_until_sync: Option<u8>,
@@ -90,6 +94,7 @@ impl Ledger {
         }
         Self {
             buffer: Buffer::new(state.last_index),
+            held: HeldEntries::default(),
             disk_bytes: state.segments.values().map(|segment| segment.bytes).sum(),
             space: Space::default(),
             losses: Losses::load(state.metadata.get(&LOSSES_KEY).map_or(&[], Vec::as_slice)),
@@ -99,6 +104,7 @@ impl Ledger {
             limits,
             run,
             changed: BTreeSet::new(),
+            slow: BTreeSet::new(),
             wants_sync: false,
             ticks_until_sync: None,
             wants_compaction: false,
@@ -193,6 +199,7 @@ impl Ledger {
     /// Removes a reader and drops its queue.
     pub(crate) fn remove_reader(&mut self, id: ReaderId, reason: DropReason) {
         self.drop_all(id, reason);
+        self.slow.remove(&id);
         self.log(&Change::Removed(id));
     }
 
@@ -353,7 +360,9 @@ impl Ledger {
             self.log_progress();
         }
         let change = Change::Entry(entry);
-        self.log(&change);
+        if !self.hold(&change) {
+            self.log(&change);
+        }
         let Change::Entry(entry) = change else { unreachable!("it was just created") };
         // Logging may start a segment, whose checkpoint can reach the disk without the entry and must not have its id.
         self.recent_ids.remember(self.state.id_keys(&entry));
@@ -431,7 +440,9 @@ impl Ledger {
         reader.progress.cursor.ordinal = ordinal;
         let cursor = reader.progress.cursor;
         if cursor != before {
-            self.changed.insert(id);
+            if !self.held.has_all_after(before.index) || offset.index <= before.index {
+                self.changed.insert(id);
+            }
             self.state.release(id);
         }
         cursor.messages.saturating_sub(before.messages)
@@ -497,6 +508,7 @@ impl Ledger {
 
     /// Requests a sync of all logged changes, and returns the mark to pass to [`is_synced`](Self::is_synced).
     pub(crate) fn request_sync(&mut self) -> Mark {
+        self.release_held();
         self.log_progress();
         self.wants_sync |= self.buffer.unsynced_bytes() > 0;
         self.buffer.logged
@@ -531,8 +543,8 @@ impl Ledger {
 
     /// Applies a change and queues its record for writing.
     pub(super) fn log(&mut self, change: &Change) {
-        let end = self.segment_bytes_min.map_or(0, |bytes| bytes.max(self.segment_bytes()));
-        if self.state.segments.values().next_back().is_none_or(|last| last.bytes >= end) {
+        self.release_held();
+        if self.segment_room() == 0 {
             self.start_segment();
         }
         match change {
@@ -546,7 +558,14 @@ impl Ledger {
         self.push_record(change.to_record());
     }
 
+    /// Returns the number of bytes after which the log rolls over to a new segment.
+    pub(super) fn segment_room(&self) -> u64 {
+        let end = self.segment_bytes_min.map_or(0, |bytes| bytes.max(self.segment_bytes()));
+        self.state.segments.values().next_back().map_or(0, |last| end.saturating_sub(last.bytes))
+    }
+
     pub(super) fn start_segment(&mut self) {
+        self.release_held();
         self.space.closed_bytes = self.state.segments.values().next_back().map(|last| last.bytes);
         self.space.wants_check = true;
         let number = self.state.segments.keys().next_back().map_or(1, |last| last + 1);
@@ -567,7 +586,7 @@ impl Ledger {
         self.push_record(checkpoint);
     }
 
-    fn push_record(&mut self, record: Vec<u8>) {
+    pub(super) fn push_record(&mut self, record: Vec<u8>) {
         let bytes = (FRAME_HEADER_BYTES + record.len()) as u64;
         self.push(Write::Record(record), bytes);
     }

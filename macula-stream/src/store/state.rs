@@ -1,10 +1,15 @@
 //! Applies records to the [`State`]. The same code is used during normal operation and recovery.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula_proto::UnixMillis;
 
 use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, Source, State, Step, Tally};
 use crate::config::own_bytes_max;
 
+/// How long an entry waits for its subscribers to acknowledge it before the log is synced for it.
+pub(crate) const PROMPT: Duration = Duration::from_millis(150);
 /// Number of runs that are remembered per publisher. A restored backup causes duplicates only if the
 /// publisher has since delivered messages in more runs than this.
 pub(crate) const RUNS_MAX: usize = 64;
@@ -195,6 +200,11 @@ impl Reader {
     /// Returns whether the queue is empty.
     pub(crate) const fn is_drained(&self) -> bool {
         self.progress.cursor.index >= self.tail.index
+    }
+
+    /// Returns whether the oldest queued entry has waited for [`PROMPT`], or the clock has stepped back since.
+    pub(crate) fn is_overdue(&self, now: UnixMillis) -> bool {
+        Duration::from_millis(now.0.abs_diff(self.progress.oldest_stored_at)) >= PROMPT
     }
 
     /// Returns whether the subscriber has had all messages and gaps.

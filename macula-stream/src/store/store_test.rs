@@ -26,6 +26,12 @@ fn add_reader(store: &Store) -> ReaderId {
     store.ledger().add_reader(Destination { owner, expiry_secs: 1, ..Destination::default() })
 }
 
+fn add_proxy(store: &Store) -> ReaderId {
+    let id = add_reader(store);
+    store.ledger().change_destination(id, |it| it.definition.is_gateway = true);
+    id
+}
+
 fn text(number: u64) -> String {
     format!("message {number:0>92}")
 }
@@ -95,11 +101,13 @@ impl Model {
 #[tokio::test]
 async fn power_cuts_and_full_disks_lose_nothing_that_was_synced() {
     let mut compactions = 0;
-    for seed in 0..40 {
+    for seed in 0..80 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut disk = MemoryDisk::simulated();
         let mut store = open(&disk, small());
-        let readers = [add_reader(&store), add_reader(&store), add_reader(&store)];
+        // The entries for proxies are held.
+        let add = if seed < 40 { add_reader } else { add_proxy };
+        let readers = [add(&store), add(&store), add(&store)];
         sync(&store).unwrap();
         let mut models = readers.map(|_| Model::default());
         for step in 0..1_500 {
@@ -149,7 +157,38 @@ async fn power_cuts_and_full_disks_lose_nothing_that_was_synced() {
             assert_eq!(counted as usize, model.queued.len() - model.acknowledged, "seed {seed}");
         }
     }
-    assert!(compactions > 40, "only {compactions} compactions took effect");
+    assert!(compactions > 80, "only {compactions} compactions took effect");
+}
+
+#[tokio::test]
+async fn entries_that_all_proxies_have_acknowledged_leave_only_their_positions() {
+    let disk = MemoryDisk::simulated();
+    let store = open(&disk, Limits::default());
+    let [own, remote] = [add_proxy(&store), add_proxy(&store)];
+    store.ledger().change_destination(own, |it| it.owner = Bytes::new());
+    sync(&store).unwrap();
+    let before = disk.used_bytes();
+    for number in 0..100 {
+        publish(&store, &[own, remote], number);
+        store.tick(NOW, false);
+        store.commit().unwrap();
+        acknowledge_all(&store, own);
+        if number < 98 {
+            acknowledge_all(&store, remote);
+        }
+    }
+    assert_eq!(disk.used_bytes(), before);
+    sync(&store).unwrap();
+    assert!(disk.used_bytes() < before + 1_000, "{disk:?}");
+    let recovered = open(&disk, Limits::default());
+    assert_eq!(numbers(&recovered, remote), [98, 99]);
+    for id in [own, remote] {
+        let [found, expected] = [&recovered, &store].map(|store| {
+            let Reader { progress, tail, sources, .. } = store.ledger().reader(id).unwrap().clone();
+            (progress.cursor, progress.ordinal, tail, sources)
+        });
+        assert_eq!(found, expected);
+    }
 }
 
 #[tokio::test]
