@@ -21,6 +21,7 @@ use crate::clock;
 use crate::error::{Forbidden, Revocation};
 use crate::metrics::{Protocol, Traffic};
 use crate::quota::Charge;
+use crate::store::PublisherPace;
 use crate::users::{ClientChain, Credential, PasswordHash, Rights};
 
 /// The method by which a client authenticated.
@@ -77,6 +78,7 @@ pub struct Client {
     revocation: OnceLock<Revocation>,
     /// Held while plugins validate a message, so that later messages do not overtake it.
     pub(crate) validating: tokio::sync::Mutex<()>,
+    pub(crate) pace: Mutex<PublisherPace>,
     /// The patterns of the durable subscriptions that the client consumes, which belong to no session.
     consumed: Mutex<Vec<Weak<Pattern>>>,
     _connection: Charge,
@@ -280,6 +282,7 @@ impl Clients {
             ended,
             revocation: OnceLock::new(),
             validating: tokio::sync::Mutex::default(),
+            pace: Mutex::default(),
             consumed: Mutex::default(),
             _connection: connection,
             all,

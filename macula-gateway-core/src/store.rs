@@ -2,27 +2,36 @@
 //!
 //! Sessions record their changes in a pending batch, which a single thread writes in one transaction. A
 //! message that its client acknowledges before then is never written. A publisher only gets an
-//! acknowledgement once its message is on disk or has reached the client.
+//! acknowledgement once its message is on disk or has reached the client. If the client is [prompt](pace), the
+//! write waits for it. A small transaction costs one append to a [journal].
 //!
 //! Messages that an outbox holds for this gateway are [deferred](Receipt::InOutbox), so that many share a transaction.
 
 mod codec;
+mod journal;
+mod pace;
 mod record;
+mod rows;
 mod spill;
 mod tables;
 mod writer;
 
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use macula::Message;
 use macula::pubsub::durable::Span;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::delivery::{Delivery, Place, SessionId};
 use crate::protocol::{DONE_MAX, Done};
+use pace::Publishing;
 use writer::{Queued, Shared, Urgency};
 
 pub(crate) use codec::{SavedDelivery, read_message, read_queued, write_message, write_queued};
+pub(crate) use pace::{PublisherPace, SubscriberPace};
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage, StoredSession};
 pub(crate) use tables::LoadedSession;
@@ -34,6 +43,8 @@ const FILE: &str = "gateway.redb";
 pub(crate) enum Receipt {
     /// The publisher, if any. The message is acknowledged to it when it is on disk.
     Publisher(Option<Message>),
+    /// The same, but the write first waits for a client that is likely to acknowledge the message.
+    PromptClient(Option<Message>),
     /// The gateway's durable subscription, which delivers the message again after a crash. The write can be deferred.
     InOutbox,
 }
@@ -41,7 +52,7 @@ pub(crate) enum Receipt {
 impl Receipt {
     fn into_parts(self) -> (Urgency, Option<Message>) {
         match self {
-            Self::Publisher(promised) => (Urgency::Prompt, promised),
+            Self::Publisher(promised) | Self::PromptClient(promised) => (Urgency::Prompt, promised),
             Self::InOutbox => (Urgency::Deferred, None),
         }
     }
@@ -90,6 +101,23 @@ impl Store {
         self.0.is_writable()
     }
 
+    /// Returns the current time, for [`is_settled`](Self::is_settled).
+    pub(crate) fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    /// Like [`is_written`](Self::is_written) for the changes up to `time`, but first gives prompt clients the chance to
+    /// acknowledge their deliveries.
+    pub(crate) async fn is_settled(&self, time: Instant) -> bool {
+        self.0.settled(time).await;
+        self.0.is_writable()
+    }
+
+    /// Announces that an MQTT client is publishing a QoS 1 or 2 message, until the result is dropped.
+    pub(crate) fn publishing<'a>(&'a self, pace: &'a Mutex<PublisherPace>) -> Publishing<'a> {
+        self.0.publishers.begin(pace)
+    }
+
     /// Waits until the changes so far need no further write, without hastening the deferred ones.
     pub(crate) async fn written_eventually(&self) {
         self.0.written_eventually().await;
@@ -98,6 +126,11 @@ impl Store {
     /// Returns the number of failed writes so far, or `None` if the last one has failed.
     pub(crate) fn past_failures(&self) -> Option<u64> {
         self.0.past_failures()
+    }
+
+    /// Returns a number that grows whenever a stored session begins, ends, or changes its record or its subscriptions.
+    pub(crate) fn session_changes(&self) -> u64 {
+        self.0.session_changes.load(Relaxed)
     }
 
     /// Returns the reason why the last write has failed, if it has.
@@ -118,7 +151,7 @@ impl Store {
     /// Makes the disk appear nearly full.
     #[cfg(test)]
     pub(crate) fn remove_headroom(&self) {
-        self.0.headroom_bytes.store(0, std::sync::atomic::Ordering::Relaxed);
+        self.0.headroom_bytes.store(0, Relaxed);
     }
 
     /// Flushes pending changes and closes the file.
@@ -136,6 +169,7 @@ impl Drop for Store {
 impl SessionWriter {
     /// Schedules the session's record to be written.
     pub(crate) fn changed(&self, session: Weak<dyn StoredSession>) {
+        self.shared.session_changes.fetch_add(1, Relaxed);
         let session = Some(session);
         self.shared.change(|pending| pending.sessions.insert(self.session, session));
     }
@@ -151,6 +185,7 @@ impl SessionWriter {
     }
 
     fn subscription(&self, place: Place, subscription: Option<SavedSubscription>) {
+        self.shared.session_changes.fetch_add(1, Relaxed);
         self.shared.change(|pending| {
             pending.subscriptions.entry(self.session).or_default().insert(place, subscription)
         });
@@ -158,9 +193,13 @@ impl SessionWriter {
 
     /// Stores a queued delivery. Once it is on disk, the session `then` is notified.
     pub(crate) fn queued(&self, delivery: Delivery, receipt: Receipt, then: Option<Weak<dyn StoredSession>>) {
+        let is_held = matches!(receipt, Receipt::PromptClient(_));
         let (urgency, promised) = receipt.into_parts();
         let place = (self.session, delivery.number);
         let queued = Queued { delivery, is_received: false, may_be_stored: false, promised, then };
+        if is_held {
+            return self.shared.hold(place, queued);
+        }
         self.shared.change_with(urgency, |pending| pending.queues.insert(place, Some(queued)));
     }
 
@@ -226,7 +265,7 @@ impl SessionWriter {
 
     /// Returns the disk space by which the backlogs of offline clients may still grow.
     pub(crate) fn headroom_bytes(&self) -> u64 {
-        self.shared.headroom_bytes.load(std::sync::atomic::Ordering::Relaxed)
+        self.shared.headroom_bytes.load(Relaxed)
     }
 
     /// Marks a delivery as received by the client but not yet completed.
@@ -234,9 +273,15 @@ impl SessionWriter {
         self.shared.change(|pending| pending.receive((self.session, number)));
     }
 
-    /// Deletes a delivery that the client has completed.
+    /// Deletes a delivery that is no longer needed.
     pub(crate) fn dequeued(&self, number: u64) {
-        self.shared.change_with(Urgency::None, |pending| pending.take((self.session, number)));
+        self.shared.complete((self.session, number), Urgency::Prompt);
+    }
+
+    /// Deletes a QoS 1 delivery that the client has acknowledged. This waits a moment for another write, since losing it
+    /// only causes a duplicate.
+    pub(crate) fn acknowledged(&self, number: u64) {
+        self.shared.complete((self.session, number), Urgency::Soon);
     }
 
     /// Like [`dequeued`](Self::dequeued), and remembers the message so that it is not delivered again after a
@@ -268,6 +313,7 @@ impl SessionWriter {
 
     /// Deletes the session, and declines its unwritten messages.
     pub(crate) fn end(&self) {
+        self.shared.session_changes.fetch_add(1, Relaxed);
         let unwritten = self.shared.change(|pending| pending.end(self.session));
         unwritten.into_iter().for_each(Queued::decline);
     }

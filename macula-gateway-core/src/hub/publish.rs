@@ -5,6 +5,7 @@ use macula::authorization::Right;
 use macula::pubsub::{PublishError, RetainError};
 use macula::state::VALUE_BYTES_MAX;
 use macula::{Error, Node};
+use macula_mqtt::QoS;
 use tokio::task::unconstrained;
 
 use super::{Hub, Service};
@@ -30,6 +31,8 @@ impl Hub {
     ) -> Result<Reached, PublishFailure> {
         admit(&self.node, client, &message).await.inspect_err(|_| client.count_refusal())?;
         let _reservation = self.reserve_retained(client, &message).inspect_err(|_| client.count_refusal())?;
+        let store = self.sessions.host().store().filter(|_| message.qos != QoS::AtMostOnce);
+        let _publishing = store.map(|store| store.publishing(&client.pace));
         self.sessions.host().publish(client.rights(), message).await.inspect_err(|_| client.count_refusal())
     }
 

@@ -91,7 +91,7 @@ impl Host {
         &self.node
     }
 
-    pub(super) fn store(&self) -> Option<&Store> {
+    pub(crate) fn store(&self) -> Option<&Store> {
         self.store.get()
     }
 
@@ -218,7 +218,9 @@ impl Host {
     /// subscriptions. Other clients that miss it are disconnected once their gateway can be reached.
     pub async fn publish(&self, rights: &Rights, message: Outgoing) -> Result<Reached, PublishFailure> {
         if message.qos == QoS::AtMostOnce {
-            return publish::publish(self.node(), rights, message, None).await;
+            // At QoS 0, this only matters within a scope.
+            let on_miss = self.node().operator().scope().and_then(|_| self.replication().miss_handler());
+            return publish::publish(self.node(), rights, message, on_miss).await;
         }
         let on_miss = self.replication().publishing(&self.router().namespace.key(&message.topic));
         let lost = self.router().lost();
@@ -285,7 +287,7 @@ impl Host {
             if state.is_persistent() && state.subscriptions.has_durable() {
                 state.losses.missed += messages;
             }
-            if disconnects && state.is_persistent() {
+            if disconnects && state.is_persistent() && state.subscriptions.has_durable() {
                 state.missed_message();
             }
         }

@@ -558,8 +558,16 @@ impl SessionState {
             }
             Promise::Confirmed => self.pending.promised.extend(promised.map(|message| (number, message))),
             Promise::Written => {
-                let receipt = self.queue.newest().map(|it| self.receipt(&it.message, it.qos, message));
-                receipt.into_iter().for_each(|receipt| self.store_newest_with(receipt));
+                let Some(delivery) = self.queue.newest() else { return };
+                let is_prompt = self.presence.is_connected()
+                    && delivery.qos == QoS::AtLeastOnce
+                    && message.publisher == self.replication.node().node_id()
+                    && self.stored.pace.queued(number);
+                let receipt = match is_prompt {
+                    true => Receipt::PromptClient(promised),
+                    false => self.receipt(&delivery.message, delivery.qos, message),
+                };
+                self.store_newest_with(receipt);
             }
         }
     }
@@ -712,6 +720,7 @@ impl SessionState {
         self.pending.allocated().and_then(|pending| pending.promised.remove(&number));
         let Some(delivery) = self.queue.acknowledge(number) else { return false };
         self.last_acknowledged = self.last_acknowledged.max(number);
+        self.stored.pace.acknowledged(number);
         self.is_slow &= self.queue.len() > 0;
         // Another gateway may have dropped the message while it was in flight.
         if let Some(backlog) = self.queue.backlog().filter(|_| !self.losses.tracked().is_empty()) {
@@ -742,7 +751,7 @@ impl SessionState {
                 self.queue.note_done(delivery.message.key()).filter(|_| delivery.qos == QoS::ExactlyOnce);
             match (&self.stored.writer, done) {
                 (Some(writer), Some(done)) => writer.done(number, done),
-                (Some(writer), None) => writer.dequeued(number),
+                (Some(writer), None) => writer.acknowledged(number),
                 (None, _) => {}
             }
             self.complete_message(&delivery.message);

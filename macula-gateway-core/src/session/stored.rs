@@ -7,7 +7,7 @@ use macula::pubsub::durable::Span;
 
 use super::queue::Queue;
 use crate::delivery::{Delivery, SessionId};
-use crate::store::{SavedDelivery, SessionWriter, Store, StoredSession};
+use crate::store::{SavedDelivery, SessionWriter, Store, StoredSession, SubscriberPace};
 
 /// The store of all sessions, which is created when the first one has to be persisted.
 pub(super) struct LazyStore {
@@ -57,6 +57,7 @@ pub(super) struct Stored {
     pub(super) will_writer: Option<SessionWriter>,
     /// Whether the will is being published, and only remains in case the gateway fails first.
     pub(super) is_will_under_way: bool,
+    pub(super) pace: SubscriberPace,
 }
 
 impl Stored {
@@ -65,8 +66,15 @@ impl Stored {
         self.writer.as_ref().is_some_and(SessionWriter::is_writable)
     }
 
-    pub(super) const fn new(id: SessionId, session: Weak<dyn StoredSession>) -> Self {
-        Self { id, session, writer: None, will_writer: None, is_will_under_way: false }
+    pub(super) fn new(id: SessionId, session: Weak<dyn StoredSession>) -> Self {
+        Self {
+            id,
+            session,
+            writer: None,
+            will_writer: None,
+            is_will_under_way: false,
+            pace: SubscriberPace::default(),
+        }
     }
 
     pub(super) const fn has_record(&self) -> bool {

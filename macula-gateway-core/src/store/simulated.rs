@@ -5,45 +5,41 @@
 
 use std::sync::Arc;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{BATCH_DELAY, CLOSED, DEFERRAL, Pending, RETRY_DELAY, Shared, Urgency, Writer};
+use super::{BATCH_DELAY, CLOSED, RETRY_DELAY, Shared, Writer};
 
 /// Writes batches until the store is closed.
 pub(super) async fn write_batches(shared: Arc<Shared>, mut writer: Writer) {
     let mut is_closing = false;
     while !is_closing {
-        let mut is_overdue = false;
         if writer.is_failing {
             sleep(RETRY_DELAY).await;
-        } else {
-            shared.wake_task.notified().await;
-            is_overdue = timeout(DEFERRAL, end_of_deferral(&shared)).await.is_err();
         }
+        wait_until_due(&shared, writer.is_failing).await;
         sleep(BATCH_DELAY).await;
         let batch = {
             let mut pending = shared.pending.lock();
             is_closing = pending.is_closing;
             if pending.is_empty() && !writer.is_failing {
-                shared.skip_empty(&mut pending);
-                continue;
-            }
-            // The first message may have arrived during the delay, and has left a notification.
-            if pending.urgency == Urgency::Deferred && !writer.is_failing && !is_overdue {
                 continue;
             }
             pending.take_batch()
         };
         shared.put(&mut writer, batch);
     }
-    drop(writer.database);
+    writer.close();
     shared.done.send_replace(CLOSED);
 }
 
-/// Waits until the pending batch is empty or has to be written promptly.
-async fn end_of_deferral(shared: &Shared) {
-    let is_deferred = |pending: &Pending| pending.urgency == Urgency::Deferred && !pending.is_empty();
-    while is_deferred(&shared.pending.lock()) {
-        shared.wake_task.notified().await;
+async fn wait_until_due(shared: &Shared, is_failing: bool) {
+    loop {
+        let now = Instant::now();
+        let due_at = shared.schedule(&mut shared.pending.lock(), is_failing, now);
+        match due_at {
+            Some(due_at) if due_at <= now => return,
+            Some(due_at) => _ = timeout_at(due_at, shared.wake_task.notified()).await,
+            None => shared.wake_task.notified().await,
+        }
     }
 }

@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use redb::{Error, ReadableTable, ReadableTableMetadata as _, Table, TableDefinition, WriteTransaction};
+use redb::{Error, ReadableTable, ReadableTableMetadata as _, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::codec::{read_message, read_queued, write_message, write_queued};
 use super::record::{SavedSession, SavedSubscription};
+use super::rows::{RecordingTable, Rows};
 use crate::delivery::{Delivery, Incoming, SessionId};
 use crate::legacy;
 use crate::protocol::{OrderKey, merge_order};
@@ -130,11 +131,11 @@ impl SpillChanges {
     /// Applies the operations, and returns the session's first page if it has asked for it.
     pub(super) fn apply(
         &self,
-        transaction: &WriteTransaction,
+        rows: &Rows<'_>,
         SessionId(session): SessionId,
     ) -> Result<Option<RequestedPage>, Error> {
-        let mut table = transaction.open_table(SPILL)?;
-        table.retain_in((session, 0, 0)..self.consumed.key(session), |_, _| false)?;
+        let mut table = rows.open(SPILL)?;
+        table.remove_range((session, 0, 0)..self.consumed.key(session))?;
         for (offset, SpillEntry(bytes)) in &self.appended {
             table.insert(offset.key(session), bytes.as_slice())?;
         }
@@ -142,10 +143,10 @@ impl SpillChanges {
             sort(&mut table, session, template)?;
         }
         for (before, copier) in &self.copiers {
-            let _ = copier.try_send(last_page(&table, session, *before)?);
+            let _ = copier.try_send(last_page(&*table, session, *before)?);
         }
         let Some(reader) = self.reader.clone() else { return Ok(None) };
-        Ok(Some((reader, Self::default().first_page(&table, SessionId(session))?)))
+        Ok(Some((reader, Self::default().first_page(&*table, SessionId(session))?)))
     }
 
     /// Returns the first page, with the pending additions and deletions.
@@ -179,7 +180,11 @@ impl SpillChanges {
 }
 
 /// Reorders a session's entries. Their number and total size stay the same, and so do the offsets of both ends.
-fn sort(table: &mut Table<'_, Key, &'static [u8]>, session: u64, template: &[u64]) -> Result<(), Error> {
+fn sort(
+    table: &mut RecordingTable<'_, Key, &'static [u8]>,
+    session: u64,
+    template: &[u64],
+) -> Result<(), Error> {
     let mut offsets = Vec::new();
     let mut messages = Vec::new();
     for entry in table.range((session, 0, 0)..SpillOffset::MAX.key(session))? {
@@ -240,14 +245,15 @@ pub(super) fn load<'a>(
     transaction: &WriteTransaction,
     sessions: impl Iterator<Item = (u64, &'a mut Range<SpillOffset>)>,
 ) -> Result<(), Error> {
-    let mut table = transaction.open_table(SPILL)?;
+    let rows = Rows::unrecorded(transaction);
+    let mut table = rows.open(SPILL)?;
     if table.is_empty()? {
         return Ok(());
     }
     let mut unknown = (0, 0, 0);
     for (session, spill) in sessions {
         let own = (session, 0, 0)..SpillOffset::MAX.key(session);
-        table.retain_in(unknown..own.start, |_, _| false)?;
+        table.remove_range(unknown..own.start)?;
         unknown = own.end;
         let first = table.range(own.clone())?.next().transpose()?;
         let last = table.range(own)?.next_back().transpose()?;
@@ -256,7 +262,7 @@ pub(super) fn load<'a>(
             *spill = start..SpillOffset::span(last_key.value(), last.value()).end;
         }
     }
-    Ok(table.retain_in(unknown.., |_, _| false)?)
+    table.remove_range(unknown..SpillOffset::MAX.key(u64::MAX))
 }
 
 /// A session as the store's writer sees it.

@@ -1,7 +1,8 @@
-//! The tables of `gateway.redb`, format 2.
+//! The tables of `gateway.redb`.
 //!
 //! ```text
-//!   format                                  ──▶ 2
+//!   format                                  ──▶ 2, or 3 while a journal continues the file
+//!   journal                                 ──▶ id of that journal
 //!   sessions        session                 ──▶ JSON: see `record.rs`
 //!   subscriptions   session, pattern, group ──▶ JSON: see `record.rs`
 //!   queues          session, number         ──▶ flags, QoS, message, identifiers
@@ -14,6 +15,9 @@
 //!
 //! Numbers are little-endian. A message is stored once for all sessions, and deleted when no queue refers to
 //! it. Format 1 stored subscriptions in the session's record; they are migrated on open.
+//!
+//! Releases without a [journal](super::journal) refuse format 3, so they neither ignore its records nor change the
+//! file under it. Closing the store returns the file to format 2.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
@@ -25,13 +29,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use macula::pubsub::durable::Span;
 use macula_storage as storage;
+use macula_storage::journal::{Journal, JournalId, Replay};
 use redb::{
-    Database, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, Table,
+    Database, Durability, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
     TableDefinition, WriteTransaction,
 };
 
 use super::codec::{SavedDelivery, read_message, read_queued};
 use super::record::{SavedSession, SavedSubscription};
+use super::rows::{RecordingTable, RowChange, Rows};
 use super::spill::{self, SPILL, SpillOffset};
 use crate::message::Routed;
 use crate::protocol::{Completed, Done};
@@ -46,12 +52,24 @@ pub(super) const DONE: TableDefinition<'static, (u64, u16), (u64, u64)> = TableD
 pub(super) const COMPLETED: TableDefinition<'static, (u64, u64), Vec<(u64, u64)>> =
     TableDefinition::new("completed");
 const FORMAT: TableDefinition<'static, (), u64> = TableDefinition::new("format");
+const JOURNAL: TableDefinition<'static, (), u64> = TableDefinition::new("journal");
 
 /// Session id, pattern and group.
 type SubscriptionKey = (u64, &'static str, Option<&'static str>);
 
-/// The format that this version writes, and the newest that it can read.
+/// The format of a file that is complete by itself.
 const FORMAT_NUMBER: u64 = 2;
+
+/// The format of a file that a journal continues, and the newest that this version can read.
+const JOURNALLED_FORMAT: u64 = 3;
+
+/// An open database and its content.
+pub(super) struct Opened {
+    pub(super) database: Database,
+    pub(super) sessions: Vec<LoadedSession>,
+    pub(super) counts: RefCounts,
+    pub(super) names_journal: bool,
+}
 
 /// A session loaded from disk.
 pub(crate) struct LoadedSession {
@@ -97,11 +115,18 @@ impl OpenError {
 /// one.
 ///
 /// Opening a file that is in order needs no disk space, so that its messages can be delivered from a full disk.
-pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, RefCounts), OpenError> {
+pub(super) fn open(path: &Path) -> Result<Opened, OpenError> {
     let load = || -> Result<_, OpenError> {
         let database = storage::create_verified(path)?;
         macula::data_dir::file::adopt(path);
-        prepare(&database)?;
+        let found = format(&database)?;
+        if found > JOURNALLED_FORMAT {
+            return Err(OpenError::Newer(found));
+        }
+        let names_journal = found == JOURNALLED_FORMAT;
+        if names_journal {
+            replay(&database, path)?;
+        }
         let (mut sessions, counts) = read(&database)?;
         let transaction = database.begin_write().map_err(Error::from)?;
         let rows = count_rows(&transaction)?;
@@ -110,7 +135,7 @@ pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, RefCoun
         if count_rows(&transaction)? < rows {
             transaction.commit().map_err(Error::from)?;
         }
-        Ok((database, sessions, counts))
+        Ok(Opened { database, sessions, counts, names_journal })
     };
     let try_open = || {
         let is_new =
@@ -136,9 +161,55 @@ pub(super) fn guard_access<R>(run: impl FnOnce() -> Result<R, OpenError>) -> Res
     storage::catch_corruption(run).map_err(|cause| Error::Corrupted(cause.to_string()))?
 }
 
-fn prepare(database: &Database) -> Result<(), OpenError> {
-    let found = format(database)?;
-    if found > FORMAT_NUMBER { Err(OpenError::Newer(found)) } else { Ok(()) }
+/// Returns the journal of the database at `path`.
+pub(super) fn journal_of(path: &Path) -> Journal {
+    Journal::at(storage::with_suffix(path, ".journal"))
+}
+
+/// Records which journal continues the database, if any.
+pub(super) fn name_journal(transaction: &WriteTransaction, journal: Option<JournalId>) -> Result<(), Error> {
+    transaction.open_table(FORMAT)?.insert((), journal.map_or(FORMAT_NUMBER, |_| JOURNALLED_FORMAT))?;
+    if let Some(JournalId(id)) = journal {
+        transaction.open_table(JOURNAL)?.insert((), u64::from_le_bytes(id))?;
+    }
+    Ok(())
+}
+
+/// Applies the journal's records to the database's cache.
+fn replay(database: &Database, path: &Path) -> Result<(), Error> {
+    let mut transaction = database.begin_write()?;
+    transaction.set_durability(Durability::None)?;
+    let id = transaction.open_table(JOURNAL)?.get(())?.map_or(0, |id| id.value());
+    let found = match journal_of(path).replay(JournalId(id.to_le_bytes())).map_err(Error::from) {
+        // The database is still of use.
+        Err(cause) if storage::is_damage(&cause) => Replay::default(),
+        found => found?,
+    };
+    if found.has_gap || !found.is_file_complete {
+        tracing::error!(
+            file = %path.display(), records = found.bodies.len(),
+            "the journal of the client sessions is missing or damaged, so their latest subscriptions and messages may be lost"
+        );
+    }
+    let mut changes = Vec::new();
+    for body in &found.bodies {
+        let mut rest = body.as_slice();
+        while !rest.is_empty() {
+            changes.push(
+                RowChange::take(&mut rest).ok_or_else(|| Error::Corrupted("malformed journal".into()))?,
+            );
+        }
+    }
+    let rows = Rows::unrecorded(&transaction);
+    rows.replay(SESSIONS, &changes)?;
+    rows.replay(SUBSCRIPTIONS, &changes)?;
+    rows.replay(QUEUES, &changes)?;
+    rows.replay(MESSAGES, &changes)?;
+    rows.replay(SEEN, &changes)?;
+    rows.replay(DONE, &changes)?;
+    rows.replay(COMPLETED, &changes)?;
+    rows.replay(SPILL, &changes)?;
+    Ok(transaction.commit()?)
 }
 
 /// Creates missing tables, migrates older formats, and returns the format that the file had.
@@ -179,7 +250,8 @@ fn count_rows(transaction: &WriteTransaction) -> Result<u64, Error> {
 /// Moves subscriptions from the session records of format 1 to their own table.
 fn move_subscriptions(transaction: &WriteTransaction) -> Result<(), Error> {
     let mut sessions = transaction.open_table(SESSIONS)?;
-    let mut table = transaction.open_table(SUBSCRIPTIONS)?;
+    let rows = Rows::unrecorded(transaction);
+    let mut table = rows.open(SUBSCRIPTIONS)?;
     let mut records: Vec<(u64, SavedSession)> = Vec::new();
     for entry in sessions.iter()? {
         let (session, record) = entry?;
@@ -195,7 +267,7 @@ fn move_subscriptions(transaction: &WriteTransaction) -> Result<(), Error> {
 }
 
 pub(super) fn put_subscription(
-    table: &mut Table<'_, SubscriptionKey, &'static [u8]>,
+    table: &mut RecordingTable<'_, SubscriptionKey, &'static [u8]>,
     session: u64,
     subscription: &SavedSubscription,
 ) -> Result<(), Error> {
@@ -308,7 +380,7 @@ mod tests {
                 .map(|subscription| format!("{} {:?}", subscription.pattern, subscription.group))
                 .collect()
         };
-        open(path).unwrap().1.into_iter().map(of).collect()
+        open(path).unwrap().sessions.into_iter().map(of).collect()
     }
 
     fn put_session(path: &Path, format: u64, record: &str) {
@@ -330,8 +402,8 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(patterns(&path), [["home.# None", "home.# Some(\"g\")"]]);
         }
-        put_session(&path, FORMAT_NUMBER + 1, "");
-        assert!(matches!(open(&path), Err(OpenError::Newer(3))));
+        put_session(&path, JOURNALLED_FORMAT + 1, "");
+        assert!(matches!(open(&path), Err(OpenError::Newer(4))));
     }
 
     #[test]

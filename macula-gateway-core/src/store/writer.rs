@@ -5,22 +5,27 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{mem, thread};
 
 use macula::Message;
 use macula::diagnostics::disk_writes;
+use macula_storage::journal::Journal;
 use macula_storage::{Compactor, SpareSpace};
 use parking_lot::{Condvar, Mutex};
-use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
-use tokio::sync::watch;
+use redb::{Database, Error, ReadableTable as _};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use super::codec::{RECEIVED, message_of, write_message, write_queued};
+use super::journal::SessionJournal;
+use super::pace::Publishers;
 use super::record::SavedSubscription;
+use super::rows::{RecordingTable, Rows};
 use super::spill::{RequestedPage, SpillChanges, SpillOffset, StoredSession};
 use super::tables::{
-    COMPLETED, DONE, LoadedSession, MESSAGES, OpenError, QUEUES, RefCounts, SEEN, SESSIONS, SUBSCRIPTIONS,
-    guard_access, open as open_tables, put_subscription,
+    COMPLETED, DONE, LoadedSession, MESSAGES, OpenError, Opened, QUEUES, RefCounts, SEEN, SESSIONS,
+    SUBSCRIPTIONS, guard_access, open as open_tables, put_subscription,
 };
 use crate::delivery::{Delivery, Place, SessionId};
 use crate::protocol::Done;
@@ -30,6 +35,8 @@ use macula_proto::erase::boxed;
 
 #[path = "full_disk.rs"]
 mod full_disk;
+#[path = "held.rs"]
+mod held;
 #[cfg(feature = "testing")]
 #[path = "simulated.rs"]
 mod simulated;
@@ -38,8 +45,11 @@ mod simulated;
 /// written.
 const BATCH_DELAY: Duration = Duration::from_millis(2);
 
-/// Time for which [deferred](Urgency::Deferred) changes are collected. Even a small commit writes about 24 kB.
+/// Time for which [deferred](Urgency::Deferred) changes are collected.
 const DEFERRAL: Duration = Duration::from_secs(30);
+
+/// Time for which the deletion of a delivered message waits for another write.
+const DELETION_DELAY: Duration = Duration::from_secs(1);
 
 /// Delay before retrying a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -66,7 +76,9 @@ pub(super) struct Shared {
     filled: Condvar,
     /// Replaces `filled` when a task does the work of the writer thread.
     #[cfg(feature = "testing")]
-    wake_task: tokio::sync::Notify,
+    wake_task: Notify,
+    /// Whether that is the case.
+    is_simulated: bool,
     /// Number of the last batch that was written or has failed.
     done: watch::Sender<u64>,
     /// Whether that batch has failed.
@@ -77,6 +89,11 @@ pub(super) struct Shared {
     failure: Mutex<Option<String>>,
     /// See [`Writer::headroom_bytes`]. Updated after each batch, and while idle.
     pub(super) headroom_bytes: AtomicU64,
+    /// Number of changes to records and subscriptions.
+    pub(super) session_changes: AtomicU64,
+    pub(super) publishers: Publishers,
+    /// Signals that a [held](held) delivery was completed or has joined the batch.
+    unheld: Notify,
 }
 
 /// How soon a change has to be written.
@@ -87,6 +104,8 @@ pub(super) enum Urgency {
     None,
     /// After [`DEFERRAL`], or with the next prompt change.
     Deferred,
+    /// After [`DELETION_DELAY`], or with the next prompt change.
+    Soon,
     /// After [`BATCH_DELAY`].
     Prompt,
 }
@@ -98,6 +117,10 @@ pub(super) struct Pending {
     number: u64,
     /// The highest urgency among the changes, including those that have cancelled each other.
     urgency: Urgency,
+    /// The time at which the batch is written, once the writer has seen it.
+    due_at: Option<Instant>,
+    /// Deliveries that are not yet part of any batch.
+    held: held::HeldDeliveries,
     /// Changed sessions, with `None` for those that have ended.
     pub(super) sessions: BTreeMap<SessionId, Option<Weak<dyn StoredSession>>>,
     /// Changed subscriptions, with `None` for removed ones.
@@ -136,6 +159,7 @@ pub(super) struct Queued {
 struct Writer {
     path: PathBuf,
     database: Option<Database>,
+    journal: SessionJournal,
     counts: RefCounts,
     last_message: u64,
     /// Whether the last write failed, which has already been logged.
@@ -159,7 +183,8 @@ enum Next {
 pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Vec<LoadedSession>), OpenError> {
     let mut writer = Writer::new(path);
     let sessions = match writer.with_spare(|writer| open_tables(&writer.path)) {
-        Ok((database, sessions, counts)) => {
+        Ok(Opened { database, sessions, counts, names_journal }) => {
+            writer.journal.reset(names_journal);
             writer.last_message = counts.keys().copied().max().unwrap_or(0);
             writer.counts = counts;
             writer.database = Some(database);
@@ -175,18 +200,21 @@ pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Vec<LoadedSession>), Ope
 impl Shared {
     fn start(mut writer: Writer) -> Result<Arc<Self>, Error> {
         let pending = Mutex::new(Pending { number: 1, ..Pending::default() });
-        let shared =
-            Arc::new(Self { pending, headroom_bytes: writer.headroom_bytes().into(), ..Self::default() });
         #[cfg(feature = "testing")]
-        if crate::clock::simulated_time().is_some() {
+        let is_simulated = crate::clock::simulated_time().is_some();
+        #[cfg(not(feature = "testing"))]
+        let is_simulated = false;
+        let headroom_bytes = writer.headroom_bytes().into();
+        let shared = Arc::new(Self { pending, is_simulated, headroom_bytes, ..Self::default() });
+        #[cfg(feature = "testing")]
+        if is_simulated {
             tokio::spawn(boxed(simulated::write_batches(shared.clone(), writer)));
             return Ok(shared);
         }
         let served = shared.clone();
         let body = move || {
-            let mut deferred_at = None;
             loop {
-                match served.next(writer.is_failing, &mut deferred_at) {
+                match served.next(writer.is_failing) {
                     Next::Write(batch) => {
                         disk_writes::attribute("sessions", || served.put(&mut writer, *batch));
                     }
@@ -199,7 +227,7 @@ impl Shared {
                     served.wait_for_retry(writer.is_waiting && writer.database.is_some());
                 }
             }
-            drop(writer);
+            writer.close();
             served.done.send_replace(CLOSED);
         };
         thread::Builder::new().name("macula-sessions".into()).spawn(body)?;
@@ -215,10 +243,21 @@ impl Shared {
         let mut pending = self.pending.lock();
         pending.has_news = true;
         pending.urgency = pending.urgency.max(urgency);
+        if urgency == Urgency::Prompt {
+            self.release_held(&mut pending);
+        }
         let changed = change(&mut pending);
+        let has_work = pending.urgency != Urgency::None;
         drop(pending);
-        self.wake_writer();
+        if has_work {
+            self.wake_writer();
+        }
         changed
+    }
+
+    /// Returns the time on the writer's clock. Its thread does not follow a runtime whose clock is paused.
+    pub(super) fn now(&self) -> Instant {
+        if self.is_simulated { Instant::now() } else { std::time::Instant::now().into() }
     }
 
     fn wake_writer(&self) {
@@ -229,6 +268,7 @@ impl Shared {
 
     /// Waits until all changes so far are on disk, or the attempt to write them has failed.
     pub(super) async fn written(&self) {
+        self.release_held(&mut self.pending.lock());
         self.wait_for_batch(Urgency::Prompt).await;
     }
 
@@ -282,29 +322,20 @@ impl Shared {
     }
 
     /// Waits for the next batch. After a failure it may be empty, since only a successful write ends the failure.
-    ///
-    /// `deferred_at` is the time since which the pending batch has been deferred, and is kept between calls.
-    fn next(&self, is_failing: bool, deferred_at: &mut Option<Instant>) -> Next {
+    fn next(&self, is_failing: bool) -> Next {
+        let idle_at = self.now() + Compactor::INTERVAL;
         let mut pending = self.pending.lock();
         loop {
-            let is_due = if is_failing && !pending.is_closing {
-                true
-            } else if pending.is_empty() {
-                *deferred_at = None;
-                self.skip_empty(&mut pending);
-                if pending.is_closing {
-                    return Next::Close;
-                }
-                false
-            } else {
-                pending.is_closing
-                    || pending.urgency == Urgency::Prompt
-                    || deferred_at.get_or_insert_with(Instant::now).elapsed() >= DEFERRAL
-            };
-            if !is_due {
-                if self.filled.wait_for(&mut pending, Compactor::INTERVAL).timed_out() {
+            let now = self.now();
+            let due_at = self.schedule(&mut pending, is_failing, now).unwrap_or(now + Compactor::INTERVAL);
+            if pending.is_closing && pending.is_empty() {
+                return Next::Close;
+            }
+            if due_at > now {
+                if idle_at <= now {
                     return Next::Idle;
                 }
+                self.filled.wait_for(&mut pending, due_at.min(idle_at) - now);
                 continue;
             }
             if !pending.is_closing {
@@ -313,14 +344,34 @@ impl Shared {
                 pending = self.pending.lock();
             }
             if !pending.is_empty() || is_failing {
-                *deferred_at = None;
                 return Next::Write(Box::new(pending.take_batch()));
             }
         }
     }
 
+    /// Returns the time at which a write may be due. If that is not after `now`, one is.
+    fn schedule(&self, pending: &mut Pending, is_failing: bool, now: Instant) -> Option<Instant> {
+        let held_until = self.expire_held(pending, now);
+        if is_failing || pending.is_closing {
+            return Some(now);
+        }
+        if pending.is_empty() {
+            self.skip_empty(pending);
+            return held_until;
+        }
+        let latest = match pending.urgency {
+            Urgency::None | Urgency::Deferred => now + DEFERRAL,
+            Urgency::Soon => now + DELETION_DELAY,
+            Urgency::Prompt => now,
+        };
+        let due_at = latest.min(pending.due_at.unwrap_or(latest));
+        pending.due_at = Some(due_at);
+        Some(due_at.min(held_until.unwrap_or(due_at)))
+    }
+
     /// Ends an empty batch. Callers may be waiting for it, if clients have acknowledged all that it contained.
     fn skip_empty(&self, pending: &mut Pending) {
+        pending.due_at = None;
         if mem::take(&mut pending.urgency) != Urgency::None {
             self.done.send_replace(pending.number);
             pending.number += 1;
@@ -404,7 +455,8 @@ impl Pending {
 
     /// Returns this batch, and starts the next one.
     fn take_batch(&mut self) -> Self {
-        let next = Self { number: self.number + 1, is_closing: self.is_closing, ..Self::default() };
+        let held = mem::take(&mut self.held);
+        let next = Self { number: self.number + 1, held, is_closing: self.is_closing, ..Self::default() };
         mem::replace(self, next)
     }
 
@@ -430,7 +482,6 @@ impl Pending {
         let queued = self.queues.remove(&key).flatten();
         if queued.as_ref().is_none_or(|queued| queued.may_be_stored) {
             self.queues.insert(key, None);
-            self.urgency = Urgency::Prompt;
         }
         queued
     }
@@ -496,6 +547,7 @@ impl Writer {
         Self {
             path: path.to_owned(),
             database: None,
+            journal: SessionJournal::beside(path),
             counts: RefCounts::new(),
             last_message: 0,
             is_failing: false,
@@ -516,7 +568,8 @@ impl Writer {
             let mut database = match self.database.take() {
                 Some(database) => database,
                 None => {
-                    let (database, _, counts) = open_tables(&self.path)?;
+                    let Opened { database, counts, names_journal, .. } = open_tables(&self.path)?;
+                    self.journal.reset(names_journal);
                     self.counts = counts;
                     // The failed write may have enlarged the file.
                     self.compactor.changed();
@@ -527,6 +580,18 @@ impl Writer {
             self.database = Some(database);
             Ok(result)
         })
+    }
+
+    /// Folds the journal and closes the file. A journal that cannot be folded is replayed at the next start.
+    fn close(mut self) {
+        let fold = |writer: &mut Self| {
+            writer.with_database(|writer, database| writer.journal.end(database.begin_write()?))
+        };
+        if self.journal.is_named()
+            && let Err(cause) = self.with_spare(fold)
+        {
+            tracing::warn!(file = %self.path.display(), %cause, "the client sessions' latest changes remain in the journal");
+        }
     }
 
     /// Logs when writes start to fail and when they recover.
@@ -550,14 +615,19 @@ impl Writer {
     fn write(&mut self, batch: &Pending) -> Result<Pages, OpenError> {
         self.with_database(|writer, database| {
             let transaction = database.begin_write()?;
-            Self::write_subscriptions(&transaction, batch)?;
-            writer.write_sessions(&transaction, batch)?;
-            writer.write_queues(&transaction, batch)?;
+            let rows = Rows::recorded(&transaction);
+            Self::write_subscriptions(&rows, batch)?;
+            writer.write_sessions(&rows, batch)?;
+            writer.write_queues(&rows, batch)?;
             let mut pages = Vec::new();
             for (session, changes) in &batch.spills {
-                pages.extend(changes.apply(&transaction, *session)?);
+                pages.extend(changes.apply(&rows, *session)?);
             }
-            transaction.commit()?;
+            let record = rows.into_record();
+            match writer.spare.free_bytes().is_none_or(|free| free >= Journal::FREE_BYTES_MIN) {
+                true => writer.journal.commit(transaction, record.as_deref())?,
+                false => writer.journal.end(transaction)?,
+            }
             if batch.removing_sessions().next().is_some() {
                 writer.compactor.changed();
             }
@@ -565,14 +635,14 @@ impl Writer {
         })
     }
 
-    fn write_sessions(&mut self, transaction: &WriteTransaction, batch: &Pending) -> Result<(), Error> {
-        let mut sessions = transaction.open_table(SESSIONS)?;
-        let mut subscriptions = transaction.open_table(SUBSCRIPTIONS)?;
-        let mut seen = transaction.open_table(SEEN)?;
-        let mut done = transaction.open_table(DONE)?;
-        let mut completed = transaction.open_table(COMPLETED)?;
-        let mut queues = transaction.open_table(QUEUES)?;
-        let mut messages = transaction.open_table(MESSAGES)?;
+    fn write_sessions(&mut self, rows: &Rows<'_>, batch: &Pending) -> Result<(), Error> {
+        let mut sessions = rows.open(SESSIONS)?;
+        let mut subscriptions = rows.open(SUBSCRIPTIONS)?;
+        let mut seen = rows.open(SEEN)?;
+        let mut done = rows.open(DONE)?;
+        let mut completed = rows.open(COMPLETED)?;
+        let mut queues = rows.open(QUEUES)?;
+        let mut messages = rows.open(MESSAGES)?;
         for (SessionId(id), session) in &batch.sessions {
             match session {
                 Some(session) => {
@@ -580,20 +650,20 @@ impl Writer {
                     let Some(record) = session.record() else { continue };
                     let record = serde_json::to_vec(&record).expect("all keys are strings");
                     // The session is new, or the file is new because the previous one was damaged.
-                    if sessions.insert(id, record.as_slice())?.is_none() {
+                    if sessions.insert(*id, record.as_slice())?.is_none() {
                         for subscription in session.subscriptions() {
                             put_subscription(&mut subscriptions, *id, &subscription)?;
                         }
                     }
                 }
                 None => {
-                    sessions.remove(id)?;
+                    sessions.remove(*id)?;
                     SpillChanges { consumed: SpillOffset::MAX, ..SpillChanges::default() }
-                        .apply(transaction, SessionId(*id))?;
-                    subscriptions.retain_in((*id, "", None)..(id + 1, "", None), |_, _| false)?;
-                    seen.retain_in((*id, 0)..=(*id, u16::MAX), |_, ()| false)?;
-                    done.retain_in((*id, 0)..=(*id, u16::MAX), |_, _| false)?;
-                    completed.retain_in((*id, 0)..=(*id, u64::MAX), |_, _| false)?;
+                        .apply(rows, SessionId(*id))?;
+                    subscriptions.remove_range((*id, "", None)..(id + 1, "", None))?;
+                    seen.remove_range((*id, 0)..(id + 1, 0))?;
+                    done.remove_range((*id, 0)..(id + 1, 0))?;
+                    completed.remove_range((*id, 0)..(id + 1, 0))?;
                     let numbers = queues.range((*id, 0)..=(*id, u64::MAX))?;
                     let numbers = numbers.map(|entry| Ok::<_, Error>(entry?.0.value().1));
                     for number in numbers.collect::<Result<Vec<u64>, _>>()? {
@@ -614,14 +684,14 @@ impl Writer {
         for ((SessionId(session), source), ranges) in &batch.completed {
             match ranges.is_empty() {
                 true => _ = completed.remove((*session, *source))?,
-                false => _ = completed.insert((*session, *source), ranges)?,
+                false => _ = completed.insert((*session, *source), ranges.clone())?,
             }
         }
         Ok(())
     }
 
-    fn write_subscriptions(transaction: &WriteTransaction, batch: &Pending) -> Result<(), Error> {
-        let mut table = transaction.open_table(SUBSCRIPTIONS)?;
+    fn write_subscriptions(rows: &Rows<'_>, batch: &Pending) -> Result<(), Error> {
+        let mut table = rows.open(SUBSCRIPTIONS)?;
         for (SessionId(id), subscriptions) in &batch.subscriptions {
             for ((pattern, group), subscription) in subscriptions {
                 match subscription {
@@ -633,9 +703,9 @@ impl Writer {
         Ok(())
     }
 
-    fn write_queues(&mut self, transaction: &WriteTransaction, batch: &Pending) -> Result<(), Error> {
-        let mut queues = transaction.open_table(QUEUES)?;
-        let mut messages = transaction.open_table(MESSAGES)?;
+    fn write_queues(&mut self, rows: &Rows<'_>, batch: &Pending) -> Result<(), Error> {
+        let mut queues = rows.open(QUEUES)?;
+        let mut messages = rows.open(MESSAGES)?;
         for ((SessionId(session), number), queued) in &batch.queues {
             let key = (*session, *number);
             let Some(Queued { delivery, is_received, .. }) = queued else {
@@ -670,8 +740,8 @@ impl Writer {
     /// Deletes a queue entry.
     fn remove(
         &mut self,
-        queues: &mut Table<'_, (u64, u64), &'static [u8]>,
-        messages: &mut Table<'_, u64, &'static [u8]>,
+        queues: &mut RecordingTable<'_, (u64, u64), &'static [u8]>,
+        messages: &mut RecordingTable<'_, u64, &'static [u8]>,
         key: (u64, u64),
     ) -> Result<(), Error> {
         let removed = queues.remove(key)?.and_then(|entry| message_of(entry.value()));
@@ -681,7 +751,7 @@ impl Writer {
     /// Drops one queue's reference, and deletes the message with the last one.
     fn release(
         &mut self,
-        messages: &mut Table<'_, u64, &'static [u8]>,
+        messages: &mut RecordingTable<'_, u64, &'static [u8]>,
         message: Option<u64>,
     ) -> Result<(), Error> {
         let Some(message) = message else { return Ok(()) };
@@ -694,6 +764,10 @@ impl Writer {
         Ok(())
     }
 }
+
+#[cfg(test)]
+#[path = "journal_test.rs"]
+mod journal_tests;
 
 #[cfg(test)]
 mod tests {

@@ -23,6 +23,10 @@ use crate::store::Store;
 /// Interval at which unused patterns are removed.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Number of sessions for each maintenance that is skipped while none of them changes, and the limit of such skips.
+const SESSIONS_PER_SKIP: usize = 500;
+const SKIPS_MAX: usize = 11;
+
 /// Minimum interval between writes that only record the sessions' progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(120);
 
@@ -76,6 +80,8 @@ struct Unwritten {
     /// Pending retained-value lookups. Sessions may buffer these messages until the lookups finish, so the
     /// batch is not acknowledged before then.
     lookups: TaskTracker,
+    /// The store's time at the end of routing, or `None` if one of `lookups` was still pending.
+    routed_at: Option<Instant>,
 }
 
 impl Inbox {
@@ -99,6 +105,7 @@ impl Inbox {
         let mut progress_due = Instant::now();
         loop {
             self.announced.send_modify(|announced| announced.begun += 1);
+            let changes = self.host.store().map(Store::session_changes);
             let adopted = std::mem::take(&mut *self.adopted.lock());
             for (gateway, sessions) in adopted {
                 if sessions.is_empty() {
@@ -164,12 +171,24 @@ impl Inbox {
                 () = self.is_outdated.notified() => {}
                 // Withdraw a group promptly, or its next member would get messages from before it subscribed.
                 () = self.host.router().group_left.notified(), if has_groups => {}
-                () = sleep(MAINTENANCE_INTERVAL) => {
+                () = self.maintenance_due(changes, last_problem.is_some()) => {
                     if progress_due <= Instant::now() && self.host.store().is_some_and(Store::write_progress) {
                         progress_due = Instant::now() + PROGRESS_INTERVAL;
                     }
                 }
             }
+        }
+    }
+
+    /// Waits until the sessions should be scanned again. `changes` is the store's count from before the last scan.
+    async fn maintenance_due(&self, changes: Option<u64>, has_problem: bool) {
+        sleep(MAINTENANCE_INTERVAL).await;
+        let skips = if has_problem { 0 } else { self.host.all().len() / SESSIONS_PER_SKIP };
+        for _ in 0..skips.min(SKIPS_MAX) {
+            if self.host.store().map(Store::session_changes) != changes {
+                return;
+            }
+            sleep(MAINTENANCE_INTERVAL).await;
         }
     }
 
@@ -321,7 +340,7 @@ impl Inbox {
     ) -> DurableError {
         let mut last_disconnect: Option<Instant> = None;
         loop {
-            let mut batch = Unwritten { messages: Vec::new(), lookups: TaskTracker::new() };
+            let mut batch = Unwritten { messages: Vec::new(), lookups: TaskTracker::new(), routed_at: None };
             let mut next = Some(subscription.recv().await);
             while let Some(delivery) = next.take() {
                 match delivery {
@@ -348,20 +367,26 @@ impl Inbox {
                 }
             }
             batch.lookups = self.lookups.lookups_so_far();
+            batch.routed_at = self.host.store().filter(|_| batch.lookups.is_empty()).map(Store::now);
             let _ = routed.send(batch).await;
         }
     }
 
-    /// Acknowledges each batch once the sessions have it on disk.
+    /// Acknowledges each batch once the sessions have delivered it or have it on disk.
     async fn acknowledge(&self, mut unwritten: mpsc::Receiver<Unwritten>) {
         let mut next_pause_write = Instant::now();
+        let mut queued_at = None;
         while let Some(first) = unwritten.recv().await {
             let mut batches = vec![first];
             self.defer(&mut batches, &mut unwritten, &mut next_pause_write).await;
             for batch in &batches {
                 batch.lookups.wait().await;
+                // A lookup also buffers the messages of later batches.
+                queued_at = queued_at.max(batch.routed_at.or_else(|| self.host.store().map(Store::now)));
             }
-            while !self.host.is_stored().await {
+            while let Some(store) = self.host.store()
+                && !store.is_settled(queued_at.unwrap_or_else(|| store.now())).await
+            {
                 sleep(RETRY_DELAY).await;
             }
             self.deferred.store(0, Relaxed);

@@ -1,8 +1,9 @@
-//! Messages that a gateway keeps in its durable subscription instead of writing them to `gateway.redb` one by one.
+//! Messages that a gateway keeps in its durable subscription or in memory instead of writing them to `gateway.redb` one by one.
 
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
@@ -52,7 +53,7 @@ async fn readings_of_another_node_share_few_commits() {
     let mut archiver = subscriber(&server, persistent("archiver")).await;
     let mut sensor = clean("sensor").to(&home).await;
     sleep(MINUTE).await;
-    let file = sites.data_dir(0).join("gateway.redb");
+    let file = sites.data_dir(0).join("gateway.redb.journal");
     let writes = count_writes(&file, &mut sensor, Some(&mut archiver), 0..90).await;
     assert!(writes <= 3, "{writes} commits for a connected client");
 
@@ -94,5 +95,76 @@ async fn a_message_survives_a_crash_before_its_deferred_write() {
         let mut archiver = persistent("archiver").to(&server).await;
         expect(&mut archiver, 0..45).await;
         expect_nothing(&mut archiver).await;
+    }
+}
+
+/// Publishes a message that `reader` acknowledges after `delay`, and returns how long the publisher has waited.
+async fn time_to_puback(sensor: &mut Probe, reader: &mut Probe, number: u32, delay: Duration) -> Duration {
+    sleep(2 * SECOND).await;
+    let begun = Instant::now();
+    let publishing = async {
+        publish(sensor, number..number + 1).await;
+        begun.elapsed()
+    };
+    let reading = async {
+        sleep(delay).await;
+        expect(reader, number..number + 1).await;
+    };
+    tokio::join!(publishing, reading).0
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publisher_waits_only_for_a_prompt_subscriber() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let mut reader = subscriber(&gateway, persistent("reader")).await;
+    let mut sensor = clean("sensor").to(&gateway).await;
+    // The subscriber's delay and the publisher's wait, in milliseconds. A write takes two.
+    for (number, (delay, wait)) in (0..).zip([(100, 100), (900, 152), (900, 2), (100, 2), (100, 100)]) {
+        let waited = time_to_puback(&mut sensor, &mut reader, number, Duration::from_millis(delay)).await;
+        assert_eq!(waited.as_millis(), wait, "message {number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_with_one_message_in_flight_does_not_wait_for_its_subscriber() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let mut reader = subscriber(&gateway, persistent("reader")).await;
+    let mut sensor = clean("sensor").to(&gateway).await;
+    let delay = SECOND / 10;
+    let publishing = async {
+        publish(&mut sensor, 0..8).await;
+        let begun = Instant::now();
+        publish(&mut sensor, 8..40).await;
+        assert!(begun.elapsed() < delay, "{:?}", begun.elapsed());
+    };
+    let reading = async {
+        for numbers in (0..8).map(|number| number..number + 1).chain(std::iter::once(8..40)) {
+            sleep(delay).await;
+            expect(&mut reader, numbers).await;
+        }
+    };
+    tokio::join!(publishing, reading);
+    assert_eq!(time_to_puback(&mut sensor, &mut reader, 40, delay).await, delay);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_a_prompt_subscriber_ignores_is_on_disk_at_its_puback() {
+    // With a session at another gateway, the message also passes through the outbox.
+    for has_remote_session in [false, true] {
+        let sites = Sites::new(10_000);
+        let [home, server] = sites.start().await;
+        if has_remote_session {
+            drop(subscriber(&server, persistent("archiver")).await);
+        }
+        let _reader = subscriber(&home, persistent("reader")).await;
+        sleep(MINUTE).await;
+        publish(&mut clean("sensor").to(&home).await, 0..1).await;
+
+        let restarted = Sites::new(10_000);
+        copy_directory(&sites.data_dir(0), &restarted.data_dir(0));
+        let home = restarted.restart_first().await;
+        expect(&mut persistent("reader").to(&home).await, 0..1).await;
     }
 }

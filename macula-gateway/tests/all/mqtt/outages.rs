@@ -60,13 +60,15 @@ impl Sites {
     /// as it was while the device was connected.
     async fn cut_power(&self, gateway: TestGateway, mut device: Probe) {
         sleep(SECOND).await;
-        let file = self.directory.path().join("0").join("gateway.redb");
-        let stored = std::fs::read(&file).unwrap();
+        let files = ["gateway.redb", "gateway.redb.journal"].map(|name| self.data_dir(0).join(name));
+        let stored = files.map(|file| (std::fs::read(&file).unwrap(), file));
         device.send(0xE0, &[]).await;
         self.mesh.network().crash(gateway.node().node_id());
         sleep(SECOND).await;
         self.mesh.crash(gateway).await;
-        std::fs::write(&file, stored).unwrap();
+        for (content, file) in stored {
+            std::fs::write(file, content).unwrap();
+        }
     }
 
     /// Returns a lone gateway that has just restarted after losing power while a device [`with_status`] was connected.
