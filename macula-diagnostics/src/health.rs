@@ -13,6 +13,7 @@ pub mod group;
 pub mod network;
 pub mod placement;
 mod state;
+mod wear;
 
 pub use checks::{disk, lost_contact};
 pub use durable::{
@@ -23,6 +24,7 @@ pub use facts::{
     ListenerCertificateStatus, MeshFacts, TaskCondition,
 };
 pub use state::{StateFacts, shared_state};
+pub use wear::card_wear;
 
 use crate::{Finding, Severity, worst};
 

@@ -66,3 +66,22 @@ pub(crate) fn file_system(path: &Path) -> Option<u32> {
 pub(crate) const fn file_system(_path: &Path) -> Option<u32> {
     None
 }
+
+/// Returns whether a directory is on an SD card or eMMC. A virtual device, as under btrfs or LUKS, counts if the machine
+/// has a card.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_on_card(path: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let Ok(device) = path.metadata().map(|found| found.dev()) else { return false };
+    let link = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    match std::fs::read_link(link).as_deref().map(Path::to_string_lossy) {
+        Ok(target) if !target.contains("/virtual/") => target.contains("/mmcblk"),
+        _ => (0..3).any(|number| Path::new(&format!("/sys/block/mmcblk{number}")).exists()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) const fn is_on_card(_path: &Path) -> bool {
+    false
+}

@@ -4,7 +4,7 @@ use macula_diagnostics::Finding;
 use macula_diagnostics::health::name::{GATEWAY, MESH, PLUGINS};
 use macula_diagnostics::health::{
     CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks, ListenerCertificate,
-    MeshFacts, TaskCondition, lost_contact, network,
+    MeshFacts, TaskCondition, card_wear, lost_contact, network,
 };
 use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
@@ -30,6 +30,7 @@ impl Node {
         let handlers = probes.handlers.as_ref().filter(|_| !self.operator().registrations().is_empty());
         let positions = self.network_facts();
         let network_checks = self.has_paths().then(|| network::all(&positions)).into_iter().flatten();
+        let usage = self.operator().data_dir().zip(self.operator().usage());
         let components = network_checks
             .chain(self.contact_check())
             .chain(self.platform_checks())
@@ -41,6 +42,7 @@ impl Node {
             .chain(self.plugin_checks())
             .chain(self.config_checks())
             .chain(self.unsaved_restriction_checks())
+            .chain(usage.and_then(|(data_dir, usage)| card_wear(data_dir, &usage.disk, usage.period)))
             .chain(self.policy_check());
         let settled = positions.members.iter().filter(|it| it.is_settled && positions.is_routable(it));
         let kademlia = core.directory.as_kademlia();
