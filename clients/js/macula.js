@@ -31,7 +31,7 @@ const RESPONSE_TIMEOUT_MS = 30_000;
 const CALL_GRACE_MS = 5_000;
 
 /** Time after the caller's timeout in which the gateway can still report the outcome. */
-const DEADLINE_GRACE_MS = 2_500;
+const DEADLINE_GRACE_MS = 500;
 
 /** Longest delay of `setTimeout`, which fires at once beyond it. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
@@ -1312,7 +1312,8 @@ async function hold(channel, command, work, { ttlMs, timeoutMs, signal }) {
  * @param {AbortSignal} [signal]
  */
 async function acquire(channel, command, signal) {
-  const deadline = deadlineAfter(command.wait_ms);
+  // The gateway extends a short timeout likewise, so that its group can grant a free lease.
+  const deadline = deadlineAfter(command.wait_ms === 0 ? 2_000 : command.wait_ms && Math.max(command.wait_ms, 1_000));
   for (;;) {
     const id = channel.newId();
     try {

@@ -119,7 +119,7 @@ async def hold(
 ) -> AsyncIterator[Lease]:
     """Acquires a lease, and cancels the block if that is lost."""
     timing = {"ttl_ms": milliseconds("ttl", ttl), "wait_ms": milliseconds("timeout", timeout)}
-    lease = await _acquire(channel, what, fields | timing, deadline_after(timeout))
+    lease = await _acquire(channel, what, fields | timing, deadline_after(_grant_time(timeout)))
     renewing = asyncio.create_task(lease._renew_until_lost())
     scope = asyncio.timeout(None)
 
@@ -146,6 +146,13 @@ async def hold(
         else:
             # An unresponsive gateway must not delay the news.
             channel.cancel(lease._request)
+
+
+def _grant_time(timeout: float | None) -> float | None:
+    """Extends a short timeout as the gateway does, so that its group can grant a free lease."""
+    if timeout is None:
+        return None
+    return max(timeout, 1.0) if timeout else 2.0
 
 
 async def _acquire(channel: Channel, what: str, fields: dict[str, Any], deadline: float) -> Lease:

@@ -58,7 +58,7 @@ UNTIMED = ("next", "lock", "campaign", "progress", "call_stream")
 CALL_GRACE = 5.0
 """Seconds added to a call's timeout when waiting for the gateway's response."""
 
-DEADLINE_GRACE = 2.5
+DEADLINE_GRACE = 0.5
 """Seconds after the caller's timeout in which the gateway can still report the outcome."""
 
 CLOSE_TIMEOUT = 2.0

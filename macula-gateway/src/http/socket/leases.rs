@@ -24,8 +24,14 @@ use crate::http::request::while_allowed;
 
 const TTL_DEFAULT_MS: u64 = 10_000;
 
-/// Time beyond `wait_ms` that is allowed for the round trips to the group.
-const GROUP_GRACE: Duration = Duration::from_secs(2);
+/// Time beyond `wait_ms` in which the group can confirm that the request was withdrawn.
+const GROUP_GRACE: Duration = Duration::from_millis(250);
+
+/// Minimum time allowed for the round trips to the group, so that a short wait can still get a free lease.
+const GRANT_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// Time allowed for a request that does not wait.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A `lock` or `campaign` command.
 pub(super) struct LeaseRequest {
@@ -84,7 +90,12 @@ impl LeaseRequest {
         };
         let acquiring = async {
             let lease = hub.node.operator().lease(target, ttl, wait);
-            Ok(timeout(wait.saturating_add(GROUP_GRACE), lease).await.map_err(unanswered)??)
+            let limit = if wait.is_zero() {
+                ATTEMPT_TIMEOUT
+            } else {
+                wait.max(GRANT_TIME_MIN).saturating_add(GROUP_GRACE)
+            };
+            Ok(timeout(limit, lease).await.map_err(unanswered)??)
         };
         let lease = while_allowed(hub, client, right, &name, acquiring).await?;
         Ok(Arc::new(ClientLease { right, name, lease, ttl, charge: Mutex::new(Some(charge)) }))
