@@ -25,6 +25,7 @@ mod metrics;
 mod peers;
 mod service;
 mod session;
+mod shares;
 mod status;
 mod wire;
 

@@ -51,7 +51,7 @@ pub(crate) async fn history(request: Request, Query(params): Query<HistoryParams
     let page = log(&request, &name, realm.as_deref())?.history(&query, LogOffset(from)).await?;
     let spelling = request.node.operator().spelling();
     let entries = page.entries.iter().map(|found| entry(found, spelling)).collect();
-    json(api::History { entries, next: page.next.0, end: page.end.0 })
+    json(api::History { entries, next: page.next.0, end: page.end.0, first: page.first.0 })
 }
 
 pub(crate) async fn captures(

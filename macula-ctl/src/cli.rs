@@ -309,7 +309,8 @@ pub(crate) enum Command {
     /// Let a restored node stop waiting for the members that it may have had
     ///
     /// This confirms that the original node is off, and that the absent members are gone or had no vote. Otherwise, entries
-    /// that they have confirmed since the backup are lost.
+    /// that they have confirmed since the backup are lost. On a new server that waits for a Raft group whose voters are all
+    /// absent, it founds an empty group.
     Resume,
     /// Print messages on matching topics until Ctrl-C
     Subscribe(Subscribe),

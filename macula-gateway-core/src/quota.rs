@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,6 +31,12 @@ const WATCHES_MIN: u64 = 2_000;
 /// Number of leases that a node can hold for others, and of logs that its group lets it create.
 const LEASES_MAX: u64 = 768;
 const LOGS_MAX: u64 = 200;
+
+/// Disk space per appended byte, at worst.
+const LOG_DISK_FACTOR: u64 = 4;
+
+/// Limit of appended bytes on a node that does not store the logs. It is never reached.
+const REMOTE_LOG_BYTES_MAX: u64 = 1 << 50;
 
 /// Approximate memory size of a pending request without its payload.
 const REQUEST_BYTES: u64 = 4 << 10;
@@ -59,6 +66,8 @@ pub enum Resource {
     StateBytes,
     /// Calls, and operations on shared state and logs, that await their result.
     RequestBytes,
+    /// Entries that clients have appended to logs.
+    LogBytes,
 }
 
 /// All quotas of a gateway.
@@ -73,6 +82,7 @@ pub struct Quotas {
     pub logs: Quota,
     pub state_bytes: Quota,
     pub request_bytes: Quota,
+    pub log_bytes: Quota,
 }
 
 /// The limit and usage of one resource.
@@ -143,7 +153,9 @@ impl Quotas {
             logs: Quota::new(Resource::Logs),
             state_bytes: Quota::new(Resource::StateBytes),
             request_bytes: Quota::new(Resource::RequestBytes),
+            log_bytes: Quota::new(Resource::LogBytes),
         };
+        quotas.measure_log_space(None);
         quotas.configure(config, true);
         Arc::new(quotas)
     }
@@ -163,7 +175,21 @@ impl Quotas {
             .configure(WATCHES_MIN.max(config.subscriptions_max as u64 / SUBSCRIPTIONS_PER_WATCH), share);
         self.leases.configure(LEASES_MAX, share);
         self.logs.configure(LOGS_MAX, share);
+        self.log_bytes.configure(self.log_bytes.total.limit(), share);
         self.request_bytes.configure(REQUEST_TOTAL_BYTES_MIN.max(config.queue_total_bytes_max as u64), share);
+    }
+
+    /// Limits appended bytes to the space that other data leaves in `directory`, if this node stores the logs there.
+    pub fn measure_log_space(&self, directory: Option<&Path>) {
+        let total = &self.log_bytes.total;
+        let space =
+            directory.and_then(|directory| macula_storage::disk_space(&directory.join("groups.redb")).ok());
+        let free_bytes =
+            space.filter(|space| space.total_bytes > 0).map_or(u64::MAX, |space| space.free_bytes);
+        total.pool.max.store(
+            total.used().saturating_add(free_bytes / LOG_DISK_FACTOR).min(REMOTE_LOG_BYTES_MAX),
+            Relaxed,
+        );
     }
 
     pub fn of(&self, resource: Resource) -> &Quota {
@@ -206,7 +232,7 @@ impl Quotas {
     }
 
     /// Returns the quotas in the order of [`Resource`].
-    const fn all(&self) -> [&Quota; 10] {
+    const fn all(&self) -> [&Quota; 11] {
         [
             &self.connections,
             &self.sessions,
@@ -218,6 +244,7 @@ impl Quotas {
             &self.logs,
             &self.state_bytes,
             &self.request_bytes,
+            &self.log_bytes,
         ]
     }
 }
@@ -272,6 +299,13 @@ impl Quota {
         });
         accounts.insert(holder, Arc::downgrade(&account));
         account
+    }
+
+    /// Returns the sum of the users' charges.
+    pub fn used_by_users(&self) -> u64 {
+        let accounts = self.accounts.lock();
+        let users = accounts.iter().filter(|(holder, _)| matches!(holder, Holder::User(_)));
+        users.filter_map(|(_, account)| Some(account.upgrade()?.used.load(Relaxed))).sum()
     }
 
     fn largest_user(&self) -> Option<Arc<Account>> {
@@ -386,6 +420,14 @@ impl Charge {
         }
     }
 
+    /// Returns the name of the charged user, or nothing for a charge on the total.
+    pub fn user(&self) -> &str {
+        match &self.account.holder {
+            Holder::Gateway => "",
+            Holder::User(user) | Holder::Address(user, _) => user,
+        }
+    }
+
     pub fn amount(&self) -> u64 {
         self.amount.load(Relaxed)
     }
@@ -434,7 +476,7 @@ impl fmt::Display for Exceeded {
 impl std::error::Error for Exceeded {}
 
 impl Resource {
-    const fn label(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Connections => "connections",
             Self::Sessions => "sessions",
@@ -446,6 +488,7 @@ impl Resource {
             Self::Logs => "logs",
             Self::StateBytes => "state_bytes",
             Self::RequestBytes => "request_bytes",
+            Self::LogBytes => "log_bytes",
         }
     }
 
@@ -461,6 +504,7 @@ impl Resource {
             Self::Logs => "logs",
             Self::StateBytes => "bytes of shared state",
             Self::RequestBytes => "bytes of pending requests",
+            Self::LogBytes => "bytes of log entries",
         }
     }
 
@@ -473,6 +517,7 @@ impl Resource {
             Self::QueueDiskBytes => "`gateway.queue_disk_bytes_max`",
             Self::StateBytes => "`state.memory_max`",
             Self::Leases | Self::Logs => "the limit per node",
+            Self::LogBytes => "the free disk space",
         }
     }
 
@@ -482,7 +527,13 @@ impl Resource {
                 "find the client with `macula_ctl lock list` and `macula_ctl clients`, and stop it"
             }
             Self::Logs => "delete some of the logs in `macula_ctl log list`",
-            Self::StateBytes => "delete some of the objects in `macula_ctl state list`, or raise the limit",
+            Self::LogBytes => {
+                "delete entries with `macula_ctl log retain` or `log delete`, or free some space"
+            }
+            Self::StateBytes => {
+                "delete some of the objects in `macula_ctl state list`, or raise the limit; expired values count for \
+                 several more minutes, and the tombstones of deleted ones for 30 days"
+            }
             _ => {
                 "raise the limit, or find the client with `macula_ctl clients` and remove it with \
                  `macula_ctl clients disconnect USER --client ID --forget`"
@@ -495,8 +546,8 @@ impl Resource {
     const fn warning_percent(self) -> Option<u64> {
         match self {
             Self::QueueBytes => Some(60),
-            // The gateway learns of deleted logs only at the limit.
-            Self::Logs => None,
+            // The gateway learns of deleted logs and entries only at the limit.
+            Self::Logs | Self::LogBytes => None,
             _ => Some(80),
         }
     }

@@ -1,4 +1,4 @@
-//! Charges users for the shared objects and retained values that they have added since the gateway started.
+//! Charges users for the shared objects and retained values that they have added.
 //!
 //! Objects do not record users. A user is therefore charged for the growth that its changes cause, up to the object's
 //! current size. All other data counts towards the total only, and so reduces every user's share.
@@ -80,6 +80,18 @@ impl StateUsage {
             bytes_before: self.size(&name),
             object: (user.clone(), name),
         })
+    }
+
+    /// Visits each charge with the name of its object.
+    pub fn for_each(&self, visit: &mut dyn FnMut(&str, &Charge)) {
+        for ((_, name), charge) in &self.ledger.lock().charges {
+            visit(name.as_str(), charge);
+        }
+    }
+
+    /// Reinstates a charge from before a restart.
+    pub fn restore(&self, name: Name, charge: Charge) {
+        self.ledger.lock().charges.entry((charge.user().into(), name)).or_insert(charge);
     }
 
     pub(crate) fn size(&self, name: &Name) -> u64 {

@@ -1,5 +1,7 @@
 //! Starts the gateway for a node and stops it when the node shuts down.
 
+mod usage_file;
+
 use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -13,6 +15,7 @@ use macula_links::Links;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use self::usage_file::UsageFile;
 use crate::GatewayError;
 use crate::control::{GatewayControl, Heartbeat};
 use crate::http::LogUsage;
@@ -88,6 +91,7 @@ pub(crate) struct Gateway {
     pub(crate) hub: Arc<Hub>,
     ports: Arc<Ports>,
     heartbeat: Arc<Heartbeat>,
+    usage: UsageFile,
     /// Cancelled once all clients have disconnected and their sessions are persisted.
     over: CancellationToken,
 }
@@ -106,6 +110,7 @@ impl Gateway {
             Box::<crate::http::RetainedListings>::default(),
         ];
         let hub = Hub::new(node, services);
+        let usage = UsageFile::load(&hub);
         let ports = Arc::new(Ports::new(hub.clone()));
         let over = CancellationToken::new();
         let heartbeat = Arc::new(Heartbeat::new());
@@ -113,22 +118,23 @@ impl Gateway {
         if !hub.node.operator().attach_gateway(GatewayControl::new(&hub, &ports, heartbeat.clone(), &over)) {
             return Err(GatewayError::Twice);
         }
-        Ok(Self { hub, ports, heartbeat, over })
+        Ok(Self { hub, ports, heartbeat, usage, over })
     }
 
     /// Serves clients until the gateway is stopped.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(mut self) {
         let beating = async {
             while self.hub.stop.run_until_cancelled(self.heartbeat.tick()).await.is_some() {
                 self.hub.service::<StateUsage>().review(&self.hub.quotas.state_bytes);
             }
             self.heartbeat.stop();
         };
-        tokio::join!(self.ports.run(), beating);
+        tokio::join!(self.ports.run(), beating, self.usage.run(&self.hub));
         // Clients that are still connected after the timeout are dropped.
         let _ = timeout(DISCONNECT_TIMEOUT, self.hub.clients.wait_until_empty()).await;
         let _ = timeout(WILL_TIMEOUT, self.hub.sessions.wills().wills_are_out()).await;
         self.hub.sessions.host().close().await;
+        self.usage.save(&self.hub).await;
         self.over.cancel();
         // Keep this runtime alive for the tunnels. Their sockets are tied to it, and the node needs them to
         // finish shutting down.

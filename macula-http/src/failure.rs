@@ -356,6 +356,9 @@ fn coordination(error: &CoordinationError) -> CodeAndHint {
         E::Refused(Refusal::DiskFull) => {
             (ErrorCode::Overloaded, Some("run `macula_ctl status` on each voter to find the full disk"))
         }
+        E::Refused(Refusal::ShareFull) => {
+            (ErrorCode::Overloaded, Some("`macula_ctl log list` shows the size of each log"))
+        }
         E::Refused(Refusal::CaptureUnknown) => {
             (ErrorCode::NotFound, Some("`macula_ctl log captures` lists the captures"))
         }

@@ -183,7 +183,7 @@ impl Guard {
     }
 
     /// Returns whether `node` is one of `voters`, has lost the right to be one, and can leave the group to another
-    /// voter. It receives the log until its [eviction](super::leader::eviction), which may need its vote.
+    /// voter. It receives the log until its eviction, which may need its vote.
     pub(crate) fn is_outgoing(&self, node: NodeId, voters: &[VoterId]) -> bool {
         !self.may_be_member(node)
             && self.may_enter(node)

@@ -18,6 +18,7 @@ pub(crate) enum AdminChange<'a> {
     StopCapture(&'a LogName),
     DeleteLog(&'a LogName),
     SetRetention(&'a LogName),
+    DeleteConsumer(&'a LogName),
     RemoveMember(NodeId),
     AddMember(NodeId),
     Transfer(Option<NodeId>),
@@ -26,8 +27,12 @@ pub(crate) enum AdminChange<'a> {
 }
 
 impl<'a> AdminChange<'a> {
-    pub(crate) const fn of(body: &'a RequestBody) -> Option<Self> {
+    pub(crate) fn of(body: &'a RequestBody, is_from_site: &dyn Fn() -> bool) -> Option<Self> {
         match body {
+            // Consumers have no owner, and workers beside the servers delete their own.
+            RequestBody::Request(Request::Queue { log, operation: QueueOperation::DropConsumer { .. } }) => {
+                is_from_site().then_some(Self::DeleteConsumer(log))
+            }
             RequestBody::Request(Request::Queue {
                 log,
                 operation: QueueOperation::CloseCapture { own_only: false },
@@ -44,9 +49,10 @@ impl<'a> AdminChange<'a> {
     /// Returns the permission that the change needs. All changes of the members or the leader share one.
     pub(super) fn action(self, leader: NodeId) -> Action<'a> {
         match self {
-            Self::StopCapture(log) | Self::DeleteLog(log) | Self::SetRetention(log) => {
-                Action::ManageCapture(log.as_str())
-            }
+            Self::StopCapture(log)
+            | Self::DeleteLog(log)
+            | Self::SetRetention(log)
+            | Self::DeleteConsumer(log) => Action::ManageCapture(log.as_str()),
             Self::RemoveMember(node) | Self::AddMember(node) | Self::Recover(node) => {
                 Action::RemoveMember(node)
             }
@@ -56,7 +62,8 @@ impl<'a> AdminChange<'a> {
 
     /// Rewords the refusal of a shared `action`, so that it names this change.
     pub(super) fn explain(self, action: Action<'_>, mut forbidden: Forbidden) -> Forbidden {
-        if matches!(self, Self::AddMember(_) | Self::Transfer(_) | Self::Recover(_)) {
+        if matches!(self, Self::AddMember(_) | Self::Transfer(_) | Self::Recover(_) | Self::DeleteConsumer(_))
+        {
             forbidden.action = forbidden.action.replace(&action.to_string(), &format!("run `{self}`"));
         }
         forbidden
@@ -70,7 +77,10 @@ impl<'a> AdminChange<'a> {
     /// Returns the node that captures into the log, or the one whose role changes.
     pub(super) fn affected<S: LogStore>(self, group: &Group<S>) -> Option<NodeId> {
         match self {
-            Self::StopCapture(log) | Self::DeleteLog(log) | Self::SetRetention(log) => {
+            Self::StopCapture(log)
+            | Self::DeleteLog(log)
+            | Self::SetRetention(log)
+            | Self::DeleteConsumer(log) => {
                 group.with_objects(|objects| objects.capture(log)).map(|capture| capture.owner)
             }
             Self::RemoveMember(node) | Self::AddMember(node) | Self::Recover(node) => Some(node),
@@ -85,6 +95,7 @@ impl fmt::Display for AdminChange<'_> {
             Self::StopCapture(log) => write!(f, "log stop-capture {log}"),
             Self::DeleteLog(log) => write!(f, "log delete {log}"),
             Self::SetRetention(log) => write!(f, "log retain {log}"),
+            Self::DeleteConsumer(log) => write!(f, "log delete-consumer {log}"),
             Self::RemoveMember(node) => write!(f, "raft remove {}", node.short()),
             Self::AddMember(node) => write!(f, "raft add {}", node.short()),
             Self::Transfer(_) => f.write_str("raft transfer"),

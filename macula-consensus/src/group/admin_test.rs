@@ -1,7 +1,7 @@
 //! Requests that affect another node, from operators and from ordinary nodes.
 
 use super::*;
-use crate::objects::{Nonce, Retention};
+use crate::objects::{ConsumerOptions, Nonce, Retention};
 
 const NEWEST: Retention = Retention { entries: 1, bytes: u64::MAX, age: None };
 
@@ -48,6 +48,17 @@ async fn only_its_node_or_an_operator_changes_a_captured_log() {
     archive.append("not captured").await.unwrap();
     mesh.log(follower).retain(NEWEST).await.unwrap();
     mesh.log(follower).delete().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn site_cannot_delete_a_consumer_of_another_nodes_capture() {
+    let mesh = voters_and_operator(94).await;
+    mesh.membership.roster.lock().sites.insert(mesh.node(1).me());
+    let billing = "billing".parse().unwrap();
+    mesh.log(0).open_capture(Nonce(1), 0, Some("#".into())).await.unwrap();
+    mesh.log(0).open_consumer(&billing, ConsumerOptions::default()).await.unwrap();
+    assert_forbidden(mesh.log(1).delete_consumer(&billing).await);
+    assert!(mesh.log(2).delete_consumer(&billing).await.unwrap());
 }
 
 #[tokio::test(start_paused = true)]

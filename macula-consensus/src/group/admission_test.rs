@@ -84,6 +84,17 @@ async fn site_leaves_founding_to_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn site_that_expects_one_founder_asks_the_server_first() {
+    let mut mesh = Mesh::fleet(29, 1, 0).await;
+    mesh.add(CoordinationConfig { founders_expected: 1, ..CoordinationConfig::default() });
+    mesh.membership.roster.lock().sites.insert(mesh.node(1).me());
+    mesh.network.partition_sides(&[mesh.node(0).me()], &[mesh.node(1).me()]);
+    sleep(SETTLING).await;
+    mesh.network.heal_all();
+    assert_eq!(mesh.log(1).append("second").await.unwrap(), LogOffset(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn site_hands_its_group_to_the_first_server() {
     let mut mesh = Mesh::fleet(6, 0, 2).await;
     mesh.add_to_fleet(false, Founding::Others);
@@ -158,12 +169,23 @@ async fn barred_voter_is_evicted_while_a_server_is_down() {
 async fn site_cannot_fill_the_disk_with_its_logs() {
     let mesh = Mesh::fleet(77, 1, 2).await;
     let log = |at: usize, name: &str| mesh.node(at).log(&Realm::default(), name.parse().unwrap()).unwrap();
-    mesh.hosts[0].disk.set_free_bytes(10_000);
-    log(1, "van.a").append(vec![0; 40_000]).await.unwrap();
+    mesh.hosts[0].disk.set_free_bytes(40_000);
+    let share = |at: usize| mesh.node(at).fullest_log_share(&Realm::default());
+    let van = mesh.node(1).me();
+    let writer = log(1, "van.a");
+    writer.append(vec![0; 15_000]).await.unwrap();
+    assert_eq!((share(0), share(1)), (Some((van, 80)), None));
+    writer.append(vec![0; 25_000]).await.unwrap();
+    let last = mesh.hosts[0].member().unwrap().last;
+    for _ in 0..3 {
+        writer.append("more").await.unwrap_err();
+    }
     for name in ["van.a", "van.b"] {
         let refused = log(1, name).append("more").await;
-        assert!(matches!(refused, Err(CoordinationError::Refused(Refusal::DiskFull))), "{refused:?}");
+        assert!(matches!(refused, Err(CoordinationError::Refused(Refusal::ShareFull))), "{refused:?}");
     }
+    assert_eq!(mesh.hosts[0].member().unwrap().last, last, "refusals must write nothing");
+    assert_eq!([share(0), share(1)], [Some((van, 100)); 2]);
     log(2, "shop").append("entry").await.unwrap();
 
     log(0, "van.a").retain(Retention { entries: 10, ..Retention::default() }).await.unwrap();
@@ -243,16 +265,93 @@ async fn returning_server_stops_after_a_recovery_at_the_second_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ineligible_node_does_not_keep_sites_from_voting() {
+    let mut mesh = Mesh::new(24);
+    mesh.add(CoordinationConfig { eligible: false, ..CoordinationConfig::default() });
+    mesh.membership.roster.lock().ineligible.insert(mesh.node(0).me());
+    for founding in [Founding::Alone, Founding::Others, Founding::Others] {
+        mesh.add_to_fleet(true, founding);
+    }
+    mesh.until_voters(&[1, 2, 3]).await;
+}
+
+/// The arrival of a server without seeds, while the founder is down.
+struct Succession {
+    is_rebuilt: bool,
+    /// Whether an idle site still reports the old group.
+    is_reported: bool,
+}
+
+impl Mesh {
+    /// Kills the founder of a fleet of three, and adds a fourth node. Returns a token of the old group.
+    async fn succeed_founder(&mut self, succession: Succession) -> FencingToken {
+        let token = self.lock(2).acquire(TIMEOUT).await.unwrap().token();
+        let known = self.node(2).default_client().agent.known().unwrap();
+        let founder = self.node(0).me();
+        sleep(SETTLING).await;
+        self.kill(0).await;
+        sleep(SETTLING).await;
+        self.add_to_fleet(false, Founding::Alone);
+        if succession.is_rebuilt {
+            self.membership.roster.lock().rebuilt.insert(self.node(3).me(), founder);
+        }
+        if succession.is_reported {
+            self.node(3).default_client().agent.learn(self.node(2).me(), &known);
+        }
+        token
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn rebuilt_server_founds_a_group_with_larger_tokens() {
-    let mut mesh = Mesh::fleet(23, 1, 2).await;
-    let token = mesh.lock(1).acquire(TIMEOUT).await.unwrap().token();
-    let known = mesh.node(2).default_client().agent.known().unwrap();
+    for is_reported in [true, false] {
+        let mut mesh = Mesh::fleet(23, 1, 2).await;
+        let token = mesh.succeed_founder(Succession { is_rebuilt: true, is_reported }).await;
+        assert_eq!(mesh.log(3).append("first again").await.unwrap(), LogOffset(0));
+        assert!(mesh.hosts[3].status().unwrap().recovering);
+        assert!(mesh.lock(2).acquire(TIMEOUT * 3).await.unwrap().token().epoch > token.epoch);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rebuilt_server_grants_at_once_if_it_has_outlived_the_old_leases() {
+    let mut mesh = Mesh::new(25);
+    let config = CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() };
+    mesh.hosts.push(TestHost { number: 1, config, disk: MemoryStore::default(), running: None });
+    mesh.start_idle(0);
+    let me = mesh.node(0).me();
+    mesh.membership.roster.lock().rebuilt.insert(me, me);
+    sleep(crate::objects::limits::TTL_MAX).await;
+    assert!(mesh.lock(0).acquire(Duration::from_secs(1)).await.unwrap().token().epoch.0 > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_server_waits_out_an_outage() {
+    let mut mesh = Mesh::fleet(26, 1, 2).await;
+    mesh.succeed_founder(Succession { is_rebuilt: false, is_reported: true }).await;
+    mesh.log(3).append("to a rival").await.unwrap_err();
+    assert!(mesh.node(3).awaits_absent_group(&Realm::default()));
+    mesh.start(0);
+    assert_eq!(mesh.log(3).append("second").await.unwrap(), LogOffset(1));
+    assert!(!mesh.node(3).replace_absent_groups());
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_server_replaces_a_group_that_an_operator_has_given_up() {
+    let mut mesh = Mesh::fleet(27, 1, 2).await;
+    let token = mesh.succeed_founder(Succession { is_rebuilt: false, is_reported: true }).await;
     sleep(SETTLING).await;
-    mesh.kill(0).await;
-    sleep(SETTLING).await;
-    mesh.add_to_fleet(false, Founding::Alone);
-    // An idle site still reports the old group.
-    mesh.node(3).default_client().agent.learn(mesh.node(2).me(), &known);
+    assert!(mesh.node(3).replace_absent_groups());
     assert_eq!(mesh.log(3).append("first again").await.unwrap(), LogOffset(0));
-    assert!(mesh.lock(2).acquire(TIMEOUT * 3).await.unwrap().token() > token);
+    assert!(mesh.lock(2).acquire(TIMEOUT * 3).await.unwrap().token().epoch > token.epoch);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rebuilt_server_leaves_the_recovery_to_a_surviving_copy() {
+    let mut mesh = Mesh::fleet(28, 2, 1).await;
+    mesh.succeed_founder(Succession { is_rebuilt: true, is_reported: true }).await;
+    mesh.log(3).append("to a rival").await.unwrap_err();
+    assert!(!mesh.node(3).replace_absent_groups());
+    mesh.node(1).recover(&Realm::default(), false).await.unwrap();
+    assert_eq!(mesh.log(3).append("second").await.unwrap(), LogOffset(1));
 }

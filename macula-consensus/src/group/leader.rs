@@ -1,6 +1,5 @@
 //! The leader's responsibilities: sessions, membership and version upgrades.
 
-pub(super) mod eviction;
 mod idle;
 mod location;
 pub(crate) mod manage;

@@ -166,10 +166,12 @@ async fn removal_is_refused_without_a_remaining_quorum() {
     let leader = mesh.group_leader().unwrap();
     let dead = (leader + 1) % 3;
     let other = (leader + 2) % 3;
+    let absent = mesh.id(dead);
     // The failure detector has not noticed yet.
     mesh.kill(dead).await;
     let refused = mesh.node(leader).manage(&Realm::default(), Manage::Remove(mesh.id(other))).await;
-    assert!(refused.is_err());
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains(&format!("remove node {} first", absent.short())), "{error}");
     mesh.log(leader).append("goes on").await.unwrap();
     let status = mesh.hosts[leader].member().unwrap();
     assert!(status.voters.len() == 3 && !status.is_changing, "{status:?}");

@@ -6,6 +6,7 @@ pub(crate) mod damage;
 pub(crate) mod faults;
 pub(crate) mod founding;
 pub(crate) mod lineage;
+mod lost_group;
 pub(crate) mod participation;
 pub(crate) mod presence;
 pub(crate) mod recover;

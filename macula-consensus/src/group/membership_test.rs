@@ -20,6 +20,9 @@ pub(super) struct Roster {
     pub(super) left: Nodes,
     /// The scoped or metered nodes.
     pub(super) sites: Nodes,
+    pub(super) ineligible: Nodes,
+    /// The node that each rebuilt node replaces.
+    pub(super) rebuilt: BTreeMap<NodeId, NodeId>,
     pub(super) networks: BTreeMap<NodeId, NetworkInfo>,
     /// The round-trip time between any two nodes.
     pub(super) round_trip: Option<Duration>,
@@ -83,6 +86,18 @@ impl Peers for FakePeers {
 
     fn is_site(&self, id: &NodeId) -> bool {
         self.membership.roster.lock().sites.contains(id)
+    }
+
+    fn is_eligible(&self, id: &NodeId) -> bool {
+        !self.membership.roster.lock().ineligible.contains(id)
+    }
+
+    fn is_rebuilt(&self) -> bool {
+        self.membership.roster.lock().rebuilt.contains_key(&self.me)
+    }
+
+    fn replaces(&self, id: &NodeId) -> bool {
+        self.membership.roster.lock().rebuilt.get(&self.me) == Some(id)
     }
 
     fn round_trip(&self, _id: &NodeId) -> Option<Duration> {

@@ -17,10 +17,16 @@ pub trait Peers: Liveness {
     }
 
     /// Returns whether a node is a scoped or metered site. Such a node joins the group only at an operator's request, or
-    /// if the realm has no other kind of node. Defaults to `false`.
+    /// if the realm has no other [eligible](Self::is_eligible) node. Defaults to `false`.
     fn is_site(&self, id: &NodeId) -> bool {
         let _ = id;
         false
+    }
+
+    /// Returns `false` if a node has announced that it never offers to join a group. Defaults to `true`.
+    fn is_eligible(&self, id: &NodeId) -> bool {
+        let _ = id;
+        true
     }
 
     /// Returns the round-trip time to a node, or zero if it has not been measured. The group's timeouts grow
@@ -40,6 +46,17 @@ pub trait Peers: Liveness {
     /// Defaults to `None`.
     fn restore_wait(&self) -> Option<String> {
         None
+    }
+
+    /// Returns whether an operator has set this node up to continue an existing mesh without its data. Defaults to `false`.
+    fn is_rebuilt(&self) -> bool {
+        false
+    }
+
+    /// Returns whether this node was [rebuilt](Self::is_rebuilt) in place of the absent node `id`. Defaults to `false`.
+    fn replaces(&self, id: &NodeId) -> bool {
+        let _ = id;
+        false
     }
 
     /// Requests an immediate connection attempt, skipping the backoff, to a node that is considered alive but

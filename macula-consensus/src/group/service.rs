@@ -318,6 +318,34 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         self.inner.realms.get(realm).is_some_and(|client| client.agent.misses_group())
     }
 
+    /// Returns whether this node would found the realm's group, but knows of one whose members are all absent.
+    pub fn awaits_absent_group(&self, realm: &Realm) -> bool {
+        self.inner.realms.get(realm).is_some_and(|client| client.agent.replaceable_group().is_some())
+    }
+
+    /// Declares the [absent groups](Self::awaits_absent_group) lost, so that this node founds empty ones with larger fencing
+    /// tokens. Returns whether there are any. A group is not replaced while a live node has a copy of it.
+    pub fn replace_absent_groups(&self) -> bool {
+        let mut has_any = false;
+        for client in self.inner.realms.values() {
+            has_any |= client.agent.confirm_loss();
+        }
+        has_any
+    }
+
+    /// Returns the site that uses most of its share of the space for logs, with the percentage. Members know this of all
+    /// sites. The leader and the site itself report 100 for a minute after a refusal.
+    pub fn fullest_log_share(&self, realm: &Realm) -> Option<(NodeId, u64)> {
+        let agent = &self.inner.realms.get(realm)?.agent;
+        if let Some(site) = agent.shares.recently_refused() {
+            return Some((site, 100));
+        }
+        let group = agent.member()?.group;
+        let free_bytes = agent.env.store.free_bytes()?;
+        let is_site = |node| node != agent.me() && agent.env.peers.is_site(&node);
+        group.with_objects(|objects| objects.fullest_share(&is_site, free_bytes))
+    }
+
     /// Returns whether the store's disk is full. Logs reject appends once the disks of a majority of the
     /// voters are full.
     pub fn is_disk_full(&self) -> bool {

@@ -88,6 +88,24 @@ async fn timing_adapts_to_long_round_trips() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn distant_voters_do_not_split_the_vote() {
+    let round_trip = Duration::from_millis(300);
+    for seed in 0..scaled(12, 300) {
+        let mut mesh = Mesh::founded(seed, 2).await;
+        mesh.until_three_vote().await;
+        mesh.membership.roster.lock().round_trip = Some(round_trip);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        mesh.network.set_faults(Faults { latency: round_trip / 2, ..Faults::lan() });
+        let term = mesh.hosts[0].member().unwrap().term;
+        mesh.kill(0).await;
+        mesh.log(1).append("after a failover").await.unwrap();
+        assert_eq!(mesh.hosts[1].member().unwrap().term, term + 1, "seed {seed}");
+        mesh.kill(1).await;
+        mesh.kill(2).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn replication_and_watches_continue_when_connections_drain() {
     let mut mesh = Mesh::founded(4, 2).await;
     mesh.until_three_vote().await;

@@ -2,6 +2,8 @@
 //!
 //! They are not part of applying a command, whose result must be the same on members of all releases.
 
+use std::collections::BTreeMap;
+
 use macula_proto::NodeId;
 
 use super::answer::{Answer, Refusal};
@@ -15,32 +17,75 @@ use super::position::{FencingToken, Nonce};
 /// Approximate disk space of an entry without its content.
 const ENTRY_BYTES: u64 = 64;
 
+/// Disk space per byte of content, at worst. An entry is in the Raft log as well for a while, and the store rounds the space
+/// of each copy up to a power of two.
+const DISK_FACTOR: u64 = 4;
+
 /// Maximum number of consumers of the logs that one site has created.
 const CONSUMERS_OF_SITE_MAX: usize = CONSUMERS_MAX / 5;
 
-impl Objects {
-    /// Returns the refusal of a request that exceeds a site's share of the consumers or of the leader's disk. The latter is
-    /// three quarters of the space that other data leaves free.
-    pub(crate) fn exceeded_share(
-        &self,
-        site: NodeId,
-        request: &Request,
-        free_bytes: Option<u64>,
-    ) -> Option<Refusal> {
-        match request {
-            Request::Append { log, .. } | Request::AppendFenced { log, .. } => {
-                let bytes = |log: &Log| log.bytes + ENTRY_BYTES * (log.next.0 - log.first.0);
-                let used: u64 = self.logs_of(site, log).map(bytes).sum();
-                (used / 3 > free_bytes?).then_some(Refusal::DiskFull)
-            }
-            Request::Queue { log, operation: QueueOperation::OpenConsumer { name, .. } } => {
-                let exists = self.logs.by_name.get(log).is_some_and(|log| log.consumers.contains_key(name));
-                let used: usize = self.logs_of(site, log).map(|log| log.consumers.len()).sum();
-                let full = Refusal::Full { of: Bounded::Consumers, bound: CONSUMERS_OF_SITE_MAX as u64 };
-                (!exists && used >= CONSUMERS_OF_SITE_MAX).then_some(full)
-            }
+impl Request {
+    /// Returns the log to which the request adds entries or a writer.
+    pub(crate) const fn growing_log(&self) -> Option<&LogName> {
+        match self {
+            Self::OpenWriter { log, .. }
+            | Self::Append { log, .. }
+            | Self::AppendFenced { log, .. }
+            | Self::Queue {
+                log,
+                operation: QueueOperation::Capture { .. } | QueueOperation::DeadLetter { .. },
+            } => Some(log),
             _ => None,
         }
+    }
+}
+
+const fn disk_bytes(log: &Log) -> u64 {
+    DISK_FACTOR * log.bytes + ENTRY_BYTES * (log.next.0 - log.first.0)
+}
+
+/// Returns the percentage of a site's share that `used_bytes` are. The share is three quarters of the space that other data
+/// leaves free.
+fn share_percent(used_bytes: u64, free_bytes: u64) -> u64 {
+    let share_bytes = used_bytes.saturating_add(free_bytes) / 4 * 3;
+    used_bytes.saturating_mul(100) / share_bytes.max(1)
+}
+
+impl Objects {
+    /// Returns whether all logs together would fill a site's share of a disk with `free_bytes`.
+    pub(crate) fn could_fill_share(&self, free_bytes: u64) -> bool {
+        share_percent(self.logs.by_name.values().map(disk_bytes).sum(), free_bytes) >= 100
+    }
+
+    /// Returns whether `target` and the logs that `site` has created fill its share.
+    pub(crate) fn fills_share(&self, site: NodeId, target: &LogName, free_bytes: u64) -> bool {
+        share_percent(self.logs_of(site, target).map(disk_bytes).sum(), free_bytes) >= 100
+    }
+
+    /// Returns the site whose logs are largest, and the percentage of its share that they use.
+    pub(crate) fn fullest_share(
+        &self,
+        is_site: &dyn Fn(NodeId) -> bool,
+        free_bytes: u64,
+    ) -> Option<(NodeId, u64)> {
+        let mut used = BTreeMap::<NodeId, u64>::new();
+        for log in self.logs.by_name.values() {
+            *used.entry(log.creator).or_default() += disk_bytes(log);
+        }
+        let (site, bytes) =
+            used.iter().filter(|(node, _)| is_site(**node)).max_by_key(|(_, bytes)| **bytes)?;
+        Some((*site, share_percent(*bytes, free_bytes)))
+    }
+
+    /// Returns the refusal of a request that exceeds a site's share of the consumers.
+    pub(crate) fn exceeded_consumers(&self, site: NodeId, request: &Request) -> Option<Refusal> {
+        let Request::Queue { log, operation: QueueOperation::OpenConsumer { name, .. } } = request else {
+            return None;
+        };
+        let exists = self.logs.by_name.get(log).is_some_and(|log| log.consumers.contains_key(name));
+        let used: usize = self.logs_of(site, log).map(|log| log.consumers.len()).sum();
+        let full = Refusal::Full { of: Bounded::Consumers, bound: CONSUMERS_OF_SITE_MAX as u64 };
+        (!exists && used >= CONSUMERS_OF_SITE_MAX).then_some(full)
     }
 
     /// Returns `target` and the other logs that `node` has created.

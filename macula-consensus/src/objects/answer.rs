@@ -222,4 +222,9 @@ pub enum Refusal {
         "no lock or election of this realm is held with token {0}: pass the token that came with the grant"
     )]
     TokenUnknown(FencingToken),
+    /// The logs of a scoped or metered site fill its share of the leader's disk. Other nodes can still append.
+    #[error(
+        "this site's logs fill its share of the server's disk: delete entries with `log retain` or `log delete`, or free some space there"
+    )]
+    ShareFull,
 }

@@ -106,6 +106,7 @@ fn all_answers() -> Vec<Answer> {
         Refusal::SequenceOver { last: WriterSequence(4) },
         Refusal::Recovering,
         Refusal::DiskFull,
+        Refusal::ShareFull,
         Refusal::TokenUnknown("1.7".parse().unwrap()),
         Refusal::EpochPast(Epoch(5)),
         Refusal::IndexPast { given: LogIndex(1), last: LogIndex(2) },

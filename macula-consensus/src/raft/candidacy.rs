@@ -246,6 +246,16 @@ impl ElectionState {
         missed.max(state.stood.unwrap_or(missed)).max(written.unwrap_or(missed)) + drawn
     }
 
+    /// Returns whether `voter` has yet to answer this member's current pre-vote. The time limit keeps a member that cannot
+    /// reach the others from blocking them.
+    fn awaits_answer(&self, voter: &VoterId) -> bool {
+        let state = self.state.lock();
+        state.stood.is_some_and(|stood| {
+            stood.elapsed() < state.timing.election_timeout
+                && state.voters.get(voter).is_none_or(|at| *at < stood)
+        })
+    }
+
     /// Returns whether the candidate that this member voted for may still win.
     fn is_election_pending(&self) -> bool {
         let state = self.state.lock();
@@ -290,7 +300,13 @@ pub(super) async fn vote<S: LogStore>(
     // This call returns only after the engine has persisted its earlier votes.
     let mine = raft.with_raft_state(|state| *state.vote_ref()).await?;
     let last = raft.data_metrics().borrow_watched().last_log;
-    let would_vote = is_free && !election_state.is_election_pending();
+    // Granting both of two pre-votes that cross would split the vote, which is likely on a slow link.
+    let rival = request.vote.leader_id.voted_for;
+    let wins_tie = request.last_log_id == last
+        && request.vote.leader_id.term <= mine.leader_id.term.saturating_add(1)
+        && *raft.node_id() < rival
+        && election_state.awaits_answer(&rival);
+    let would_vote = is_free && !wins_tie && !election_state.is_election_pending();
     let granted = would_vote && request.last_log_id >= last && request.vote >= mine;
     Ok(VoteResponse::new(mine, last, granted))
 }

@@ -21,7 +21,7 @@ use super::network::{APPEND_TIMEOUT, Links, VOTE_TIMEOUT};
 use super::panicked::{PanicCell, Panicked};
 use super::quiet::Quiet;
 use super::state::{LogEntries, LogEntry, State, View};
-use super::ticker::Ticker;
+use super::ticker::{Ticker, delays_of};
 use super::timing::Timing;
 use super::types::{Lead, Position, Types, VoterId};
 use crate::objects::limits::millis;
@@ -218,7 +218,12 @@ impl<S: LogStore> Group<S> {
         let _ = local.metrics.set(raft.metrics());
         let hearing = election_state.clone();
         let entries = log_entries.clone();
-        let ticker = Ticker { raft: raft.clone(), election_state: hearing, log_entries: entries };
+        let ticker = Ticker {
+            raft: raft.clone(),
+            election_state: hearing,
+            log_entries: entries,
+            delays: delays_of(me),
+        };
         let panicked = PanicCell::default();
         let ended = panicked.clone();
         let running = raft.clone();

@@ -12,7 +12,7 @@ use super::group::Group;
 use super::network::APPEND_TIMEOUT;
 use super::types::{Proposal, VoterId};
 use crate::LogStore;
-use crate::objects::{Answer, Command, QueueOperation, Refusal, Request};
+use crate::objects::{Answer, Command, Refusal, Request};
 
 impl<S: LogStore> Group<S> {
     /// Commits and applies a command, and returns its answer.
@@ -30,17 +30,7 @@ impl<S: LogStore> Group<S> {
             if let Err(refusal) = request.check() {
                 return Ok(refusal.into());
             }
-            let is_for_entries = matches!(
-                request,
-                Request::OpenWriter { .. }
-                    | Request::Append { .. }
-                    | Request::AppendFenced { .. }
-                    | Request::Queue {
-                        operation: QueueOperation::Capture { .. } | QueueOperation::DeadLetter { .. },
-                        ..
-                    }
-            );
-            if is_for_entries && self.lacks_room() {
+            if request.growing_log().is_some() && self.lacks_room() {
                 return self.refuse_entries(*by, request, Refusal::DiskFull).await;
             }
             match request {
@@ -67,9 +57,13 @@ impl<S: LogStore> Group<S> {
         written.data.ok_or_else(|| GroupError::Stopped("the command produced no answer".into()))
     }
 
-    /// Commits a no-op, so that all earlier proposals have been applied.
+    /// Waits until all earlier proposals have been applied, and writes nothing.
     async fn apply_pending(&self) -> Result<(), GroupError> {
-        self.commit(&Command::Expire { sessions: Vec::new() }).await.map(drop)
+        self.next_round(true).await?;
+        // The engine handles this after the proposals in its queue, which its metrics may not show yet.
+        let last = self.raft.with_raft_state(|state| state.log_ids.last().map(|last| last.index)).await?;
+        let applied = self.wait_until(APPEND_TIMEOUT, |status| status.applied >= last).await;
+        applied.map(drop).ok_or(GroupError::NoQuorum)
     }
 
     /// Checks an append's token again on the latest state, since a follower can apply a grant before the leader does.
@@ -103,12 +97,6 @@ impl<S: LogStore> Group<S> {
             }
         }
         Ok(refusal.into())
-    }
-
-    /// Returns the refusal of a request that exceeds the share of `site`.
-    pub(crate) fn exceeded_share(&self, site: NodeId, request: &Request) -> Option<Refusal> {
-        let free_bytes = self.log_entries.store.free_bytes();
-        self.with_objects(|objects| objects.exceeded_share(site, request, free_bytes))
     }
 
     /// Returns whether this member is the leader and too few voters have free disk space to form a quorum.

@@ -9,11 +9,14 @@ use futures_util::FutureExt as _;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::candidacy::{self, ElectionState};
 use super::state::{LogEntries, Raft};
-use super::types::Types;
+use super::types::{Types, VoterId};
 use crate::LogStore;
 
 /// Time for which a leader keeps sending heartbeats while its stalled disk accepts no writes.
@@ -24,6 +27,7 @@ pub(super) struct Ticker<S: LogStore> {
     pub(super) raft: Raft<S>,
     pub(super) election_state: ElectionState,
     pub(super) log_entries: LogEntries<S>,
+    pub(super) delays: Mutex<StdRng>,
 }
 
 impl<S: LogStore> Ticker<S> {
@@ -76,7 +80,7 @@ impl<S: LogStore> Ticker<S> {
     /// Campaigns whenever the leader's lease and a random delay pass without a heartbeat.
     async fn follow(&self) {
         loop {
-            let factor = 1.0 + random_fraction();
+            let factor = 1.0 + self.delays.lock().random::<f64>();
             loop {
                 let timing = self.election_state.timing();
                 let delay = timing.election_timeout.mul_f64(factor);
@@ -95,13 +99,13 @@ impl<S: LogStore> Ticker<S> {
     }
 }
 
-/// Returns a random number in `0.0..1.0`.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "members need different election delays, and openraft uses the same source"
-)]
-fn random_fraction() -> f64 {
-    rand::random()
+/// Returns the source of a member's election delays. Its id is random, so the members' delays differ.
+pub(super) fn delays_of(member: VoterId) -> Mutex<StdRng> {
+    let mut seed = *member.node.as_bytes();
+    for (byte, other) in seed.iter_mut().zip(member.storage.to_le_bytes()) {
+        *byte ^= other;
+    }
+    Mutex::new(StdRng::from_seed(seed))
 }
 
 /// The role that determines a member's timers.

@@ -191,4 +191,7 @@ pub struct History {
     pub next: u64,
     /// The end of the log. There are more pages while `next` is lower.
     pub end: u64,
+    /// The oldest retained offset. If `from` is lower, the entries in between have been deleted.
+    #[serde(default)]
+    pub first: u64,
 }

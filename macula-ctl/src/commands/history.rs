@@ -43,7 +43,12 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
         if page.next >= end.min(page.end) {
             return if args.csv { Ok(()) } else { table.end() };
         }
-        page = client.get(&format!("{path}&from={}", page.next)).await?;
+        let from = page.next;
+        page = client.get(&format!("{path}&from={from}")).await?;
+        if page.first > from {
+            let last = page.first - 1;
+            output::say(&format!("warning: entries {from} to {last} were deleted before they could be read"));
+        }
     }
 }
 

@@ -43,6 +43,9 @@ pub(super) async fn capture(client: &Client, named: Named, pattern: String) -> R
     let body = StartCapture { log: named.name, realm: named.scope.realm.clone(), pattern };
     let _: Value = client.send(Method::POST, "/v1/logs/captures", &body).await?;
     output::done(&body, &format!("capturing {} into log {}", readable(&body.pattern), body.log))?;
+    if let Some(cause) = ineffective(&readable(&body.pattern)) {
+        output::say(&format!("warning: the log will probably stay empty, because {cause}"));
+    }
     // The capture has started, so a failed lookup must not fail the command.
     if output::is_human_readable()
         && let Ok(Some(group)) = group_in(client, &named.scope).await
@@ -51,6 +54,20 @@ pub(super) async fn capture(client: &Client, named: Named, pattern: String) -> R
         output::say(&describe_copies(&group));
     }
     Ok(())
+}
+
+/// Returns the reason why a capture's pattern matches no ordinary message, if any.
+fn ineffective(pattern: &str) -> Option<&'static str> {
+    let filter =
+        if pattern.contains('/') { pattern.to_owned() } else { pattern.replace('*', "+").replace('.', "/") };
+    // The states of bridges are ordinary messages.
+    if filter.starts_with("$SYS/") && !filter.starts_with("$SYS/broker/connection/") {
+        Some("a gateway's statistics go only to its own clients")
+    } else if filter.starts_with("$share/") {
+        Some("`$share` has a meaning only for MQTT clients")
+    } else {
+        filter.split('/').any(|level| level == "*").then_some("`*` is no wildcard between slashes: use `+`")
+    }
 }
 
 fn describe_copies(group: &Group) -> String {
@@ -271,5 +288,16 @@ impl Row for Consumer {
             ("dead letters", self.dead_letters.to_string()),
             ("missed", self.missed.to_string()),
         ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn captures_without_effect_are_recognized() {
+        assert!(["$SYS.#", "$share.g.m.#", "m/*/a"].iter().all(|it| ineffective(it).is_some()));
+        assert!(["m.*.a", "m/+/a", "$SYS.broker.connection.#"].iter().all(|it| ineffective(it).is_none()));
     }
 }

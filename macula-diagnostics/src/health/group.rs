@@ -14,6 +14,13 @@ use crate::{Finding, Severity, worst};
 pub const FOUNDING_ADVICE: &str = "if all nodes were started with `--join`, none of them founds a group: restart one without `--join` \
      if it never used a ticket, or restart them with `platform.founders_expected` set to their number";
 
+/// Advice for a node that would found a group, if it did not know of one whose members are absent.
+pub const REPLACING_ADVICE: &str = "start its voters, or run `macula_ctl raft recover` on a node that has a copy. If all copies are \
+     lost for good, run `macula_ctl resume` here to found an empty group";
+
+/// Percentage of its share from which a site's logs are reported.
+const SHARE_WARNING_PERCENT: u64 = 75;
+
 /// Advice for a node without a data directory.
 pub const DATA_DIR_ADVICE: &str =
     "set `NodeBuilder::data_dir` or `node.data_dir`, or set `platform.eligible` to false if this is intended";
@@ -61,6 +68,18 @@ pub fn disk_full(data_dir: Option<&Path>) -> HealthFinding {
         format!("{disk} is full: logs accept no entries once the disks of a majority of the voters are full");
     let advice = "free some space there, or delete entries with `macula_ctl log retain` or `log delete`";
     Finding::warning(DISK, message, advice)
+}
+
+/// Returns the warning about a `site` whose logs use `percent` of its share of the leader's disk.
+pub fn log_share(realm: &Realm, site: &str, percent: u64) -> Option<HealthFinding> {
+    let state = match percent {
+        ..SHARE_WARNING_PERCENT => return None,
+        100.. => "fill its share of the server's disk, so its appends are refused".into(),
+        _ => format!("use {percent} % of its share of the server's disk"),
+    };
+    let advice =
+        "delete entries with `macula_ctl log retain` or `log delete`, or free some space on the server";
+    Some(Finding::warning(GROUP, format!("the logs of site {site} in realm `{realm}` {state}"), advice))
 }
 
 /// Returns the results of the checks `store` and `group`, each with the worst problem in any realm.

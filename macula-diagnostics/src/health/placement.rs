@@ -123,7 +123,9 @@ fn site_members(
         count(sites.len(), "site", "sites"),
         sites.join(", ")
     );
-    let advice = format!("to keep them on the servers, run {}", commands.join(", then "));
+    // A site may have failed a moment ago, or fail before the commands are run.
+    let order = if sites.len() > 1 { " (starting with any site that is offline)" } else { "" };
+    let advice = format!("to keep them on the servers{order}, run {}", commands.join(", then "));
     Some(match is_problem {
         false => Finding::ok(GROUP, format!("{message}; {advice}")),
         true => Finding::warning(GROUP, message, advice),

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::{SinkExt as _, StreamExt as _};
-use macula::Node;
 use macula::authorization::Policy;
+use macula::{Node, NodeBuilder};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::quota::{Charge, Resource};
 use macula_gateway_core::state_usage::StateUsage;
@@ -37,6 +37,7 @@ const CHARGED: &[(&str, &str, Resource)] = &[
     ("change_state", r#"{"name":"a","change":"incr","payload":1}"#, Resource::StateBytes),
     ("change_state", r#"{"name":"a","change":"add","path":["a"]}"#, Resource::StateBytes),
     ("append", NAME, Resource::Logs),
+    ("append", NAME, Resource::LogBytes),
     ("append", NAME, Resource::RequestBytes),
     ("read_log", NAME, Resource::RequestBytes),
     ("lock", NAME, Resource::Leases),
@@ -97,7 +98,11 @@ struct Socket(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
 impl Fixture {
     async fn start() -> Self {
-        let builder = Node::builder().listen("127.0.0.1:0").set("state.memory_max", "1MiB");
+        Self::start_with(Node::builder()).await
+    }
+
+    async fn start_with(builder: NodeBuilder) -> Self {
+        let builder = builder.listen("127.0.0.1:0").set("state.memory_max", "1MiB");
         let node = builder.set("gateway.http", "0").set("gateway.mqtt", "0").start().await.unwrap();
         let gateway = Gateway::start(node).await.unwrap();
         let fixture = Self { hub: gateway.hub.clone(), addr: gateway.ports.open()[0].addr };
@@ -216,6 +221,19 @@ async fn mqtt_operations_have_the_same_quotas() {
 }
 
 #[tokio::test]
+async fn preview_of_a_policy_names_the_sessions_that_it_would_stop() {
+    let gateway = Fixture::start().await;
+    let operator = gateway.hub.node.operator();
+    let mut stream = TcpStream::connect(operator.gateway().unwrap().open()[1].addr).await.unwrap();
+    stream.write_all(b"\x10\x12\0\x04MQTT\x04\0\0\0\0\x06logger\x82\x06\0\x01\0\x01a\x01").await.unwrap();
+    in_time("CONNACK and SUBACK", stream.read_exact(&mut [0; 9])).await.unwrap();
+    for (allowed, is_named) in [("a", false), ("b", true)] {
+        let policy = Policy::parse("test", &format!("[user.anonymous]\nsubscribe = ['{allowed}']")).unwrap();
+        assert_eq!(operator.policy_warnings(&policy, &[]).concat().contains("`logger`"), is_named);
+    }
+}
+
+#[tokio::test]
 async fn user_at_its_share_of_state_leaves_room_and_can_still_replace_values() {
     let gateway = Fixture::start().await;
     let (mut socket, _) = gateway.socket().await;
@@ -259,6 +277,42 @@ async fn log_is_charged_until_it_is_deleted() {
     }
     gateway.hub.node.log("a").unwrap().delete().await.unwrap();
     assert_eq!(socket.ask("append", json!({ "name": "b" })).await, "ok");
+}
+
+#[tokio::test]
+async fn entries_are_charged_until_they_are_deleted() {
+    let gateway = Fixture::start().await;
+    let (mut socket, _) = gateway.socket().await;
+    let _occupied = gateway.occupy(Resource::LogBytes, 100_000);
+    let append = || json!({ "name": "a", "payload": "x".repeat(32_000) });
+    for outcome in ["ok", "ok", "overloaded"] {
+        assert_eq!(socket.ask("append", append()).await, outcome);
+    }
+    assert!(gateway.hub.quotas.log_bytes.user(&"anna".into()).has_room(32_000));
+    let newest = macula::coordination::Retention { entries: 1, ..Default::default() };
+    gateway.hub.node.log("a").unwrap().retain(newest).await.unwrap();
+    assert_eq!(socket.ask("append", append()).await, "ok");
+}
+
+#[tokio::test]
+async fn charges_survive_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || Fixture::start_with(Node::builder().data_dir(directory.path()));
+    let usage = |gateway: &Fixture| {
+        let quotas = &gateway.hub.quotas;
+        let user = "anonymous".into();
+        gateway.hub.service::<StateUsage>().refresh(&quotas.state_bytes, &user, 0);
+        [&quotas.logs, &quotas.log_bytes, &quotas.state_bytes].map(|quota| quota.user(&user).used())
+    };
+    let gateway = start().await;
+    let (mut socket, _) = gateway.socket().await;
+    for command in ["append", "change_state"] {
+        assert_eq!(socket.ask(command, json!({ "name": "a", "payload": "x".repeat(50_000) })).await, "ok");
+    }
+    drop(socket);
+    gateway.hub.node.shutdown().await;
+    let [logs, log_bytes, state_bytes] = usage(&start().await);
+    assert_eq!([logs, log_bytes / 50_000, state_bytes / 50_000], [1; 3]);
 }
 
 #[tokio::test]

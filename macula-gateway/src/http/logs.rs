@@ -104,15 +104,20 @@ pub(super) async fn append(
 ) -> Result<u64, Failure> {
     let log = open(hub, client, name)?;
     let _pending = hub.quotas.request(client.user(), entry.len())?;
-    let _admitted = match entry.len() {
+    let entry_bytes = entry.len();
+    let admitted = match entry_bytes {
         // The append refuses this without asking the group.
         bytes if bytes > APPEND_BYTES_MAX => None,
-        _ => Some(hub.service::<LogUsage>().admit(hub, client.user(), name).await?),
+        _ => Some(hub.service::<LogUsage>().admit(hub, client.user(), name, entry_bytes).await?),
     };
     let appending = match token {
         Some(token) => log.append_all_fenced(token, vec![entry]),
         None => log.append_all(vec![entry]),
     };
+    // The entry may be stored even if the client disconnects, or the append times out.
+    if let Some(known) = &admitted {
+        known.charge(hub, client.user(), entry_bytes);
+    }
     Ok(appending.await?.0)
 }
 
@@ -149,6 +154,7 @@ impl ReadOptions {
         page.entries.truncate(max as usize);
         page.next = page.entries.last().map_or(from.max(info.first), |last| LogOffset(last.offset.0 + 1));
         page.end = info.next;
+        page.first = info.first;
         Ok(Some(page))
     }
 
@@ -167,7 +173,7 @@ impl ReadOptions {
         Ok(LogPage { entries, next: page.next.0, end: page.end.0, note })
     }
 
-    /// Streams all pages as CSV. An error after the first one aborts the response.
+    /// Streams all pages as CSV. An error after the first one, or the deletion of unread entries, aborts the response.
     async fn export(&self, hub: &Hub, client: Arc<Client>, name: String) -> Result<Response, Failure> {
         let log = open(hub, &client, &name)?;
         let _pending = hub.quotas.request(client.user(), 0)?;
@@ -181,6 +187,9 @@ impl ReadOptions {
             async move {
                 let Some(reading) = reading else { return Ok(None) };
                 let page = reading?.await?;
+                if page.first > from || page.end < end {
+                    return Err(Failure::not_found("entries were deleted during the export"));
+                }
                 let next = if page.next < page.end { page.next } else { end };
                 Ok::<_, Failure>(Some((csv_rows(&page, spelling), next)))
             }

@@ -74,13 +74,16 @@ impl Coordination {
     }
 
     forward! {
+        awaits_absent_group(realm: &Realm) -> bool;
         events() -> &Events;
+        fullest_log_share(realm: &Realm) -> Option<(NodeId, u64)>;
         has_left(realm: &Realm) -> bool;
         has_part(realm: &Realm) -> bool;
         is_disk_full() -> bool;
         metrics() -> &GroupMetrics;
         misses_group(realm: &Realm) -> bool;
         part_at_rest(realm: &Realm) -> Option<GroupStatus>;
+        replace_absent_groups() -> bool;
         status() -> Vec<RealmStatus>;
         troubles() -> Vec<(Realm, StoreError)>;
     }

@@ -53,6 +53,19 @@ impl MeshFiles {
         replace_own(&self.restored(), b"").map_err(MeshError::file(&self.restored()))
     }
 
+    /// Records that the node has entered an existing mesh by importing the authority's key.
+    ///
+    /// # Errors
+    /// [`MeshError::File`] if the record cannot be written.
+    pub fn mark_rebuilt(&self) -> Result<(), MeshError> {
+        replace_own(&self.rebuilt(), b"").map_err(MeshError::file(&self.rebuilt()))
+    }
+
+    /// Returns whether the node is [marked as rebuilt](Self::mark_rebuilt).
+    pub fn is_rebuilt(&self) -> bool {
+        self.rebuilt().exists()
+    }
+
     /// Withdraws the tickets of a stopped node that could still admit a node, and returns their number.
     ///
     /// Only the issuer records the use of a ticket, so a backup may list a spent or withdrawn one as valid.

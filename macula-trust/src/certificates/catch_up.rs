@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use macula_proto::erase::boxed;
 use macula_proto::{Backoff, Contact, Timestamp};
+use macula_transport::TransportError;
 use tokio::task::JoinSet;
 
 use super::CertificateManager;
-use super::enrolment::request_renewal;
+use super::enrolment::{request_from_successor, request_renewal};
 use super::files::Enrolled;
 use crate::MeshError;
 
@@ -136,9 +137,16 @@ impl CertificateManager {
             let own = self.transport.identity();
             let name = self.name.clone();
             let known = self.hooks.addrs(&issuer.id);
-            requests.spawn(boxed(
-                async move { (issuer.id, request_renewal(&own, &issuer, &known, &name).await) },
-            ));
+            let store = self.store.clone();
+            requests.spawn(boxed(async move {
+                let answer = request_renewal(&own, &issuer, &known, &name).await;
+                if let Some(successor) = answer.as_ref().err().and_then(other_node)
+                    && let Some(answer) = request_from_successor(&own, &successor, &name, &store).await
+                {
+                    return (successor.id, answer);
+                }
+                (issuer.id, answer)
+            }));
         }
         let mut outcome = Err(MeshError::NoIssuer);
         while let Some(joined) = requests.join_next().await {
@@ -173,6 +181,13 @@ impl CertificateManager {
         self.is_outdated()
             || !self.has_valid_certificate() && self.store.certified(enrolled.own.chain()).is_some()
     }
+}
+
+/// Returns the node that answered at an issuer's address in its place.
+fn other_node(error: &MeshError) -> Option<Contact> {
+    let MeshError::Unreachable { cause, .. } = error else { return None };
+    let TransportError::WrongPeer { found, addr, .. } = **cause else { return None };
+    Some(Contact::new(found, addr))
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep};
 use super::Refused;
 use super::copy_guard::{CopyGuard, Provenance};
 use super::files::{Enrolled, MeshFiles};
+use crate::authority::holds_key;
+use crate::gossip::TrustStore;
 use crate::realm_keys::IssuedKeys;
 use crate::{MeshError, Ticket};
 
@@ -36,13 +38,32 @@ pub(super) async fn request_renewal(
     known: &[SocketAddr],
     name: &str,
 ) -> Result<Enrolled, MeshError> {
-    request_certificate(own, own, issuer, known, name, Bytes::new(), |_| true).await
+    request_certificate(own, own, issuer, known, name, Bytes::new(), &mut |_| true).await
+}
+
+/// Like [`request_renewal`], for an unknown node at an issuer's address, such as a rebuilt server. Returns `None` unless its
+/// certificate shows that it holds the key of a trusted authority.
+pub(super) async fn request_from_successor(
+    own: &Identity,
+    successor: &Contact,
+    name: &str,
+    store: &TrustStore,
+) -> Option<Result<Enrolled, MeshError>> {
+    let mut is_issuer = false;
+    let mut verify = |chain: &[CertificateDer<'_>]| {
+        // Anyone with a compromised key could claim to be an issuer.
+        is_issuer = store.compromised_since().is_none()
+            && store.certified(chain).is_some_and(|it| it.id == successor.id && holds_key(&it.claims));
+        is_issuer
+    };
+    let answer = request_certificate(own, own, successor, &[], name, Bytes::new(), &mut verify).await;
+    is_issuer.then_some(answer)
 }
 
 /// Requests a certificate for `own`, authenticating as `presented` (a ticket's key or the node's current
 /// identity).
 ///
-/// No request is sent unless `accepts_mesh` accepts the name of the issuer's mesh. This avoids using up a
+/// No request is sent unless `accepts_issuer` accepts the issuer's certificate. This avoids using up a
 /// ticket for the wrong mesh.
 async fn request_certificate(
     own: &Identity,
@@ -51,10 +72,10 @@ async fn request_certificate(
     known: &[SocketAddr],
     name: &str,
     payload: Bytes,
-    accepts_mesh: impl FnOnce(String) -> bool,
+    accepts_issuer: &mut (dyn FnMut(&[CertificateDer<'_>]) -> bool + Send),
 ) -> Result<Enrolled, MeshError> {
     let request = |binding: &[u8; 32], chain: &[CertificateDer<'_>]| {
-        if !accepts_mesh(chain.first().map(issuer_name).unwrap_or_default()) {
+        if !accepts_issuer(chain) {
             return None;
         }
         let body = wire::CertifyBody {
@@ -159,13 +180,14 @@ pub(super) async fn enrol(
     // node last saved it.
     let ours = known.last().map(certificate_name);
     let mut other = None;
-    let is_ours = |theirs: String| {
+    let mut is_ours = |chain: &[CertificateDer<'_>]| {
+        let theirs = chain.first().map(issuer_name).unwrap_or_default();
         other = Some(theirs).filter(|theirs| ours.as_ref().is_some_and(|ours| ours != theirs));
         other.is_none()
     };
     let issuer = ticket.resolve_issuer().await;
     let payload = boxed(guard.check(&issuer)).await?.encode();
-    let enrolled = request_certificate(own, &presented, &issuer, &[], name, payload, is_ours).await;
+    let enrolled = request_certificate(own, &presented, &issuer, &[], name, payload, &mut is_ours).await;
     if let (Some(theirs), Some(ours)) = (other, ours) {
         return Err(MeshError::OtherMesh { theirs, ours, directory: files.directory().to_owned() });
     }

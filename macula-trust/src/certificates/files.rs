@@ -14,6 +14,7 @@
 //!  ├── authority.old.key   the previous authority, until it is retired
 //!  ├── backed-up           the authority's certificate, once its key has a backup
 //!  ├── restored            empty marker: the key was recently restored from a backup
+//!  ├── rebuilt             empty marker: the node entered the mesh by importing the key
 //!  ├── issued              latest start date of any certificate issued here
 //!  └── tickets.json        tickets created here
 //! ```
@@ -116,6 +117,10 @@ impl MeshFiles {
 
     pub(super) fn restored(&self) -> PathBuf {
         self.directory.join("restored")
+    }
+
+    pub(super) fn rebuilt(&self) -> PathBuf {
+        self.directory.join("rebuilt")
     }
 
     pub(super) fn key(&self) -> PathBuf {

@@ -29,7 +29,10 @@ impl CertificateManager {
     pub async fn import(&self, pem: &str) -> Result<Vec<NodeId>, MeshError> {
         let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes())?;
         if !self.files.is_member() {
-            return self.found_mesh(authority, Vec::new()).await.inspect(|_| self.record_backup());
+            let uncertified = self.found_mesh(authority, Vec::new()).await?;
+            self.record_backup();
+            self.files.mark_rebuilt()?;
+            return Ok(uncertified);
         }
         if !self.store.authorities().contains(authority.certificate()) {
             let theirs = certificate_name(authority.certificate());

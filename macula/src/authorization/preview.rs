@@ -64,8 +64,8 @@ impl Operator<'_> {
         found
     }
 
-    /// Returns a warning for each of `plugins` that `policy` would stop on any node, for the procedures and gateway users of
-    /// this node that it would stop, and for each durable subscription that it would leave only some topics.
+    /// Returns a warning for each of `plugins` that `policy` would stop on any node, for the procedures, gateway users and
+    /// sessions of this node that it would stop, and for each durable subscription that it would leave only some topics.
     /// [`PluginHost::list`](plugin::PluginHost::list) returns the mesh's plugins.
     pub fn policy_warnings(self, policy: &Policy, plugins: &[PluginInfo]) -> Vec<String> {
         let preview = Preview::new(self, policy);
@@ -73,6 +73,7 @@ impl Operator<'_> {
         warnings.extend(preview.plugin_updates(plugins));
         warnings.extend(preview.procedures());
         warnings.extend(preview.users());
+        warnings.extend(preview.sessions());
         warnings.extend(preview.services());
         #[cfg(feature = "coordination")]
         warnings.extend(super::voters::losses(self.node, &preview.gate).survivable);
@@ -201,6 +202,26 @@ impl<'a> Preview<'a> {
             .collect();
         (!forbidden.is_empty())
             .then(|| format!("this node would stop serving {}: it lacks `register`", listed(&forbidden)))
+    }
+
+    /// Describes the persistent sessions at this node's gateway that would lose a subscription, or a part of one.
+    fn sessions(&self) -> Option<String> {
+        let mut sessions = BTreeSet::new();
+        self.operator.gateway()?.persistent_subscriptions(&mut |user, client, pattern| {
+            let who = Principal::User(user.to_owned());
+            let who = who.clone().with_client(client).unwrap_or(who);
+            if !self.gate.allows(&who, &self.realm, Right::Subscribe, pattern) {
+                let needed = rule(Right::Subscribe, pattern);
+                sessions.insert(format!(
+                    "`{}` of user `{}` needs {needed}",
+                    client.escape_debug(),
+                    user.escape_debug()
+                ));
+            }
+        });
+        (!sessions.is_empty()).then(|| {
+            format!("persistent sessions at this node's gateway would lose topics, and the messages queued for those: {}", listed(&sessions))
+        })
     }
 
     /// Describes the users whose clients at this node's gateway would have no rights.

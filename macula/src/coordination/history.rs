@@ -101,6 +101,10 @@ impl Log {
                 // On the leader, a search runs on the node's thread.
                 tokio::task::yield_now().await;
                 let more = log.search(pattern.as_str(), times.clone(), page.next).await?;
+                if more.first > page.next {
+                    // The next page shows the caller that entries were deleted.
+                    break;
+                }
                 page.entries.extend(more.entries);
                 page.next = more.next;
                 page.end = more.end;

@@ -25,9 +25,14 @@ impl Node {
         if groups.advice.as_deref() == Some(group::FOUNDING_ADVICE) && self.operator().cut_off().is_some() {
             groups.advice = Some(macula_discovery::CutOff::ADVICE.into());
         }
+        let layer = &self.inner.groups.layer;
+        if groups.is_problem() && statuses.iter().any(|status| layer.awaits_absent_group(&status.realm)) {
+            groups.advice = Some(group::REPLACING_ADVICE.into());
+        }
         if !groups.is_problem() {
-            groups =
-                statuses.iter().find_map(|status| self.placement_facts(status).problem()).unwrap_or(groups);
+            let problem =
+                |status| copies::log_share(self, status).or_else(|| self.placement_facts(status).problem());
+            groups = statuses.iter().find_map(problem).unwrap_or(groups);
         }
         for sites in statuses.iter().filter_map(|status| copies::site_voters(self, status)) {
             if groups.is_problem() {

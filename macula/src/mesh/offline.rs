@@ -45,7 +45,9 @@ pub fn create(config: &Config, name: &str, realms: &[Realm]) -> Result<PathBuf, 
 pub fn import(config: &Config, pem: &str) -> Result<PathBuf, StartError> {
     let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes()).map_err(MeshError::from)?;
     let directory = create_with(config, &authority, &[])?;
-    MeshFiles::of(&directory).mark_restored()?;
+    let files = MeshFiles::of(&directory);
+    files.mark_rebuilt()?;
+    files.mark_restored()?;
     Ok(directory)
 }
 

@@ -131,7 +131,12 @@ impl Node {
             advertiser.set(config.advertised());
         }
         if is_changed("node.tags") {
-            tags::apply(&self.inner.core, &config, self.inner.groups.replica_tag());
+            tags::apply(
+                &self.inner.core,
+                &config,
+                self.inner.groups.replica_tag(),
+                self.operator().data_dir().is_some(),
+            );
         }
         self.inner.core.durable.set_limits(durable::limits(&config));
         self.inner.config.store(Arc::new(config));

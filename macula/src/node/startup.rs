@@ -278,7 +278,7 @@ fn open(
         restoration.clone().filter(|it| !it.record().is_copy),
         seed.wrapping_add(5),
     )?;
-    tags::apply(&core, &config, groups.replica_tag());
+    tags::apply(&core, &config, groups.replica_tag(), data.is_some());
     tags::follow_policy(&core, &authorization);
     let discovery = discovery(&config, &core, &groups, clock.clone(), data.as_ref(), seed.wrapping_add(2));
     let certificates =

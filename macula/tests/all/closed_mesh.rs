@@ -189,6 +189,24 @@ async fn node_with_expired_certificate_rejoins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn expired_node_renews_at_a_rebuilt_server() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "2s").await;
+    let member = invited(dir.path(), "member", &first, Invite::new(), "2s").await;
+    let key = first.operator().mesh().export(true).await.unwrap();
+    let addr = addr_of(&first);
+    for node in [member, first] {
+        node.shutdown().await;
+    }
+    let ends = Instant::now() + Duration::from_secs(3);
+    wait_until("the certificate has expired", || Instant::now() > ends).await;
+    let rebuilt = builder(dir.path(), "rebuilt").listen(&addr).start().await.unwrap();
+    rebuilt.operator().mesh().import(&key).await.unwrap();
+    let _member = builder(dir.path(), "member").start().await.unwrap();
+    wait_until("the member has rejoined", || rebuilt.members().len() == 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_authority_is_replaced_while_the_mesh_runs() {
     let dir = tempfile::tempdir().unwrap();
     let first = issuer(dir.path(), "1h").await;

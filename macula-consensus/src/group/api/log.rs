@@ -70,6 +70,8 @@ pub struct HistoryPage {
     pub next: LogOffset,
     /// The end of the log. The search is complete once `next` has reached it.
     pub end: LogOffset,
+    /// The oldest retained offset. If the search started before it, the entries in between have been deleted.
+    pub first: LogOffset,
 }
 
 impl<T: Transport, S: LogStore> Log<T, S> {
@@ -238,11 +240,11 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         let query = Query::History { log: self.name.clone(), from, selection: selection.clone() };
         let QueryResult { logs, mut entries, searched, .. } =
             self.client.requester.query(query, REQUEST_TIMEOUT).await?;
-        let end = logs.first().ok_or(Refusal::LogUnknown)?.next;
+        let &LogInfo { first, next: end, .. } = logs.first().ok_or(Refusal::LogUnknown)?;
         // An older release returns an ordinary page.
         let next = searched.or(entries.last().map(|last| LogOffset(last.offset.0 + 1))).unwrap_or(end);
         entries.retain(|entry| searched.is_some() || selection.includes(entry));
-        Ok(HistoryPage { entries, next, end })
+        Ok(HistoryPage { entries, next, end, first })
     }
 
     /// Returns a stream of existing and future entries, starting at `from`.

@@ -39,11 +39,11 @@ impl Idleness {
         &mut self,
         agent: &Arc<Agent<T, S>>,
         group: &Group<S>,
+        status: &GroupStatus,
         networks: &BTreeMap<NodeId, NetworkInfo>,
     ) {
-        let status = group.status();
         let peers = &*agent.env.peers;
-        self.connect_private_voters(agent, &status, networks);
+        self.connect_private_voters(agent, status, networks);
         if !status.is_leader() {
             let is_sound = |leader: VoterId| is_live(peers, &leader) && !peers.is_suspect(&leader.node);
             if !status.leader.is_some_and(is_sound) {
@@ -58,7 +58,7 @@ impl Idleness {
         self.live = live;
         self.last = status.last;
         let saves_traffic = members().any(|member| networks.get(&member.node).is_some_and(is_costly));
-        if !(saves_traffic && is_unchanged && self.is_settled(group, &status)) {
+        if !(saves_traffic && is_unchanged && self.is_settled(group, status)) {
             group.wake();
         } else if group.last_activity().elapsed() >= IDLE_AFTER {
             group.with_quiet(|quiet| quiet.announce(&self.live));

@@ -12,7 +12,7 @@ use super::placement::Step;
 use super::request::{ManageError, ReplySender};
 use super::task::TRANSFER_TIMEOUT;
 use crate::group::admin::AdminChange;
-use crate::group::leader::planner::Unwilling;
+use crate::group::leader::planner::{Unwilling, admission};
 use crate::group::leader::task::{Done, LeaderTask, apply_step};
 use crate::group::wire::message::{Manage, RequestBody};
 use crate::objects::Command;
@@ -120,10 +120,13 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let timeout = self.group.timing().silence_max();
         self.work.spawn(boxed(async move {
             if let Step::SetVoters(rest) = &step
-                && !has_quorum_of(&group, rest, timeout).await
+                && let Some(missing) = missing_for_quorum(&group, rest, timeout).await
             {
                 return match removal {
-                    Removal::Ordered(_) => Done::Step(Some(answer), Err(GroupError::NoQuorum)),
+                    Removal::Ordered(_) => {
+                        let _ = answer.send(Err(ManageError::Unresponsive(missing)));
+                        Done::Step(None, Err(GroupError::NoQuorum))
+                    }
                     Removal::Leaves(node) => Done::Missed(node, answer),
                 };
             }
@@ -151,8 +154,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let status = self.group.status();
         let is_member =
             |node: &NodeId| status.voters.iter().chain(&status.learners).any(|member| member.node == *node);
-        let mut others = self.agent.env.peers.others(&self.agent.realm);
-        others.retain(|node| !is_member(node) && !self.is_excluded(*node, &status));
+        let mut others = admission::candidates(&status, &*self.agent);
+        others.retain(|node| !is_member(node));
         for other in self.agent.sample(&others, PROMPTED_MAX) {
             self.messenger.prompt(other, RequestBody::Discover);
         }
@@ -207,19 +210,27 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     }
 }
 
-/// Returns whether a majority of `voters` responds to this leader within `timeout`.
-async fn has_quorum_of<S: LogStore>(group: &Group<S>, voters: &BTreeSet<VoterId>, timeout: Duration) -> bool {
+/// Returns a silent voter, unless a majority of `voters` responds to this leader within `timeout`.
+async fn missing_for_quorum<S: LogStore>(
+    group: &Group<S>,
+    voters: &BTreeSet<VoterId>,
+    timeout: Duration,
+) -> Option<NodeId> {
     let started = Instant::now();
     // Trigger a heartbeat instead of waiting for the next one.
     let _ = tokio::time::timeout(timeout, group.next_round(true)).await;
-    let is_followed = |_: &GroupStatus| {
+    let missing = || {
         let since = started.elapsed();
         let heard = group.answered();
-        let has_answered = |voter: &&VoterId| {
+        let is_silent = |voter: &&VoterId| {
             let age = heard.get(*voter).copied().flatten();
-            **voter == group.me() || age.is_some_and(|age| age <= since)
+            **voter != group.me() && age.is_none_or(|age| age > since)
         };
-        voters.iter().filter(has_answered).count() * 2 > voters.len()
+        let tolerated = voters.len().saturating_sub(1) / 2;
+        voters.iter().filter(is_silent).nth(tolerated).map(|voter| voter.node)
     };
-    group.wait_until(timeout.saturating_sub(started.elapsed()), is_followed).await.is_some()
+    match group.wait_until(timeout.saturating_sub(started.elapsed()), |_| missing().is_none()).await {
+        Some(_) => None,
+        None => missing(),
+    }
 }

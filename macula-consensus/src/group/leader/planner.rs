@@ -18,6 +18,8 @@
 //! Once a node is known to be public or private, [`sites`] chooses the voters instead. It may also demote
 //! voters without a replacement, if the group would otherwise depend on a private site.
 
+pub(super) mod admission;
+mod eviction;
 mod sites;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,8 +115,8 @@ pub(crate) enum Unwilling {
     Barred(NodeId),
     #[error("node {} is not a live voter", .0.short())]
     NoVoter(NodeId),
-    #[error("without node {} only {living} of the {voters} voters would be alive, which is not a majority", .node.short())]
-    NoMajority { node: NodeId, living: usize, voters: usize },
+    #[error("without node {} only {living} of the {voters} voters would be alive, which is not a majority: start or remove node {} first", .node.short(), .absent.short())]
+    NoMajority { node: NodeId, living: usize, voters: usize, absent: NodeId },
     #[error("node {} is the only voter: add another voter first", .0.short())]
     OnlyVoter(NodeId),
     #[error("a group cannot have more than {VOTERS_MAX} voters")]
@@ -144,6 +146,9 @@ pub(crate) struct Planner {
     invited: BTreeSet<NodeId>,
     /// Nodes that an operator removed, according to the replicated state. Their offers are ignored.
     dismissed: BTreeSet<NodeId>,
+    /// The learners that the group had when this voter started. Sites among them keep their copies, which may be the only
+    /// ones, until an operator removes them. `None` until the engine has a configuration.
+    inherited_learners: Option<BTreeSet<VoterId>>,
     sites: Sites,
 }
 
@@ -163,6 +168,7 @@ impl Planner {
             unresponsive,
             invited,
             dismissed,
+            inherited_learners: None,
             sites: Sites::default(),
         }
     }
@@ -178,13 +184,8 @@ impl Planner {
         self.offers.clear();
     }
 
-    /// Discards the pending offer of `node`.
-    pub(crate) fn forget_offer(&mut self, node: &NodeId) {
-        self.offers.remove(node);
-    }
-
     /// Records a node's offer to join. Returns whether the node is needed.
-    pub(crate) fn on_offer(&mut self, now: Timestamp, voter: VoterId, status: &GroupStatus) -> bool {
+    fn on_offer(&mut self, now: Timestamp, voter: VoterId, status: &GroupStatus) -> bool {
         self.sites.on_offer(&voter.node);
         if self.offers.len() >= OFFERS_MAX {
             self.offers.retain(|_, (_, at)| now.since(*at) < OFFER_TTL);
@@ -268,8 +269,10 @@ impl Planner {
             return Err(Unwilling::OnlyVoter(node));
         }
         let living = rest.iter().filter(|voter| !is_gone(&voter.node)).count();
-        if living * 2 <= rest.len() {
-            return Err(Unwilling::NoMajority { node, living, voters: rest.len() });
+        if living * 2 <= rest.len()
+            && let Some(absent) = rest.iter().find(|voter| is_gone(&voter.node))
+        {
+            return Err(Unwilling::NoMajority { node, living, voters: rest.len(), absent: absent.node });
         }
         Ok(Step::SetVoters(rest))
     }
@@ -297,7 +300,7 @@ impl Planner {
     }
 
     /// Returns the next change to make, if any.
-    pub(crate) fn plan(
+    fn plan(
         &mut self,
         now: Timestamp,
         status: &GroupStatus,

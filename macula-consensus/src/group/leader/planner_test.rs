@@ -219,7 +219,7 @@ fn operator_changes_must_keep_a_live_quorum() {
     );
     assert_eq!(planner.remove(node(8), &full, nobody), Err(Unwilling::NoMember(node(8))));
     let gone = |node: &NodeId| *node == self::node(2);
-    let refused = Unwilling::NoMajority { node: node(3), living: 1, voters: 2 };
+    let refused = Unwilling::NoMajority { node: node(3), living: 1, voters: 2, absent: node(2) };
     assert_eq!(planner.remove(node(3), &full, gone), Err(refused));
     assert_eq!(
         planner.remove(node(4), &status(&[1, 2, 3], &[4]), nobody),
@@ -393,3 +393,6 @@ fn needed_voter_departs_only_after_its_replacement() {
 
 #[path = "planner/sites_test.rs"]
 mod by_site;
+
+#[path = "planner/admission_test.rs"]
+mod admitting;

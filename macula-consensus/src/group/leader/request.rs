@@ -35,6 +35,8 @@ pub(crate) enum ManageError {
     Busy,
     #[error("no other live voter has an up-to-date log")]
     NoSuccessor,
+    #[error("the remaining voters would have no responsive majority: start or remove node {} first", .0.short())]
+    Unresponsive(NodeId),
 }
 
 impl From<GroupError> for ManageError {

@@ -3,7 +3,7 @@
 //! On the leader, it renews and expires sessions, manages the membership, trims old log entries, and resumes
 //! granting locks and elections after a recovery.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::eviction;
 use super::placement::Step;
+use super::planner::admission::{self, NodeKind, RealmNodes};
 use super::request::{LeaderRequest, ManageError, ReplySender};
 use crate::group::config::Founding;
 use crate::group::injected_bug::CoordinationBug;
@@ -90,9 +90,6 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     steady: SteadyClock,
     begun: Instant,
     pub(super) planner: Planner,
-    /// The learners that the group had when this voter started. Sites among them keep their copies, which may be the only
-    /// ones, until an operator removes them. `None` until the engine has a configuration.
-    inherited_learners: Option<BTreeSet<VoterId>>,
     silence: Silence,
     idleness: Idleness,
     /// Reply channels of pending keep-alives.
@@ -138,7 +135,6 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             steady: SteadyClock::default(),
             begun: Instant::now(),
             planner,
-            inherited_learners: None,
             silence: Silence::default(),
             idleness: Idleness::default(),
             waiting: Default::default(),
@@ -401,14 +397,11 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 self.apply_effects(out);
             }
             LeaderRequest::Offer(voter, answer) => {
-                let mut status = self.group.status();
-                let is_spared = self.set_aside_site_learners(&mut status).contains(&voter);
+                let status = self.group.status();
                 let now = self.agent.env.clock.now();
                 self.update_dismissed();
-                let is_excluded = self.is_excluded(voter.node, &status);
-                let is_wanted = status
-                    .is_leader()
-                    .then(|| is_spared || !is_excluded && self.planner.on_offer(now, voter, &status));
+                let is_wanted =
+                    status.is_leader().then(|| self.planner.admit(now, voter, &status, &*self.agent));
                 let _ = answer.send(is_wanted);
             }
             LeaderRequest::Manage(manage, answer) => self.manage(manage, answer),
@@ -453,16 +446,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     /// Sends a discovery request to nodes that would be better voters, prompting them to apply for membership.
     /// Nodes that do not use the group would otherwise never apply.
     fn prompt_candidates(&mut self, status: &GroupStatus) {
-        let env = &self.agent.env;
-        let needs_sites = !self.has_servers(status);
-        let others = || {
-            let mut others = env.peers.others(&self.agent.realm);
-            others.retain(|node| {
-                (needs_sites || !env.peers.is_site(node)) && self.agent.guard.may_be_member(*node)
-            });
-            others
-        };
-        for node in self.planner.nodes_to_prompt(env.clock.now(), others) {
+        let candidates = || admission::candidates(status, &*self.agent);
+        for node in self.planner.nodes_to_prompt(self.agent.env.clock.now(), candidates) {
             self.messenger.prompt(node, RequestBody::Discover);
         }
     }
@@ -472,12 +457,9 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         self.probe_silent_members();
         let networks = self.agent.env.peers.networks();
         self.adapt_timing(&networks);
-        self.idleness.review(&self.agent, &self.group, &networks);
-        // Followers ask too, because a site may be recognizable only while it is present.
-        let voters = self.group.lead().voters.into_iter().map(|voter| voter.node);
-        self.planner.update_site_voters(voters.filter(|node| self.agent.env.peers.is_site(node)).collect());
-        let mut status = self.group.status();
-        self.set_aside_site_learners(&mut status);
+        let status = self.group.status();
+        self.idleness.review(&self.agent, &self.group, &status, &networks);
+        self.planner.note_members(&status, &*self.agent);
         if self.leading.is_none() {
             return;
         }
@@ -503,62 +485,12 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
     }
 
-    /// Returns the next membership change. Members that must leave come first.
     fn next_step(&mut self, status: &GroupStatus) -> Option<Step> {
         let env = &self.agent.env;
         let heard = self.group.heard();
         let presence =
             |member: &VoterId| Presence::of(member, heard.get(member).copied().flatten(), &*env.peers);
-        let is_barred = |node| !self.agent.guard.may_be_member(node);
-        if let Some(step) = eviction::plan(status, &is_barred, &presence) {
-            return Some(step);
-        }
-        let mut excluded = status.learners.clone();
-        excluded.retain(|learner| self.is_excluded(learner.node, status));
-        // A policy that bars the leader too is probably a mistake, which must not cost any copy.
-        if !excluded.is_empty() && !status.is_changing && !is_barred(status.me.node) {
-            excluded.iter().for_each(|learner| self.planner.forget_offer(&learner.node));
-            return Some(Step::RemoveLearners(excluded));
-        }
-        let presence =
-            |member: &VoterId| if is_barred(member.node) { Presence::Dead } else { presence(member) };
-        self.planner.plan(env.clock.now(), status, presence)
-    }
-
-    /// Takes the inherited learners that are sites out of `status` and returns them, so that the planner neither promotes
-    /// nor removes them.
-    fn set_aside_site_learners(&mut self, status: &mut GroupStatus) -> BTreeSet<VoterId> {
-        if self.inherited_learners.is_none() && !status.voters.is_empty() {
-            let votes = status.voters.contains(&status.me);
-            self.inherited_learners = Some(if votes { status.learners.clone() } else { BTreeSet::new() });
-        }
-        let mut sites = BTreeSet::new();
-        for learner in self.inherited_learners.iter().flatten() {
-            let is_site =
-                self.agent.guard.may_be_member(learner.node) && self.is_excluded(learner.node, status);
-            if is_site && status.learners.remove(learner) {
-                self.planner.forget_offer(&learner.node);
-                sites.insert(*learner);
-            }
-        }
-        sites
-    }
-
-    /// Returns whether `node` must not be a learner: it lacks the right, or is a site that no operator chose.
-    pub(super) fn is_excluded(&self, node: NodeId, status: &GroupStatus) -> bool {
-        !self.agent.guard.may_be_member(node)
-            || self.agent.env.peers.is_site(&node)
-                && !self.planner.is_chosen(&node, status)
-                && self.has_servers(status)
-    }
-
-    /// Returns whether any node other than a site may be a member. Absent members count, so that a server's outage
-    /// does not spread its data over the sites.
-    fn has_servers(&self, status: &GroupStatus) -> bool {
-        let peers = &self.agent.env.peers;
-        let is_server = |node: NodeId| !peers.is_site(&node) && self.agent.guard.may_be_member(node);
-        status.voters.iter().chain(&status.learners).any(|member| is_server(member.node))
-            || peers.others(&self.agent.realm).into_iter().any(is_server)
+        self.planner.next_step(env.clock.now(), status, &*self.agent, &presence)
     }
 
     /// Upgrades the group if a feature needs a newer version. Membership changes are blocked during the
@@ -652,6 +584,24 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
         let group = self.group.clone();
         self.work.spawn(boxed(async move { Done::Step(None, apply_step(&group, step).await) }));
+    }
+}
+
+impl<T: Transport, S: LogStore> RealmNodes for Agent<T, S> {
+    fn kind(&self, node: NodeId) -> NodeKind {
+        if !self.guard.may_be_member(node) {
+            NodeKind::Barred
+        } else if self.env.peers.is_site(&node) {
+            NodeKind::Site
+        } else if self.env.peers.is_eligible(&node) {
+            NodeKind::Server
+        } else {
+            NodeKind::Ineligible
+        }
+    }
+
+    fn others(&self) -> Vec<NodeId> {
+        self.env.peers.others(&self.realm)
     }
 }
 

@@ -36,7 +36,9 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         }
         if from != self.agent.me()
             && self.agent.env.peers.is_site(&from)
-            && let Some(refusal) = member.group.exceeded_share(from, &request)
+            && member.group.leader() == Some(member.group.me())
+            && let Some(refusal) =
+                self.agent.shares.exceeded(&member.group, &self.agent.env.store, from, &request)
         {
             return Box::pin(member.group.refuse_entries(from, &request, refusal)).await;
         }

@@ -26,6 +26,7 @@ use crate::group::member::participation::{Effect, Participation, Role};
 use crate::group::member::replica::Replica;
 use crate::group::member::reports::GroupReport;
 use crate::group::metrics::GroupMetrics;
+use crate::group::shares::SiteShares;
 use crate::group::wire::fields::NO_STORAGE;
 use crate::group::wire::message::{GroupInfo, Outcome, Reply, RequestBody, RequestEnvelope};
 use crate::group::wire::reach::Reach;
@@ -53,6 +54,7 @@ pub(crate) struct Agent<T: Transport, S: LogStore> {
     pub(crate) writing: tokio::sync::Mutex<()>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) reach: Reach,
+    pub(crate) shares: SiteShares,
     pub(crate) presence: MeshPresence,
     pub(crate) metrics: GroupMetrics,
     pub(crate) events: Events,
@@ -80,10 +82,12 @@ pub(crate) struct State<S: LogStore> {
     pub(crate) faults: Faults,
     /// Time at which this node stopped trusting its replica.
     pub(crate) aside_since: Option<Timestamp>,
-    /// The group whose information this node last discarded.
-    previous_group: Option<GroupId>,
-    /// Whether sites have reported the group of a server that this node replaces.
-    pub(crate) replaces_server: bool,
+    /// The group information that this node last discarded.
+    pub(super) previous: Option<GroupInfo>,
+    /// The group that an operator has declared lost.
+    pub(super) given_up: Option<GroupId>,
+    /// A node that was found to have a copy of a group without live voters.
+    pub(super) survivor: Option<NodeId>,
 }
 
 /// A running member: the Raft engine and the channel to its task.
@@ -121,8 +125,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             serving_since: None,
             faults: Faults::default(),
             aside_since: None,
-            previous_group: None,
-            replaces_server: false,
+            previous: None,
+            given_up: None,
+            survivor: None,
         };
         Arc::new(Self {
             guard: Arc::new(Guard::new(env.transport.local().id, realm.clone(), env.gate.clone())),
@@ -137,6 +142,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             called: Notify::new(),
             writing: Default::default(),
             reach: Reach::default(),
+            shares: SiteShares::default(),
             presence: MeshPresence::default(),
             metrics,
             events,
@@ -373,17 +379,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns whether this node, which knows no group, starts to use the reported one.
     fn adopts(&self, report: &GroupReport<'_>) -> bool {
-        let previous = self.state.lock().previous_group;
-        let is_new_founder = || {
-            self.config.founding == Founding::Alone
-                && self.config.eligible
-                && !self.env.peers.is_restored()
-                && self.had_replica().is_ok_and(|had| !had)
-        };
-        if previous.is_none() && report.is_of_lost_server() && is_new_founder() {
-            self.state.lock().replaces_server = true;
-            return false;
-        }
+        let previous = self.state.lock().previous.as_ref().map(|info| info.group);
         !report.is_diversion(previous, !self.misses_group())
     }
 
@@ -473,9 +469,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Discards stale group information and triggers discovery.
     pub(crate) fn forget_info(&self) {
         let mut state = self.state.lock();
-        let group = state.participation.group();
+        let info = state.participation.info().cloned();
         if state.participation.forget_info() {
-            state.previous_group = group;
+            state.previous = info;
             self.called.notify_one();
         }
     }

@@ -36,6 +36,8 @@ pub(crate) enum Waiting {
          nodes and restart them"
     )]
     Count { expected: usize, found: usize },
+    #[error("this site founds no group until it has asked the mesh's servers for theirs")]
+    Servers,
 }
 
 impl<T: Transport, S: LogStore> Participant<T, S> {
@@ -72,6 +74,15 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         targets
     }
 
+    /// Returns whether this node is a site that has not joined yet, or has no reply from any of the live servers.
+    fn must_ask_servers(&self, replies: &[(NodeId, Reply)]) -> bool {
+        let peers = &self.agent.env.peers;
+        let has_servers = || peers.others(&self.agent.realm).iter().any(|node| !peers.is_site(node));
+        peers.is_site(&self.agent.me())
+            && replies.iter().all(|(node, _)| peers.is_site(node))
+            && (replies.is_empty() || has_servers())
+    }
+
     /// Returns the initial voters if this node should found the group now, or `None` if it is not a founder.
     pub(crate) fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<Result<BTreeSet<VoterId>, Waiting>> {
         let me = self.agent.my_voter();
@@ -97,6 +108,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
                 _ => Err(Waiting::Missing(named.difference(&nodes).copied().collect())),
             },
             Founding::Others if expected == 0 => return None,
+            Founding::Others if self.must_ask_servers(replies) => Err(Waiting::Servers),
             // Wait for all expected nodes. Otherwise a node that lost its disk could mistake an unreachable
             // group for a missing one.
             Founding::Others if nodes.len() == expected => alone(),

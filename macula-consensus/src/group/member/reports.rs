@@ -40,6 +40,7 @@ impl GroupReport<'_> {
     /// has last used. Without one, a site prefers a server's report for as long as it `may_wait`.
     pub(super) fn is_diversion(&self, previous: Option<GroupId>, may_wait: bool) -> bool {
         let is_site = |node: &NodeId| self.peers.is_site(node);
+        let is_server = |node: &NodeId| !is_site(node) && self.peers.is_eligible(node);
         let is_of_sites = self.info.voters.iter().all(|voter| is_site(&voter.node));
         let is_suspect = match previous {
             Some(previous) => {
@@ -49,19 +50,9 @@ impl GroupReport<'_> {
                 is_of_sites
                     && may_wait
                     && is_site(&self.me)
-                    && !self.peers.others(self.realm).iter().all(is_site)
+                    && self.peers.others(self.realm).iter().any(is_server)
             }
         };
         is_suspect && !self.is_endorsed()
-    }
-
-    /// Returns whether a site tells a server about the group of a single other server, which is not in the mesh.
-    pub(super) fn is_of_lost_server(&self) -> bool {
-        let [voter] = &self.info.voters[..] else { return false };
-        self.peers.is_site(&self.from)
-            && voter.node != self.from
-            && !self.peers.is_site(&self.me)
-            && !self.peers.is_site(&voter.node)
-            && !self.peers.others(self.realm).contains(&voter.node)
     }
 }

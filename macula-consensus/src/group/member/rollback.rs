@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -42,12 +43,17 @@ pub(crate) struct DiskAudit<T: Transport, S: LogStore> {
     raising: tokio::sync::Mutex<()>,
     /// Time at which this node resumed from an old copy.
     resumed_at: Mutex<Option<Timestamp>>,
+    started_at: Timestamp,
+    /// Whether the leases from before the pending rise of the epoch are known to have expired.
+    have_leases_expired: AtomicBool,
 }
 
 /// Exchange of durable state between voters.
 impl<T: Transport, S: LogStore> DiskAudit<T, S> {
     pub(crate) fn new(agent: Arc<Agent<T, S>>, messenger: Arc<Messenger<T, S>>) -> Arc<Self> {
         Arc::new(Self {
+            started_at: agent.env.clock.now(),
+            have_leases_expired: AtomicBool::new(false),
             agent,
             messenger,
             disks: Mutex::default(),
@@ -306,6 +312,12 @@ impl<T: Transport, S: LogStore> DiskAudit<T, S> {
         *self.resumed_at.lock() = Some(self.agent.env.clock.now());
     }
 
+    /// Records that this node founds a group in place of a server which had stopped when this node started.
+    pub(crate) fn note_rebuilt(&self) {
+        let uptime = self.agent.env.clock.now().since(self.started_at);
+        self.have_leases_expired.store(uptime >= TTL_MAX, Ordering::Relaxed);
+    }
+
     fn had_copies(&self) -> bool {
         self.agent.state.lock().participation.replica().is_some_and(|replica| replica.starts.had_copies)
     }
@@ -322,7 +334,8 @@ impl<T: Transport, S: LogStore> DiskAudit<T, S> {
         group.propose(&Command::Outgrow { epoch }).await?;
         let now = self.agent.env.clock.now();
         let is_recent_copy = self.resumed_at.lock().is_some_and(|at| now.since(at) < TTL_MAX);
-        if is_recent_copy || group.status().voters.len() == 1 {
+        let have_leases_expired = self.have_leases_expired.swap(false, Ordering::Relaxed);
+        if is_recent_copy || group.status().voters.len() == 1 && !have_leases_expired {
             // The commands since the copy may be lost on all voters. As after a recovery, the leases that they granted
             // must expire first, and readers must learn that offsets are reused.
             let epoch = Epoch(group.with_objects(Objects::epoch).0.saturating_add(1));

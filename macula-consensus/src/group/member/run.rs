@@ -195,6 +195,10 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
 
     /// Returns whether the group is known and does not need this node as a member.
     fn is_served(&self) -> bool {
+        // A rebuilt node may have yet to learn which server it replaces.
+        if self.agent.replaceable_group().is_some() && self.agent.env.peers.is_rebuilt() {
+            return false;
+        }
         let state = self.agent.state.lock();
         let is_wanted = state.participation.info().map(|info| info.is_wanted && self.agent.config.eligible);
         is_wanted == Some(false) && state.store_error.is_none()
@@ -409,7 +413,11 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             None => self.messenger.discovery_targets(DISCOVERY_FANOUT),
         };
         let replies = self.messenger.discover(targets).await;
+        if self.messenger.verify_loss().await {
+            return self.found([self.agent.my_voter()].into()).await;
+        }
         let Some(known) = self.agent.known() else {
+            let may_found = may_found && self.agent.absent_group().is_none();
             return match may_found.then(|| self.founders(&replies)).flatten() {
                 Some(Ok(voters)) => self.found(voters).await,
                 // Founders that start together wait briefly, so warn only after a while.
@@ -443,13 +451,19 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         let mut replica =
             Replica::new(self.agent.random_group_id(), self.agent.my_voter().storage, Vec::new());
         // The node may have granted tokens in a group that it founded after the backup, and so may a lost server.
-        replica.starts.had_copies =
-            self.agent.env.peers.is_restored() || self.agent.state.lock().replaces_server;
+        let peers = &self.agent.env.peers;
+        let follows_group = peers.is_restored() || self.agent.absent_group().is_some();
+        replica.starts.had_copies = follows_group || peers.is_rebuilt();
+        if !follows_group && peers.is_rebuilt() {
+            self.audit.note_rebuilt();
+        }
         // Write the metadata and the first log entry atomically. A replica without voters would wait forever
         // to be admitted.
         let running =
             self.open(self.agent.create(replica, Some(Replica::founded_by(&voters))).await?).await?;
         if let Some(running) = &running {
+            // Any earlier report is about the group that this one replaces.
+            self.agent.state.lock().participation.forget_info();
             let events = &self.agent.events;
             let group = running.group.id();
             report!(

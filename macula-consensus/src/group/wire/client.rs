@@ -14,7 +14,7 @@ use crate::group::member::agent::{Agent, Member};
 use crate::group::metrics;
 use crate::group::session::query::{Query, QueryResult};
 use crate::group::wire::message::{Outcome, Reply, RequestBody};
-use crate::objects::{Answer, Request};
+use crate::objects::{Answer, Refusal, Request};
 use crate::{LogStore, StoreError};
 
 /// Time that a non-member waits for a reply before asking other voters who the leader is.
@@ -237,6 +237,7 @@ impl<T: Transport, S: LogStore> Requester<T, S> {
                 NextStep::Retry("the contacted node is not in the group".into())
             }
             Outcome::Unknown => NextStep::Retry("the leader changed during the request".into()),
+            Outcome::NoQuorum if !reply.text.is_empty() => NextStep::Retry(reply.text),
             Outcome::NoQuorum => NextStep::Retry("a majority of its voters did not answer".into()),
             Outcome::Forbidden => NextStep::Refused(CoordinationError::Forbidden(reply.text)),
             Outcome::Failed => NextStep::Refused(CoordinationError::Unwilling(reply.text)),
@@ -255,6 +256,9 @@ impl<T: Transport, S: LogStore> Requester<T, S> {
             Answer::decode(reply.answer).map_err(|cause| CoordinationError::Protocol(cause.to_string()))?;
         answer.granted().map_err(|refusal| {
             self.agent.metrics.refused.inc();
+            if refusal == Refusal::ShareFull {
+                self.agent.shares.note_refusal(self.agent.me());
+            }
             refusal.into()
         })
     }

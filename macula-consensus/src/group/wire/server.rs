@@ -80,7 +80,7 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         if !is_offer || member.group.leader() != Some(member.group.me()) {
             member.group.wake();
         }
-        if let Some(change) = AdminChange::of(&envelope.body)
+        if let Some(change) = AdminChange::of(&envelope.body, &|| self.agent.env.peers.is_site(&from))
             && let Some(refusal) = Box::pin(self.review(from, &member.group, change)).await
         {
             return refusal;
@@ -174,6 +174,7 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
             Some(Ok(())) => self.agent.reply(Outcome::Done),
             Some(Err(ManageError::NotLeader)) | None => self.agent.reply(Outcome::NotLeader),
             Some(Err(ManageError::Group(GroupError::NoQuorum))) => self.agent.reply(Outcome::NoQuorum),
+            Some(Err(cause @ ManageError::Unresponsive(_))) => self.agent.refuse(Outcome::NoQuorum, cause),
             Some(Err(cause)) => self.agent.refuse(Outcome::Failed, cause),
         }
     }

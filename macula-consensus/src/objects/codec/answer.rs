@@ -122,6 +122,8 @@ impl Refusal {
             Self::Fenced { given, seen } => (18, Some(given.to_wire()), seen.epoch.0, seen.index.0),
             Self::Version { needed, present } => (19, None, needed.0.into(), present.0.into()),
             Self::DiskFull => (20, None, 0, 0),
+            // Older releases ignore the number, and report a full disk.
+            Self::ShareFull => (20, None, 1, 0),
             Self::CaptureUnknown => (21, None, 0, 0),
             Self::CaptureTaken => (22, None, 0, 0),
             Self::CaptureReopened => (23, None, 0, 0),
@@ -163,6 +165,7 @@ impl Refusal {
                 let version = |number| u32::try_from(number).map(GroupVersion).map_err(|_| unknown.clone());
                 Self::Version { needed: version(number)?, present: version(bound)? }
             }
+            20 if number == 1 => Self::ShareFull,
             20 => Self::DiskFull,
             21 => Self::CaptureUnknown,
             22 => Self::CaptureTaken,

@@ -80,6 +80,7 @@ impl Groups {
                 sites: sites.clone(),
                 adapts_timing: config.platform.timing == GroupTiming::Auto,
                 restoration,
+                mesh_files: data.map(|data| MeshFiles::of(data.path())),
             }),
             clock: boot_clock(core, start_options),
             gate: start_options.gate.clone(),
@@ -266,6 +267,7 @@ struct GroupPeers {
     sites: Arc<SiteClassifier>,
     adapts_timing: bool,
     restoration: Option<Arc<Restoration>>,
+    mesh_files: Option<MeshFiles>,
 }
 
 impl Liveness for GroupPeers {
@@ -297,6 +299,23 @@ impl Peers for GroupPeers {
 
     fn is_site(&self, id: &NodeId) -> bool {
         self.sites.is_site(id)
+    }
+
+    fn is_eligible(&self, id: &NodeId) -> bool {
+        self.sites.is_eligible(id)
+    }
+
+    fn is_rebuilt(&self) -> bool {
+        self.mesh_files.as_ref().is_some_and(MeshFiles::is_rebuilt)
+    }
+
+    /// The imported key came from a key holder. If several are absent, any of them may merely be down.
+    fn replaces(&self, id: &NodeId) -> bool {
+        let me = self.view.transport.local().id;
+        let store = &self.view.trust_store;
+        let mut absent = store.key_holders();
+        absent.retain(|holder| *holder != me && !self.is_present(holder));
+        (*id == me || absent == [*id] || store.is_retired(id)) && self.is_rebuilt()
     }
 
     fn is_restored(&self) -> bool {

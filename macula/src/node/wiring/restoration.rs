@@ -210,9 +210,15 @@ impl Operator<'_> {
     /// entries that they have confirmed since the backup are lost. A restored or copied node may then also change its
     /// roles with a ticket.
     ///
+    /// A new server that waits for the absent members of a Raft group founds an empty group in its place.
+    ///
     /// # Errors
     /// The system's error if the decision cannot be saved.
     pub async fn resume_after_restore(self) -> io::Result<bool> {
+        #[cfg(feature = "coordination")]
+        if self.node.inner.groups.layer.replace_absent_groups() {
+            return Ok(true);
+        }
         let Some(restoration) = self.node.inner.restoration.as_ref().filter(|it| !it.is_isolated) else {
             return Ok(false);
         };

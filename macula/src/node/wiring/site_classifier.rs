@@ -8,10 +8,11 @@ use macula_proto::NodeId;
 use macula_trust::NodeStatus;
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::certified_scope;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::layers::AnyMembership;
 use crate::node::wiring::scope::SCOPE_TAG;
+use crate::node::wiring::tags::NO_VOTE_TAG;
 
 /// Number of remembered sites above which the absent ones are forgotten.
 const REMEMBERED_MAX: usize = 16_384;
@@ -28,6 +29,8 @@ struct TaggedSites {
     /// The member list of the last update.
     members: Arc<[Member]>,
     sites: BTreeSet<NodeId>,
+    /// The live members that never offer to join a group.
+    ineligible: BTreeSet<NodeId>,
 }
 
 impl SiteClassifier {
@@ -41,12 +44,20 @@ impl SiteClassifier {
         {
             return true;
         }
+        self.tagged().sites.contains(id)
+    }
+
+    pub(crate) fn is_eligible(&self, id: &NodeId) -> bool {
+        !self.tagged().ineligible.contains(id)
+    }
+
+    fn tagged(&self) -> MutexGuard<'_, TaggedSites> {
         let members = self.membership.members();
         let mut tagged = self.tagged.lock();
         if !Arc::ptr_eq(&tagged.members, &members) {
             tagged.update(members);
         }
-        tagged.sites.contains(id)
+        tagged
     }
 }
 
@@ -55,7 +66,11 @@ impl TaggedSites {
         if self.sites.len() > REMEMBERED_MAX {
             self.sites.clear();
         }
+        self.ineligible.clear();
         for member in members.iter() {
+            if member.tags.contains_key(NO_VOTE_TAG) {
+                self.ineligible.insert(member.id());
+            }
             if member.tags.contains_key(SCOPE_TAG) || member.network().is_some_and(|info| info.is_metered) {
                 self.sites.insert(member.id());
             } else {

@@ -25,8 +25,16 @@ pub(crate) const STANDBY_TAG: &str = "@standby";
 /// The reserved tag that identifies the realm of the node's gateway. It is empty on other nodes.
 pub(crate) const GATEWAY_TAG: &str = "@gw";
 
+/// The reserved tag with which a node without a scope says that it never offers to join a Raft group.
+pub(crate) const NO_VOTE_TAG: &str = "@novote";
+
 /// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
-pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static str, String)>) {
+pub(crate) fn apply(
+    core: &Core,
+    config: &Config,
+    replica_tag: Option<(&'static str, String)>,
+    has_data_dir: bool,
+) {
     if !core.membership.supports_tags() {
         return;
     }
@@ -43,6 +51,7 @@ pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static 
         .as_quic()
         .and(core.membership.as_swim())
         .map(|_| tiers_tag(config.membership.heartbeat_interval));
+    let can_vote = cfg!(feature = "coordination") && config.platform.eligible && has_data_dir;
     let reserved = [
         (SCOPE_TAG, core.scope.as_ref().map(|scope| scope.tag.clone())),
         (NETWORK_TAG, network),
@@ -58,6 +67,9 @@ pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static 
     let gateway =
         current.get(GATEWAY_TAG).cloned().or_else(|| core.transport.as_quic().map(|_| String::new()));
     gateway.into_iter().for_each(|value| _ = add(&mut tags, GATEWAY_TAG, value));
+    if !can_vote && core.scope.is_none() {
+        add(&mut tags, NO_VOTE_TAG, String::new());
+    }
     set(core, tags);
 }
 

@@ -32,8 +32,8 @@ pub(super) struct Sites {
     locations: Locations,
     /// Nodes that an operator asked this leader to make voters.
     pub(super) pinned: BTreeSet<NodeId>,
-    /// The voters that are scoped or metered sites.
-    site_voters: BTreeSet<NodeId>,
+    /// Number of voters that are scoped or metered sites.
+    pub(super) site_voters: usize,
     /// The configured founders.
     founders: BTreeSet<NodeId>,
     /// The term for which an operator chose this member as the leader.
@@ -71,13 +71,8 @@ impl Planner {
         self.sites.networks = networks;
     }
 
-    /// Sets the voters that are scoped or metered sites.
-    pub(crate) fn update_site_voters(&mut self, voters: BTreeSet<NodeId>) {
-        self.sites.site_voters = voters;
-    }
-
     /// Returns whether `node` has a vote, possibly with an earlier store, or an operator wants it to have one.
-    pub(crate) fn is_chosen(&self, node: &NodeId, status: &GroupStatus) -> bool {
+    pub(super) fn is_chosen(&self, node: &NodeId, status: &GroupStatus) -> bool {
         self.invited.contains(node)
             || self.sites.founders.contains(node)
             || status.voters.iter().any(|voter| voter.node == *node)
@@ -225,7 +220,7 @@ impl Planner {
                 candidates.extend(candidate(id, seat));
             }
         }
-        Some(Placement { candidates, wanted: self.wanted, site_voters: sites.site_voters.len() })
+        Some(Placement { candidates, wanted: self.wanted, site_voters: sites.site_voters })
     }
 
     /// Transfers leadership from a private node to a public voter, which every client reaches without a

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use macula_proto::NodeId;
 
-use super::placement::Step;
-use super::planner::Presence;
+use super::Presence;
 use crate::VoterId;
+use crate::group::leader::placement::Step;
 use crate::raft::GroupStatus;
 
 /// Returns the next step towards a group without barred voters, if the group can commit one.

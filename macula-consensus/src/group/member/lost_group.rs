@@ -1,0 +1,75 @@
+//! Decides whether a potential founder may replace a group of which no voter is in the mesh.
+//!
+//! An outage looks the same as a loss, and a second group would grant the locks of the first. The node therefore waits,
+//! unless an operator has rebuilt it in place of the voter, or confirms the loss.
+
+use std::time::Duration;
+
+use macula_transport::Transport;
+
+use super::agent::Agent;
+use crate::LogStore;
+use crate::group::config::Founding;
+use crate::group::wire::message::GroupInfo;
+use crate::group::wire::messenger::Messenger;
+use crate::objects::FencingToken;
+
+/// Time in which a node that has just joined learns of the live members.
+const LEARNING_TIME: Duration = Duration::from_secs(1);
+
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    /// Returns the group without live voters that keeps this node from founding one.
+    pub(crate) fn absent_group(&self) -> Option<GroupInfo> {
+        let peers = &self.env.peers;
+        if self.config.founding != Founding::Alone || peers.is_restored() || self.replica().is_some() {
+            return None;
+        }
+        let info = self.known().or_else(|| self.state.lock().previous.clone())?;
+        let others = peers.others(&self.realm);
+        // In a mesh without disks, a group ends with its founder.
+        let is_durable = self.config.eligible || others.iter().any(|node| peers.is_site(node));
+        let is_absent =
+            !info.voters.is_empty() && info.voters.iter().all(|voter| !others.contains(&voter.node));
+        (is_durable && is_absent && self.had_replica().is_ok_and(|had| !had)).then_some(info)
+    }
+
+    /// Returns the [absent group](Self::absent_group), unless a live node is known to have a copy to recover.
+    pub(crate) fn replaceable_group(&self) -> Option<GroupInfo> {
+        let survivor = self.state.lock().survivor;
+        self.absent_group()
+            .filter(|_| survivor.is_none_or(|node| !self.env.peers.others(&self.realm).contains(&node)))
+    }
+
+    /// Records an operator's confirmation that the absent group is lost. Returns whether there is one.
+    pub(crate) fn confirm_loss(&self) -> bool {
+        let Some(info) = self.replaceable_group() else { return false };
+        self.state.lock().given_up = Some(info.group);
+        self.called.notify_one();
+        true
+    }
+
+    /// Returns the absent group if an operator's action shows that it is lost.
+    fn lost_group(&self) -> Option<GroupInfo> {
+        let info = self.replaceable_group()?;
+        let is_replaced =
+            self.config.eligible && info.voters.iter().all(|voter| self.env.peers.replaces(&voter.node));
+        (is_replaced || self.state.lock().given_up == Some(info.group)).then_some(info)
+    }
+}
+
+impl<T: Transport, S: LogStore> Messenger<T, S> {
+    /// Returns whether this node must replace a lost group, after asking all live nodes for a copy of it.
+    pub(super) async fn verify_loss(&self) -> bool {
+        let agent = &self.agent;
+        if agent.lost_group().is_none() {
+            // A confirmation does not extend to a later outage.
+            agent.state.lock().given_up = None;
+            return false;
+        }
+        tokio::time::sleep(LEARNING_TIME).await;
+        let replies = self.discover(agent.env.peers.others(&agent.realm).into_iter().collect()).await;
+        let survivor = replies.iter().find(|(_, reply)| reply.applied != FencingToken::default());
+        agent.state.lock().survivor = survivor.map(|(node, _)| *node);
+        agent.lost_group().is_some()
+    }
+}
