@@ -17,12 +17,12 @@ use crate::interest::Matches;
 use crate::live_copies;
 use crate::series::SERIES_BYTES;
 use crate::service::Shared;
-use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal, hash_id};
+use crate::store::{Entry, Ledger, PROMPT, Reader, ReaderId, Refusal, hash_id};
 use crate::{DurableError, Exemption, Outgoing, Series, position, unrouted};
 
-/// How long an acknowledged publish waits for a subscribing node before falling back to syncing the outbox. The
-/// wait is skipped for nodes whose backlog is older than this.
-const PROMPT: Duration = Duration::from_millis(250);
+/// How long a publish that is not local first waits for a subscribing node before falling back to syncing the outbox.
+/// The wait is skipped for nodes whose backlog is older than this.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A message that [`Durable::record`](crate::Durable::record) has accepted.
 #[derive(Clone)]
@@ -32,6 +32,8 @@ pub struct Recorded {
     entry: Option<Arc<Entry>>,
     /// Whether a local subscription already had a message with this id, which may not be on disk yet.
     is_repeated: bool,
+    /// How long the publisher waits for the subscribing nodes before it relies on the outbox.
+    wait_max: Duration,
     /// The encoded [`OutboxPosition`](crate::OutboxPosition) for the message's live copies, or empty if it was
     /// not queued for a proxy.
     pub position: Bytes,
@@ -188,6 +190,11 @@ impl Shared {
                 None => local += usize::from(!unrouted::is_queue(reader)),
             }
         }
+        let wait_max = match is_local_first {
+            true if readers.iter().any(|id| ledger.slow.contains(id)) => Duration::ZERO,
+            true => PROMPT,
+            false => CONFIRMATION_TIMEOUT,
+        };
         drop(ledger);
         self.store.wake_writer();
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
@@ -206,6 +213,7 @@ impl Shared {
             shared: self.clone(),
             entry,
             is_repeated,
+            wait_max,
             position,
             peers,
             local,
@@ -327,7 +335,7 @@ impl Recorded {
         let Shared { store, is_volatile, metrics, .. } = &*self.shared;
         let begun = Instant::now();
         // An in-memory outbox provides no durability, so spend the whole timeout waiting for the nodes.
-        let prompt = if *is_volatile { within } else { PROMPT.min(within / 2) };
+        let prompt = if *is_volatile { within } else { self.wait_max.min(within / 2) };
         let is_answered = |ledger: &Ledger| {
             let is_expected =
                 |(reader, is_confirmed): (&Reader, bool)| !is_confirmed && self.is_prompt(reader);
@@ -384,7 +392,7 @@ impl Recorded {
         let age = Duration::from_millis(clock.unix().0.abs_diff(reader.progress.oldest_stored_at));
         let owner = reader.destination.remote_owner();
         owner.map_or(!reader.destination.awaits_sync(), |owner| liveness.is_present(&owner))
-            && (*is_volatile || age < PROMPT)
+            && (*is_volatile || age < self.wait_max)
     }
 }
 
