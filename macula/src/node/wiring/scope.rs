@@ -47,6 +47,8 @@ pub(crate) struct ScopeMember {
     pub(crate) scope: Arc<Scope>,
     pub(crate) directory: MirroredDirectory,
     me: NodeId,
+    /// The members at the start. A new board must not wait for its predecessor, which may still count as alive.
+    saved_members: Vec<NodeId>,
     /// The value of this node's [`SCOPE_TAG`].
     pub(crate) tag: String,
     pub(crate) is_certified: bool,
@@ -106,6 +108,7 @@ impl ScopeMember {
             scope: Arc::new(scope),
             directory: MirroredDirectory::new(Contact { id: me, addrs: Vec::new() }),
             me,
+            saved_members: file.members().into_iter().collect(),
             is_certified: certified.is_some(),
             trust_store: trust_store.clone(),
             file,
@@ -135,9 +138,9 @@ impl ScopeMember {
         let _ = timeout(CATCH_UP_TIMEOUT, all).await;
     }
 
-    /// Waits for the records of all known members, including absent ones.
+    /// Waits for the records of the members from earlier runs, including absent ones.
     pub(crate) async fn members_found(&self) {
-        for peer in self.scope.members().iter().filter(|peer| **peer != self.me) {
+        for peer in self.saved_members.iter().filter(|peer| **peer != self.me) {
             self.directory.caught_up(peer).await;
         }
     }
