@@ -6,6 +6,7 @@ use macula::Node;
 use macula::pubsub::Payload;
 
 /// A message for which one copy of a session had no room.
+#[non_exhaustive]
 pub struct DroppedMessage<'a> {
     pub node: &'a Node,
     pub client: &'a str,

@@ -48,15 +48,12 @@ pub(crate) use snapshot::{Numbered, Part, Snapshot, Summary};
 use self::contacts::Contacts;
 use self::foreign::ForeignMembers;
 use self::peer::{EncodedNote, PEER_TIMEOUT, Peer};
-use self::ranking::Ranking;
+use self::ranking::{REPLICAS, Ranking};
 use self::registry::Registries;
 use self::stored_lapses::StoredLapses;
 use crate::clock;
 use crate::delivery::SessionName;
 use crate::protocol::{Epoch, EpochClock};
-
-/// Maximum number of other gateways that replicate a gateway's sessions.
-const REPLICAS: usize = 2;
 
 /// Timeout for a gateway whose answer is required, unless it is declared dead first.
 const REQUIRED_PEER_TIMEOUT: Duration = Duration::from_secs(15);

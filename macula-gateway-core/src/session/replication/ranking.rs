@@ -13,7 +13,8 @@ use macula::NodeId;
 use macula::network::{MemberNetwork, Reachability};
 use tokio::time::Instant;
 
-use super::REPLICAS;
+/// Maximum number of other gateways that replicate a gateway's sessions.
+pub(super) const REPLICAS: usize = 2;
 
 /// How long the location of a departed gateway is remembered, to determine the successor for its sessions.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);

@@ -9,7 +9,7 @@ use super::session::identify;
 static EVICTIONS: Mutex<Vec<Eviction>> = Mutex::new(Vec::new());
 
 pub(super) fn start_recording() {
-    DroppedMessage::observe(|&DroppedMessage { node, client, payload, is_replica }| {
+    DroppedMessage::observe(|&DroppedMessage { node, client, payload, is_replica, .. }| {
         let texts = [&*payload.content_type, &*String::from_utf8_lossy(&payload.bytes)];
         let message = texts.into_iter().find_map(identify).expect("all messages are numbered");
         let gateway = node.name().trim_start_matches('g').parse().expect("all gateways are numbered");

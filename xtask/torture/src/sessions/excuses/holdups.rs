@@ -33,8 +33,9 @@ pub(super) fn all(history: &History, facts: &Facts) -> Vec<Holdup> {
     let connections = facts.connections.values().flatten().filter(|it| it.session != Presence::Clean);
     let mut holdups = Vec::new();
     for &(from, source) in connections.flat_map(|it| &it.attempts) {
-        for (&(holder, receiver, until), &since) in &backlogs {
-            if ![holder, receiver].contains(&source) && (since..until).contains(&from) {
+        for (&(_, receiver, until), &since) in &backlogs {
+            // A gateway that has lost its backlog waits too, behind the gateways that are waiting for it.
+            if source != receiver && (since..until).contains(&from) {
                 holdups.push(Holdup { source, receiver, from, until });
             }
         }

@@ -7,7 +7,7 @@ use super::handovers::LostCopy;
 use super::{CATCH_UP_TIME, Excuse, LOST_BACKLOG_TIME, Limits, TRANSIT_TIME};
 use crate::sessions::client::WORKERS;
 use crate::sessions::facts::{Message, Subscription, Term};
-use crate::sessions::history::{Cause, Outage, Presence};
+use crate::sessions::history::{Cause, Outage, Presence, overlap};
 
 impl Limits<'_> {
     /// Returns the excuse for a missing message that no gateway has counted.
@@ -118,11 +118,9 @@ impl Limits<'_> {
                 && self.has_lost_backlog(earlier)
         };
         self.history.outages.iter().any(is_awaited)
-            && self
-                .history
-                .lost_backlogs
-                .iter()
-                .any(|it| *it.end() == loss.from && it.contains(&message.last_sent))
+            && self.history.lost_backlogs.iter().any(|it| {
+                *it.end() == loss.from && overlap(it, &(message.last_sent..=message.last_sent + TRANSIT_TIME))
+            })
     }
 
     fn has_lost_backlog(&self, outage: &Outage) -> bool {
