@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use macula::{Node, NodeBuilder};
 use macula_gateway_core::hub::{Hub, Service};
-use macula_gateway_core::state_usage::StateUsage;
 use macula_gateway_core::statistics::Statistics;
 use macula_links::Links;
 use tokio::time::timeout;
@@ -103,7 +102,6 @@ impl Gateway {
             Box::<Links>::default(),
             Box::<Statistics>::default(),
             Box::<LogUsage>::default(),
-            Box::new(StateUsage::new(node.state())),
             #[cfg(feature = "graphql")]
             Box::<crate::http::DurableWindows>::default(),
             #[cfg(feature = "graphql")]
@@ -125,7 +123,7 @@ impl Gateway {
     pub(crate) async fn run(mut self) {
         let beating = async {
             while self.hub.stop.run_until_cancelled(self.heartbeat.tick()).await.is_some() {
-                self.hub.service::<StateUsage>().review(&self.hub.quotas.state_bytes);
+                self.hub.state_usage().review(&self.hub.quotas.state_bytes);
             }
             self.heartbeat.stop();
         };

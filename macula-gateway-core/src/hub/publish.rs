@@ -3,19 +3,21 @@
 use futures_util::future::OptionFuture;
 use macula::authorization::Right;
 use macula::pubsub::{PublishError, RetainError};
-use macula::state::VALUE_BYTES_MAX;
 use macula::{Error, Node};
 use macula_mqtt::QoS;
 use tokio::task::unconstrained;
 
-use super::{Hub, Service};
+use super::Hub;
 use crate::client::Client;
 use crate::publish::{Outgoing, PublishFailure, Reached, publish};
-use crate::state_usage::{OVERHEAD_BYTES, StateReservation, StateUsage};
-
-impl Service for StateUsage {}
+use crate::state_usage::{StateReservation, StateUsage};
 
 impl Hub {
+    /// Returns the users' charges for shared objects and retained values.
+    pub fn state_usage(&self) -> &StateUsage {
+        &self.sessions.host().state_usage
+    }
+
     /// Publishes a client's message.
     pub async fn publish(&self, client: &Client, message: Outgoing) -> Result<Reached, PublishFailure> {
         admit(&self.node, client, &message).await.inspect_err(|_| client.count_refusal())?;
@@ -36,34 +38,13 @@ impl Hub {
         self.sessions.host().publish(client.rights(), message).await.inspect_err(|_| client.count_refusal())
     }
 
-    /// Charges the user for a retained value that adds to the mesh's state. Boxed, since few messages do.
     fn reserve_retained(
         &self,
         client: &Client,
         message: &Outgoing,
     ) -> Result<Option<Box<StateReservation<'_>>>, PublishFailure> {
-        if !message.retain || message.payload.bytes.is_empty() {
-            return Ok(None);
-        }
-        let topic = self.namespace.key(&message.topic);
-        if self.node.operator().scope().is_some_and(|scope| !scope.may_leave(&self.node.realm(), &topic)) {
-            return Ok(None);
-        }
-        // A larger payload is stored on disk.
-        let payload =
-            Some(message.payload.bytes.len()).filter(|bytes| *bytes <= VALUE_BYTES_MAX).unwrap_or(0);
-        let headers: usize =
-            message.payload.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-        let usage = self.service::<StateUsage>();
-        if usage.size(&topic) > (payload + headers) as u64 {
-            return Ok(None);
-        }
-        let bytes = (OVERHEAD_BYTES + 3 * topic.as_str().len() + payload + headers) as u64;
-        usage.refresh(&self.quotas.state_bytes, client.user(), bytes);
-        match usage.reserve(&self.quotas.state_bytes, client.user(), topic.into_owned(), bytes) {
-            Ok(reservation) => Ok(Some(Box::new(reservation))),
-            Err(exceeded) => Err(Error::Retain(RetainError::Refused(exceeded.to_string())).into()),
-        }
+        let reserved = self.sessions.host().reserve_retained(client.user(), message);
+        reserved.map_err(|exceeded| Error::Retain(RetainError::Refused(exceeded.to_string())).into())
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::pubsub::Turn;
+use macula::state::VALUE_BYTES_MAX;
 use macula::{Name, Node, NodeId};
 use macula_mqtt::QoS;
 use parking_lot::Mutex;
@@ -25,8 +26,9 @@ use super::types::SessionInfo;
 use crate::delivery::{SessionId, SessionName};
 use crate::protocol::Ownership;
 use crate::publish::{self, Outgoing, PublishFailure, Reached};
-use crate::quota::Quotas;
+use crate::quota::{Exceeded, Quotas};
 use crate::router::Router;
+use crate::state_usage::{OVERHEAD_BYTES, StateReservation, StateUsage};
 use crate::store::{LoadedSession, SessionWriter, Store};
 use crate::users::{Access, Rights};
 
@@ -39,6 +41,7 @@ pub struct Host {
     router: Arc<Router>,
     replication: Replication,
     quotas: Arc<Quotas>,
+    pub(crate) state_usage: StateUsage,
     /// The user credentials that were last [enforced](super::Sessions::enforce_access).
     access: Mutex<Option<Access>>,
     by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
@@ -66,6 +69,7 @@ impl Host {
             replication: Replication::new(node.clone(), router.has_older.clone()),
             router,
             quotas,
+            state_usage: StateUsage::new(node.state()),
             access: Mutex::default(),
             by_name: Mutex::default(),
             sequences: Mutex::default(),
@@ -109,6 +113,34 @@ impl Host {
 
     pub(super) fn replication(&self) -> &Replication {
         &self.replication
+    }
+
+    /// Charges the user for a retained value that adds to the mesh's state. Boxed, since few messages do.
+    pub(crate) fn reserve_retained(
+        &self,
+        user: &Arc<str>,
+        message: &Outgoing,
+    ) -> Result<Option<Box<StateReservation<'_>>>, Exceeded> {
+        if !message.retain || message.payload.bytes.is_empty() {
+            return Ok(None);
+        }
+        let topic = self.router().namespace.key(&message.topic);
+        if self.node().operator().scope().is_some_and(|scope| !scope.may_leave(&self.node().realm(), &topic))
+        {
+            return Ok(None);
+        }
+        // A larger payload is stored on disk.
+        let payload =
+            Some(message.payload.bytes.len()).filter(|bytes| *bytes <= VALUE_BYTES_MAX).unwrap_or(0);
+        let headers: usize =
+            message.payload.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let usage = &self.state_usage;
+        if usage.size(&topic) > (payload + headers) as u64 {
+            return Ok(None);
+        }
+        let bytes = (OVERHEAD_BYTES + 3 * topic.as_str().len() + payload + headers) as u64;
+        usage.refresh(&self.quotas.state_bytes, user, bytes);
+        Ok(Some(Box::new(usage.reserve(&self.quotas.state_bytes, user, topic.into_owned(), bytes)?)))
     }
 
     pub(super) fn quotas(&self) -> &Quotas {

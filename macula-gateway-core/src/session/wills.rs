@@ -22,7 +22,7 @@ use super::state::SessionState;
 use crate::delivery::SessionName;
 use crate::hash::hash;
 use crate::message::QOS_HEADER;
-use crate::publish::{Outgoing, PublishFailure, Will};
+use crate::publish::{Outgoing, PublishFailure, Reached, Will};
 use crate::users::Rights;
 
 /// Interval between attempts to publish a will while the disk or a backlog is full.
@@ -127,7 +127,7 @@ impl Wills {
             let result = match validation.await {
                 // Nobody could send the will again, so an overloaded plugin does not hold it back.
                 Some(Err(rejection @ Rejection::Invalid { .. })) => Err(rejection.into()),
-                _ => wills.host.publish(&rights, message).await,
+                _ => wills.send(&rights, message).await,
             };
             if let Err(error) = result {
                 tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
@@ -148,6 +148,13 @@ impl Wills {
             }
         };
         self.spawn(publish);
+    }
+
+    /// Publishes a will. If its user has no room to retain it, the quota reports that, and subscribers still receive it.
+    async fn send(&self, rights: &Rights, mut message: Outgoing) -> Result<Reached, PublishFailure> {
+        let reservation = self.host.reserve_retained(rights.user(), &message);
+        message.retain &= reservation.is_ok();
+        self.host.publish(rights, message).await
     }
 
     /// Retries a will that could not be stored. It is listed as lost meanwhile, because it would not survive a restart.
@@ -180,7 +187,7 @@ impl Wills {
             if self.host.known(name).is_some_and(|session| session.is_connected()) {
                 return false;
             }
-            match self.host.publish(rights, message.clone()).await {
+            match self.send(rights, message.clone()).await {
                 Ok(_) => {
                     self.host.replication().will_was_late(name);
                     return true;

@@ -9,7 +9,6 @@ use macula::authorization::Policy;
 use macula::{Node, NodeBuilder};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::quota::{Charge, Resource};
-use macula_gateway_core::state_usage::StateUsage;
 use macula_proto::erase::boxed;
 use macula_testkit::in_time;
 use serde_json::{Value, json};
@@ -247,7 +246,7 @@ async fn user_at_its_share_of_state_leaves_room_and_can_still_replace_values() {
     assert!(state_bytes.user(&"anna".into()).has_room(100_000));
 
     gateway.hub.node.state().lww("a.1").await.unwrap().shared().delete().await.unwrap();
-    gateway.hub.service::<StateUsage>().review(state_bytes);
+    gateway.hub.state_usage().review(state_bytes);
     assert_eq!(state_bytes.user(&"anonymous".into()).used() / 50_000, 17);
     assert_eq!(socket.ask("change_state", write(18)).await, "ok");
 }
@@ -264,6 +263,24 @@ async fn retained_values_count_as_state() {
     assert_eq!(socket.ask("publish", retain(0)).await, "ok");
     assert_eq!(socket.ask("publish", json!({ "topic": "a.1", "retain": true })).await, "ok");
     assert_eq!(socket.ask("publish", retain(18)).await, "ok");
+}
+
+#[tokio::test]
+async fn will_is_retained_only_within_the_quota() {
+    let gateway = Fixture::start().await;
+    let node = &gateway.hub.node;
+    let mut wills = node.subscribe("w").await.unwrap();
+    for has_room in [false, true] {
+        let _occupied = (!has_room).then(|| gateway.occupy(Resource::StateBytes, 0));
+        let mut stream = TcpStream::connect(node.operator().gateway().unwrap().open()[1].addr).await.unwrap();
+        stream.write_all(b"\x10\x13\0\x04MQTT\x04\x26\0\0\0\x01a\0\x01w\0\x01x").await.unwrap();
+        in_time("CONNACK", stream.read_u32()).await.unwrap();
+        drop(stream);
+        in_time("the will", wills.recv()).await.unwrap();
+        gateway.hub.sessions.wills().wills_are_out().await;
+        assert_eq!(node.state().memory_bytes(&"w".parse().unwrap()) > 0, has_room);
+        assert_eq!(gateway.hub.quotas.state_bytes.used_by_users() > 0, has_room);
+    }
 }
 
 #[tokio::test]
@@ -301,7 +318,7 @@ async fn charges_survive_a_restart() {
     let usage = |gateway: &Fixture| {
         let quotas = &gateway.hub.quotas;
         let user = "anonymous".into();
-        gateway.hub.service::<StateUsage>().refresh(&quotas.state_bytes, &user, 0);
+        gateway.hub.state_usage().refresh(&quotas.state_bytes, &user, 0);
         [&quotas.logs, &quotas.log_bytes, &quotas.state_bytes].map(|quota| quota.user(&user).used())
     };
     let gateway = start().await;

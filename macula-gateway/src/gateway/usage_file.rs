@@ -9,7 +9,6 @@ use std::time::Duration;
 use macula::data_dir::file::{load_or_quarantine, replace_own};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::quota::{Charge, Resource};
-use macula_gateway_core::state_usage::StateUsage;
 use tokio::time::sleep;
 
 use crate::http::LogUsage;
@@ -47,7 +46,7 @@ impl UsageFile {
             if resource != Resource::StateBytes {
                 hub.service::<LogUsage>().add(name, resource, charge);
             } else if let Ok(name) = name.parse() {
-                hub.service::<StateUsage>().restore(name, charge);
+                hub.state_usage().restore(name, charge);
             }
         }
         Self { path, saved: usage(hub) }
@@ -93,7 +92,7 @@ fn encode(hub: &Hub) -> Vec<u8> {
         serde_json::to_writer(&mut json, &saved).expect("strings and numbers can be written to memory");
     };
     hub.service::<LogUsage>().for_each(&mut write);
-    hub.service::<StateUsage>().for_each(&mut |name, charge| write(Resource::StateBytes, name, charge));
+    hub.state_usage().for_each(&mut |name, charge| write(Resource::StateBytes, name, charge));
     json.push(b']');
     json
 }

@@ -10,7 +10,7 @@ use macula::{Error, Name, Node};
 use macula_gateway_core::client::Client;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::quota::Charge;
-use macula_gateway_core::state_usage::{OVERHEAD_BYTES, StateUsage};
+use macula_gateway_core::state_usage::OVERHEAD_BYTES;
 use macula_http::answer::{Document, Replicated, json};
 use macula_http::input::{Path, Query};
 use macula_http::state::{self, StateChanged, StateLocation, StateObject, StateUpdate};
@@ -88,7 +88,7 @@ impl ChangeOptions {
         };
         let path_bytes: usize = location.path.iter().map(String::len).sum();
         let mut growth = (OVERHEAD_BYTES + 2 * location.name.len() + path_bytes + value_bytes) as u64;
-        let usage = hub.service::<StateUsage>();
+        let usage = hub.state_usage();
         if !usage.refresh(&hub.quotas.state_bytes, client.user(), growth)
             && !self.change.adds(&hub.node, &location, value_bytes).await?
         {
@@ -242,8 +242,7 @@ pub(super) async fn delete_for(
 ) -> Result<StateChanged, Failure> {
     let name = authorize(client, location)?;
     let _pending = hub.quotas.request(client.user(), 0)?;
-    let _reservation =
-        hub.service::<StateUsage>().reserve(&hub.quotas.state_bytes, client.user(), name, 0)?;
+    let _reservation = hub.state_usage().reserve(&hub.quotas.state_bytes, client.user(), name, 0)?;
     state::delete(&hub.node, location, 0).await
 }
 
