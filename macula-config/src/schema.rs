@@ -441,6 +441,10 @@ schema! {
         /// to `state.memory_max` if that is less.
         disk_max: DiskBytes = size(1 << 20, 1 << 40), Some("1073741824"), STARTUP;
 
+        /// Acknowledges a retained value before it is synced to the disk, which then happens within about 15 s. This
+        /// spares an SD card a page for each value, but a power cut can lose the values of those seconds.
+        defer_retained_sync: bool = Kind::Flag, Some("false"), STARTUP;
+
         /// Maximum time that a stopping or leaving node spends handing its shared state, retained values and outbox
         /// over to the remaining nodes. A gateway first spends up to half as long on its sessions. Configure your
         /// process supervisor to wait 30 s longer than this before it kills the process.

@@ -168,6 +168,7 @@ pub use retain::entries::{RetainedEntries, RetainedEntry};
 pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, STORED_PAYLOAD_BYTES_MAX, retained_at};
 pub use retain::large::{DeferredValue, RetainedLookup};
 pub use retain::last_value::ValueVersion;
+pub use retain::signer::StoredValueSigner;
 pub use retain::store::{
     FoundValue, LastValues, STORED_VALUE_BYTES_MAX, StoreFuture, StoredValue, StoredValueReader, StoredValues,
 };

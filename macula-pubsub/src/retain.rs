@@ -12,6 +12,7 @@ mod placement;
 pub(crate) mod resume;
 pub(crate) mod shared;
 pub(crate) mod shared_store;
+pub(crate) mod signer;
 pub(crate) mod store;
 pub(crate) mod values;
 

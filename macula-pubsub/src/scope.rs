@@ -185,6 +185,11 @@ impl Scope {
             && (self.contains(realm, pattern.as_str()) || !common_parts(pattern, [&self.whole]).is_empty())
     }
 
+    /// Returns whether one shared rule matches every name of a mesh pattern.
+    pub(crate) fn shares(&self, pattern: &Pattern) -> bool {
+        common_parts(pattern, &self.rules.shared).contains(pattern)
+    }
+
     /// Returns whether a member's message on a mesh topic may go to other nodes.
     pub fn may_leave(&self, realm: &Realm, topic: &Name) -> bool {
         self.may_cross(realm, topic, &self.rules.export)

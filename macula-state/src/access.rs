@@ -91,12 +91,15 @@ impl<T: Transport> SharedState<T> {
         if let Message::SearchPage { found, .. } = &mut message {
             found.objects.retain(|object| self.may_share(peer, realm, &object.id).is_ok());
         }
+        if let Message::Watched { offered, .. } = &mut message {
+            offered.retain(|(id, _)| self.may_share(peer, realm, id).is_ok());
+        }
         let Some(id) = message.object() else { return Some(message) };
         match self.may_share(peer, realm, id) {
             Ok(()) => Some(message),
             Err(forbidden) => {
-                // Updates are pushed to replicas unsolicited, so do not report those as denied requests.
-                if !self.is_replica_of(peer, realm, id) {
+                // Updates are pushed to replicas and watchers unsolicited, so do not report those as denied requests.
+                if !self.is_replica_of(peer, realm, id) && !matches!(message, Message::Keep { .. }) {
                     self.inner.gate.refused(&forbidden);
                 }
                 None
@@ -125,9 +128,17 @@ impl<T: Transport> SharedState<T> {
             return Err(DecodeError("sender is not authorized"));
         }
         if self.is_proven(realm, &message) {
-            Ok(message)
-        } else {
-            Err(DecodeError("invalid proof for sealed value"))
+            return Ok(message);
         }
+        if let (Message::Whole { id, wants_reply: true, .. }, Ok(realm_state)) =
+            (&message, self.realm_state(realm))
+        {
+            // The sender's value may be that of a revoked node, and only this node's can replace it.
+            let replica = &mut *realm_state.replica.lock();
+            replica.expose();
+            replica.peers.send_object(&replica.table, from, id, false);
+            self.inner.to_send.notify_one();
+        }
+        Err(DecodeError("invalid proof for sealed value"))
     }
 }

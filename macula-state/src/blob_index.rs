@@ -12,9 +12,8 @@ use super::object::ObjectId;
 use super::object_table::ObjectTable;
 use super::replica::Replica;
 use crate::blob_store::BlobRef;
-use crate::content::{Content, Kind};
+use crate::content::Kind;
 use crate::now::Now;
-use crate::shard::Shard;
 
 /// A sealed value that refers to a blob.
 #[derive(Debug)]
@@ -104,9 +103,7 @@ impl Replica {
 
     /// Indexes the objects that were loaded before their values could be interpreted.
     pub(super) fn index_all_blobs(&mut self) {
-        let objects = Shard::all().flat_map(|shard| self.table.in_shard(shard));
-        let ids: Vec<_> = objects.map(|(id, _)| id.clone()).collect();
-        ids.iter().for_each(|id| self.index_blob(id));
+        self.table.sealed_ids().iter().for_each(|id| self.index_blob(id));
     }
 
     /// Returns the blobs that must not be collected, and drops evicted registers from the index.
@@ -141,7 +138,7 @@ impl Replica {
             let fetches = |node: &NodeId| replicas.contains(&self.me) && replicas.contains(node);
             BlobRole {
                 is_holder: holders.contains(&self.me),
-                is_cached: self.cache.holds(&record.id),
+                is_cached: self.cache.holds(&record.id) || self.watch.holds(&record.id),
                 receivers: holders
                     .iter()
                     .copied()
@@ -155,10 +152,7 @@ impl Replica {
 }
 
 fn register_value<'a>(table: &'a ObjectTable, id: &ObjectId) -> Option<&'a Bytes> {
-    match table.get(id)?.object.content() {
-        Content::Register(register) => register.raw(),
-        Content::Counter(_) | Content::Rows(_) => None,
-    }
+    table.register(id)?.raw()
 }
 
 #[cfg(test)]
@@ -168,6 +162,7 @@ mod tests {
     use super::super::placement::{REPLICATION_FACTOR, ReplicaNode};
     use super::super::sealed::{Proofs, Sealed, Written};
     use super::*;
+    use crate::shard::Shard;
 
     /// Treats every value as a reference to a blob with the same content.
     struct AllBlobs;
@@ -202,14 +197,7 @@ mod tests {
         let id = ObjectId { name: "camera".parse().unwrap(), kind: Kind::Sealed };
         for (second, content) in [(0, "first"), (1, "second")] {
             let written = Written { at: at(second).unix, by: node(0), number: 1, until: Some(at(10).unix) };
-            replica
-                .put(
-                    at(second),
-                    &id,
-                    &written.to_change(Bytes::from(content)),
-                    crate::outbox::Durability::Synced,
-                )
-                .unwrap();
+            replica.put(at(second), &id, &written.to_change(Bytes::from(content)), None).unwrap();
         }
         let second = BTreeSet::from([BlobKey::of(&id.name, &BlobRef::of(b"second"))]);
         assert_eq!(replica.referenced_blobs(at(2)), second);

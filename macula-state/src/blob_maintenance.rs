@@ -2,6 +2,7 @@
 //! no register refers to.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -26,6 +27,9 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 
 /// Number of failed attempts after which a blob counts as under-replicated.
 const FAILURES_TOLERATED: u32 = 3;
+
+/// Rate at which a slow uplink is expected to carry a blob.
+const SLOW_BYTES_PER_SECOND: usize = 16 << 10;
 
 /// The replication progress of one blob.
 #[derive(Default)]
@@ -107,7 +111,9 @@ impl<T: Transport> SharedState<T> {
         for roles in roles.chunks(TRANSFERS_MAX) {
             let mut attempts = Vec::new();
             for role in roles {
-                let before = previous.remove(&role.record.key).unwrap_or_default();
+                let before = previous
+                    .remove(&role.record.key)
+                    .unwrap_or_else(|| self.first_progress(realm_state, role));
                 attempts.push(self.replicate_blob(realm, realm_state, role, before));
             }
             let outcomes = join_all(attempts).await;
@@ -115,6 +121,14 @@ impl<T: Transport> SharedState<T> {
         }
         let failing = progress.values().filter(|progress| progress.failures > FAILURES_TOLERATED).count();
         realm_state.under_replicated_blobs.store(failing, Relaxed);
+    }
+
+    /// Postpones a site's offer of a blob that the holders are probably fetching, so that it crosses the uplink once.
+    fn first_progress(&self, realm_state: &RealmState, role: &BlobRole) -> BlobProgress {
+        let is_postponed =
+            self.is_site() && self.blob_store(realm_state, &role.record).contains(role.record.key);
+        let delay = Duration::from_secs((role.record.blob.bytes / SLOW_BYTES_PER_SECOND) as u64);
+        BlobProgress { retry_at: is_postponed.then(|| Instant::now() + delay), ..BlobProgress::default() }
     }
 
     /// Fetches a blob that this node should have, or offers one that it has to the holders.
@@ -129,7 +143,7 @@ impl<T: Transport> SharedState<T> {
         if progress.retry_at.is_some_and(|at| at > Instant::now()) {
             return progress;
         }
-        let store = &realm_state.blobs;
+        let store = self.blob_store(realm_state, record);
         progress.confirmed.retain(|node| receivers.contains(node));
         let mut is_ok = true;
         if store.contains(record.key) {
@@ -142,6 +156,8 @@ impl<T: Transport> SharedState<T> {
                     Err(_) => is_ok = false,
                 }
             }
+        } else if !Arc::ptr_eq(store, &realm_state.blobs) {
+            // The scope fetches the blob.
         } else if *is_holder {
             is_ok = self.pull_blob(realm, realm_state, record).await;
         } else if *is_cached && store.has_cache_room(record.blob.bytes) {
@@ -176,7 +192,7 @@ impl<T: Transport> SharedState<T> {
         deadline: Instant,
     ) -> Result<(), HandoverError> {
         let mut records = realm_state.replica.lock().blobs.needed();
-        records.retain(|record| realm_state.blobs.contains(record.key));
+        records.retain(|record| self.blob_store(realm_state, record).contains(record.key));
         let skipped = Mutex::new(BTreeSet::from([self.inner.me]));
         let mut error = HandoverError { objects: records.len(), cause: HandoverCause::NoSuccessor };
         for records in records.chunks(TRANSFERS_MAX) {

@@ -169,7 +169,7 @@ impl<T: Transport> SharedState<T> {
 
     async fn read_blob(&self, realm: &Realm, record: &BlobRecord) -> Result<Bytes> {
         let realm_state = self.realm_state(realm).map_err(|_| TransferError::Refused)?;
-        realm_state.blobs.read(record.key, record.blob).await.ok_or(TransferError::Refused)
+        self.blob_store(realm_state, record).read(record.key, record.blob).await.ok_or(TransferError::Refused)
     }
 
     /// Serves a stream whose first frame is a [`FrameKind::STATE_BLOB`].

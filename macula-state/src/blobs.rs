@@ -7,11 +7,13 @@
 //!
 //! A sealed value refers to its blob by hash and length, so the value's proof covers the blob too. The blob is
 //! written first. Otherwise a writer that fails halfway would replace a readable value with an unreadable one.
+//! A site does not wait for a slow uplink, though, and the holders then fetch the blob from it.
 //!
 //! `blob_index.rs` chooses the holders, `blob_transfer.rs` has the protocol, and `blob_maintenance.rs` repairs,
 //! hands over and collects blobs.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -22,6 +24,7 @@ use macula_transport::sys::DiskBytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::blob_index::BlobRecord;
+use super::blob_store::BlobStore;
 use super::blob_transfer::TransferError;
 use super::object::ObjectId;
 use super::sealed::{SEAL_TIMEOUT, Written};
@@ -132,7 +135,7 @@ impl<T: Transport> SharedState<T> {
     pub async fn blob(&self, realm: &Realm, name: &Name, value: Bytes) -> Option<Bytes> {
         let realm_state = self.realm_state(realm).ok()?;
         let record = self.blob_record(name, value)?;
-        if let Some(content) = realm_state.blobs.read(record.key, record.blob).await {
+        if let Some(content) = self.blob_store(realm_state, &record).read(record.key, record.blob).await {
             return Some(content);
         }
         let content = self.fetch_blob(realm, realm_state, &record).await?;
@@ -141,6 +144,26 @@ impl<T: Transport> SharedState<T> {
             let _ = self.store_blob(realm_state, &record, content.clone()).await;
         }
         Some(content)
+    }
+
+    /// Returns the store that has a realm's blob, or would have it. The mesh's realm uses the scope's copy of a value
+    /// that is in both.
+    pub(super) fn blob_store<'a>(
+        &'a self,
+        realm_state: &'a RealmState,
+        record: &BlobRecord,
+    ) -> &'a Arc<BlobStore> {
+        match self.sides() {
+            Some(sides)
+                if std::ptr::eq(sides.mesh, realm_state)
+                    && !realm_state.blobs.contains(record.key)
+                    && sides.scope.replica.lock().blobs.key_of(&record.id) == Some(record.key)
+                    && sides.mesh.replica.lock().blobs.key_of(&record.id) == Some(record.key) =>
+            {
+                &sides.scope.blobs
+            }
+            _ => &realm_state.blobs,
+        }
     }
 
     /// Interprets a sealed value without verifying it. Returns `None` unless it refers to a blob.
@@ -185,6 +208,13 @@ impl<T: Transport> SharedState<T> {
         let mut tried = BTreeSet::from([self.inner.me]);
         let mut transfers = FuturesUnordered::new();
         let mut deadline: Option<Instant> = None;
+        if self.is_site() && !self.inner.peers.is_private(realm) {
+            let replica = realm_state.replica.lock();
+            if replica.watch.holds(&record.id) || replica.copies.lag.is_lagging() {
+                return copies;
+            }
+            deadline = Some(Instant::now() + replica.copies.lag.timeout());
+        }
         loop {
             // The holders change if one of them turns out to run an older release.
             let holders = realm_state.replica.lock().placement.blob_holders(record.id.shard());
@@ -208,15 +238,35 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Downloads a blob from one of its holders, or else from its author.
+    /// Gets a blob that the realm's store lacks. That of a scope's value may only be in the mesh.
     pub(super) async fn fetch_blob(
         &self,
         realm: &Realm,
         realm_state: &RealmState,
         record: &BlobRecord,
     ) -> Option<Bytes> {
+        if let Some(content) = self.download_blob(realm, realm_state, record).await {
+            return Some(content);
+        }
+        let sides = self.sides().filter(|sides| sides.boundary().store_realm() == realm)?;
+        if sides.mesh.replica.lock().blobs.key_of(&record.id) != Some(record.key) {
+            return None;
+        }
+        match sides.mesh.blobs.read(record.key, record.blob).await {
+            Some(content) => Some(content),
+            None => self.download_blob(sides.boundary().realm(), sides.mesh, record).await,
+        }
+    }
+
+    /// Downloads a blob from one of its holders, or else from its author.
+    async fn download_blob(
+        &self,
+        realm: &Realm,
+        realm_state: &RealmState,
+        record: &BlobRecord,
+    ) -> Option<Bytes> {
         let written = self.inner.proofs.get()?.written(realm, &record.id.name, &record.value);
-        let author = written.map(|written| written.by);
+        let author = written.map(|written| written.by).filter(|_| !self.inner.peers.is_private(realm));
         let mut tried = BTreeSet::from([self.inner.me]);
         loop {
             let holders = realm_state.replica.lock().placement.blob_holders(record.id.shard());

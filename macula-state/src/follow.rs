@@ -35,12 +35,12 @@ const SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
 const ROUNDS_MAX: u32 = 5;
 
 /// Initial interval at which a follow request is repeated. It doubles with each response, up to 16 minutes.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const DOUBLINGS_MAX: u32 = 4;
 
 /// The limit for a node behind a NAT, which may pay for its traffic: about eight hours. Updates are pushed, and
 /// a replica reports when it has dropped any (`resync.rs`).
-const PRIVATE_DOUBLINGS_MAX: u32 = 9;
+pub(super) const PRIVATE_DOUBLINGS_MAX: u32 = 9;
 pub(super) const REFRESH_INTERVAL_MAX: Duration = REFRESH_INTERVAL.saturating_mul(1 << PRIVATE_DOUBLINGS_MAX);
 
 /// How long an unused object stays cached.
@@ -162,6 +162,10 @@ impl Follows {
     fn count_refused(&mut self, shard: Shard) {
         let followed = self.following[shard.index()].values();
         self.refused[shard.index()] = followed.filter(|it| it.acceptance == Acceptance::Refused).count();
+    }
+
+    pub(crate) const fn unanswered(&self) -> &BTreeSet<ObjectId> {
+        &self.unanswered
     }
 
     pub(crate) fn contains(&self, id: &ObjectId) -> bool {

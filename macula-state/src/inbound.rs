@@ -12,7 +12,7 @@ use macula_proto::{Frame, NodeId, Realm};
 use macula_transport::Transport;
 
 use super::codec::{Decode as _, DecodeError};
-use super::message::Message;
+use super::message::{Message, WATCH_REQUEST};
 use super::service::{RealmState, SharedState};
 
 /// Maximum number of messages in a verification batch.
@@ -104,6 +104,11 @@ impl<T: Transport> SharedState<T> {
         let Ok(message) = admitted.inspect_err(|cause| self.skip(from, Some(realm_state), cause)) else {
             return true;
         };
+        realm_state.replica.lock().expose();
+        if let Message::SearchPage { request: WATCH_REQUEST, .. } = message {
+            realm_state.replica.lock().watch.on_unsupported(&from);
+            return false;
+        }
         if let Message::SearchPage { request, found } = message {
             self.inner.requests.answer(from, request, found);
             return true;
@@ -134,6 +139,7 @@ impl<T: Transport> SharedState<T> {
             replica.take_tally()
         };
         self.inner.metrics.add(tally);
+        self.cross_boundary();
         realm_state.notify_watchers();
         realm_state.activity.send_modify(|activity| *activity += 1);
         self.inner.to_send.notify_one();

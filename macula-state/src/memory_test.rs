@@ -125,7 +125,7 @@ fn expired_sealed_values_are_retained_like_tombstones() {
         let value = Register::sealed(vec![7; bytes].into(), stamp, until);
         let change = Delta { epoch: Stamp::default(), part: DeltaPayload::Register(value) };
         net.replica(me)
-            .put((clock, unix).into(), &id(Kind::Sealed, name), &change, Durability::Synced)
+            .put((clock, unix).into(), &id(Kind::Sealed, name), &change, Some(Durability::Synced))
             .unwrap();
     }
     net.pass(29 * 86_400);
@@ -165,7 +165,7 @@ fn sealed_value_is_collected_early_if_it_hides_no_older_one() {
         let value = Register::sealed(value.into(), Stamp::at(unix, Actor::new(&me, 1)), Some(until));
         let change = Delta { epoch: Stamp::default(), part: DeltaPayload::Register(value) };
         net.replica(me)
-            .put((clock, unix).into(), &id(Kind::Sealed, name), &change, Durability::Synced)
+            .put((clock, unix).into(), &id(Kind::Sealed, name), &change, Some(Durability::Synced))
             .unwrap();
     }
     net.settle(3);

@@ -3,13 +3,14 @@
 
 use bytes::Bytes;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
-use macula_proto::{Frame, FrameKind, ProtoError, Realm};
+use macula_proto::{Frame, FrameKind, ProtoError, Realm, UnixMillis};
 
 use super::buckets::{BUCKETS, Buckets};
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::context::CausalContext;
 use super::object::{Delta, Object, ObjectId};
-use super::search::{Search, SearchPage};
+use super::search::{Search, SearchPage, SearchScope};
+use super::selection::Selection;
 use super::stamp::Stamp;
 use crate::content::{Content, DeltaPayload, Kind};
 use crate::object::has_long_name;
@@ -33,7 +34,7 @@ pub(crate) enum Message {
     /// The sender's full state of an object. If `wants_reply` is set and the receiver has updates that the
     /// sender lacks, the receiver replies with its own state.
     Whole { id: ObjectId, change: Delta, wants_reply: bool },
-    /// A delta for a spare node, which caches the object. The sender also sends it to the replicas.
+    /// A delta for a spare node or a watcher, which caches the object. The sender also sends it to the replicas.
     Keep { id: ObjectId, change: Delta },
     /// Requests an acknowledgement once all earlier messages have been persisted.
     Save(u64),
@@ -86,7 +87,16 @@ pub(crate) enum Message {
     Survey { request: u64, search: Search },
     /// The reply to [`Survey`](Self::Survey), with a bit for each shard that is complete and has no match.
     Surveyed { request: u64, empty: u64 },
+    /// Replaces the sender's watch. This is encoded as a [`Find`](Self::Find) with the number [`WATCH_REQUEST`], which
+    /// older releases answer with an empty page.
+    Watch { number: u64, selection: Selection },
+    /// The reply to [`Watch`](Self::Watch), with the sender's time, and registers with their sizes. Only its last part has the
+    /// request's number, and the others have 0.
+    Watched { number: u64, unix: UnixMillis, offered: Vec<(ObjectId, u64)> },
 }
+
+/// A request number that no search has.
+pub(crate) const WATCH_REQUEST: u64 = 0;
 
 /// A replica's status for an object, in its reply to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,6 +200,8 @@ impl Message {
             | Self::Pull { .. }
             | Self::Rows { .. }
             | Self::Survey { .. }
+            | Self::Watch { .. }
+            | Self::Watched { .. }
             | Self::Find { .. } => true,
             Self::Changed { .. }
             | Self::Keep { .. }
@@ -222,7 +234,10 @@ impl Message {
             | Self::Whole { change, .. }
             | Self::Keep { change, .. }
             | Self::Rows { change, .. } => 64 + change.bytes(),
-            Self::Follow(objects) => objects.iter().map(|(id, _)| 10 + name(id)).sum(),
+            Self::Watch { selection, .. } => selection.to_text().len(),
+            Self::Follow(objects) | Self::Watched { offered: objects, .. } => {
+                objects.iter().map(|(id, _)| 10 + name(id)).sum()
+            }
             Self::Unfollow(ids) => ids.iter().map(name).sum(),
             Self::Followed(objects) => objects.iter().map(|(id, _)| 1 + name(id)).sum(),
             Self::Parts { .. } => 8 * PARTS,
@@ -274,6 +289,7 @@ mod kind {
     pub(super) const KEEP: u8 = 18;
     pub(super) const SURVEY: u8 = 19;
     pub(super) const SURVEYED: u8 = 20;
+    pub(super) const WATCHED: u8 = 21;
 }
 
 impl Encode for Message {
@@ -310,6 +326,17 @@ impl Encode for Message {
             Self::SearchPage { request, found } => put(out, kind::FOUND, &[request, found]),
             Self::Survey { request, search } => put(out, kind::SURVEY, &[request, search]),
             Self::Surveyed { request, empty } => put(out, kind::SURVEYED, &[request, empty]),
+            Self::Watch { number, selection } => {
+                let search = Search {
+                    shard: Shard(0),
+                    prefix: selection.to_text(),
+                    after: None,
+                    content_max: *number as usize,
+                    scope: SearchScope::Open,
+                };
+                put(out, kind::FIND, &[&WATCH_REQUEST, &search]);
+            }
+            Self::Watched { number, unix, offered } => put(out, kind::WATCHED, &[number, &unix.0, offered]),
         }
     }
 }
@@ -381,7 +408,16 @@ impl Decode for Message {
                 let number = u64::decode(from)?;
                 Self::Rows { id, number, change: Delta::decode(from)? }
             }
-            kind::FIND => Self::Find { request: u64::decode(from)?, search: Search::decode(from)? },
+            kind::FIND => match (u64::decode(from)?, Search::decode(from)?) {
+                (WATCH_REQUEST, Search { prefix, content_max, .. }) if prefix.starts_with(' ') => {
+                    Self::Watch { number: content_max as u64, selection: Selection::from_text(&prefix)? }
+                }
+                (request, search) => Self::Find { request, search },
+            },
+            kind::WATCHED => {
+                let number = u64::decode(from)?;
+                Self::Watched { number, unix: UnixMillis(u64::decode(from)?), offered: list(from, 4)? }
+            }
             kind::FOUND => Self::SearchPage { request: u64::decode(from)?, found: SearchPage::decode(from)? },
             kind::SURVEY => Self::Survey { request: u64::decode(from)?, search: Search::decode(from)? },
             kind::SURVEYED => Self::Surveyed { request: u64::decode(from)?, empty: u64::decode(from)? },

@@ -278,6 +278,15 @@ impl Object {
 }
 
 impl Delta {
+    /// Returns the delta that writes a sealed register.
+    pub(crate) fn of_register(register: Register) -> Self {
+        Self { epoch: Stamp::default(), part: DeltaPayload::Register(register) }
+    }
+
+    pub(crate) const fn register(&self) -> Option<&Register> {
+        if let DeltaPayload::Register(register) = &self.part { Some(register) } else { None }
+    }
+
     /// Coalesces another delta of the same object into this one. Returns `false` if that is not possible.
     pub(crate) fn add(&mut self, other: &Self) -> bool {
         if self.epoch != other.epoch {

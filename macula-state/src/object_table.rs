@@ -13,6 +13,7 @@ use super::edit::{Edit, EditError, shed};
 use super::object::{Delta, Joined, Object, ObjectId};
 use crate::content::{Content, DeltaPayload, Kind};
 use crate::now::Now;
+use crate::register::Register;
 use crate::row::Key;
 use crate::saved::{Head, SaveNumber, Saved};
 use crate::shard::{PARTS, SHARDS, Shard};
@@ -149,6 +150,44 @@ impl ObjectTable {
     ) -> impl Iterator<Item = (&'a ObjectId, &'a ObjectEntry)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.objects[shard.index()].range::<ObjectId, _>((from, Bound::Unbounded))
+    }
+
+    pub(crate) fn register(&self, id: &ObjectId) -> Option<&Register> {
+        if let Content::Register(register) = self.get(id)?.object.content() { Some(register) } else { None }
+    }
+
+    /// Returns the sealed registers that have been written and whose names start with `prefix`, which is a name or empty.
+    pub(crate) fn sealed_with_prefix(&self, prefix: &str) -> Vec<(&ObjectId, &ObjectEntry)> {
+        let first = prefix.parse().ok().map(|name| ObjectId { name, kind: Kind::Sealed });
+        let from = first.as_ref().map_or(Bound::Unbounded, Bound::Included);
+        let mut found = Vec::new();
+        for objects in &self.objects {
+            for (id, entry) in objects.range::<ObjectId, _>((from, Bound::Unbounded)) {
+                if !id.name.as_str().starts_with(prefix) {
+                    break;
+                }
+                if id.kind == Kind::Sealed && entry.digest != 0 {
+                    found.push((id, entry));
+                }
+            }
+        }
+        found
+    }
+
+    pub(crate) fn sealed_ids(&self) -> Vec<ObjectId> {
+        self.sealed_with_prefix("").iter().map(|(id, _)| (*id).clone()).collect()
+    }
+
+    /// Replaces a register, whatever its stamp.
+    pub(crate) fn set_register(&mut self, id: &ObjectId, register: Register) {
+        self.set_register_in_memory(id, register);
+        self.note(id, Joined { is_changed: true, ..Joined::default() });
+    }
+
+    /// Like [`set_register`](Self::set_register), but does not queue a write.
+    pub(crate) fn set_register_in_memory(&mut self, id: &ObjectId, register: Register) {
+        self.modify(id.shard(), id, |object| *object.content_mut() = Content::Register(register));
+        self.count(id.shard(), id);
     }
 
     /// Inserts an object that was loaded from the disk.

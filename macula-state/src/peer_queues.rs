@@ -11,6 +11,7 @@ use crate::message::Message;
 use crate::object::{Delta, ObjectId};
 use crate::object_table::ObjectTable;
 use crate::outbox::Outbox;
+use crate::selection::Selection;
 
 /// Total size of all outboxes at which further deltas are dropped and their receivers are told to
 /// resynchronize.
@@ -47,6 +48,8 @@ pub(crate) struct Peer {
     pub(super) follows: BTreeSet<ObjectId>,
     /// Objects that this node follows through the peer.
     pub(super) followed: BTreeSet<ObjectId>,
+    /// Registers that the peer watches through this node.
+    pub(super) watches: Selection,
 }
 
 impl Peer {
@@ -62,12 +65,16 @@ impl Peer {
             taken: 0,
             follows,
             followed,
+            watches: Selection::Nothing,
         }
     }
 
     /// Returns whether the peer has no pending messages and no subscriptions in either direction.
     pub(super) fn is_idle(&self) -> bool {
-        self.outbox.bytes() + self.taken == 0 && self.follows.is_empty() && self.followed.is_empty()
+        self.outbox.bytes() + self.taken == 0
+            && self.follows.is_empty()
+            && self.followed.is_empty()
+            && self.watches == Selection::Nothing
     }
 }
 
@@ -87,6 +94,12 @@ impl PeerQueues {
 
     pub(crate) fn ids(&self) -> Vec<NodeId> {
         self.peers.keys().copied().collect()
+    }
+
+    pub(crate) fn watchers(&self) -> impl Iterator<Item = (NodeId, &Selection)> {
+        self.peers
+            .iter()
+            .filter_map(|(node, peer)| (peer.watches != Selection::Nothing).then_some((*node, &peer.watches)))
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&Peer> {

@@ -257,8 +257,10 @@ impl<T: Transport> SharedState<T> {
         }
         let changes = Arc::new(changes);
         let written = changes.clone();
+        let is_awaited = self.is_sync_wanted();
         let write = move || match kind {
-            BatchKind::Changes(durability) => store.put(&written, durability),
+            BatchKind::Changes(durability) if is_awaited => store.put(&written, durability),
+            BatchKind::Changes(durability) => store.put_unawaited(&written, durability),
             BatchKind::Removals => store.save_removals(&written),
             BatchKind::Everything { is_last } => store.replace(&written, is_last),
         };
@@ -272,13 +274,12 @@ impl<T: Transport> SharedState<T> {
 
     /// Returns the durability that the next write needs.
     fn durability_due(&self, unsynced_since: Option<Instant>) -> Durability {
-        let is_wanted = |realm_state: &RealmState| realm_state.replica.lock().saves.is_sync_wanted();
         let is_overdue = unsynced_since.is_some_and(|since| since.elapsed() >= SYNC_DELAY);
-        if is_overdue || self.inner.realms.values().any(is_wanted) {
-            Durability::Synced
-        } else {
-            Durability::Written
-        }
+        if is_overdue || self.is_sync_wanted() { Durability::Synced } else { Durability::Written }
+    }
+
+    fn is_sync_wanted(&self) -> bool {
+        self.inner.realms.values().any(|realm_state| realm_state.replica.lock().saves.is_sync_wanted())
     }
 
     /// Takes one batch from each realm.

@@ -112,6 +112,16 @@ impl Register {
         self.value(now).is_none() || expires != 0 && expires <= self.0.marker.unix().0
     }
 
+    /// Returns whether a sealed value represents a deletion.
+    pub(crate) fn is_tombstone(&self) -> bool {
+        self.expires() == Some(self.0.marker.unix())
+    }
+
+    /// Returns the earliest time with which any sealed value wins over this one.
+    pub(crate) const fn next_time(&self) -> UnixMillis {
+        UnixMillis(self.0.marker.unix().0 + 1)
+    }
+
     /// Returns the value's expiry time, if it has one.
     pub(crate) fn expires(&self) -> Option<UnixMillis> {
         let Written { value, expires } = &self.0.val;

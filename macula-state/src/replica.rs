@@ -28,13 +28,13 @@ use super::object::{Delta, Object, ObjectId};
 use super::object_table::{ObjectEntry, ObjectTable};
 use super::placement::{Placement, ReplicaNode};
 use super::pull::Pull;
-use super::register::SUPERSEDES_ALL;
+use super::register::{Register, SUPERSEDES_ALL};
 use super::resync::ResyncNotices;
 use super::sealed::Sealed;
 use super::wall_clock::WallClock;
 use super::write_acks::{WriteAcks, WriteId};
 use crate::anti_entropy::{AntiEntropy, DigestList, on_want};
-use crate::content::{Content, DeltaPayload, Kind, horizon};
+use crate::content::{Content, DeltaPayload, Kind};
 use crate::follow::Follows;
 use crate::metric_deltas::MetricDeltas;
 use crate::now::Now;
@@ -43,8 +43,10 @@ use crate::outbox::Durability;
 use crate::peer_queues::PeerQueues;
 use crate::saved::{SaveNumber, Saved};
 use crate::saves::Saves;
+use crate::selection::Selection;
 use crate::shard::Shard;
-use crate::site_shares::SiteShares;
+use crate::site_shares::{SiteShares, author};
+use crate::watch::Watch;
 
 /// Handles for waiting until a local update is durable.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +70,11 @@ pub(crate) struct Replica {
     /// The peers that follow each object through this node.
     pub(super) followers: BTreeMap<ObjectId, BTreeSet<NodeId>>,
     pub(super) cache: OfflineCache,
+    pub(super) watch: Watch,
+    /// The sealed registers that have changed, if the realm is on either side of a scope's boundary.
+    pub(super) crossing: Option<Vec<ObjectId>>,
+    /// Whether values may reach other nodes, so that all are signed.
+    pub(super) is_exposed: bool,
     /// The spare nodes in this node's site that receive its writes.
     pub(super) site_spares: Vec<NodeId>,
     pub(super) sites: SiteShares,
@@ -104,6 +111,9 @@ impl Replica {
             followers: BTreeMap::new(),
             follows: Follows::new(),
             cache: OfflineCache::default(),
+            watch: Watch::default(),
+            crossing: None,
+            is_exposed: false,
             site_spares: Vec::new(),
             sites: SiteShares::default(),
             pulls: BTreeMap::new(),
@@ -129,6 +139,10 @@ impl Replica {
         self.wall_clock.note_stamp(object.stamp().unwrap_or(object.epoch()));
         self.table.restore(id.clone(), object);
         self.cache.mark_restored(&self.table, self.now.clock, &id);
+        if self.is_exposed && id.kind == Kind::Sealed {
+            self.sign_stored(&id);
+        }
+        self.note_crossing(&id);
         self.index_blob(&id);
         self.has_long_names |= has_long_name(&id);
         if !self.placement.of(id.shard()).is_empty() {
@@ -177,26 +191,67 @@ impl Replica {
         self.on_local_write(now, id, &change, wants_copies.then_some(Durability::Synced))
     }
 
-    /// Applies a local delta that already has a stamp, and requests acknowledgements from the replicas. If
-    /// the register has a newer value, that value is kept.
+    /// Applies a local delta that already has a stamp. If the register has a newer value, that value is kept.
+    /// With `copies`, it requests acknowledgements from the replicas.
     pub(crate) fn put(
         &mut self,
         now: Now,
         id: &ObjectId,
         change: &Delta,
-        copies: Durability,
+        copies: Option<Durability>,
     ) -> Result<LocalWrite, EditError> {
         if !self.table.has_room(now, id, change) {
             return Err(EditError::Full { bytes_max: self.table.bytes_max });
         }
-        self.table.discard_future_value(id, horizon(id.kind, now.unix), change);
+        let is_news = self.is_news(id, change);
+        self.table.discard_future_value(id, self.horizon(now, id, None), change);
         if let Err(cause) = self.table.join(id, change) {
             tracing::error!(object = %id, %cause, "failed to apply a local update");
         }
-        Ok(self.on_local_write(now, id, change, Some(copies)))
+        let write = self.replicate(now, id, change, copies);
+        if is_news {
+            self.tell_watchers(id, change, self.me);
+        }
+        Ok(write)
+    }
+
+    /// Takes a later value from the realm of this node's scope, which accounts for its memory and saves it.
+    pub(crate) fn export(&mut self, now: Now, id: &ObjectId, register: Register) {
+        if self.table.register(id).is_some_and(|own| own.stamp() >= register.stamp()) {
+            return;
+        }
+        let register = self.signed(&register).unwrap_or(register);
+        let change = Delta::of_register(register.clone());
+        let is_news = self.is_news(id, &change);
+        let is_own = register.stamp().author() == Some(author(&self.me));
+        if register.is_tombstone() {
+            // An older value must not outlast its tombstone on the disk.
+            self.table.set_register(id, register);
+        } else {
+            self.table.set_register_in_memory(id, register);
+        }
+        self.note(id);
+        // The author sends its value to the replicas. If it fails first, this node's next comparison does.
+        self.spread(id, &change, None, !is_own);
+        self.follows.mark_unreplicated(id);
+        self.follows.keep_track(&mut self.peers, &self.placement, &self.table, now, id);
+        if is_news {
+            self.tell_watchers(id, &change, self.me);
+        }
     }
 
     pub(super) fn on_local_write(
+        &mut self,
+        now: Now,
+        id: &ObjectId,
+        change: &Delta,
+        copies: Option<Durability>,
+    ) -> LocalWrite {
+        self.saves.want_sync(self.table.last_save());
+        self.replicate(now, id, change, copies)
+    }
+
+    fn replicate(
         &mut self,
         now: Now,
         id: &ObjectId,
@@ -209,7 +264,6 @@ impl Replica {
         self.spread(id, change, None, copies.is_some());
         self.copy_within_site(id, change);
         self.follow(now, id);
-        self.saves.want_sync(self.table.last_save());
         LocalWrite { save: self.table.last_save(), copies }
     }
 
@@ -217,8 +271,15 @@ impl Replica {
     fn note(&mut self, id: &ObjectId) {
         self.changed.insert(id.clone());
         self.note_expiry(id);
+        self.note_crossing(id);
         self.index_blob(id);
         self.has_long_names |= has_long_name(id);
+    }
+
+    fn note_crossing(&mut self, id: &ObjectId) {
+        if let (Some(crossing), Kind::Sealed) = (&mut self.crossing, id.kind) {
+            crossing.push(id.clone());
+        }
     }
 
     /// Schedules a notification for when the value of an open register expires.
@@ -260,6 +321,7 @@ impl Replica {
     /// Resets the state for a peer that is unreachable or may have missed messages.
     pub(crate) fn lost(&mut self, now: Now, node: &NodeId) {
         self.anti_entropy.lost(now.clock, node);
+        self.watch.lost(node);
         if let Some(handover) = &mut self.handover {
             handover.restart(node);
         }
@@ -276,7 +338,7 @@ impl Replica {
         self.copy_again(node);
         let follows: Vec<_> = peer.follows.into_iter().collect();
         self.forget_follower(node, &follows);
-        if !follows.is_empty() {
+        if !follows.is_empty() || peer.watches != Selection::Nothing {
             // If the peer is alive, it may not know that its subscriptions were dropped.
             self.resync.request(&mut self.peers, now.clock, *node, now.clock);
         }
@@ -306,6 +368,8 @@ impl Replica {
             Message::Follow(objects) => self.on_follow(now, from, objects),
             Message::Unfollow(ids) => self.on_unfollow(from, &ids),
             Message::Followed(objects) => self.on_followed(now, from, objects),
+            Message::Watch { number, selection } => self.on_watch(now, from, number, selection),
+            Message::Watched { number, unix, offered } => self.on_watched(now, from, number, unix, &offered),
             Message::Missed => self.on_missed(now, from),
             Message::Sums(sums) => {
                 self.tally.differences += self.anti_entropy.on_sums(
@@ -382,8 +446,9 @@ impl Replica {
         change: &Delta,
         is_forwarded: bool,
     ) -> bool {
-        if let DeltaPayload::Register(register) = &change.part
-            && register.stamp().is_ahead(horizon(id.kind, now.unix))
+        let horizon = self.horizon(now, id, change.register().map(Register::stamp));
+        if let Some(register) = change.register()
+            && register.stamp().is_ahead(horizon)
         {
             self.tally.held += 1;
             self.wall_clock.note_ahead(now, from, id, register.stamp());
@@ -403,7 +468,8 @@ impl Replica {
             return true;
         }
         let before = self.author.last_in(self.table.get(id).map(|entry| &entry.object));
-        self.table.discard_future_value(id, horizon(id.kind, now.unix), change);
+        let is_news = self.is_news(id, change);
+        self.table.discard_future_value(id, horizon, change);
         match self.table.join(id, change) {
             Ok((true, shed)) => {
                 self.tally.taken += 1;
@@ -412,6 +478,9 @@ impl Replica {
                 }
                 self.note(id);
                 self.spread(id, change, Some(from), is_forwarded);
+                if is_news {
+                    self.tell_watchers(id, change, from);
+                }
                 if let Some(shed) = shed {
                     self.spread(id, &shed, None, false);
                 }
@@ -471,6 +540,7 @@ impl Replica {
         self.expire_pulls(now);
         self.compare(now);
         self.follows.ask_again(&mut self.peers, &self.placement, &self.table, now);
+        self.renew_watch(now);
         self.resync.repeat(&mut self.peers, now.clock);
         self.sweep_next_shard(now);
         self.plan_handover(now);
@@ -482,6 +552,9 @@ impl Replica {
         self.now = now;
         self.peers.set_time(now.clock);
         let changed = self.placement.update(members);
+        if !self.placement.is_alone() || !self.site_spares.is_empty() {
+            self.expose();
+        }
         for shard in &changed {
             self.anti_entropy.shard(*shard).replicas_changed(self.placement.others(*shard));
             self.update_subscriptions(now, *shard);
@@ -489,6 +562,7 @@ impl Replica {
         }
         self.watch_clock(now);
         if !changed.is_empty() {
+            self.renew_watch(now);
             self.plan_handover(now);
             self.compare(now);
         }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{Name, NodeId, Realm, UnixMillis};
 use macula_transport::Transport;
+use parking_lot::MutexGuard;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
@@ -30,6 +31,7 @@ use crate::content::{Content, DeltaPayload, Kind, horizon};
 use crate::error::{Result, StateError};
 use crate::now::Now;
 use crate::outbox::Durability;
+use crate::scope::Sides;
 use crate::shard::Shard;
 
 /// How long a writer waits for all replicas to acknowledge a value.
@@ -71,6 +73,17 @@ pub trait Proofs: Send + Sync + 'static {
     fn blob(&self, _value: &Bytes) -> Option<BlobRef> {
         None
     }
+
+    /// Returns a value with its proof, if this node has [written](SharedState::seal) it without one. It is called before the
+    /// value first leaves the node, and never for an unverified value of a peer.
+    fn sign(&self, _value: &Bytes) -> Option<Bytes> {
+        None
+    }
+
+    /// Returns whether a register belongs to a scope. Its values are then accepted even if their times are in the future.
+    fn is_scoped(&self, _name: &Name) -> bool {
+        false
+    }
 }
 
 /// A replica's handle to the [`Proofs`], once they are installed.
@@ -84,6 +97,14 @@ impl Sealed {
 
     pub(super) fn blob(&self, value: &Bytes) -> Option<BlobRef> {
         self.0.as_ref()?.blob(value)
+    }
+
+    pub(super) fn sign(&self, value: &Bytes) -> Option<Bytes> {
+        self.0.as_ref()?.sign(value)
+    }
+
+    pub(super) fn is_scoped(&self, name: &Name) -> bool {
+        self.0.as_ref().is_some_and(|proofs| proofs.is_scoped(name))
     }
 
     /// Returns [`Proofs::gone_by`] for the value of a sealed register.
@@ -118,8 +139,7 @@ impl Written {
     }
 
     pub(super) fn to_change(self, value: Bytes) -> Delta {
-        let register = Register::sealed(value, self.stamp(), self.until);
-        Delta { epoch: Stamp::default(), part: DeltaPayload::Register(register) }
+        Delta::of_register(Register::sealed(value, self.stamp(), self.until))
     }
 }
 
@@ -127,7 +147,7 @@ impl Replica {
     /// Returns whether a register has a value that wins over `written`.
     pub(super) fn is_superseded(&self, now: Now, id: &ObjectId, written: Written) -> bool {
         let stamp = self.get(id).and_then(|entry| entry.object.stamp());
-        stamp.is_some_and(|stamp| *stamp > written.stamp() && !stamp.is_ahead(horizon(id.kind, now.unix)))
+        stamp.is_some_and(|stamp| *stamp > written.stamp() && !stamp.is_ahead(self.horizon(now, id, None)))
     }
 
     /// Appends a shard's values whose names start with `prefix`. Returns `false` and appends nothing if this
@@ -153,12 +173,12 @@ impl Replica {
 }
 
 /// Returns the value of a register that this node has verified.
-fn own_value(id: &ObjectId, object: &Object) -> Option<SealedValue> {
+pub(super) fn own_value(id: &ObjectId, object: &Object) -> Option<SealedValue> {
     let Content::Register(register) = object.content() else { return None };
     Some(SealedValue { name: id.name.clone(), value: register.raw()?.clone(), is_proven: true })
 }
 
-fn id(name: &Name) -> ObjectId {
+pub(super) fn sealed_id(name: &Name) -> ObjectId {
     ObjectId { name: name.clone(), kind: Kind::Sealed }
 }
 
@@ -175,6 +195,11 @@ impl<T: Transport> SharedState<T> {
         let _ = self.inner.proofs.set(proofs);
     }
 
+    /// Returns the time by which values are stamped and expire. A node with a [scope](Self::with_scope) takes it from a replica.
+    pub fn time(&self) -> UnixMillis {
+        self.inner.now().unix
+    }
+
     /// Returns whether a sealed value with this timestamp is too far ahead of this node's clock to be
     /// accepted. If one is already stored, any value with a plausible timestamp replaces it.
     pub fn is_sealed_ahead(&self, at: UnixMillis) -> bool {
@@ -185,7 +210,7 @@ impl<T: Transport> SharedState<T> {
     pub fn has_other_sealed_replicas(&self, realm: &Realm, name: &Name) -> bool {
         let Ok(realm_state) = self.realm_state(realm) else { return false };
         let replica = realm_state.replica.lock();
-        replica.placement.others(id(name).shard()).iter().any(|node| replica.placement.is_live(node))
+        replica.placement.others(sealed_id(name).shard()).iter().any(|node| replica.placement.is_live(node))
     }
 
     /// Adds a register whose value has about `bytes` to the offline cache, if this node
@@ -197,7 +222,7 @@ impl<T: Transport> SharedState<T> {
             let mut replica = realm_state.replica.lock();
             // The next tick may be up to a second away.
             replica.cache.is_enabled = true;
-            replica.prefetch(self.inner.now(), &id(name), bytes);
+            replica.prefetch(self.inner.now(), &sealed_id(name), bytes);
             drop(replica);
             self.inner.to_send.notify_one();
         }
@@ -230,6 +255,7 @@ impl<T: Transport> SharedState<T> {
     /// acknowledge in time. Replicas that are [silent](Transport::silent_for) count as failed, so that a site
     /// without an uplink does not wait for them. If all are, this node's disk counts as the only replica.
     /// A node behind a NAT treats replicas that take more than a fraction of a second in the same way.
+    /// A node with a disk does not wait for the mesh at all if the value crosses the boundary of its [scope](Self::with_scope).
     ///
     /// The value is synced to this node's disk, and the other replicas sync it within seconds of their
     /// acknowledgement. If this node cannot store it, they sync it first.
@@ -240,19 +266,85 @@ impl<T: Transport> SharedState<T> {
     /// - [`StateError::Copies`] if only this node has the value. The replicas get it once they are reachable.
     /// - [`StateError::Unsaved`] if there are no other replicas and the local disk write fails.
     pub async fn seal(&self, realm: &Realm, name: &Name, value: Bytes, written: Written) -> Result<usize> {
+        self.seal_everywhere(realm, name, value, written, !self.inner.defers_sealed_sync).await
+    }
+
+    /// Like [`seal`](Self::seal), but does not wait for this node's disk. The value is written at once, and synced
+    /// with others within about 15 s.
+    ///
+    /// # Errors
+    /// As for [`seal`](Self::seal). A failure of the disk is only reported if it is already known.
+    pub async fn seal_unsynced(
+        &self,
+        realm: &Realm,
+        name: &Name,
+        value: Bytes,
+        written: Written,
+    ) -> Result<usize> {
+        self.seal_everywhere(realm, name, value, written, false).await
+    }
+
+    async fn seal_everywhere(
+        &self,
+        realm: &Realm,
+        name: &Name,
+        value: Bytes,
+        written: Written,
+        is_synced: bool,
+    ) -> Result<usize> {
+        let copies = self.seal_in(realm, name, value.clone(), written, is_synced).await?;
+        // Without a disk, an exported value is only safe once the mesh has it.
+        if !self.inner.store.is_durable()
+            && let Some(boundary) = self.sides().map(Sides::boundary)
+            && realm == boundary.store_realm()
+            && boundary.may_leave(name, false)
+        {
+            return self.seal_in(boundary.realm(), name, value, written, is_synced).await;
+        }
+        Ok(copies)
+    }
+
+    async fn seal_in(
+        &self,
+        realm: &Realm,
+        name: &Name,
+        mut value: Bytes,
+        written: Written,
+        is_synced: bool,
+    ) -> Result<usize> {
         let realm_state = self.realm_state(realm)?;
         self.update_placement(realm, realm_state);
-        let id = id(name);
-        let change = written.to_change(value);
-        let has_disk = self.inner.store.is_durable() && realm_state.saved.borrow().disk_error.is_none();
+        let id = sealed_id(name);
+        let disk_error = realm_state.saved.borrow().disk_error.clone();
+        let has_disk = self.inner.store.is_durable() && disk_error.is_none();
         let durability = if has_disk { Durability::Written } else { Durability::Synced };
-        let write = realm_state.replica.lock().put(self.inner.now(), &id, &change, durability)?;
+        let may_cross = self.sides().is_some_and(|sides| sides.mesh.replica.lock().watch.holds(&id));
+        let expects_peers = may_cross || !self.inner.peers.is_private(realm) && self.is_cut_off(realm);
+        let (change, write) = {
+            let mut replica = realm_state.replica.lock();
+            if expects_peers || replica.needs_signatures() {
+                let sealed = replica.sealed.clone();
+                value = MutexGuard::unlocked(&mut replica, || sealed.sign(&value)).unwrap_or(value);
+            }
+            let change = written.to_change(value);
+            let copies = Some(durability).filter(|_| !(has_disk && replica.watch.holds(&id)));
+            let write = replica.put(self.inner.now(), &id, &change, copies)?;
+            if is_synced {
+                replica.saves.want_sync(write.save);
+            }
+            (change, write)
+        };
+        self.note_own_write(realm, &id, &change);
+        self.cross_boundary();
         realm_state.notify_watchers();
         self.inner.to_send.notify_one();
         self.inner.to_save.notify_one();
         let saved = async {
             if !self.inner.store.is_durable() {
                 return Ok(());
+            }
+            if !is_synced {
+                return disk_error.map_or(Ok(()), |cause| Err(StateError::Unsaved(cause)));
             }
             let slow = || {
                 StateError::Unsaved(format!("the disk write did not finish within {SEAL_TIMEOUT:?}").into())
@@ -286,7 +378,7 @@ impl<T: Transport> SharedState<T> {
     /// # Errors
     /// [`StateError::NotInRealm`].
     pub async fn sealed(&self, realm: &Realm, name: &Name) -> Result<(Option<SealedValue>, bool)> {
-        let id = id(name);
+        let id = sealed_id(name);
         let realm_state = self.realm_state(realm)?;
         self.update_placement(realm, realm_state);
         let is_complete = realm_state.replica.lock().is_complete(id.shard());
@@ -299,19 +391,24 @@ impl<T: Transport> SharedState<T> {
     }
 
     /// Like [`sealed`](Self::sealed), but a node behind a NAT falls back on its own copy unless the replicas are prompt.
+    /// A node that [holds](Self::held_sealed) the register does not ask them.
     ///
     /// # Errors
     /// [`StateError::NotInRealm`].
     pub async fn sealed_promptly(&self, realm: &Realm, name: &Name) -> Result<(Option<SealedValue>, bool)> {
         let realm_state = self.realm_state(realm)?;
-        let within =
-            if self.is_site() { realm_state.replica.lock().copies.lag.timeout() } else { Duration::MAX };
-        if let Ok(found) = timeout(within, self.sealed(realm, name)).await {
-            return found;
+        let id = sealed_id(name);
+        let is_held = realm_state.replica.lock().watch.holds(&id);
+        if !is_held {
+            let within =
+                if self.is_site() { realm_state.replica.lock().copies.lag.timeout() } else { Duration::MAX };
+            if let Ok(found) = timeout(within, self.sealed(realm, name)).await {
+                return found;
+            }
+            realm_state.replica.lock().copies.lag.timed_out();
         }
-        realm_state.replica.lock().copies.lag.timed_out();
-        let id = id(name);
-        Ok((realm_state.replica.lock().get(&id).and_then(|entry| own_value(&id, &entry.object)), false))
+        let is_current = is_held && self.holds_current(realm, realm_state);
+        Ok((realm_state.replica.lock().get(&id).and_then(|entry| own_value(&id, &entry.object)), is_current))
     }
 
     /// Returns whether this node's writers have stopped waiting for a realm's replicas, because its uplink is slow.
@@ -321,7 +418,8 @@ impl<T: Transport> SharedState<T> {
 
     /// Returns whether this node relies on its disk instead of waiting for its uplink.
     pub(super) fn is_site(&self) -> bool {
-        self.inner.store.is_durable() && self.inner.peers.is_behind_nat()
+        self.inner.store.is_durable()
+            && (self.inner.peers.is_behind_nat() || self.inner.scope.get().is_some())
     }
 
     /// Returns the values of all registers whose names start with `prefix`, and the number of shards with

@@ -30,7 +30,10 @@ use super::sealed::Proofs;
 use super::store::StateStore;
 use crate::content::{Content, Kind};
 use crate::error::{HandoverCause, HandoverError, Result, StateError};
+use crate::mesh_time::MeshTime;
 use crate::now::Now;
+use crate::scope::ScopeLink;
+use crate::selection::Selection;
 use crate::site_shares::SiteShares;
 
 /// How long opening an object waits for its replicas.
@@ -59,6 +62,11 @@ pub trait StatePeers: Send + Sync + 'static {
     /// Returns whether this node depends on an uplink to reach the replicas. It then caches the objects that
     /// it uses, so that they stay readable during an outage.
     fn is_behind_nat(&self) -> bool {
+        false
+    }
+
+    /// Returns whether this node also caches the sealed values that the public replicas write, before it uses them.
+    fn caches_values_of_replicas(&self, _realm: &Realm) -> bool {
         false
     }
 
@@ -127,11 +135,13 @@ pub struct StateConfig {
     /// Maximum total size of the blobs of one realm, in bytes. Defaults to 1 GiB. A store without a file holds
     /// blobs in memory, up to `memory_max` if that is less.
     pub disk_max: DiskBytes,
+    /// Whether [`seal`](SharedState::seal) acts like [`seal_unsynced`](SharedState::seal_unsynced). Defaults to `false`.
+    pub defers_sealed_sync: bool,
 }
 
 impl Default for StateConfig {
     fn default() -> Self {
-        Self { memory_max: 256 << 20, disk_max: 1 << 30 }
+        Self { memory_max: 256 << 20, disk_max: 1 << 30, defers_sealed_sync: false }
     }
 }
 
@@ -152,6 +162,10 @@ pub(super) struct Inner<T> {
     pub(super) store: Arc<StateStore>,
     pub(super) peers: Arc<dyn StatePeers>,
     clock: Arc<dyn Clock>,
+    /// Locked last.
+    pub(super) time: Mutex<MeshTime>,
+    pub(super) scope: OnceLock<ScopeLink>,
+    pub(super) defers_sealed_sync: bool,
     pub(super) gate: Arc<dyn Gate>,
     pub(super) realms: BTreeMap<Realm, RealmState>,
     pub(super) bytes_max: usize,
@@ -249,6 +263,9 @@ impl<T: Transport> SharedState<T> {
             store: Arc::new(store),
             peers,
             clock,
+            time: Mutex::default(),
+            scope: OnceLock::new(),
+            defers_sealed_sync: config.defers_sealed_sync,
             gate,
             realms: realm_states,
             bytes_max: config.memory_max,
@@ -409,7 +426,19 @@ impl<T: Transport> SharedState<T> {
         if self.inner.is_leaving.load(Relaxed) {
             return;
         }
+        let has_clock_jumped = self.inner.time.lock().take_jump();
         for (realm, realm_state) in &self.inner.realms {
+            if has_clock_jumped {
+                realm_state.replica.lock().on_clock_set();
+            }
+            if self.inner.scope.get().is_none() {
+                let is_wanted = self.inner.peers.caches_values_of_replicas(realm);
+                realm_state.replica.lock().select(if is_wanted {
+                    Selection::OfReplicas
+                } else {
+                    Selection::Nothing
+                });
+            }
             let replica_nodes = realm_state.note_runs(self.inner.now(), self.replica_nodes(realm));
             let failed =
                 if replica_nodes.len() < REPLICATION_FACTOR { self.failed_replicas(realm) } else { 0 };
@@ -431,6 +460,8 @@ impl<T: Transport> SharedState<T> {
             realm_state.notify_watchers();
             realm_state.activity.send_modify(|activity| *activity += 1);
         }
+        self.review_authors();
+        self.date_own_writes();
         self.prune_outdated();
         self.note_status();
         self.inner.ticked.notify_waiters();
@@ -441,7 +472,7 @@ impl<T: Transport> SharedState<T> {
 
 impl<T: Transport> Inner<T> {
     pub(super) fn now(&self) -> Now {
-        Now { clock: self.clock.now(), unix: self.clock.unix() }
+        self.time.lock().at(Now { clock: self.clock.now(), unix: self.clock.unix() })
     }
 }
 
@@ -592,7 +623,7 @@ impl<T: Transport> SharedObject<T> {
     /// Returns the local content of the object, or of the nested map field at `path` if that is not empty.
     pub fn view(&self, path: &[(String, Kind)]) -> View {
         let kind = self.id.kind;
-        let unix = self.state.inner.clock.unix();
+        let unix = self.state.inner.now().unix;
         let replica = self.realm_state().replica.lock();
         match replica.get(&self.id) {
             Some(entry) => view(entry.object.content(), kind, path, unix),
@@ -610,7 +641,7 @@ impl<T: Transport> SharedObject<T> {
 
     /// Returns whether the object, or the nested map field at `path`, has any content.
     pub fn exists(&self, path: &[(String, Kind)]) -> bool {
-        let unix = self.state.inner.clock.unix();
+        let unix = self.state.inner.now().unix;
         let replica = self.realm_state().replica.lock();
         let object = replica.get(&self.id).map(|entry| &entry.object);
         object.is_some_and(|object| object.expired_for(unix).is_none() && exists(object.content(), path))
@@ -668,4 +699,4 @@ impl Drop for AckGuard<'_> {
 
 #[cfg(test)]
 #[path = "service_test.rs"]
-mod tests;
+pub(crate) mod tests;

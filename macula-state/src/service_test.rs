@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Node = SharedState<MemoryTransport>;
 
-struct Handler(Node);
+pub(crate) struct Handler(pub(crate) Node);
 
 impl Inbound<MemoryTransport> for Handler {
     fn on_peer(&self, event: PeerEvent) {

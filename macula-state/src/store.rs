@@ -27,7 +27,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use macula_proto::Realm;
-use macula_storage::journal::{Journal, JournalId};
+use macula_storage::journal::{Journal, JournalId, Record, SECTOR_BYTES};
 use macula_storage::{
     Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, create_verified, discard_staged,
     is_damage, is_disk_full, open_verified, quarantine, staging_path, with_suffix,
@@ -61,6 +61,12 @@ const JOURNAL_MARKS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::n
 
 /// The key of the journal's id in [`JOURNAL_MARKS`].
 const JOURNAL_ID_KEY: &[u8] = &[];
+
+/// Size of the journal. A fold rewrites every changed object, so it must be rare compared with their changes.
+const JOURNAL_BYTES: usize = 512 << 10;
+
+/// Size of the part of the journal that release 0.3.0 replays. Changes whose sync is awaited stay within it.
+const AWAITED_BYTES_MAX: usize = 256 << 10;
 
 /// Disk space reserved so that deletions succeed on a full disk.
 const SPARE_BYTES: u64 = 1 << 20;
@@ -120,6 +126,8 @@ struct Unfolded {
     journal: Journal,
     /// The content of the journal.
     patches: Patches,
+    /// The used size of the journal.
+    bytes: usize,
     /// Whether `patches` includes the records of an earlier run.
     is_replayed: bool,
 }
@@ -142,12 +150,13 @@ impl StateStore {
     /// Creates a store backed by the file at `path`, which is opened or created on the first read. Its
     /// journal is a second file, whose name has the suffix `.journal`.
     pub fn at(path: &Path) -> Self {
-        let journal = Journal::at(with_suffix(path, ".journal"));
+        let journal = Journal::at(with_suffix(path, ".journal")).with_bytes(JOURNAL_BYTES);
         Self::opened_by(path, Box::new(open), journal, SpareSpace::beside(path, SPARE_BYTES))
     }
 
     fn opened_by(path: &Path, open: OpenFn, journal: Journal, spare: SpareSpace) -> Self {
-        let unfolded = Mutex::new(Unfolded { journal, patches: Patches::default(), is_replayed: false });
+        let unfolded =
+            Mutex::new(Unfolded { journal, patches: Patches::default(), bytes: 0, is_replayed: false });
         let database = Mutex::default();
         let file = Mutex::default();
         let new = Mutex::default();
@@ -231,12 +240,32 @@ impl StateStore {
         changes: &[(Realm, Vec<Saved>)],
         durability: Durability,
     ) -> Result<(), StateStoreError> {
+        self.put_within(changes, durability, AWAITED_BYTES_MAX)
+    }
+
+    /// Like [`put`](Self::put), if nothing waits for a sync.
+    pub(crate) fn put_unawaited(
+        &self,
+        changes: &[(Realm, Vec<Saved>)],
+        durability: Durability,
+    ) -> Result<(), StateStoreError> {
+        self.put_within(changes, durability, JOURNAL_BYTES)
+    }
+
+    fn put_within(
+        &self,
+        changes: &[(Realm, Vec<Saved>)],
+        durability: Durability,
+        journal_bytes_max: usize,
+    ) -> Result<(), StateStoreError> {
         let Some(state_file) = &self.0 else { return Ok(()) };
         if state_file.is_displaced() {
             state_file.is_lost.store(true, Relaxed);
             return Err(state_file.failed(&Error::Io(ErrorKind::NotFound.into())));
         }
-        state_file.put(changes, durability).map_err(|cause| state_file.write_failed(&cause))
+        state_file
+            .put(changes, durability, journal_bytes_max)
+            .map_err(|cause| state_file.write_failed(&cause))
     }
 
     /// Like [`save`](Self::save), for changes that only remove data. If the disk is full, the reserved space
@@ -395,15 +424,25 @@ impl StateFile {
         Ok(unfolded)
     }
 
-    fn put(&self, changes: &[(Realm, Vec<Saved>)], durability: Durability) -> Result<(), Error> {
+    fn put(
+        &self,
+        changes: &[(Realm, Vec<Saved>)],
+        durability: Durability,
+        journal_bytes_max: usize,
+    ) -> Result<(), Error> {
         let mut unfolded = self.unfolded()?;
         let patches = Patches::of(changes);
         let mut append = || {
-            let journal = &mut unfolded.journal;
-            let is_appended =
-                patches.is_empty() || self.suits_journal(changes) && journal.append(&patches.to_bytes())?;
+            let Unfolded { journal, bytes, .. } = &mut *unfolded;
+            let mut is_appended = patches.is_empty() && *bytes <= journal_bytes_max;
+            if !patches.is_empty() && self.suits_journal(changes) {
+                let body = patches.to_bytes();
+                *bytes += Record::<4>::HEADER_BYTES + body.len();
+                is_appended = *bytes <= journal_bytes_max && journal.append(&body)?;
+            }
             if is_appended && durability == Durability::Synced {
                 journal.sync()?;
+                *bytes = bytes.next_multiple_of(SECTOR_BYTES);
             }
             Ok::<_, std::io::Error>(is_appended)
         };
@@ -435,6 +474,7 @@ impl StateFile {
 
     fn fold_and_restart(&self, unfolded: &mut Unfolded, later: &Patches) -> Result<(), Error> {
         let next = self.fold(unfolded, later)?;
+        unfolded.bytes = 0;
         self.compactor.lock().changed();
         self.is_full.store(false, Relaxed);
         self.spare.refill();

@@ -20,6 +20,7 @@ use super::stamp::{AHEAD_MAX, Stamp};
 use crate::content::{DeltaPayload, Kind, PLAUSIBLE_TIME_MIN, horizon};
 use crate::now::Now;
 use crate::object_table::ObjectTable;
+use crate::register::Register;
 use crate::shard::Shard;
 
 /// Maximum number of deltas that are deferred because their timestamps are in the future.
@@ -33,6 +34,9 @@ const WARNED_NODES_MAX: usize = 100;
 
 /// How long garbage collection pauses after a start or a jump of the clock.
 const COLLECTION_PAUSE: Duration = Duration::from_secs(3_600);
+
+/// Tolerated clock skew for the values of scopes. A century still leaves room for the stamp of a successor.
+const SCOPED_AHEAD_MAX_MS: u64 = 100 * 365 * 86_400_000;
 
 /// Observations of this node's wall clock.
 #[derive(Debug, Default)]
@@ -165,9 +169,20 @@ impl Replica {
             return;
         }
         Shard::all().for_each(|shard| self.correct_stamps(now, shard));
-        for peer in self.peers.ids() {
-            self.on_missed(now, peer);
+        self.resynchronize(now);
+    }
+
+    /// Returns the time against which a register's stamp and its `new` one count as [ahead](Stamp::is_ahead).
+    ///
+    /// All writers of a scope's value hold its predecessor, so its stamps only grow, whatever the clocks show.
+    pub(super) fn horizon(&self, now: Now, id: &ObjectId, new: Option<&Stamp>) -> UnixMillis {
+        let usual = horizon(id.kind, now.unix);
+        let is_ahead = |stamp: Option<&Stamp>| stamp.is_some_and(|stamp| stamp.is_ahead(usual));
+        let is_disputed = || is_ahead(new) || is_ahead(self.table.register(id).map(Register::stamp));
+        if id.kind == Kind::Sealed && is_disputed() && self.sealed.is_scoped(&id.name) {
+            return UnixMillis(usual.0.saturating_add(SCOPED_AHEAD_MAX_MS));
         }
+        usual
     }
 
     /// Restamps the values in a shard that this node wrote while its clock was ahead, so that peers accept

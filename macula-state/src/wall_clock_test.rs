@@ -158,7 +158,7 @@ fn a_sealed_value_with_the_right_time_replaces_one_from_the_future() {
         let now = net.time(node);
         let register = Register::sealed(text(value), Stamp::at(now.1, Actor::new(&node, 1)), None);
         let change = Delta { epoch: Stamp::default(), part: DeltaPayload::Register(register) };
-        net.replica(node).put(now.into(), &topic, &change, Durability::Synced).unwrap();
+        net.replica(node).put(now.into(), &topic, &change, Some(Durability::Synced)).unwrap();
         net.settle(2);
     }
     assert_eq!(net.views(&topic), everywhere("right"));

@@ -154,6 +154,8 @@ fn config_text(conversion: &Conversion, data_dir: &Path, id: Option<NodeId>) -> 
         security.set_path("policy_file", conversion.policy_file.as_deref());
         text += &format!("\n[security]\n{security}");
     }
+    text += "\n[state]\n# Spares an SD card. A power cut can lose the retained messages of the last 15 s.\n";
+    text += "defer_retained_sync = true\n";
     format!("{text}\n[pubsub]\n{}\n[gateway]\n{}", conversion.pubsub, conversion.gateway)
 }
 
@@ -220,6 +222,11 @@ impl Report {
         lines.push(format!("the node's keys and data are in {}", self.data_dir));
         lines.extend(
             self.retained.map(|copied| format!("copied {}", output::count(copied, "retained message"))),
+        );
+        lines.push(
+            "retained messages are synced to the disk every 15 s; remove `state.defer_retained_sync` to sync each \
+             before its acknowledgement"
+                .into(),
         );
         lines.extend(self.warnings.iter().map(|warning| format!("warning: {}", output::one_line(warning))));
         if !self.not_converted.is_empty() {

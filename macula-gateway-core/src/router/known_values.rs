@@ -22,6 +22,9 @@ const TOPICS_MAX: usize = 200_000;
 /// Maximum number of publishers. If there are more, every node counts as one.
 const PUBLISHERS_MAX: usize = 16_384;
 
+/// Maximum number of incomplete lookups that are recorded.
+const INCOMPLETE_LOOKUPS_MAX: usize = 16_384;
+
 /// Minimum interval between resets, each of which costs a lookup for every pattern.
 const RESET_INTERVAL: Duration = Duration::from_secs(3_600);
 
@@ -43,6 +46,8 @@ pub(crate) struct KnownValues {
     topics: HashMap<u64, TopicState>,
     /// The publishers of those messages and versions.
     publishers: HashSet<NodeId>,
+    /// The times of the first lookups that were incomplete, in order. Later ones find the values that a site holds.
+    incomplete_lookups: Vec<Instant>,
     last_event: Instant,
     last_reset: Instant,
     backlog_began_at: Instant,
@@ -114,6 +119,7 @@ impl KnownValues {
             hasher: RandomState::new(),
             topics: HashMap::new(),
             publishers: HashSet::new(),
+            incomplete_lookups: Vec::new(),
             last_event: now,
             last_reset: now,
             backlog_began_at: now,
@@ -201,6 +207,9 @@ impl KnownValues {
     /// Records the values that a new subscription receives, and returns the time of its lookup.
     pub(super) fn looked_up(&mut self, found: &RetainedLookup) -> Instant {
         let now = self.now();
+        if found.failed > 0 && self.incomplete_lookups.len() < INCOMPLETE_LOOKUPS_MAX {
+            self.incomplete_lookups.push(now);
+        }
         for value in &found.values {
             self.observe_value(value, now);
         }
@@ -240,9 +249,7 @@ impl KnownValues {
     ) -> bool {
         let Some(state) = self.topics.get(&self.hasher.hash_one(topic)) else { return false };
         let last = if is_durable { state.durable } else { state.live };
-        let awaits_backlog =
-            self.is_receiving_backlog() && self.backlog_began_at.elapsed() < BACKLOG_WAIT_MAX;
-        if last.is_some_and(|last| last.at.elapsed() < SETTLE_TIME) || is_durable && awaits_backlog {
+        if last.is_some_and(|last| last.at.elapsed() < SETTLE_TIME) || is_durable && self.awaits_backlog() {
             return false;
         }
         let since_lookup = last.filter(|last| last.at > looked_up_at);
@@ -270,6 +277,23 @@ impl KnownValues {
             return is_lookup_stale;
         }
         last_value.and_then(|last| last.payload).is_none_or(|hash| Some(hash) != self.payload_hash(value))
+    }
+
+    /// Returns whether an incomplete lookup has missed a value, and no backlog has brought it. None does
+    /// if the value is older than the subscription.
+    pub(super) fn was_missed(&self, value: &Message, looked_up_at: Instant) -> bool {
+        let state = self.topics.get(&self.hasher.hash_one(&value.topic));
+        self.incomplete_lookups.binary_search(&looked_up_at).is_ok()
+            && self.has_changed_since(&value.topic, looked_up_at)
+            && state.is_some_and(|state| state.durable.is_none())
+            && state
+                .and_then(|state| state.stored)
+                .is_some_and(|stored| stored.seen_at.elapsed() >= SETTLE_TIME)
+            && !self.awaits_backlog()
+    }
+
+    fn awaits_backlog(&self) -> bool {
+        self.is_receiving_backlog() && self.backlog_began_at.elapsed() < BACKLOG_WAIT_MAX
     }
 
     fn observe_value(&mut self, value: &Message, seen_at: Instant) -> bool {

@@ -31,6 +31,18 @@ impl Router {
     /// or a backlog may have hidden some.
     pub(crate) async fn refresh(&self) -> bool {
         let patterns: Vec<Pattern> = self.interests.lock().keys().cloned().collect();
+        self.refresh_patterns(patterns, None).await
+    }
+
+    /// Returns the patterns of the subscriptions that have looked up their values since the last call.
+    pub(crate) fn take_looked_up(&self) -> Vec<Pattern> {
+        let recent = std::mem::take(&mut *self.look_ups.recent.lock());
+        let interests = self.interests.lock();
+        recent.into_iter().filter(|pattern| interests.contains_key(pattern)).collect()
+    }
+
+    /// Like [`refresh`](Self::refresh), for some patterns, and the subscribers whose lookups have ended `since` a time.
+    pub(crate) async fn refresh_patterns(&self, patterns: Vec<Pattern>, since: Option<Instant>) -> bool {
         let mut is_complete = !self.known_values.lock().is_receiving_backlog();
         let mut stale = BTreeSet::new();
         for pattern in patterns {
@@ -42,7 +54,7 @@ impl Router {
                     RetainedEntry::Deferred(value) => Some(value.without_payload()),
                     RetainedEntry::Cleared(_) => None,
                 };
-                if !self.lacking(&self.known_values.lock(), &topic, value.as_ref()).is_empty() {
+                if !self.lacking(&self.known_values.lock(), &topic, value.as_ref(), since).is_empty() {
                     stale.insert(topic);
                 }
                 consume_budget().await;
@@ -51,7 +63,7 @@ impl Router {
         let compared_at = self.known_values.lock().now();
         sleep(LIVE_MESSAGE_DELAY).await;
         stream::iter(stale)
-            .for_each_concurrent(READS_MAX, |topic| self.refresh_topic(topic, compared_at))
+            .for_each_concurrent(READS_MAX, |topic| self.refresh_topic(topic, compared_at, since))
             .await;
         is_complete
     }
@@ -71,7 +83,7 @@ impl Router {
 
     /// Reads a topic again, and sends it unless it has changed since `compared_at`. Unlike a wildcard lookup, this read
     /// includes the writes that this node has yet to pass on to the replicas.
-    async fn refresh_topic(&self, topic: Name, compared_at: Instant) {
+    async fn refresh_topic(&self, topic: Name, compared_at: Instant, since: Option<Instant>) {
         let entries = self.stored(topic.as_str()).await;
         let Some(entry) = entries.by_topic.get(&topic).filter(|_| entries.is_complete) else { return };
         let value = match entry {
@@ -87,7 +99,7 @@ impl Router {
         if !known_values.observe(&topic, entry) || known_values.has_changed_since(&topic, compared_at) {
             return;
         }
-        let recipients = self.lacking(&known_values, &topic, value.as_ref());
+        let recipients = self.lacking(&known_values, &topic, value.as_ref(), since);
         for recipient in &recipients {
             let subscribers = if recipient.is_durable() { Subscribers::Durable } else { Subscribers::Live };
             known_values.delivered(&topic, value.as_ref(), subscribers);
@@ -99,13 +111,24 @@ impl Router {
     }
 
     /// Returns the MQTT clients that lack `value`, or a clearing message if it is `None`.
-    fn lacking(&self, known_values: &KnownValues, topic: &Name, value: Option<&Message>) -> Vec<Recipient> {
+    fn lacking(
+        &self,
+        known_values: &KnownValues,
+        topic: &Name,
+        value: Option<&Message>,
+        since: Option<Instant>,
+    ) -> Vec<Recipient> {
         let patterns = self.audiences.lock().patterns(topic);
         let may_be_own = value.is_some_and(|value| value.publisher == self.node.node_id());
+        let is_scoped = self.node.operator().scope().is_some();
         let is_lacking = |recipient: &&Recipient| {
             let Some(looked_up_at) = recipient.session.last_lookup(&patterns) else { return false };
+            let was_missed =
+                || is_scoped && value.is_some_and(|value| known_values.was_missed(value, looked_up_at));
             !(recipient.no_local && may_be_own)
-                && known_values.is_lacking(topic, value, recipient.is_durable(), looked_up_at)
+                && Some(looked_up_at) >= since
+                && (known_values.is_lacking(topic, value, recipient.is_durable(), looked_up_at)
+                    || recipient.is_durable() && was_missed())
                 && recipient.session.may_read(topic)
         };
         self.audience(topic).iter().filter(is_lacking).cloned().collect()

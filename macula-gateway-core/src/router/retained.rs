@@ -1,6 +1,6 @@
 //! Looks up retained values for new subscriptions. Concurrent requests for one pattern share a lookup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,7 +30,11 @@ pub(crate) struct RetainedValues {
 
 /// Lookups in progress, by pattern.
 #[derive(Default)]
-pub(super) struct LookUps(Mutex<BTreeMap<Pattern, Arc<LookupQueue>>>);
+pub(super) struct LookUps {
+    queues: Mutex<BTreeMap<Pattern, Arc<LookupQueue>>>,
+    /// The patterns that have been looked up since they were [last taken](super::Router::take_looked_up).
+    pub(super) recent: Mutex<BTreeSet<Pattern>>,
+}
 
 #[derive(Default)]
 struct LookupQueue {
@@ -47,13 +51,14 @@ impl LookUps {
         known_values: &Mutex<KnownValues>,
         look_up: impl FnOnce() -> F,
     ) -> Result<Arc<RetainedValues>, macula::Error> {
-        let turns = self.0.lock().entry(pattern.clone()).or_default().clone();
+        let turns = self.queues.lock().entry(pattern.clone()).or_default().clone();
         let cell = turns.next.lock().clone();
         let find = || async {
             let _running = turns.running.lock().await;
             *turns.next.lock() = Arc::default();
             let found = look_up().await?;
             let looked_up_at = known_values.lock().looked_up(&found);
+            self.recent.lock().insert(pattern.clone());
             let RetainedLookup { values: mut messages, mut deferred, failed, .. } = found;
             deferred.retain(|value| !is_hidden(value.topic(), pattern));
             messages.retain(|message| !is_hidden(&message.topic, pattern));
@@ -65,7 +70,7 @@ impl LookUps {
         let found = cell.get_or_try_init(find).await.cloned();
         drop((cell, turns));
         // Drop the entries that have no other waiter.
-        self.0.lock().retain(|_, turns| Arc::strong_count(turns) > 1);
+        self.queues.lock().retain(|_, turns| Arc::strong_count(turns) > 1);
         found
     }
 }

@@ -36,9 +36,33 @@ const INCARNATION_STEP_MAX: u64 = 1_000;
 /// Time after this node has refuted a suspicion by which the wills that other gateways have published are in the store.
 const WILL_CHECK_DELAY: Duration = Duration::from_secs(60);
 
+/// The tag of the members that have a scope.
+const SCOPE_TAG: &str = "@scope";
+
 impl Host {
-    /// Refreshes retained values after each outage. Never returns.
+    /// Refreshes retained values whenever subscribers may have missed some. Never returns.
     pub(super) async fn refresh_retained(self: Arc<Self>) {
+        tokio::join!(self.refresh_after_outages(), self.refresh_new_subscriptions());
+    }
+
+    /// Sends new subscribers the values that were crossing the boundary of a scope during their lookups.
+    async fn refresh_new_subscriptions(&self) {
+        let mut taken_at = Instant::now();
+        loop {
+            let since = std::mem::replace(&mut taken_at, Instant::now());
+            let patterns = self.router().take_looked_up();
+            sleep(POLL_INTERVAL).await;
+            let members = self.node().members();
+            if !patterns.is_empty()
+                && members.len() > 1
+                && members.iter().any(|it| it.tags.contains_key(SCOPE_TAG))
+            {
+                self.router().refresh_patterns(patterns, Some(since)).await;
+            }
+        }
+    }
+
+    async fn refresh_after_outages(&self) {
         let router = self.router();
         let mut members = Arc::<[Member]>::default();
         let mut due = None;

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::state::{
-    self, Edit, HandoverError, Kind, ObjectId, ObjectInfo, ObjectList, Proofs, SealedValue, StateConfig,
-    StateEnvironment, StateError, StateMetrics, StateStatus, View, Written,
+    self, Edit, HandoverError, Kind, ObjectId, ObjectInfo, ObjectList, Proofs, ScopeBoundary, SealedValue,
+    StateConfig, StateEnvironment, StateError, StateMetrics, StateStatus, View, Written,
 };
 
 /// See [`state::SharedState`].
@@ -53,7 +53,9 @@ impl SharedState {
         register_metrics(registry: &mut Registry) -> ();
         say_goodbye() -> ();
         status(realm: &Realm) -> Result<StateStatus, StateError>;
+        time() -> UnixMillis;
         with_proofs(proofs: Arc<dyn Proofs>) -> ();
+        with_scope(boundary: Arc<dyn ScopeBoundary>) -> ();
     }
 
     forward_async! {
@@ -62,11 +64,13 @@ impl SharedState {
         close_store() -> ();
         flush() -> Result<(), StateError>;
         hand_over(within: Duration) -> Result<(), HandoverError>;
+        held_sealed(realm: &'a Realm, prefix: &'a str) -> Result<(Vec<SealedValue>, bool), StateError>;
         object_list(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<ObjectList, StateError>;
         objects(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<Vec<ObjectInfo>, StateError>;
         on_stream(from: NodeId, first: Frame, tx: AnyTx, rx: AnyRx) -> ();
         run(stop: CancellationToken) -> ();
         seal(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written) -> Result<usize, StateError>;
+        seal_unsynced(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written) -> Result<usize, StateError>;
         seal_with_blob(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written, content: Bytes) -> Result<usize, StateError>;
         sealed_promptly(realm: &'a Realm, name: &'a Name) -> Result<(Option<SealedValue>, bool), StateError>;
         sealed(realm: &'a Realm, name: &'a Name) -> Result<(Option<SealedValue>, bool), StateError>;

@@ -27,8 +27,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let inner = &self.inner;
         let Some((shared, scope)) = inner.core.shared.get().zip(inner.core.scope()) else { return false };
         let found = match store == scope.realm() {
-            true => shared.query_mesh(store, pattern, pattern, true).await,
-            false => shared.query(store, pattern, pattern, true).await,
+            true => shared.query_mesh(store, pattern, true).await,
+            false => shared.query(store, pattern, true).await,
         };
         let mut is_complete = found.failed == 0;
         for (topic, claim) in inner.retainer.open_values(shared, scope.realm(), found.values).await {
@@ -46,8 +46,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         let realm = scope.realm();
         let version = claim.mark();
         let before = self.current_claims(shared, realm, topic, Lookup::Complete).await;
-        // A value that has become exported finds itself.
-        let is_superseded = before.0.iter().any(|it| it.mark().at >= version.at && it.mark() != version);
+        let is_superseded = before.0.iter().any(|it| it.mark().at >= version.at);
         if is_superseded || (claim.value.is_none() && last_value(before.0.iter()).is_none()) {
             return Some(());
         }
@@ -64,8 +63,8 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         let value = shared.seal(&*self.core.gate, &rank, &content, digest, version.until, &before)?;
         // Other nodes can only clear an imported value that they can see.
         if store == realm && scope.may_enter(realm, topic) && !scope.may_leave(realm, topic) {
-            shared.keep_in(realm, &content, value.clone()).await.ok()?;
+            shared.keep(realm, &content, value.clone(), false).await.ok()?;
         }
-        shared.keep(&content, value).await.ok().map(drop)
+        shared.keep(shared.store_of(realm, topic), &content, value, false).await.ok().map(drop)
     }
 }

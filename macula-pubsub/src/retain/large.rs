@@ -80,7 +80,8 @@ impl DeferredValue {
 pub(super) fn seal_large(
     signer: &dyn Signer,
     gate: &dyn Gate,
-    content: &Content,
+    realm: &Realm,
+    topic: &Name,
     mut value: wire::Retained,
     digest: PayloadDigest,
 ) -> wire::KeptValue {
@@ -97,10 +98,10 @@ pub(super) fn seal_large(
         replaces: value.replaces.clone(),
         ..wire::Retained::default()
     };
-    let key = retained_at(&content.realm, &content.topic);
+    let key = retained_at(realm, topic);
     let body = wire::LargeRetained {
         key: Bytes::copy_from_slice(key.as_bytes()),
-        placeholder: gate.seal(&content.realm, &key, placeholder.encode_to_vec().into()),
+        placeholder: gate.seal(realm, &key, placeholder.encode_to_vec().into()),
         value: value.encode_to_vec().into(),
         payload_sha256: Bytes::copy_from_slice(&digest.sha256),
         payload_bytes: digest.bytes as u64,
@@ -167,7 +168,7 @@ mod tests {
         let reader = StoredValueReader::new(Arc::new(AllowAll), Arc::new(Ed25519Verifier));
         for until in [None, Some(UnixMillis(9_000))] {
             let value = Rank::default().at(UnixMillis(1_000)).to_stored(&content, until, None);
-            let kept = seal_large(&key, &AllowAll, &content, value, digest);
+            let kept = seal_large(&key, &AllowAll, realm, topic, value, digest);
             let stored = Bytes::from(kept.encode_to_vec());
             assert!(stored.len() < 512, "{} bytes", stored.len());
             assert_eq!(reader.payload_digest(&stored), Some(digest));

@@ -34,6 +34,9 @@ pub(super) const TIME_MAX: u64 = 1 << 45;
 /// Maximum number of existing records that a new record can list as replaced.
 const REPLACES_MAX: usize = 16;
 
+/// The header in which a gateway states a message's expiry, in Unix seconds by its own clock.
+const EXPIRES_HEADER: &str = "mqtt-expires";
+
 /// One publisher's value or tombstone for a topic.
 #[derive(Debug)]
 pub(crate) struct Claim {
@@ -138,10 +141,33 @@ impl Claim {
     }
 
     /// Drops the value if it has expired at `now`.
-    pub(crate) fn at(mut self, now: UnixMillis) -> Self {
-        if self.until.is_some_and(|until| until <= now) {
-            self.value = None;
-            self.large = None;
+    pub(crate) fn at(self, now: UnixMillis) -> Self {
+        if self.until.is_some_and(|until| until <= now) { self.emptied() } else { self }
+    }
+
+    pub(crate) fn emptied(self) -> Self {
+        Self { value: None, large: None, ..self }
+    }
+
+    /// Restates [`EXPIRES_HEADER`] for a wall clock that shows `wall` when the store's time is `now`.
+    pub(crate) fn with_local_expiry(mut self, now: UnixMillis, wall: UnixMillis) -> Self {
+        let (Some(until), Some(content)) = (self.until.filter(|until| until.0 != TIME_MAX), &mut self.value)
+        else {
+            return self;
+        };
+        let expires = wall.0.saturating_add(until.0.saturating_sub(now.0)) / 1_000;
+        let headers = &mut content.payload.headers;
+        let stated = headers.get(EXPIRES_HEADER).and_then(|it| str::from_utf8(it).ok()?.parse::<u64>().ok());
+        if stated.is_some_and(|stated| stated.abs_diff(expires) > 1) {
+            let mut restated = Payload::default();
+            for (name, value) in headers.iter() {
+                let value = if name == EXPIRES_HEADER { expires.to_string().into() } else { value.clone() };
+                restated = restated.header(name, value);
+            }
+            *headers = restated.headers;
+            if let Some(large) = self.large.as_mut().and_then(Arc::get_mut) {
+                large.content.payload.headers = headers.clone();
+            }
         }
         self
     }

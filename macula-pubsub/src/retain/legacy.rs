@@ -52,7 +52,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
     ) {
         let realm = &content.realm;
         let topic = &content.topic;
-        if shared.main_store(realm, topic) != realm {
+        if shared.scope.as_ref().is_some_and(|scope| !scope.may_leave(realm, topic)) {
             return;
         }
         if shared.uses_directory()

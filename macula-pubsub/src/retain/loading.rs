@@ -1,10 +1,12 @@
 //! Loads the payloads of large retained values.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula_dht::{Directory, DirectoryError};
 use macula_proto::{Action, Name, Realm};
 use macula_transport::Transport;
+use tokio::time::timeout;
 
 use super::Retainer;
 use super::digest::LargeValue;
@@ -18,6 +20,9 @@ use crate::{Message, Pattern, RetainError, STORED_PAYLOAD_BYTES_MAX};
 /// Maximum number of times that a lookup follows a value which is replaced while it is being loaded.
 const REPLACEMENTS_MAX: usize = 4;
 
+/// Time after which a node with a scope defers a value, whose payload may still be crossing the uplink.
+const LOCAL_LOAD_TIMEOUT: Duration = Duration::from_millis(100);
+
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Checks that a payload of `bytes` is not too large for the store, or for the space left in it.
     ///
@@ -29,7 +34,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
         let shared = self.inner.core.shared.get().filter(|shared| shared.values.stores_large_payloads());
         let shared = shared.ok_or(RetainError::TooLarge(bytes))?;
-        shared.values.check_room(shared.main_store(realm, topic), topic, bytes).map_err(RetainError::Refused)
+        shared.values.check_room(shared.store_of(realm, topic), topic, bytes).map_err(RetainError::Refused)
     }
 
     /// Loads a deferred value. Returns `None` if it has since been replaced or cleared, or has expired. A
@@ -55,9 +60,19 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
                 continue;
             }
             bytes += value.bytes;
-            match self.load_latest(value).await {
-                Ok(content) => values.contents.extend(content),
-                Err(_) => values.failed += 1,
+            let may_defer = bytes_max < usize::MAX && self.core.scope().is_some();
+            match timeout(
+                if may_defer { LOCAL_LOAD_TIMEOUT } else { Duration::MAX },
+                self.load_latest(value.clone()),
+            )
+            .await
+            {
+                Ok(Ok(content)) => values.contents.extend(content),
+                Ok(Err(_)) => values.failed += 1,
+                Err(_) => {
+                    values.large.push(value);
+                    bytes = bytes_max;
+                }
             }
         }
         values.contents.sort_unstable_by(|one, other| one.topic.cmp(&other.topic));
@@ -107,11 +122,13 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
     /// Loads a value. Returns `None` if it is no longer current.
     async fn load_large(&self, value: &LargeValue) -> Result<Option<Content>, DirectoryError> {
         let Some(shared) = self.core.shared.get() else { return Ok(None) };
-        if value.until.is_some_and(|until| until <= self.core.clock.unix()) {
+        if value.until.is_some_and(|until| until <= self.time()) {
             return Ok(None);
         }
         let Content { realm, topic, .. } = &value.content;
-        if let Some(bytes) = shared.large_payload(realm, topic, &value.stored).await {
+        if let Some(bytes) =
+            shared.values.large_payload(shared.store_of(realm, topic), topic, value.stored.clone()).await
+        {
             let mut content = value.content.clone();
             content.payload.bytes = bytes;
             return Ok(Some(content));

@@ -1,16 +1,8 @@
 //! Chooses between the values of the mesh and those of the node's [scope](crate::Scope).
 //!
-//! | Topic | Written to | Read from |
-//! |---|---|---|
-//! | outside the scope | the mesh | the mesh |
-//! | in the scope | the scope, and the mesh if it is exported | the scope, and the mesh if it is imported |
-//!
-//! Both hold the same signed bytes, and the later value wins.
+//! A topic of the scope is written and read under the scope's store realm, and any other under the mesh's realm. The
+//! store carries exported and imported values across the boundary.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::Bytes;
 use macula_dht::DirectoryError;
 use macula_proto::{Name, Realm};
 
@@ -18,7 +10,7 @@ use super::keys::STORED_PAYLOAD_BYTES_MAX;
 use super::shared_store::Shared;
 use crate::Pattern;
 use crate::message::Content;
-use crate::retain::store::{FoundValue, StoreFuture, StoredValue, StoredValues};
+use crate::retain::store::{StoreFuture, StoredValue, StoredValues};
 
 /// Whether a lookup of the mesh's value waits for a slow link.
 #[derive(Clone, Copy)]
@@ -31,22 +23,32 @@ impl Shared {
     /// Returns the values that match `pattern`. Expired ones may be included, and always are with `with_over`. Being cut
     /// off from the mesh counts as a failed query.
     pub(super) async fn read(&self, realm: &Realm, pattern: &Pattern, with_over: bool) -> StoredValues {
-        let Some(scope) = self.scope.as_ref().filter(|scope| scope.overlaps(realm, pattern)) else {
-            return self.query_mesh(realm, pattern, pattern, with_over).await;
+        let Some(scope) = self.scope.as_ref().filter(|scope| scope.realm() == realm) else {
+            return self.query_mesh(realm, pattern, with_over).await;
         };
-        let mut parts = scope.inbound_parts(realm, pattern);
-        let mut prefixes = BTreeSet::new();
-        parts.retain(|part| part.is_exact() || prefixes.insert(part.literal_prefix(usize::MAX).to_owned()));
         let mut found = StoredValues::default();
-        for part in &parts {
-            // A tombstone in one store can hide a value in the other.
-            let mut imported = self.query_mesh(realm, part, pattern, true).await;
-            imported.values.retain(|value| scope.may_enter(realm, &value.topic));
-            found = self.merge(realm, found, imported);
+        if scope.contains(realm, pattern.as_str()) || scope.shares(pattern) {
+            let parts = scope.inbound_parts(realm, pattern);
+            let mut prefixes: Vec<&str> = parts.iter().map(|part| part.literal_prefix(usize::MAX)).collect();
+            prefixes.dedup();
+            for prefix in prefixes {
+                let held = self.values.find_held(realm, prefix).await;
+                found.values.extend(held.values);
+                found.failed += held.failed;
+            }
+        } else {
+            found = self.query_mesh(realm, pattern, with_over).await;
         }
-        let mut own = self.query(scope.store_realm(), pattern, pattern, with_over || !parts.is_empty()).await;
-        own.values.retain(|value| scope.contains(realm, value.topic.as_str()));
-        self.merge(realm, own, found)
+        found
+            .values
+            .retain(|value| pattern.matches(&value.topic) && !scope.contains(realm, value.topic.as_str()));
+        if scope.overlaps(realm, pattern) {
+            let mut own = self.query(scope.store_realm(), pattern, with_over).await;
+            own.values.retain(|value| scope.contains(realm, value.topic.as_str()));
+            found.values.extend(own.values);
+            found.failed += own.failed;
+        }
+        found
     }
 
     /// Returns the values that a new one has to supersede.
@@ -65,40 +67,22 @@ impl Shared {
         found
     }
 
-    /// Stores the signed `value` of `content`, and returns its number of copies in the [main store](Self::main_store).
-    pub(super) async fn keep(&self, content: &Content, value: StoredValue) -> Result<usize, DirectoryError> {
-        let Content { realm, topic, .. } = content;
-        let keep = |store| self.keep_in(store, content, value.clone());
-        let main = self.main_store(realm, topic);
-        let Some(own) = self.scope_store(realm, topic).filter(|own| *own != main) else {
-            return keep(main).await;
-        };
-        let (own, exported) = tokio::join!(keep(own), keep(main));
-        own.and(exported)
-    }
-
-    pub(super) fn keep_in<'a>(
+    /// Stores the encoded `value` of `content`, and returns its number of copies.
+    pub(super) fn keep<'a>(
         &'a self,
         store: &'a Realm,
         content: &'a Content,
         value: StoredValue,
+        defers_sync: bool,
     ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
         let Content { topic, payload, .. } = content;
-        match payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
-            true => self.values.keep_large(store, topic, value, payload.bytes.clone()),
-            false => self.values.keep(store, topic, value),
+        if payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
+            self.values.keep_large(store, topic, value, payload.bytes.clone())
+        } else if defers_sync {
+            self.values.keep_unsynced(store, topic, value)
+        } else {
+            self.values.keep(store, topic, value)
         }
-    }
-
-    /// Returns the payload of a large value.
-    pub(super) async fn large_payload(&self, realm: &Realm, topic: &Name, value: &Bytes) -> Option<Bytes> {
-        let mesh = Some(realm).filter(|_| self.may_enter(realm, topic));
-        for store in self.scope_store(realm, topic).into_iter().chain(mesh) {
-            if let Some(payload) = self.values.large_payload(store, topic, value.clone()).await {
-                return Some(payload);
-            }
-        }
-        None
     }
 
     /// See [`LastValues::mark_used`](crate::LastValues::mark_used).
@@ -108,15 +92,14 @@ impl Shared {
         }
     }
 
-    /// Returns the realm of the furthest store that this node writes a topic's values to.
-    pub(super) fn main_store<'a>(&'a self, realm: &'a Realm, topic: &Name) -> &'a Realm {
-        let confining = self.scope.as_ref().filter(|scope| !scope.may_leave(realm, topic));
-        confining.map_or(realm, |scope| scope.store_realm())
+    /// Returns the realm under which a topic's values are written and read.
+    pub(super) fn store_of<'a>(&'a self, realm: &'a Realm, topic: &Name) -> &'a Realm {
+        self.scope_store(realm, topic).unwrap_or(realm)
     }
 
-    /// Returns whether a topic's values are written to the mesh or read from it.
+    /// Returns whether the mesh may have a value of the topic.
     pub(super) fn concerns_mesh(&self, realm: &Realm, topic: &Name) -> bool {
-        self.main_store(realm, topic) == realm || self.may_enter(realm, topic)
+        self.scope.as_ref().is_none_or(|scope| scope.may_leave(realm, topic) || scope.may_enter(realm, topic))
     }
 
     /// Returns whether the directory may have values for a topic or pattern.
@@ -132,52 +115,18 @@ impl Shared {
         self.scope.as_ref().filter(|scope| scope.contains(realm, topic.as_str())).map(|it| it.store_realm())
     }
 
-    pub(super) async fn query_mesh(
-        &self,
-        realm: &Realm,
-        part: &Pattern,
-        pattern: &Pattern,
-        with_over: bool,
-    ) -> StoredValues {
-        let mut found = self.query(realm, part, pattern, with_over).await;
+    pub(super) async fn query_mesh(&self, realm: &Realm, pattern: &Pattern, with_over: bool) -> StoredValues {
+        let mut found = self.query(realm, pattern, with_over).await;
         found.failed = found.failed.max(self.values.is_cut_off(realm).into());
         found
     }
 
-    /// Returns the values that have the literal prefix of `part` and match `pattern`.
-    pub(super) async fn query(
-        &self,
-        store: &Realm,
-        part: &Pattern,
-        pattern: &Pattern,
-        with_over: bool,
-    ) -> StoredValues {
-        let mut found = match part.as_str().parse::<Name>() {
+    pub(super) async fn query(&self, store: &Realm, pattern: &Pattern, with_over: bool) -> StoredValues {
+        let mut found = match pattern.as_str().parse::<Name>() {
             Ok(topic) => self.values.last(store, &topic).await,
-            Err(_) => self.values.find(store, part.literal_prefix(usize::MAX), with_over).await,
+            Err(_) => self.values.find(store, pattern.literal_prefix(usize::MAX), with_over).await,
         };
         found.values.retain(|value| pattern.matches(&value.topic));
         found
-    }
-
-    /// Keeps the later valid value of each topic.
-    fn merge(&self, realm: &Realm, mut one: StoredValues, other: StoredValues) -> StoredValues {
-        one.failed += other.failed;
-        if other.values.is_empty() {
-            return one;
-        }
-        let version = |value: &FoundValue| self.reader.mark(realm, &value.topic, &value.bytes);
-        let mut latest = BTreeMap::new();
-        for value in one.values.into_iter().chain(other.values) {
-            match latest.entry(value.topic.clone()) {
-                Entry::Vacant(entry) => _ = entry.insert(value),
-                Entry::Occupied(mut entry) => {
-                    if value.bytes != entry.get().bytes && version(&value) > version(entry.get()) {
-                        entry.insert(value);
-                    }
-                }
-            }
-        }
-        StoredValues { values: latest.into_values().collect(), failed: one.failed }
     }
 }

@@ -26,7 +26,7 @@ use crate::metrics::RefuseReason;
 use crate::retain::last_value::{Claim, Rank, last_value};
 use crate::retain::store::{FoundValue, StoredValues};
 use crate::retain::values::{RetainOutcome, Values};
-use crate::{Pattern, Payload, PublishError, RetainError};
+use crate::{Pattern, Payload, PublishError, RetainError, SendContext};
 
 /// Maximum number of values verified inline. Larger sets are verified on blocking threads.
 const INLINE_VERIFY_MAX: usize = 64;
@@ -43,6 +43,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         topic: &Name,
         payload: Payload,
         lifetime: Option<Duration>,
+        defers_sync: bool,
     ) -> Result<RetainOutcome, RetainError> {
         self.core.may_publish(realm, topic, &payload)?;
         let bytes = payload.bytes.len();
@@ -61,14 +62,14 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         let mut content = self.core.content(realm, topic, payload);
         // Measure the lifetime from now rather than from the value's timestamp, which can be hours ahead if
         // the previous publisher's clock was fast.
-        let now = self.core.clock.unix();
+        let now = self.time();
         let until = |rank: &Rank| {
             let millis = u64::try_from(lifetime?.as_millis()).unwrap_or(u64::MAX);
             let until = now.0.saturating_add(millis.max(1));
             // An expiry equal to the timestamp would mark a tombstone.
             Some(UnixMillis(until + u64::from(until == rank.time().0)))
         };
-        let attempt = self.store_after(shared, &mut content, digest, &before, until).await;
+        let attempt = self.store_after(shared, &mut content, digest, &before, &until, defers_sync).await;
         let (rank, stored) = attempt.ok_or(RetainError::TooLarge(bytes))?;
         if let Err(DirectoryError::Refused(cause)) = stored {
             return Err(RetainError::Refused(cause));
@@ -83,17 +84,19 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         shared: &Shared,
         realm: &Realm,
         topic: &Name,
+        context: &SendContext,
     ) -> Result<bool, DirectoryError> {
         let mut before = self.current_claims(shared, realm, topic, Lookup::Prompt).await;
         let is_lagging = shared.values.is_lagging(realm);
-        if is_lagging && last_value(before.0.iter()).is_none() {
+        let is_local_first = context.on_miss.is_some() || shared.scope.is_some();
+        if is_lagging && !is_local_first && last_value(before.0.iter()).is_none() {
             // Only the replicas can tell whether there is a value to clear.
             before = self.current_claims(shared, realm, topic, Lookup::Complete).await;
         }
         let (claims, failed) = &before;
         // A node that is cut off cannot tell whether a value exists, so it always writes a tombstone.
         let is_cut_off = shared.concerns_mesh(realm, topic)
-            && (shared.values.is_cut_off(realm) || (is_lagging && *failed > 0));
+            && (shared.values.is_cut_off(realm) || ((is_lagging || is_local_first) && *failed > 0));
         if claims.is_empty() && *failed > 0 && !is_cut_off {
             return Err(DirectoryError::Unreachable {
                 asked: *failed,
@@ -108,7 +111,9 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         }
         let mut content = self.core.content(realm, topic, Payload::new(""));
         // A tombstone is a value that expires at its own timestamp.
-        let attempt = self.store_after(shared, &mut content, None, &before, |rank| Some(rank.time())).await;
+        let attempt = self
+            .store_after(shared, &mut content, None, &before, &|rank| Some(rank.time()), context.defers_sync)
+            .await;
         if let Some((rank, stored)) = attempt {
             stored?;
             self.mirror_to_legacy(shared, &rank, &content, false, claims).await;
@@ -124,30 +129,35 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         content: &mut Content,
         digest: Option<PayloadDigest>,
         before: &(Vec<Claim>, usize),
-        until: impl Fn(&Rank) -> Option<UnixMillis>,
+        until: &(dyn Fn(&Rank) -> Option<UnixMillis> + Sync),
+        defers_sync: bool,
     ) -> Option<(Rank, Result<usize, DirectoryError>)> {
         // Do not await before the sequence number is reserved, so that this node's timestamps and sequence
         // numbers increase together.
-        let now = self.core.clock.unix();
+        let now = self.time();
         let rank = self.rank(&before.0);
         content.sequence = self.reserve(&content.realm, &content.topic);
+        let store = shared.store_of(&content.realm, &content.topic);
         let value = shared.seal(&*self.core.gate, &rank, content, digest, until(&rank), before)?;
-        let stored = shared.keep(content, value).await;
+        let stored = shared.keep(store, content, value, defers_sync).await;
         if matches!(stored, Ok(2..)) || !shared.values.is_ahead(rank.time()) {
             return Some((rank, stored));
         }
         // The timestamp appears to be in the future, but no other replica is reachable to confirm that. Keep
         // it, since the local clock may be slow, and an earlier timestamp would lose to the previous value
         // once the replicas are back.
-        let store = shared.main_store(&content.realm, &content.topic);
-        if !shared.values.has_other_replicas(store, &content.topic) || shared.values.is_lagging(store) {
+        let lacks_time = shared.scope.is_some() && before.1 > 0;
+        if lacks_time
+            || !shared.values.has_other_replicas(store, &content.topic)
+            || shared.values.is_lagging(store)
+        {
             return Some((rank, stored));
         }
         // No other replica accepted a timestamp after the previous value's, so that value came from a fast
         // clock. Store the new value again with the local time.
         let rank = rank.at(now);
         let value = shared.seal(&*self.core.gate, &rank, content, digest, until(&rank), before)?;
-        let stored = shared.keep(content, value).await;
+        let stored = shared.keep(store, content, value, defers_sync).await;
         Some((rank, stored))
     }
 
@@ -194,8 +204,18 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
             }
         }
         let found = shared.predecessors(realm, topic, lookup).await;
-        let stored = self.open_values(shared, realm, found.values).await;
-        claims.extend(stored.into_iter().map(|(_, claim)| claim));
+        for FoundValue { bytes, is_proven, .. } in &found.values {
+            match shared.reader.claim(realm, topic, bytes, *is_proven) {
+                Ok(claim) => claims.push(claim.at(self.time())),
+                // Readers ignore this value, but it occupies the store until a later one replaces it.
+                Err(RefuseReason::Forbidden) if *is_proven => {
+                    claims.extend(
+                        shared.reader.unauthorized_claim(realm, topic, bytes, true).ok().map(Claim::emptied),
+                    );
+                }
+                Err(reason) => self.core.metrics.refuse(reason),
+            }
+        }
         (claims, failed + found.failed)
     }
 
@@ -209,13 +229,14 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
     ) -> Vec<(Name, Claim)> {
         let realm = realm.clone();
         let reader = shared.reader.clone();
-        let now = self.core.clock.unix();
+        let now = self.time();
+        let wall = self.core.clock.unix();
         let open = move |values: Vec<FoundValue>| -> Vec<Result<(Name, Claim), RefuseReason>> {
             let unproven = values.iter().filter(|value| !value.is_proven).map(|value| &value.bytes);
             reader.prove(&unproven.collect::<Vec<_>>());
             let read = |found: FoundValue| {
                 let claim = reader.claim(&realm, &found.topic, &found.bytes, found.is_proven);
-                claim.map(|claim| (found.topic, claim.at(now)))
+                claim.map(|claim| (found.topic, claim.at(now).with_local_expiry(now, wall)))
             };
             values.into_iter().map(read).collect()
         };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use macula_proto::{Domain, Gate, Signer, UnixMillis, seal, wire};
 use prost::Message as _;
 
@@ -62,11 +63,19 @@ impl Shared {
         let gone = until.filter(|_| *failed == 0).and_then(|until| gone_by(claims, until.max(rank.time())));
         let body = rank.to_stored(content, until, gone);
         if let Some(digest) = digest {
-            let bytes = seal_large(&*self.signer, gate, content, body, digest).encode_to_vec().into();
+            let bytes = seal_large(&*self.signer, gate, &content.realm, &content.topic, body, digest)
+                .encode_to_vec()
+                .into();
             let mark = self.reader.claim(&content.realm, &content.topic, &bytes, true).ok()?.mark();
             return Some(StoredValue { bytes, mark });
         }
-        let signed = seal(&*self.signer, Domain::RETAINED, body.encode_to_vec().into());
+        let encoded = body.encode_to_vec().into();
+        let signed = if self.values.signs_values() {
+            let public_key = Bytes::copy_from_slice(self.signer.public_key().as_bytes());
+            wire::Signed { public_key, signature: Bytes::new(), body: encoded }
+        } else {
+            seal(&*self.signer, Domain::RETAINED, encoded)
+        };
         let bytes = wire::KeptValue { value: Some(signed), record: None }.encode_to_vec().into();
         let mark = Claim::of(&content.realm, &content.topic, content.publisher, body, 0)?.mark();
         Some(StoredValue { bytes, mark })

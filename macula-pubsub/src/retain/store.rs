@@ -41,6 +41,9 @@ pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// nodes.
 ///
 /// Of two values for a topic, the one with the greater [`ValueVersion`] wins.
+///
+/// The values of a [scope](crate::Scope) are written and read under its [store realm](crate::Scope::store_realm). The
+/// store passes those of exported and imported topics to and from the mesh.
 pub trait LastValues: Send + Sync + 'static {
     /// Stores a value unless a newer one exists, and returns the number of nodes that now have it. Barring
     /// timeouts, the value reaches every node that a later read will query.
@@ -54,6 +57,30 @@ pub trait LastValues: Send + Sync + 'static {
         topic: &'a Name,
         value: StoredValue,
     ) -> StoreFuture<'a, Result<usize, DirectoryError>>;
+
+    /// Like [`keep`](Self::keep), for a value that a power cut in the next seconds may lose.
+    ///
+    /// # Errors
+    /// As for [`keep`](Self::keep).
+    fn keep_unsynced<'a>(
+        &'a self,
+        realm: &'a Realm,
+        topic: &'a Name,
+        value: StoredValue,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
+        self.keep(realm, topic, value)
+    }
+
+    /// Returns whether the store takes this node's values without signatures, and [adds](crate::StoredValueSigner::sign) them
+    /// before the values leave the node.
+    fn signs_values(&self) -> bool {
+        false
+    }
+
+    /// Returns the time by which values are stamped and expire, if the store has a clock of its own.
+    fn time(&self) -> Option<UnixMillis> {
+        None
+    }
 
     /// Returns whether the store implements [`keep_large`](Self::keep_large).
     fn stores_large_payloads(&self) -> bool {
@@ -115,6 +142,12 @@ pub trait LastValues: Send + Sync + 'static {
         prefix: &'a str,
         with_over: bool,
     ) -> StoreFuture<'a, StoredValues>;
+
+    /// Like [`find`](Self::find) with expired values, for topics that this node's scope imports or shares. The store
+    /// should hold these in advance, and not wait for a slow link.
+    fn find_held<'a>(&'a self, realm: &'a Realm, prefix: &'a str) -> StoreFuture<'a, StoredValues> {
+        self.find(realm, prefix, true)
+    }
 
     /// Returns whether the mesh has members that only support retained values in the directory.
     fn has_older_members(&self) -> bool;
@@ -240,6 +273,11 @@ impl StoredValueReader {
         (body.gone_unix_ms > 0).then_some(UnixMillis(body.gone_unix_ms))
     }
 
+    /// Returns the node that a value names as its publisher. Does not verify the value.
+    pub fn publisher(&self, value: &Bytes) -> Option<NodeId> {
+        self.signer(&decode(value.clone()).ok()?)
+    }
+
     /// Returns the digest of a value's payload if that is stored separately. Does not verify the value.
     pub fn payload_digest(&self, value: &Bytes) -> Option<PayloadDigest> {
         digest_of(value)
@@ -294,6 +332,19 @@ impl StoredValueReader {
         value: &Bytes,
         is_proven: bool,
     ) -> Result<Claim, RefuseReason> {
+        let claim = self.unauthorized_claim(realm, topic, value, is_proven)?;
+        let access = Access { peer: claim.publisher, realm, action: Action::Publish(topic) };
+        self.gate.check(access).map(|()| claim).map_err(|_| RefuseReason::Forbidden)
+    }
+
+    /// Like [`claim`](Self::claim), even if the publisher has lost its right.
+    pub(super) fn unauthorized_claim(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        value: &Bytes,
+        is_proven: bool,
+    ) -> Result<Claim, RefuseReason> {
         let value = Some(value).filter(|value| value.len() <= STORED_VALUE_BYTES_MAX);
         let value = value.ok_or(RefuseReason::Malformed)?;
         let stored: wire::KeptValue = decode(value.clone()).map_err(|_| RefuseReason::Malformed)?;
@@ -306,9 +357,7 @@ impl StoredValueReader {
             },
             _ => None,
         };
-        let claim = claim.ok_or(RefuseReason::Malformed)?;
-        let access = Access { peer: claim.publisher, realm, action: Action::Publish(topic) };
-        self.gate.check(access).map(|()| claim).map_err(|_| RefuseReason::Forbidden)
+        claim.ok_or(RefuseReason::Malformed)
     }
 
     /// Returns the claimed signer of a value, without verifying it.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use macula_dht::{Announced, Directory, DirectoryError, Found, Record};
 use macula_proto::erase::boxed;
-use macula_proto::{Access, Action, Key, Name, NodeId, Realm};
+use macula_proto::{Access, Action, Key, Name, NodeId, Realm, UnixMillis};
 use macula_transport::Transport;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
@@ -182,7 +182,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let inner = &self.inner;
         self.context.turn.wait_for_topic(topic).await;
         let RetainOutcome { payload, number, holders } =
-            inner.retainer.keep(realm, topic, payload, lifetime).await?;
+            inner.retainer.keep(realm, topic, payload, lifetime, self.context.defers_sync).await?;
         let terms = SendOptions { retained_as: number, ..options.into() };
         let route = inner.route(realm, topic);
         let acknowledged = inner.publish_until_taken(route, payload, terms, &self.context, within).await;
@@ -226,7 +226,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let inner = &self.inner;
         self.context.turn.wait_for_topic(topic).await;
         let RetainOutcome { payload, number, holders } =
-            inner.retainer.keep(realm, topic, payload, lifetime).await?;
+            inner.retainer.keep(realm, topic, payload, lifetime, self.context.defers_sync).await?;
         let terms = SendOptions { retained_as: number, ..options.into() };
         let published = inner.publish(inner.route(realm, topic), payload, terms, &self.context).await?;
         match holders {
@@ -250,7 +250,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             return Ok(false);
         }
         if let Some(shared) = inner.core.shared.get() {
-            return inner.retainer.clear_shared(shared, realm, topic).await;
+            return inner.retainer.clear_shared(shared, realm, topic, &self.context).await;
         }
         inner.retainer.resume_retained(realm).await?;
         let claims = inner.retainer.claims(realm, topic).await?;
@@ -374,9 +374,10 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         topic: &Name,
         payload: Payload,
         lifetime: Option<Duration>,
+        defers_sync: bool,
     ) -> Result<RetainOutcome, RetainError> {
         if let Some(shared) = self.core.shared.get() {
-            return self.store_shared(shared, realm, topic, payload, lifetime).await;
+            return self.store_shared(shared, realm, topic, payload, lifetime, defers_sync).await;
         }
         if lifetime.is_some() {
             return Err(RetainError::Lifetime);
@@ -437,7 +438,16 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
 
     /// Returns a rank with which a new claim by this node supersedes `claims`.
     pub(super) fn rank(&self, claims: &[Claim]) -> Rank {
-        Rank::after(claims, &self.core.me, self.core.clock.unix())
+        Rank::after(claims, &self.core.me, self.time())
+    }
+
+    /// Returns the time by which values are stamped and expire.
+    pub(super) fn time(&self) -> UnixMillis {
+        self.core
+            .shared
+            .get()
+            .and_then(|shared| shared.values.time())
+            .unwrap_or_else(|| self.core.clock.unix())
     }
 
     /// Looks up the values that match `pattern`, if this node may subscribe to it.

@@ -152,16 +152,23 @@ impl Replica {
         self.is_used(id)
             || self.blobs.is_needed(id)
             || self.cache.is_second_copy(&self.placement, &self.table, id)
-            || self.cache.holds(id) && self.table.digest_of(id) != 0
+            || (self.cache.holds(id) || self.watch.holds(id)) && self.table.digest_of(id) != 0
     }
 
     /// Resynchronizes with a peer that had to drop updates destined for this node.
     pub(crate) fn on_missed(&mut self, now: Now, from: NodeId) {
         self.anti_entropy.lost(now.clock, &from);
+        self.watch.lost(&from);
         for id in self.peers.peer(from).followed.clone() {
             let tried = self.follows.get(&id).map_or(0, |following| following.tried);
             self.follows.request(&mut self.peers, &self.placement, &self.table, now, &id, tried);
         }
+    }
+
+    /// Resynchronizes with all peers.
+    pub(crate) fn resynchronize(&mut self, now: Now) {
+        self.watch.repeat();
+        self.peers.ids().into_iter().for_each(|peer| self.on_missed(now, peer));
     }
 
     /// Updates the subscriptions of a shard after its replica set has changed.

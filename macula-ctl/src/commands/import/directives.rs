@@ -93,7 +93,9 @@ pub(super) fn consequence(name: &str) -> &'static str {
             "the node always stores its data. `--retained` copies retained messages, but not sessions"
         }
         "persistence_file" | "persistence_location" => "the node stores its data in `node.data_dir`",
-        "autosave_interval" | "autosave_on_changes" => "the node saves changes as they happen",
+        "autosave_interval" | "autosave_on_changes" => {
+            "the node saves changes as they happen, and retained messages within 15 s"
+        }
         "check_retain_source" => "a retained message stays when its publisher loses the right to publish it",
         "retain_available" => "clients may retain messages",
         "max_qos" | "maximum_qos" => "clients may use every QoS",

@@ -1,5 +1,7 @@
 //! Sites with scopes of their own, behind modelled routers.
 
+mod values;
+
 use macula::diagnostics::Verdict;
 use macula::testing::{Injected, LineFaults, MemoryUdp, Router};
 use macula::trace::{TraceCause, TraceOptions};

@@ -1,5 +1,7 @@
 //! Stores the retained values of pub/sub in shared state.
 
+mod boundary;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,9 +11,12 @@ use macula_platform::node::SharedState;
 use macula_platform::{BlobRef, Proofs, SealedValue, StateError, Written};
 use macula_proto::{Ed25519Verifier, Gate, Name, Realm, UnixMillis, wire};
 use macula_pubsub::{
-    FoundValue, LastValues, Scope, StoreFuture, StoredValue, StoredValueReader, StoredValues, ValueVersion,
+    FoundValue, LastValues, Scope, StoreFuture, StoredValue, StoredValueReader, StoredValueSigner,
+    StoredValues, ValueVersion,
 };
 
+use self::boundary::ValueBoundary;
+use super::scope::ScopeTag;
 use super::state::REPLICA_TAG;
 use crate::layers::AnyDirectory;
 use crate::node::core::{Core, PeerView};
@@ -20,23 +25,53 @@ use crate::node::core::{Core, PeerView};
 pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gate>) {
     let reader = StoredValueReader::new(gate, Arc::new(Ed25519Verifier));
     let scope = core.scope.as_ref().map(|member| member.scope.clone());
-    state.with_proofs(Arc::new(Signatures { reader: reader.clone(), scope }));
-    let state = state.clone();
+    let Some(signer) = core.pubsub.retained_signer() else { return };
     let peer_view = core.peer_view.clone();
+    let signatures = Arc::new(Signatures {
+        reader: reader.clone(),
+        signer: signer.clone(),
+        scope,
+        peer_view: peer_view.clone(),
+    });
+    state.with_proofs(signatures.clone());
+    if let Some(member) = core.scope.clone() {
+        state.with_scope(Arc::new(ValueBoundary {
+            member,
+            reader: reader.clone(),
+            signer,
+            peer_view: peer_view.clone(),
+        }));
+    }
+    let state = state.clone();
     let directory = core.directory.clone();
-    core.pubsub.set_retained_store(Arc::new(RetainedValues { state, peer_view, directory }), reader);
+    core.pubsub
+        .set_retained_store(Arc::new(RetainedValues { state, signatures, peer_view, directory }), reader);
 }
 
 /// Authenticates the writer of a retained value by its signature.
 struct Signatures {
     reader: StoredValueReader,
+    signer: StoredValueSigner,
     scope: Option<Arc<Scope>>,
+    peer_view: Arc<PeerView>,
 }
 
 impl Proofs for Signatures {
     fn written(&self, realm: &Realm, name: &Name, value: &Bytes) -> Option<Written> {
         let scope = self.scope.as_deref().filter(|scope| scope.store_realm() == realm);
         self.reader.mark(scope.map_or(realm, Scope::realm), name, value).map(written)
+    }
+
+    fn sign(&self, value: &Bytes) -> Option<Bytes> {
+        self.signer.sign(value)
+    }
+
+    fn is_scoped(&self, name: &Name) -> bool {
+        let membership = &self.peer_view.membership;
+        let claims = |member: &Member| ScopeTag::of(member).is_some_and(|tag| tag.covers(name));
+        self.scope.as_ref().is_some_and(|scope| scope.local_name(name.as_str()).is_some())
+            || membership.members().iter().any(claims)
+            || membership.gone_members().iter().any(claims)
     }
 
     fn prepare(&self, values: &[&Bytes]) {
@@ -58,6 +93,7 @@ fn written(mark: ValueVersion) -> Written {
 
 struct RetainedValues {
     state: SharedState,
+    signatures: Arc<Signatures>,
     peer_view: Arc<PeerView>,
     directory: AnyDirectory,
 }
@@ -73,6 +109,26 @@ impl LastValues for RetainedValues {
             let kept = self.state.seal(realm, topic, value.bytes, written(value.mark)).await;
             kept.map_err(store_error)
         })
+    }
+
+    fn keep_unsynced<'a>(
+        &'a self,
+        realm: &'a Realm,
+        topic: &'a Name,
+        value: StoredValue,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
+        Box::pin(async move {
+            let kept = self.state.seal_unsynced(realm, topic, value.bytes, written(value.mark)).await;
+            kept.map_err(store_error)
+        })
+    }
+
+    fn signs_values(&self) -> bool {
+        true
+    }
+
+    fn time(&self) -> Option<UnixMillis> {
+        Some(self.state.time())
     }
 
     fn stores_large_payloads(&self) -> bool {
@@ -132,6 +188,13 @@ impl LastValues for RetainedValues {
         })
     }
 
+    fn find_held<'a>(&'a self, realm: &'a Realm, prefix: &'a str) -> StoreFuture<'a, StoredValues> {
+        Box::pin(async move {
+            let (values, is_current) = self.state.held_sealed(realm, prefix).await.unwrap_or_default();
+            found(values, usize::from(!is_current))
+        })
+    }
+
     /// Nodes that support shared state always have the tag, even if they store no replicas.
     fn has_older_members(&self) -> bool {
         let is_older = |member: &Member| member.state.is_present() && !member.tags.contains_key(REPLICA_TAG);
@@ -150,8 +213,9 @@ impl LastValues for RetainedValues {
         self.state.is_sealed_ahead(at)
     }
 
+    /// The replicas of a scope's value do not judge its timestamp, so they do not count.
     fn has_other_replicas(&self, realm: &Realm, topic: &Name) -> bool {
-        self.state.has_other_sealed_replicas(realm, topic)
+        self.state.has_other_sealed_replicas(realm, topic) && !self.signatures.is_scoped(topic)
     }
 
     fn is_cut_off(&self, realm: &Realm) -> bool {

@@ -55,6 +55,7 @@ pub(crate) fn layer(
     let mut limits = StateConfig::default();
     limits.memory_max = config.state.memory_max;
     limits.disk_max = config.state.disk_max;
+    limits.defers_sealed_sync = config.state.defer_retained_sync;
     let of_scope = core.scope.as_ref().map(|member| member.scope.store_realm());
     SharedState::new(environment, config.node.realms.iter().chain(of_scope).cloned().collect(), &limits)
 }

@@ -81,16 +81,13 @@ impl ScopeMember {
         core.pubsub.copy_retained(scope.realm(), pattern, &rename).await
     }
 
-    /// Copies the scope's values that have a new name, or may have become exported.
+    /// Copies the scope's values that have a new name.
     async fn copy_within_scope(&self, core: &Core, old: &Layout) -> bool {
         let scope = &self.scope;
         let Ok(pattern) = format!("{}.#", old.prefix).parse() else { return true };
-        let added: Vec<_> =
-            scope.rules().export.iter().filter(|it| !old.export.contains(it.as_str())).collect();
         let rename = |topic: &Name, _: &NodeId| {
             let local: Name = topic.as_str().get(old.prefix.len() + 1..)?.parse().ok()?;
-            let new = scope.mesh_name(&local).ok()?;
-            (new != *topic || added.iter().any(|rule| rule.matches(&local))).then_some(new)
+            scope.mesh_name(&local).ok().filter(|new| new != topic)
         };
         let rename_imported = |topic: &Name, publisher: &NodeId| {
             rename(topic, publisher).filter(|new| scope.may_enter(scope.realm(), new))

@@ -26,6 +26,8 @@ pub(crate) struct ScopeFile {
 struct Content {
     /// The ids of the other members that have a data directory.
     members: BTreeSet<String>,
+    /// The ids of present and former members, whose retained values remain those of the scope.
+    known_members: BTreeSet<String>,
     /// The prefix of the scope that they are in.
     prefix: String,
     /// The prefix before the last change, under which other nodes may still have messages for this one.
@@ -68,6 +70,7 @@ impl ScopeFile {
         let mut current = Content { prefix: scope.prefix().to_string(), ..written.clone() };
         if current.prefix != written.prefix {
             current.members.clear();
+            current.known_members.clear();
             current.former_prefix.clone_from(&written.prefix);
         }
         if !data.is_some_and(|data| data.state_file().exists()) {
@@ -97,7 +100,17 @@ impl ScopeFile {
     }
 
     pub(super) fn set_members(&self, members: &BTreeSet<NodeId>) {
+        members.iter().for_each(|id| self.add_known_member(id));
         self.current.lock().members = members.iter().map(NodeId::to_string).collect();
+    }
+
+    #[cfg(feature = "coordination")]
+    pub(crate) fn is_known_member(&self, id: &NodeId) -> bool {
+        self.current.lock().known_members.contains(&id.to_string())
+    }
+
+    pub(crate) fn add_known_member(&self, id: &NodeId) {
+        self.current.lock().known_members.insert(id.to_string());
     }
 
     pub(super) fn layout(&self) -> Option<Layout> {

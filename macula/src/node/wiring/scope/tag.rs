@@ -21,6 +21,13 @@ impl<'a> ScopeTag<'a> {
         Self::parse(member.tags.get(SCOPE_TAG)?)
     }
 
+    /// Returns whether a topic is under the scope's prefix.
+    #[cfg(feature = "coordination")]
+    pub(crate) fn covers(self, topic: &macula_proto::Name) -> bool {
+        let prefix = self.identity.split_once('@').map_or(self.identity, |(prefix, _)| prefix);
+        topic.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with('.'))
+    }
+
     /// Ignores further words, so that later releases can add some.
     pub(crate) fn parse(value: &'a str) -> Option<Self> {
         let mut words = value.split(' ');

@@ -19,6 +19,7 @@ use macula_membership::{Member, Membership as _};
 use macula_platform::{REPLICATION_FACTOR, ReplicaNode, StatePeers};
 use macula_proto::{Gate, NetworkInfo, NodeId, Reachability, Realm};
 use macula_transport::{PathKind, Transport as _, is_global};
+use macula_trust::policy::certified_scope;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
@@ -43,6 +44,9 @@ const JOIN_GRACE: Duration = Duration::from_secs(5);
 
 /// How long a node that was behind a NAT must be in contact with a LAN mesh before it drops its saved role.
 const MOVED_AFTER: Duration = Duration::from_secs(30);
+
+/// Maximum size of a mesh whose sites hold all retained values of the servers.
+const SMALL_MESH_MEMBERS_MAX: usize = 8;
 
 /// This node's role in shared state.
 pub(crate) struct ReplicaRole {
@@ -326,6 +330,15 @@ impl StatePeers for ReplicaRole {
                 .is_some_and(|standby| standby.contains(realm) || !self.realms.contains(realm))
     }
 
+    fn caches_values_of_replicas(&self, realm: &Realm) -> bool {
+        let members = self.peers.membership.members();
+        self.is_standby(realm)
+            && self.realms.contains(realm)
+            && members.len() <= SMALL_MESH_MEMBERS_MAX
+            && members.iter().all(|member| ScopeTag::of(member).is_none())
+            && !self.own_network().is_metered
+    }
+
     fn is_private(&self, realm: &Realm) -> bool {
         self.scope.as_ref().is_some_and(|member| member.scope.store_realm() == realm)
     }
@@ -361,6 +374,14 @@ impl StatePeers for ReplicaRole {
                 }
             } else if is_behind_nat(member) && (own_site.is_none() || site_of(member) != own_site) {
                 sites.push(vec![member.id()]);
+            }
+        }
+        // A returning site sends its backlog before the next update of this list.
+        let mut present = BTreeSet::new();
+        present.extend(members.iter().map(Member::id));
+        for (id, claims) in self.peers.trust_store.members() {
+            if !present.contains(&id) && certified_scope(&claims.roles).is_some() {
+                sites.push(vec![id]);
             }
         }
         sites.extend(scopes.into_values());

@@ -1,0 +1,221 @@
+//! Keeps a scope's sealed values equal on both sides of its boundary.
+//!
+//! ```text
+//!   writers, readers ◀──▶ register in the scope's realm ◀── join ──▶ register in the mesh's realm ◀──▶ replicas
+//! ```
+//!
+//! The scope's realm has every value of the scope. The register in the mesh's realm only connects it to the replicas:
+//! whenever either changes, the later value passes to the other if the [`ScopeBoundary`] allows it. An outgoing value
+//! shares its bytes with the original and is not saved again, but passes anew at each start.
+
+mod dating;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::{Access, Action, Realm, UnixMillis};
+use macula_transport::Transport;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use self::dating::OwnWrites;
+use crate::boundary::ScopeBoundary;
+use crate::error::Result;
+use crate::object::{Delta, ObjectId};
+use crate::register::Register;
+use crate::sealed::{SealedValue, own_value, sealed_id};
+use crate::selection::Selection;
+use crate::service::{RealmState, SharedState};
+
+pub(crate) struct ScopeLink {
+    boundary: Arc<dyn ScopeBoundary>,
+    /// Locked before any replica, and held while values cross.
+    own_writes: Mutex<OwnWrites>,
+    /// The gate's generation at the last review, and the number of patterns that it allowed.
+    reviewed: Mutex<Option<(u64, usize)>>,
+}
+
+/// A scope's link with the realms on its two sides.
+#[derive(Clone, Copy)]
+pub(crate) struct Sides<'a> {
+    link: &'a ScopeLink,
+    pub(crate) scope: &'a RealmState,
+    pub(crate) mesh: &'a RealmState,
+}
+
+impl<'a> Sides<'a> {
+    pub(crate) fn boundary(self) -> &'a dyn ScopeBoundary {
+        &*self.link.boundary
+    }
+}
+
+impl<T: Transport> SharedState<T> {
+    /// Connects the realm of this node's scope to that of its mesh. Call this once, after
+    /// [`with_proofs`](Self::with_proofs) and before [`run`](Self::run).
+    pub fn with_scope(&self, boundary: Arc<dyn ScopeBoundary>) {
+        let patterns = boundary.patterns();
+        let _ = self.inner.scope.set(ScopeLink {
+            boundary,
+            own_writes: Mutex::default(),
+            reviewed: Mutex::default(),
+        });
+        if let Some(sides) = self.sides().filter(|_| !patterns.is_empty()) {
+            sides.scope.replica.lock().crossing = Some(Vec::new());
+            sides.mesh.replica.lock().crossing = Some(Vec::new());
+            sides.mesh.replica.lock().select(Selection::Matching(patterns));
+        }
+        self.review_authors();
+    }
+
+    /// Returns this node's copies of the mesh's values under `prefix`, including expired ones, and whether they are
+    /// current. This is only meaningful for names that match the [patterns](ScopeBoundary::patterns) of its scope.
+    ///
+    /// Copies that are not current get a fraction of a second to catch up. Only a replica whose release cannot send
+    /// them in advance is waited for.
+    ///
+    /// # Errors
+    /// [`StateError::NotInRealm`](crate::StateError::NotInRealm).
+    pub async fn held_sealed(&self, realm: &Realm, prefix: &str) -> Result<(Vec<SealedValue>, bool)> {
+        let realm_state = self.realm_state(realm)?;
+        let mut is_current = self.holds_current(realm, realm_state);
+        if !is_current && !self.is_cut_off(realm) {
+            let is_unsupported = realm_state.replica.lock().watch.is_unsupported();
+            let within =
+                if is_unsupported { Duration::MAX } else { realm_state.replica.lock().copies.lag.timeout() };
+            if !within.is_zero()
+                && let Ok(found) = timeout(within, self.all_sealed(realm, prefix, true)).await
+            {
+                let (values, failed) = found?;
+                self.hold(realm, realm_state, values);
+                is_current = failed == 0;
+            } else {
+                realm_state.replica.lock().copies.lag.timed_out();
+            }
+        }
+        let mut values = Vec::new();
+        for (id, entry) in realm_state.replica.lock().table.sealed_with_prefix(prefix) {
+            values.extend(own_value(id, &entry.object));
+        }
+        Ok((values, is_current))
+    }
+
+    /// Returns whether this node has all the values that it watches.
+    pub(crate) fn holds_current(&self, realm: &Realm, realm_state: &RealmState) -> bool {
+        let is_cut_off = self.is_cut_off(realm);
+        self.update_placement(realm, realm_state);
+        let mut replica = realm_state.replica.lock();
+        !is_cut_off && replica.is_watch_answered() && !replica.watch.is_unsupported()
+    }
+
+    /// Verifies and stores the results of a search.
+    fn hold(&self, realm: &Realm, realm_state: &RealmState, values: Vec<SealedValue>) {
+        let Some(proofs) = self.inner.proofs.get() else { return };
+        for SealedValue { name, value, .. } in values {
+            let id = sealed_id(&name);
+            let is_held = realm_state.replica.lock().watch.holds(&id);
+            if is_held && let Some(written) = proofs.written(realm, &name, &value) {
+                let change = written.to_change(value);
+                realm_state.replica.lock().apply_remote(self.inner.now(), self.inner.me, &id, &change, true);
+            }
+        }
+        self.cross_boundary();
+    }
+
+    pub(crate) fn sides(&self) -> Option<Sides<'_>> {
+        let link = self.inner.scope.get()?;
+        let scope = self.inner.realms.get(link.boundary.store_realm())?;
+        Some(Sides { link, scope, mesh: self.inner.realms.get(link.boundary.realm())? })
+    }
+
+    /// Passes on the values that have changed on either side.
+    pub(crate) fn cross_boundary(&self) {
+        let Some(sides) = self.sides() else { return };
+        let own_writes = sides.link.own_writes.lock();
+        if let Some(reading) = sides.mesh.replica.lock().watch.reading.take() {
+            self.inner.time.lock().adopt(reading);
+        }
+        for side in [sides.scope, sides.mesh] {
+            let changed = side.replica.lock().crossing.as_mut().map(std::mem::take).unwrap_or_default();
+            changed.iter().for_each(|id| self.join_sides(sides, &own_writes, id));
+        }
+    }
+
+    fn join_sides(&self, sides: Sides<'_>, own_writes: &OwnWrites, id: &ObjectId) {
+        let inside = sides.scope.register(id);
+        let outside = sides.mesh.register(id);
+        let boundary = sides.boundary();
+        if inside.stamp() > outside.stamp() && boundary.may_leave(&id.name, inside.is_tombstone()) {
+            sides.mesh.replica.lock().export(self.inner.now(), id, inside);
+        } else if outside.stamp() > inside.stamp()
+            && !own_writes.is_blind(id)
+            && outside.raw().is_some_and(|value| boundary.may_enter(&id.name, value, outside.is_tombstone()))
+        {
+            let change = Delta::of_register(outside);
+            sides.scope.replica.lock().apply_remote(self.inner.now(), self.inner.me, id, &change, false);
+        } else {
+            return;
+        }
+        self.inner.to_send.notify_one();
+        self.inner.to_save.notify_one();
+    }
+
+    /// Examines all values again if certificates, the policy or the scope's members have changed.
+    pub(crate) fn review_authors(&self) {
+        let Some(sides) = self.sides() else { return };
+        let generation = self.inner.gate.generation();
+        let mut reviewed = sides.link.reviewed.lock();
+        if reviewed.is_some_and(|(reviewed, _)| reviewed == generation) {
+            return;
+        }
+        let boundary = sides.boundary();
+        let is_allowed = |pattern: &&String| {
+            let access =
+                Access { peer: self.inner.me, realm: boundary.realm(), action: Action::Subscribe(pattern) };
+            self.inner.gate.check_further(access).is_ok()
+        };
+        let allowed = boundary.patterns().iter().filter(is_allowed).count();
+        if reviewed.replace((generation, allowed)).is_some_and(|(_, before)| before < allowed) {
+            sides.mesh.replica.lock().resynchronize(self.inner.now());
+        }
+        let own_writes = sides.link.own_writes.lock();
+        for id in sides.mesh.sealed_ids().iter().chain(&sides.scope.sealed_ids()) {
+            self.join_sides(sides, &own_writes, id);
+            let register = sides.scope.register(id);
+            if register.raw().is_some_and(|value| boundary.is_orphan(&id.name, value)) {
+                self.reissue(sides, sides.scope, id, &register, register.next_time(), 0);
+            }
+        }
+    }
+
+    /// Writes a value again under this node's signature, if the policy allows that.
+    fn reissue(
+        &self,
+        sides: Sides<'_>,
+        side: &RealmState,
+        id: &ObjectId,
+        register: &Register,
+        at: UnixMillis,
+        shift_ms: i64,
+    ) -> Option<Register> {
+        let value = sides.boundary().reissue(&id.name, register.raw()?, at, shift_ms)?;
+        let written = self.inner.proofs.get()?.written(sides.boundary().realm(), &id.name, &value)?;
+        let change = written.to_change(value);
+        side.replica.lock().put(self.inner.now(), id, &change, None).ok()?;
+        change.register().cloned()
+    }
+}
+
+impl RealmState {
+    /// Returns a copy of a register, which is empty if this node lacks it.
+    fn register(&self, id: &ObjectId) -> Register {
+        self.replica.lock().table.register(id).cloned().unwrap_or_default()
+    }
+
+    fn sealed_ids(&self) -> Vec<ObjectId> {
+        self.replica.lock().table.sealed_ids()
+    }
+}
+
+#[cfg(test)]
+#[path = "scope_test.rs"]
+mod tests;

@@ -1,0 +1,159 @@
+//! Corrects the times in the values that a node of a scope has written in this run.
+//!
+//! A write is *blind* if it precedes the first answer of the replicas. The node may then have a wrong clock, and a new
+//! or restored disk, so that the write could lose to an older value. It is dated again once the answer is there.
+//! A value with a lifetime is also dated again whenever the [time](crate::mesh_time) makes a step.
+
+use std::collections::BTreeMap;
+
+use macula_proto::{Realm, UnixMillis};
+use macula_transport::Transport;
+
+use super::Sides;
+use crate::mesh_time::TOLERANCE_MS;
+use crate::object::{Delta, ObjectId};
+use crate::register::Register;
+use crate::service::SharedState;
+use crate::stamp::Stamp;
+
+/// Number of ticks after which the writes are checked for having been replaced.
+const TICKS_PER_SWEEP: u32 = 64;
+
+/// Number of ticks after which a node that is itself a replica trusts its copies. A new site briefly takes itself for one.
+const TICKS_AS_REPLICA: u32 = 30;
+
+/// The latest write to each register, if it is blind or has a lifetime.
+#[derive(Default)]
+pub(super) struct OwnWrites {
+    writes: BTreeMap<ObjectId, OwnWrite>,
+    has_had_answer: bool,
+    /// Number of consecutive ticks at which this node had the values of the replicas.
+    answered_ticks: u32,
+    has_blind: bool,
+    /// The sum of the time's steps at the last sweep.
+    steps_ms: i64,
+    ticks: u32,
+}
+
+struct OwnWrite {
+    register: Register,
+    /// Whether the register is one of the mesh that the scope shares.
+    is_shared: bool,
+    is_blind: bool,
+    /// The time of the write, when the sum of the time's steps was `steps_ms`.
+    at: UnixMillis,
+    steps_ms: i64,
+}
+
+impl OwnWrites {
+    pub(super) fn is_blind(&self, id: &ObjectId) -> bool {
+        self.writes.get(id).is_some_and(|write| write.is_blind)
+    }
+}
+
+impl OwnWrite {
+    fn may_need_dating(&self) -> bool {
+        self.is_blind || self.register.expires().is_some() && !self.register.is_tombstone()
+    }
+
+    /// Returns whether a value with a greater stamp was in fact written before this one: by this node, at an earlier
+    /// time, or by a clock that was ahead.
+    fn follows(&self, other: &Stamp, now: UnixMillis) -> bool {
+        let since = self.at.0..=now.0.saturating_add_signed(TOLERANCE_MS);
+        other.author() == self.register.stamp().author() || !since.contains(&other.unix().0)
+    }
+}
+
+impl<T: Transport> SharedState<T> {
+    /// Records a local write that has not crossed the boundary yet.
+    pub(crate) fn note_own_write(&self, realm: &Realm, id: &ObjectId, change: &Delta) {
+        let (Some(sides), Some(register)) = (self.sides(), change.register()) else { return };
+        let mut own = sides.link.own_writes.lock();
+        let mesh = sides.mesh.replica.lock();
+        let is_held = mesh.watch.holds(id);
+        let is_shared = is_held && realm == sides.boundary().realm();
+        if !is_shared && realm != sides.boundary().store_realm() {
+            return;
+        }
+        let is_unknown = mesh.watch.is_unsupported() && !mesh.is_caught_up(id);
+        let is_blind = is_held && (!own.has_had_answer || is_unknown || own.is_blind(id));
+        let at = self.inner.now().unix;
+        let steps_ms = self.inner.time.lock().steps_ms();
+        let write = OwnWrite { register: register.clone(), is_shared, is_blind, at, steps_ms };
+        own.has_blind |= is_blind;
+        if write.may_need_dating() {
+            own.writes.insert(id.clone(), write);
+        } else {
+            own.writes.remove(id);
+        }
+    }
+
+    /// Dates the writes again that need it. Called at each tick.
+    pub(crate) fn date_own_writes(&self) {
+        let Some(sides) = self.sides() else { return };
+        let is_cut_off = self.is_cut_off(sides.boundary().realm());
+        self.update_placement(sides.boundary().realm(), sides.mesh);
+        let is_watching = sides.mesh.replica.lock().watch.is_active();
+        let is_answered = !is_cut_off && sides.mesh.replica.lock().is_watch_answered();
+        // This adopts the time in the answer.
+        self.cross_boundary();
+        let own = &mut *sides.link.own_writes.lock();
+        let steps_ms = self.inner.time.lock().steps_ms();
+        let has_stepped = std::mem::replace(&mut own.steps_ms, steps_ms) != steps_ms;
+        own.answered_ticks = if is_answered { own.answered_ticks.saturating_add(1) } else { 0 };
+        own.has_had_answer |= is_answered && is_watching || own.answered_ticks >= TICKS_AS_REPLICA;
+        own.ticks = (own.ticks + 1) % TICKS_PER_SWEEP;
+        if !(has_stepped || own.has_blind && is_answered || own.ticks == 0) {
+            return;
+        }
+        own.has_blind = false;
+        for (id, mut write) in std::mem::take(&mut own.writes) {
+            let is_answered = is_answered && !sides.mesh.replica.lock().follows.unanswered().contains(&id);
+            let is_current = self.date(sides, &id, &mut write, steps_ms, is_answered);
+            write.is_blind &= !(is_answered && own.has_had_answer);
+            if is_current && write.may_need_dating() {
+                own.has_blind |= write.is_blind;
+                own.writes.insert(id.clone(), write);
+            }
+            self.join_sides(sides, own, &id);
+        }
+    }
+
+    /// Dates one write again if necessary. Returns `false` if its value has been replaced.
+    fn date(
+        &self,
+        sides: Sides<'_>,
+        id: &ObjectId,
+        write: &mut OwnWrite,
+        steps_ms: i64,
+        is_answered: bool,
+    ) -> bool {
+        let now = self.inner.now();
+        let side = if write.is_shared { sides.mesh } else { sides.scope };
+        let current = side.register(id);
+        let rival = if write.is_blind { sides.mesh.register(id) } else { Register::default() };
+        if current.stamp() != write.register.stamp() && !(write.is_blind && write.is_shared) {
+            return false;
+        }
+        let is_outranked = rival.stamp() > write.register.stamp();
+        if is_outranked && !is_answered {
+            return true;
+        }
+        let shift_ms = steps_ms.saturating_sub(std::mem::replace(&mut write.steps_ms, steps_ms));
+        write.at = UnixMillis(write.at.0.saturating_add_signed(shift_ms));
+        if is_outranked && !write.follows(rival.stamp(), now.unix) {
+            return false;
+        }
+        if is_outranked || shift_ms != 0 {
+            let mut at = write.at.max(current.next_time()).max(rival.next_time());
+            if is_answered && write.is_shared && self.is_sealed_ahead(at) {
+                at = write.at;
+            }
+            let Some(register) = self.reissue(sides, side, id, &write.register, at, shift_ms) else {
+                return false;
+            };
+            write.register = register;
+        }
+        true
+    }
+}

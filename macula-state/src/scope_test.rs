@@ -1,0 +1,256 @@
+//! A site with a scope and its server, each with a clock of its own.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64};
+
+use bytes::Bytes;
+use macula_proto::{AllowAll, Clock, Name, NodeId, Timestamp};
+use macula_storage::disk::Disk;
+use macula_testkit::RunningNode;
+use macula_transport::TokioClock;
+use macula_transport::memory::{MemoryNetwork, MemoryTransport};
+use tokio::time::sleep;
+
+use super::*;
+use crate::service::tests::Handler;
+use crate::{Proofs, ReplicaNode, StateConfig, StateEnvironment, StatePeers, StateStore, Written};
+
+const SETTLED: Duration = Duration::from_secs(10);
+const HOUR_MS: i64 = 3_600_000;
+const CLOCK_ERRORS_MS: [i64; 6] = [0, HOUR_MS, -HOUR_MS, 99 * HOUR_MS, -99 * HOUR_MS, -400_000 * HOUR_MS];
+
+/// The surroundings of one node. A value is the text `AUTHOR TIME EXPIRY CONTENT`, and its signature a final `!`.
+struct Host {
+    id: NodeId,
+    server: NodeId,
+    realms: [Realm; 2],
+    clock: Arc<TokioClock>,
+    clock_error_ms: AtomicI64,
+    is_offline: AtomicBool,
+}
+
+fn encode(written: Written, content: &str) -> Bytes {
+    format!("{} {} {} {content}", written.by, written.at.0, written.until.unwrap_or_default().0).into()
+}
+
+fn decode(value: &Bytes) -> (Written, &str) {
+    let words: Vec<&str> = str::from_utf8(value).unwrap().split(' ').collect();
+    let [at, until] = [words[1], words[2]].map(|time| UnixMillis(time.parse().unwrap()));
+    (
+        Written { at, by: words[0].parse().unwrap(), number: 1, until: Some(until).filter(|it| it.0 > 0) },
+        words[3],
+    )
+}
+
+impl Clock for Host {
+    fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    fn unix(&self) -> UnixMillis {
+        UnixMillis(self.clock.unix().0.saturating_add_signed(self.clock_error_ms.load(Relaxed)))
+    }
+}
+
+impl StatePeers for Host {
+    fn keepers(&self, realm: &Realm) -> Vec<(ReplicaNode, u64)> {
+        let node =
+            if self.is_private(realm) || self.is_offline.load(Relaxed) { self.id } else { self.server };
+        vec![(ReplicaNode { node, is_durable: true }, 1)]
+    }
+
+    /// A starting node does not know at once that it belongs to a mesh.
+    fn is_cut_off(&self) -> bool {
+        self.is_offline.load(Relaxed) && self.now().since(Timestamp::ZERO) > Duration::from_secs(2)
+    }
+
+    fn is_private(&self, realm: &Realm) -> bool {
+        realm == self.store_realm()
+    }
+}
+
+impl Proofs for Host {
+    fn written(&self, _: &Realm, _: &Name, value: &Bytes) -> Option<Written> {
+        value.ends_with(b"!").then(|| decode(value).0)
+    }
+
+    fn sign(&self, value: &Bytes) -> Option<Bytes> {
+        (!value.ends_with(b"!")).then(|| [&value[..], b"!"].concat().into())
+    }
+
+    fn is_scoped(&self, _: &Name) -> bool {
+        true
+    }
+}
+
+impl ScopeBoundary for Host {
+    fn realm(&self) -> &Realm {
+        &self.realms[0]
+    }
+
+    fn store_realm(&self) -> &Realm {
+        &self.realms[1]
+    }
+
+    fn patterns(&self) -> Vec<String> {
+        vec!["van.#".into()]
+    }
+
+    fn may_leave(&self, name: &Name, _: bool) -> bool {
+        name.as_str().starts_with("van.")
+    }
+
+    fn may_enter(&self, name: &Name, _: &Bytes, _: bool) -> bool {
+        self.may_leave(name, false)
+    }
+
+    fn is_orphan(&self, _: &Name, _: &Bytes) -> bool {
+        false
+    }
+
+    fn reissue(&self, _: &Name, value: &Bytes, at: UnixMillis, shift_ms: i64) -> Option<Bytes> {
+        let (old, content) = decode(value);
+        let until = old.until.map(|until| UnixMillis(until.0.saturating_add_signed(shift_ms)));
+        Some(encode(Written { at, by: self.id, until, ..old }, content))
+    }
+}
+
+struct Node {
+    host: Arc<Host>,
+    running: RunningNode<SharedState<MemoryTransport>>,
+}
+
+impl Node {
+    /// Starts a server and a site that is offline.
+    fn pair(site_error_ms: i64) -> [Self; 2] {
+        let network = MemoryNetwork::new(1);
+        let transports = [network.node(1), network.node(2)];
+        network.introduce_all();
+        let server = transports[0].local().id;
+        let clock = Arc::new(TokioClock::default());
+        transports.map(|transport| {
+            let id = transport.local().id;
+            let host = Arc::new(Host {
+                id,
+                server,
+                realms: [Realm::default(), "_scope".parse().unwrap()],
+                clock: clock.clone(),
+                clock_error_ms: AtomicI64::new(if id == server { 0 } else { site_error_ms }),
+                is_offline: AtomicBool::new(id != server),
+            });
+            let environment = StateEnvironment {
+                transport: transport.clone(),
+                store: StateStore::on_disk(&Disk::default()),
+                peers: host.clone(),
+                clock: host.clone(),
+                gate: Arc::new(AllowAll),
+                seed: 1,
+            };
+            let state = SharedState::new(environment, host.realms.clone(), &StateConfig::default());
+            state.with_proofs(host.clone());
+            if id != server {
+                state.with_scope(host.clone());
+            }
+            let handler = Handler(state.clone());
+            let layer = state.clone();
+            let run = |stop| async move { layer.run(stop).await };
+            Self {
+                host,
+                running: RunningNode::spawn(
+                    state,
+                    async move |stop| transport.serve(handler, stop).await,
+                    run,
+                ),
+            }
+        })
+    }
+
+    fn realm(&self) -> &Realm {
+        &self.host.realms[usize::from(self.host.id != self.host.server)]
+    }
+
+    fn register(&self, name: &str) -> Register {
+        self.running.node.realm_state(self.realm()).unwrap().register(&sealed_id(&name.parse().unwrap()))
+    }
+
+    async fn write(&self, name: &str, content: &str, lifetime_secs: Option<u64>) {
+        let now = self.running.node.time();
+        let until = lifetime_secs.map(|seconds| UnixMillis(now.0 + 1_000 * seconds));
+        let written =
+            Written { at: now.max(self.register(name).next_time()), by: self.host.id, number: 1, until };
+        self.running
+            .node
+            .seal(self.realm(), &name.parse().unwrap(), encode(written, content), written)
+            .await
+            .unwrap();
+        sleep(SETTLED).await;
+    }
+
+    fn read(&self, name: &str) -> String {
+        self.register(name).value(self.running.node.time()).map_or("", |value| decode(value).1).into()
+    }
+
+    async fn go_online(&self) {
+        self.host.is_offline.store(false, Relaxed);
+        sleep(SETTLED).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn values_are_signed_only_once_they_may_leave_their_node() {
+    let [server, site] = Node::pair(0);
+    server.write("van.command", "open", None).await;
+    site.write("local", "on", None).await;
+    assert_eq!(server.read("van.command"), "open");
+    site.go_online().await;
+    assert_eq!([site.read("van.command"), site.read("local"), server.read("local")], ["open!", "on", ""]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_of_a_new_board_wins_over_what_it_could_not_see() {
+    for error_ms in CLOCK_ERRORS_MS {
+        let [server, site] = Node::pair(error_ms);
+        server.write("van.door", "old", None).await;
+        site.write("van.door", "new", None).await;
+        site.write("van.lamp", "old", None).await;
+        server.write("van.lamp", "new", None).await;
+        site.go_online().await;
+        assert_eq!([server.read("van.door"), site.read("van.door")], ["new!"; 2], "{error_ms}");
+        assert_eq!(server.read("van.lamp"), site.read("van.lamp"), "{error_ms}");
+        // A stamp is never lowered, so a clock that was ahead wins a conflict from before the first contact.
+        assert_eq!(site.read("van.lamp"), if error_ms > 0 { "old!" } else { "new!" }, "{error_ms}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_write_wins_while_either_clock_is_set() {
+    let nodes = Node::pair(0);
+    nodes[1].go_online().await;
+    for (round, error_ms) in CLOCK_ERRORS_MS.into_iter().chain([0]).cycle().take(14).enumerate() {
+        nodes[round / 7].host.clock_error_ms.store(error_ms, Relaxed);
+        for (number, writer) in nodes.iter().enumerate() {
+            let content = format!("{round}-{number}!");
+            writer.write("van.door", &content, None).await;
+            assert_eq!(nodes.each_ref().map(|node| node.read("van.door")), [content.as_str(); 2]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lifetime_is_the_same_on_both_sides_whatever_the_clocks_show() {
+    for error_ms in CLOCK_ERRORS_MS {
+        let [server, site] = Node::pair(error_ms);
+        site.write("van.early", "on", Some(100)).await;
+        site.go_online().await;
+        site.write("van.late", "on", Some(80)).await;
+        server.host.clock_error_ms.store(error_ms / 2, Relaxed);
+        server.write("van.command", "on", Some(70)).await;
+        site.host.clock_error_ms.store(0, Relaxed);
+        for (seconds, expected) in [(55, "on!"), (10, "")] {
+            sleep(Duration::from_secs(seconds)).await;
+            for name in ["van.early", "van.late", "van.command"] {
+                assert_eq!([server.read(name), site.read(name)], [expected; 2], "{name}, {error_ms}");
+            }
+        }
+    }
+}

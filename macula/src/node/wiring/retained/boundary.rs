@@ -1,0 +1,98 @@
+//! Decides which retained values cross the boundary of the node's scope.
+//!
+//! | Topic | Leaves the scope | Enters it |
+//! |---|---|---|
+//! | Exported | Everything | Tombstones, and the values of the scope's own nodes |
+//! | Imported | Tombstones | Everything |
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula_membership::{Member, Membership as _};
+use macula_platform::ScopeBoundary;
+use macula_proto::{Name, Realm, UnixMillis};
+use macula_pubsub::{StoredValueReader, StoredValueSigner};
+
+use crate::node::core::PeerView;
+use crate::node::wiring::scope::{ScopeMember, ScopeTag};
+
+pub(super) struct ValueBoundary {
+    pub(super) member: Arc<ScopeMember>,
+    pub(super) reader: StoredValueReader,
+    pub(super) signer: StoredValueSigner,
+    pub(super) peer_view: Arc<PeerView>,
+}
+
+impl ValueBoundary {
+    fn is_exported(&self, topic: &Name) -> bool {
+        let scope = &self.member.scope;
+        scope.contains(scope.realm(), topic.as_str()) && scope.may_leave(scope.realm(), topic)
+    }
+
+    fn is_imported(&self, topic: &Name) -> bool {
+        let scope = &self.member.scope;
+        scope.contains(scope.realm(), topic.as_str()) && scope.may_enter(scope.realm(), topic)
+    }
+
+    /// Returns whether a value's publisher is in this scope, or was until its retirement.
+    fn is_of_scope(&self, value: &Bytes) -> bool {
+        let Self { member, peer_view, .. } = self;
+        let Some(id) = self.reader.publisher(value) else { return false };
+        if member.scope.has_member(&id)
+            || peer_view.trust_store.is_retired(&id) && member.file.is_known_member(&id)
+        {
+            return true;
+        }
+        // A new board has never met the one that it replaces.
+        let own = ScopeTag::parse(&member.tag).map(|tag| tag.identity);
+        let claims = |it: &Member| it.id() == id && ScopeTag::of(it).map(|tag| tag.identity) == own;
+        let has_claimed = || {
+            peer_view.membership.members().iter().any(claims)
+                || peer_view.membership.gone_members().iter().any(claims)
+        };
+        let is_of_scope =
+            member.has_fitting_certificate(&id) == Some(true) && (member.is_certified || has_claimed());
+        if is_of_scope {
+            member.file.add_known_member(&id);
+        }
+        is_of_scope
+    }
+}
+
+impl ScopeBoundary for ValueBoundary {
+    fn realm(&self) -> &Realm {
+        self.member.scope.realm()
+    }
+
+    fn store_realm(&self) -> &Realm {
+        self.member.scope.store_realm()
+    }
+
+    fn patterns(&self) -> Vec<String> {
+        let scope = &self.member.scope;
+        let rules = scope.rules();
+        let mut patterns: Vec<String> = rules.shared.iter().map(ToString::to_string).collect();
+        for rule in rules.export.iter().chain(&rules.import) {
+            patterns.push(format!("{}.{rule}", scope.prefix()));
+        }
+        patterns
+    }
+
+    fn may_leave(&self, topic: &Name, is_tombstone: bool) -> bool {
+        self.is_exported(topic) || is_tombstone && self.is_imported(topic)
+    }
+
+    fn may_enter(&self, topic: &Name, value: &Bytes, is_tombstone: bool) -> bool {
+        self.is_exported(topic) && (self.is_of_scope(value) || is_tombstone) || self.is_imported(topic)
+    }
+
+    fn is_orphan(&self, topic: &Name, value: &Bytes) -> bool {
+        let is_retired = |node| self.peer_view.trust_store.is_retired(&node);
+        self.reader.publisher(value).is_some_and(is_retired)
+            && (!self.is_imported(topic) || self.is_of_scope(value))
+    }
+
+    fn reissue(&self, topic: &Name, value: &Bytes, at: UnixMillis, shift_ms: i64) -> Option<Bytes> {
+        self.signer.reissue(self.realm(), topic, value, at, shift_ms)
+    }
+}
