@@ -118,12 +118,15 @@ impl Store {
     /// Removes the entries up to `offset` from a reader's queue; see [`Ledger::advance`].
     pub(crate) fn acknowledge(&self, reader: ReaderId, offset: Offset, next_stored_at: u64) -> u64 {
         let mut ledger = self.ledger();
+        // A held entry is mostly on disk because it was in flight during a sync. Another sync would catch the next one.
+        let was_held = ledger.reader(reader).is_some_and(|it| it.progress.cursor.index >= ledger.last_unheld);
         let messages = ledger.advance(reader, offset, next_stored_at);
         // A forwarder's cursor need not be persisted immediately, because the peer discards duplicates.
         if let Some(local) = ledger.reader(reader).map(|it| &it.destination).filter(|it| it.is_local())
             && ledger.changed.contains(&reader)
         {
             match local.definition.is_proxy() {
+                true if was_held => {}
                 true => ledger.sync_soon(),
                 false => self.has_acknowledgements.store(true, Relaxed),
             }

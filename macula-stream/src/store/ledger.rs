@@ -46,6 +46,8 @@ pub(crate) struct Ledger {
     pub(super) state: State,
     pub(super) buffer: Buffer,
     pub(super) held: HeldEntries,
+    /// Index of the last entry that was logged without being held first.
+    pub(super) last_unheld: u64,
     pub(super) limits: Limits,
     pub(crate) run: u64,
     /// Total size of all segments.
@@ -95,6 +97,7 @@ impl Ledger {
         Self {
             buffer: Buffer::new(state.last_index),
             held: HeldEntries::default(),
+            last_unheld: state.last_index,
             disk_bytes: state.segments.values().map(|segment| segment.bytes).sum(),
             space: Space::default(),
             losses: Losses::load(state.metadata.get(&LOSSES_KEY).map_or(&[], Vec::as_slice)),
@@ -362,6 +365,7 @@ impl Ledger {
         let change = Change::Entry(entry);
         if !self.hold(&change) {
             self.log(&change);
+            self.last_unheld = self.state.last_index;
         }
         let Change::Entry(entry) = change else { unreachable!("it was just created") };
         // Logging may start a segment, whose checkpoint can reach the disk without the entry and must not have its id.
