@@ -36,11 +36,14 @@ impl MeshClock<'_> {
         skewed.next().filter(|_| is_majority).map(|(peer, lead)| (*peer, *lead))
     }
 
-    /// Returns the age of a stored message, by the clock that has dated it. It is zero if that clock was not set.
+    /// Returns the age of a stored message, by the clock that has dated it. It is zero if that clock was not set, or
+    /// cannot be compared.
     pub fn age(self, publisher: &NodeId, time: PublicationTime) -> Duration {
         // A publisher that doubts its own clock uses the receiver's.
         let now = match self.0.lead_of(publisher).filter(|_| !time.is_uncertain) {
             Some(lead) => self.0.read().wall.0.saturating_add_signed(lead),
+            // This node's clock may be the wrong one, and a late message is better than a lost one.
+            None if !time.is_uncertain && self.0.now().is_uncertain => return Duration::ZERO,
             None => self.0.now().at.0,
         };
         Self::elapsed(time, now)

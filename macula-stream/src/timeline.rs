@@ -14,7 +14,7 @@ use prost::Message;
 pub(crate) const PLAUSIBLE_MIN: u64 = 1_735_689_600_000;
 /// Difference in milliseconds up to which two clocks agree.
 pub(crate) const TOLERANCE_MS: i64 = 2_000;
-/// Number of milliseconds by which a clock may go back and still be trusted.
+/// Number of milliseconds by which a clock may go back across a restart and still be trusted.
 const SETBACK_MAX_MS: u64 = 60_000;
 /// Number of periods that are remembered. The entries of earlier ones have uncertain times.
 const PERIODS_MAX: usize = 256;
@@ -33,7 +33,7 @@ pub trait WallClock: fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
 pub enum ClockTrust {
     /// The operator vouches for it.
     Always,
-    /// It comes from a hardware clock or a time server. It is trusted unless it has gone back.
+    /// It comes from a hardware clock or a time server. It is trusted unless it has gone back across a restart.
     Likely,
     /// There is none, as on a board after a power cut. It is trusted once it has been set forward.
     Unknown,
@@ -98,8 +98,6 @@ pub(crate) struct Timeline {
     stored: Option<Period>,
     /// Milliseconds by which the system clock is ahead of the timer.
     wall_lead: i64,
-    /// The latest time that is known to have passed.
-    passed: u64,
     trust: ClockTrust,
     /// Whether the system clock showed a possible time at the start of the run, or when it was last set.
     is_plausible: bool,
@@ -115,12 +113,11 @@ impl Timeline {
             current: Period { run, ..Period::default() },
             stored: None,
             wall_lead: 0,
-            passed: written_at,
             trust,
             is_plausible: false,
             is_disputed: false,
         };
-        timeline.follow_wall_clock(now);
+        timeline.follow_wall_clock(now, written_at.saturating_sub(SETBACK_MAX_MS));
         timeline
     }
 
@@ -132,19 +129,20 @@ impl Timeline {
         }
         // A step does not change times that were right. The machine may have been suspended, which stops the timer.
         if self.current.is_trusted || self.current.is_confirmed {
-            self.passed = self.current.date(now.timer).0;
             self.past.push(self.current);
             self.past.drain(..self.past.len().saturating_sub(PERIODS_MAX));
             self.current = Period { run: self.current.run, start: now.timer.0, ..Period::default() };
         }
-        self.follow_wall_clock(now);
+        // Unlike a clock that falls back while the machine is off, one that is set back is being corrected.
+        self.follow_wall_clock(now, 0);
         self.current.is_trusted |= step > 0 && self.is_plausible && self.trust != ClockTrust::Never;
     }
 
-    fn follow_wall_clock(&mut self, now: Reading) {
+    /// `passed` is a time that is known to have passed, in Unix milliseconds.
+    fn follow_wall_clock(&mut self, now: Reading, passed: u64) {
         self.wall_lead = difference(now.wall, now.timer);
         self.current.correction = self.wall_lead;
-        self.is_plausible = now.wall.0 >= self.passed.saturating_sub(SETBACK_MAX_MS).max(PLAUSIBLE_MIN);
+        self.is_plausible = now.wall.0 >= passed.max(PLAUSIBLE_MIN);
         self.is_disputed = false;
         self.set_trust(self.trust);
     }
@@ -159,6 +157,14 @@ impl Timeline {
     pub(crate) fn compare(&mut self, timer: UnixMillis, theirs: UnixMillis, delay: Duration) -> PeerClock {
         let low = difference(theirs, timer);
         let peer = PeerClock { low, high: low.saturating_add_unsigned(delay.as_millis() as u64) };
+        // A clock that seemed to have fallen back was right, and the last run's was ahead.
+        if self.trust == ClockTrust::Likely
+            && !self.current.is_trusted
+            && peer.agrees_with(Period { correction: self.wall_lead, ..self.current })
+        {
+            self.current.correction = self.wall_lead;
+            self.current.is_trusted = true;
+        }
         if !self.current.is_trusted && !peer.agrees_with(self.current) {
             self.current.correction = low;
         }
@@ -196,16 +202,17 @@ impl Timeline {
             return PublicationTime::uncertain(timer);
         };
         let at = period.date(timer);
+        let is_borrowed = *period == self.current && !period.is_trusted;
         match recipient {
+            // Another peer's clock is no better than the recipient's.
+            Recipient::Peer(Some(peer)) if is_borrowed && !peer.agrees_with(*period) => peer.date(timer),
             _ if period.is_confirmed || (period.is_trusted && self.trust == ClockTrust::Always) => {
                 PublicationTime::certain(at)
             }
             // The timer of an earlier run can no longer be compared.
             Recipient::Peer(_) if run != self.current.run => PublicationTime::uncertain(at),
             Recipient::Peer(Some(peer)) if peer.agrees_with(*period) => PublicationTime::certain(at),
-            Recipient::Peer(Some(peer)) => {
-                PublicationTime::uncertain(UnixMillis(timer.0.saturating_add_signed(peer.low)))
-            }
+            Recipient::Peer(Some(peer)) => peer.date(timer),
             _ if period.is_trusted && !self.is_disputed => PublicationTime::certain(at),
             Recipient::Peer(None) | Recipient::Local => PublicationTime::uncertain(at),
         }
@@ -243,6 +250,10 @@ impl Period {
 }
 
 impl PeerClock {
+    fn date(self, timer: UnixMillis) -> PublicationTime {
+        PublicationTime::uncertain(UnixMillis(timer.0.saturating_add_signed(self.low)))
+    }
+
     fn agrees_with(self, period: Period) -> bool {
         (self.low.saturating_sub(TOLERANCE_MS)..=self.high.saturating_add(TOLERANCE_MS))
             .contains(&period.correction)
@@ -320,6 +331,32 @@ mod tests {
             let mut timeline = Timeline::new(&[], 1, reading(0, PLAUSIBLE_MIN), trust);
             meet(&mut timeline, 0, 2 * PLAUSIBLE_MIN);
             assert_eq!(date(&timeline, 0, Recipient::Local), expected);
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_does_not_follow_a_peer() {
+        let mut timeline = start(NOW + HOUR, Likely);
+        timeline.advance(reading(NOW + HOUR, NOW));
+        meet(&mut timeline, NOW + HOUR, NOW + 2 * HOUR);
+        assert_eq!(timeline.reference(UnixMillis(NOW + HOUR)), Some(UnixMillis(NOW)));
+    }
+
+    #[test]
+    fn a_neighbour_does_not_overrule_the_recipient() {
+        let mut timeline = start(NOW, Unknown);
+        let server = meet(&mut timeline, NOW, NOW);
+        meet(&mut timeline, NOW, NOW + HOUR);
+        assert_eq!(date(&timeline, NOW, server), Err(NOW));
+    }
+
+    #[test]
+    fn a_clock_that_was_corrected_during_a_restart_is_trusted_once_a_peer_agrees() {
+        let stored = start(NOW + HOUR, Likely).take_change(UnixMillis(NOW + HOUR), || true).unwrap();
+        let mut timeline = Timeline::new(&stored, 2, reading(NOW, NOW), Likely);
+        for (theirs, reference) in [(NOW + HOUR, None), (NOW, Some(UnixMillis(NOW)))] {
+            meet(&mut timeline, NOW, theirs);
+            assert_eq!(timeline.reference(UnixMillis(NOW)), reference);
         }
     }
 

@@ -117,8 +117,7 @@ async fn a_connected_board_notices_that_the_server_was_corrected() {
         assert_eq!(board.clock().skew(), None);
         publish(&board, "meter", "after").await.unwrap();
         let time = next(&mut archive).await.time.unwrap();
-        // A clock that has gone back is no longer trusted.
-        assert_eq!(time.is_uncertain, wrong > NOW);
+        assert!(!time.is_uncertain);
         assert!(time.at.0.abs_diff(truth.now().0) < 1_000, "{time:?}");
     }
 }
@@ -141,4 +140,12 @@ async fn the_age_of_a_message_does_not_depend_on_clocks_that_agree() {
             assert_eq!(age.as_secs(), 20, "{wrong} {trust:?} from {from}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unconfirmed_clock_does_not_age_a_message() {
+    let mut mesh = Mesh::new(5);
+    mesh.wall_clock = Some(clock(NOW + HOUR, ClockTrust::Unknown));
+    let published = macula_proto::PublicationTime::certain(UnixMillis(NOW));
+    assert_eq!(mesh.start(1).clock().age(&id(2), published), Duration::ZERO);
 }
