@@ -31,6 +31,12 @@ fn every_loss_is_counted_while_machines_are_replaced() {
 }
 
 #[test]
+fn a_server_and_its_sites_keep_their_guarantees() {
+    let run = torture(&["deployment", "--seeds=7..11", "--jobs=2", "--no-shrink"]);
+    assert!(run.status.success(), "{}", printed(&run));
+}
+
+#[test]
 fn mqtt_sessions_keep_their_guarantees_under_all_faults() {
     let run = torture(&["sessions", "--seeds", "1..3", "--seconds", "30", "--jobs", "2"]);
     // A panic in a gateway's task does not end the process.

@@ -7,12 +7,15 @@ use macula::coordination::LogOffset;
 use macula::pubsub::{SubscribeOptions, durable};
 use macula::{Error, Node};
 use macula_proto::{Name, PublicationTime};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{Sender, channel};
 use tokio::time::sleep;
 
 use super::history::{Connection, Delivery, Ending, Role, SERVER, StatedTime};
 use super::{POLL_INTERVAL, World};
 use crate::sessions::history::now;
+
+/// Number of messages that the consumer passes on in one turn of its machine before it waits.
+const TURN_MESSAGES_MAX: usize = 4_096;
 
 struct Received {
     topic: Name,
@@ -24,7 +27,7 @@ struct Received {
 pub(super) async fn consume(world: Rc<World>) {
     let client = world.history.borrow_mut().add_client(Role::Archive, SERVER);
     loop {
-        let (sender, mut receiver) = unbounded_channel::<Received>();
+        let (sender, mut receiver) = channel::<Received>(TURN_MESSAGES_MAX);
         let mut connection =
             Connection { ready: Some(now()), has_session: true, ..Connection::opened(now()) };
         world.history.borrow_mut().clients[client].connections.push(connection.clone());
@@ -47,14 +50,15 @@ pub(super) async fn consume(world: Rc<World>) {
     }
 }
 
-async fn read_subscription(node: Node, sender: UnboundedSender<Received>) -> Result<(), Error> {
+async fn read_subscription(node: Node, sender: Sender<Received>) -> Result<(), Error> {
     let options = SubscribeOptions::default().durable(Role::Archive.name())?;
     let mut subscription = node.subscribe_durable(node.realm(), "sites.#", options).await?;
     loop {
         if let durable::Delivery::Message(it) = subscription.recv().await? {
             // The receiver outlives the process.
-            let _ =
-                sender.send(Received { topic: it.topic.clone(), payload: it.payload.clone(), time: it.time });
+            let _ = sender
+                .send(Received { topic: it.topic.clone(), payload: it.payload.clone(), time: it.time })
+                .await;
         }
     }
 }

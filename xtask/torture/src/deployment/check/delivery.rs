@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Findings, Violation};
 use crate::deployment::history::{
     ClientRecord, Condition, Delivery, Ending, History, LIFETIME, Message, MessageIndex, ReportedLoss, Role,
+    Topic,
 };
 
 /// Time in which a client's packet takes effect, and a durable subscription's acknowledgement reaches the disk.
@@ -47,21 +48,18 @@ pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord) {
             check_will(findings, client, delivery);
         }
     }
-    check_losses(findings, client, &received);
+    check_losses(findings, client);
 }
 
-fn check_losses(
-    findings: &mut Findings<'_>,
-    client: &ClientRecord,
-    received: &BTreeMap<MessageIndex, Duration>,
-) {
+fn check_losses(findings: &mut Findings<'_>, client: &ClientRecord) {
     let history = findings.history;
     let mut counted = Vec::new();
     for (index, message) in history.messages.iter().enumerate() {
         let is_due = history.wants(client, message) && !message.clears;
         let Some(acknowledged) = message.acknowledged.filter(|_| is_due) else { continue };
         findings.report.count("deliveries due", 1);
-        if received.contains_key(&index) {
+        // A retained value stands in for the queued message.
+        if client.deliveries.iter().any(|it| it.message == index) {
             continue;
         }
         match absence(history, client, message, acknowledged) {
@@ -131,7 +129,7 @@ fn absence(history: &History, client: &ClientRecord, message: &Message, acknowle
             }
             Condition::Restored(backup) if backup <= arrived && published <= loss.period.start => {
                 let compared = history.transferred(origin, client.host, loss.period.end);
-                if history.had(origin, published..compared, Condition::loses_disk) {
+                if history.had(origin, backup..compared, |it| it.is_down() && it != Condition::Stopped) {
                     return Absence::Excused(
                         "a restore that no publisher could count (DELIVERY.md, Loss by subscriber)",
                     );
@@ -197,6 +195,10 @@ fn repetition_excuse(
         }
         _ => false,
     });
+    let is_new_disk = history.had(client.host, previous..delivery.at, Condition::loses_disk);
+    if is_new_disk && client.role.uses_mqtt() && Topic::RETAINED.contains(&message.topic) {
+        return Some("a value that a new disk has fetched (MQTT.md, Retained values after an outage)");
+    }
     if is_repeated {
         return Some("a gateway that lost its acknowledgements (GATEWAY.md, Disk writes)");
     }

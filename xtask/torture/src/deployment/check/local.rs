@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::timeline::TRANSFER_TIME;
 use super::{Findings, Violation};
 use crate::deployment::history::{
     CLOUD, ClientRecord, Condition, Ending, History, HostIndex, MessageIndex, Role, Topic,
@@ -39,7 +40,12 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
             );
         }
         if connection.ending == Some(Ending::Closed) && is_working(history, client.host, end..end) {
-            findings.add(Violation::Refusal, format!("{name} was disconnected at {end:.2?}"));
+            match is_told_of_gap(history, client, end) {
+                true => {
+                    findings.excuse("a subscriber that has missed a message (MQTT.md, Queues and losses)")
+                }
+                false => findings.add(Violation::Refusal, format!("{name} was disconnected at {end:.2?}")),
+            }
         }
         let Some(ready) = connection.ready.filter(|_| !connection.has_session) else { continue };
         if let Some(created) = created.replace(ready) {
@@ -54,6 +60,14 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
             }
         }
     }
+}
+
+/// Returns whether a subscriber's gateway has been restored, and has reported a gap.
+fn is_told_of_gap(history: &History, client: &ClientRecord, at: Duration) -> bool {
+    let mut losses = history.losses.iter().chain(&history.former_losses);
+    matches!(client.role, Role::Hub | Role::Valve | Role::Backend)
+        && history.had(client.host, Duration::ZERO..at, |it| matches!(it, Condition::Restored(_)))
+        && losses.any(|it| it.reporter == client.host && it.name == "gateway-sessions")
 }
 
 fn check_message(findings: &mut Findings<'_>, index: MessageIndex) {
@@ -106,8 +120,6 @@ fn must_be_prompt(history: &History, host: HostIndex, period: Range<Duration>) -
 fn is_working(history: &History, host: HostIndex, period: Range<Duration>) -> bool {
     let is_own_fault =
         |it: Condition| it.is_down() || matches!(it, Condition::FullDisk | Condition::Enrolling);
-    let is_apart = |partner| {
-        history.transferred(host, partner, period.start) > period.start + super::timeline::TRANSFER_TIME
-    };
+    let is_apart = |partner| history.transferred(host, partner, period.start) > period.start + TRANSFER_TIME;
     !history.had(host, period.clone(), is_own_fault) && !history.partner(host).is_some_and(is_apart)
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::timeline::TRANSFER_TIME;
 use super::{Findings, Violation};
-use crate::deployment::history::{ClientRecord, Condition, Delivery, History, LIFETIME, Message, SERVER};
+use crate::deployment::history::{
+    ClientRecord, Condition, Delivery, Disturbance, History, LIFETIME, Message, SERVER,
+};
 
 /// The difference up to which two clocks agree, and the time that a gateway takes to accept a message.
 const TOLERANCE: Duration = Duration::from_secs(3);
@@ -47,8 +49,17 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
         })
     };
     let was_server_wrong = was_wrong(SERVER) || history.partner(SERVER).is_some_and(was_wrong);
-    let may_be_uncertain = was_server_wrong
+    // Any site can dispute the clock that dates the server's own messages, until it reports its correction.
+    let disputes = |it: &Disturbance| {
+        let corrected = history.transferred(it.host, SERVER, it.period.end.saturating_add(NOTICE_TIME));
+        it.condition == Condition::WrongClock
+            && it.period.start <= delivery.at
+            && message.sent[0] <= corrected
+    };
+    let may_be_uncertain = (origin == SERVER && history.disturbances.iter().any(disputes))
+        || was_server_wrong
         || was_wrong(origin)
+        || history.partner(origin).is_some_and(was_wrong)
         || history.had(origin, message.sent[0]..arrived, Condition::is_down);
     match (time.is_uncertain, is_right) {
         (false, true) => {}
@@ -78,12 +89,7 @@ fn check_expiry(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &D
 }
 
 /// Returns whether a node that held the message until `until` restarted, and could not tell for how long it was down.
-pub(super) fn is_age_unknown(
-    history: &History,
-    client: &ClientRecord,
-    message: &Message,
-    until: Duration,
-) -> bool {
+fn is_age_unknown(history: &History, client: &ClientRecord, message: &Message, until: Duration) -> bool {
     let hosts = [history.origin(message), client.host];
     let had = |is_meant: fn(Condition) -> bool| {
         hosts.iter().any(|host| history.had(*host, message.sent[0]..until, is_meant))
