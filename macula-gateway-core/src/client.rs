@@ -20,8 +20,8 @@ use self::throttle::{Rate, Requesters};
 use crate::clock;
 use crate::error::{Forbidden, Revocation};
 use crate::metrics::{Protocol, Traffic};
+use crate::pace::PublisherPace;
 use crate::quota::Charge;
-use crate::store::PublisherPace;
 use crate::users::{ClientChain, Credential, PasswordHash, Rights};
 
 /// The method by which a client authenticated.

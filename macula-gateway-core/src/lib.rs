@@ -36,6 +36,7 @@ pub mod message;
 pub mod metrics;
 pub mod namespace;
 pub mod offers;
+mod pace;
 pub mod properties;
 pub mod protocol;
 pub mod publish;

@@ -2,14 +2,13 @@
 //!
 //! Sessions record their changes in a pending batch, which a single thread writes in one transaction. A
 //! message that its client acknowledges before then is never written. A publisher only gets an
-//! acknowledgement once its message is on disk or has reached the client. If the client is [prompt](pace), the
+//! acknowledgement once its message is on disk or has reached the client. If the client is [prompt](crate::pace), the
 //! write waits for it. A small transaction costs one append to a [journal].
 //!
 //! Messages that an outbox holds for this gateway are [deferred](Receipt::InOutbox), so that many share a transaction.
 
 mod codec;
 mod journal;
-mod pace;
 mod record;
 mod rows;
 mod spill;
@@ -26,12 +25,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::delivery::{Delivery, Place, SessionId};
+use crate::pace::{PublisherPace, Publishing};
 use crate::protocol::{DONE_MAX, Done};
-use pace::Publishing;
 use writer::{Queued, Shared, Urgency};
 
 pub(crate) use codec::{SavedDelivery, read_message, read_queued, write_message, write_queued};
-pub(crate) use pace::{PublisherPace, SubscriberPace};
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage, StoredSession};
 pub(crate) use tables::LoadedSession;

@@ -68,6 +68,7 @@ mod rows_delta;
 mod saved;
 mod saves;
 mod scope;
+mod scope_link;
 mod sealed;
 mod search;
 mod selection;

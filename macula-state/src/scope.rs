@@ -18,30 +18,14 @@ use macula_transport::Transport;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use self::dating::OwnWrites;
 use crate::boundary::ScopeBoundary;
 use crate::error::Result;
 use crate::object::{Delta, ObjectId};
 use crate::register::Register;
+use crate::scope_link::{OwnWrites, ScopeLink};
 use crate::sealed::{SealedValue, own_value, sealed_id};
 use crate::selection::Selection;
-use crate::service::{RealmState, SharedState};
-
-pub(crate) struct ScopeLink {
-    boundary: Arc<dyn ScopeBoundary>,
-    /// Locked before any replica, and held while values cross.
-    own_writes: Mutex<OwnWrites>,
-    /// The gate's generation at the last review, and the number of patterns that it allowed.
-    reviewed: Mutex<Option<(u64, usize)>>,
-}
-
-/// A scope's link with the realms on its two sides.
-#[derive(Clone, Copy)]
-pub(crate) struct Sides<'a> {
-    link: &'a ScopeLink,
-    pub(crate) scope: &'a RealmState,
-    pub(crate) mesh: &'a RealmState,
-}
+use crate::service::{RealmState, SharedState, Sides};
 
 impl<'a> Sides<'a> {
     pub(crate) fn boundary(self) -> &'a dyn ScopeBoundary {

@@ -31,7 +31,7 @@ use crate::content::{Content, DeltaPayload, Kind, horizon};
 use crate::error::{Result, StateError};
 use crate::now::Now;
 use crate::outbox::Durability;
-use crate::scope::Sides;
+use crate::service::Sides;
 use crate::shard::Shard;
 
 /// How long a writer waits for all replicas to acknowledge a value.

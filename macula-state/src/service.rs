@@ -32,7 +32,7 @@ use crate::content::{Content, Kind};
 use crate::error::{HandoverCause, HandoverError, Result, StateError};
 use crate::mesh_time::MeshTime;
 use crate::now::Now;
-use crate::scope::ScopeLink;
+use crate::scope_link::ScopeLink;
 use crate::selection::Selection;
 use crate::site_shares::SiteShares;
 
@@ -213,6 +213,14 @@ pub(super) struct RealmState {
     pub(super) collecting: tokio::sync::Mutex<()>,
     /// Number of blobs that this node has repeatedly failed to fetch, or to copy to a holder.
     pub(super) under_replicated_blobs: AtomicUsize,
+}
+
+/// A scope's link with the realms on its two sides.
+#[derive(Clone, Copy)]
+pub(crate) struct Sides<'a> {
+    pub(crate) link: &'a ScopeLink,
+    pub(crate) scope: &'a RealmState,
+    pub(crate) mesh: &'a RealmState,
 }
 
 impl<T: Transport> SharedState<T> {

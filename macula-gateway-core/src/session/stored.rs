@@ -7,7 +7,8 @@ use macula::pubsub::durable::Span;
 
 use super::queue::Queue;
 use crate::delivery::{Delivery, SessionId};
-use crate::store::{SavedDelivery, SessionWriter, Store, StoredSession, SubscriberPace};
+use crate::pace::SubscriberPace;
+use crate::store::{SavedDelivery, SessionWriter, Store, StoredSession};
 
 /// The store of all sessions, which is created when the first one has to be persisted.
 pub(super) struct LazyStore {

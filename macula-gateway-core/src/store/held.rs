@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::Instant;
 
 use super::{DeliveryKey, Pending, Queued, Shared, Urgency};
-use crate::store::pace::HOLD_TIME;
+use crate::pace::HOLD_TIME;
 
 /// Maximum number of held deliveries, which are searched linearly. One more makes them all join the batch.
 const HELD_MAX: usize = 1_024;

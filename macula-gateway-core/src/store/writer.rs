@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use super::codec::{RECEIVED, message_of, write_message, write_queued};
 use super::journal::SessionJournal;
-use super::pace::Publishers;
 use super::record::SavedSubscription;
 use super::rows::{RecordingTable, Rows};
 use super::spill::{RequestedPage, SpillChanges, SpillOffset, StoredSession};
@@ -28,6 +27,7 @@ use super::tables::{
     SUBSCRIPTIONS, guard_access, open as open_tables, put_subscription,
 };
 use crate::delivery::{Delivery, Place, SessionId};
+use crate::pace::Publishers;
 use crate::protocol::Done;
 
 #[cfg(feature = "testing")]

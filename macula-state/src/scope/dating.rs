@@ -4,16 +4,14 @@
 //! or restored disk, so that the write could lose to an older value. It is dated again once the answer is there.
 //! A value with a lifetime is also dated again whenever the [time](crate::mesh_time) makes a step.
 
-use std::collections::BTreeMap;
-
 use macula_proto::{Realm, UnixMillis};
 use macula_transport::Transport;
 
-use super::Sides;
 use crate::mesh_time::TOLERANCE_MS;
 use crate::object::{Delta, ObjectId};
 use crate::register::Register;
-use crate::service::SharedState;
+use crate::scope_link::OwnWrite;
+use crate::service::{SharedState, Sides};
 use crate::stamp::Stamp;
 
 /// Number of ticks after which the writes are checked for having been replaced.
@@ -21,35 +19,6 @@ const TICKS_PER_SWEEP: u32 = 64;
 
 /// Number of ticks after which a node that is itself a replica trusts its copies. A new site briefly takes itself for one.
 const TICKS_AS_REPLICA: u32 = 30;
-
-/// The latest write to each register, if it is blind or has a lifetime.
-#[derive(Default)]
-pub(super) struct OwnWrites {
-    writes: BTreeMap<ObjectId, OwnWrite>,
-    has_had_answer: bool,
-    /// Number of consecutive ticks at which this node had the values of the replicas.
-    answered_ticks: u32,
-    has_blind: bool,
-    /// The sum of the time's steps at the last sweep.
-    steps_ms: i64,
-    ticks: u32,
-}
-
-struct OwnWrite {
-    register: Register,
-    /// Whether the register is one of the mesh that the scope shares.
-    is_shared: bool,
-    is_blind: bool,
-    /// The time of the write, when the sum of the time's steps was `steps_ms`.
-    at: UnixMillis,
-    steps_ms: i64,
-}
-
-impl OwnWrites {
-    pub(super) fn is_blind(&self, id: &ObjectId) -> bool {
-        self.writes.get(id).is_some_and(|write| write.is_blind)
-    }
-}
 
 impl OwnWrite {
     fn may_need_dating(&self) -> bool {

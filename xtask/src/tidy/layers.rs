@@ -115,10 +115,12 @@ const FACADE: [&str; 32] = [
 ];
 
 /// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
-const GATEWAY_CORE: [&str; 33] = [
+const GATEWAY_CORE: [&str; 35] = [
     "sys",
     "clock",
     "bugs",
+    "drops",
+    "pace",
     "lazy_box",
     "hash",
     "namespace",

@@ -84,16 +84,19 @@ impl Workload {
         let mut subscribers = Vec::new();
         if is_site {
             let server = mesh.gateway(Node::builder().data_dir(directory.path().join("server"))).await;
-            let archive = subscribe(&server, client("archive").persistent(0), "sites/+/home/#").await;
+            let archive = subscribe(&server, client("archive").persistent(0), "sites/+/house/#").await;
             subscribers.push(receive(archive, total / 2, 0));
             gateways.push(server);
-            builder =
-                builder.set("scope.enabled", "true").set("scope.name", "van").set("scope.export", "home/0/#");
+            builder = builder
+                .set("scope.enabled", "true")
+                .set("scope.name", "van")
+                .set("scope.export", "house/0/#");
         }
         let home = mesh.gateway(builder).await;
+        // tidy: allow(sleep): the simulation pauses time
         sleep(Duration::from_secs(10)).await;
-        subscribers.push(receive(subscribe(&home, client("dashboard"), "home/#").await, total, 0));
-        let automation = subscribe(&home, client("automation").persistent(0), "home/#").await;
+        subscribers.push(receive(subscribe(&home, client("dashboard"), "house/#").await, total, 0));
+        let automation = subscribe(&home, client("automation").persistent(0), "house/#").await;
         subscribers.extend(self.delay_ms.map(|delay_ms| receive(automation, total, delay_ms)));
         let mut devices = Vec::new();
         for number in 0..DEVICES {
@@ -124,7 +127,7 @@ impl Workload {
         for number in 0..messages {
             sleep_until(start + INTERVAL * number + INTERVAL.mul_f64(rand::random())).await;
             let topic = number / 2 % TOPICS;
-            let topic = text(&format!("home/{}/sensor{topic}", topic % 2));
+            let topic = text(&format!("house/{}/sensor{topic}", topic % 2));
             let id = if self.qos == 0 { Vec::new() } else { (number as u16 + 1).to_be_bytes().to_vec() };
             let payload = format!("{:0PAYLOAD_BYTES$}", rand::random::<u64>()).into_bytes();
             let flags = self.qos << 1 | u8::from(self.retains && number % 2 == 0);

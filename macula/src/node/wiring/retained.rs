@@ -15,7 +15,6 @@ use macula_pubsub::{
     StoredValues, ValueVersion,
 };
 
-use self::boundary::ValueBoundary;
 use super::scope::ScopeTag;
 use super::state::REPLICA_TAG;
 use crate::layers::AnyDirectory;
@@ -34,14 +33,7 @@ pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gat
         peer_view: peer_view.clone(),
     });
     state.with_proofs(signatures.clone());
-    if let Some(member) = core.scope.clone() {
-        state.with_scope(Arc::new(ValueBoundary {
-            member,
-            reader: reader.clone(),
-            signer,
-            peer_view: peer_view.clone(),
-        }));
-    }
+    core.connect_scope(state, reader.clone(), signer);
     let state = state.clone();
     let directory = core.directory.clone();
     core.pubsub

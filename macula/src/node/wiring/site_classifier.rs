@@ -11,8 +11,8 @@ use macula_trust::policy::certified_scope;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::layers::AnyMembership;
+use crate::node::wiring::NO_VOTE_TAG;
 use crate::node::wiring::scope::SCOPE_TAG;
-use crate::node::wiring::tags::NO_VOTE_TAG;
 
 /// Number of remembered sites above which the absent ones are forgotten.
 const REMEMBERED_MAX: usize = 16_384;

@@ -7,6 +7,7 @@ use macula_proto::NETWORK_TAG;
 
 use crate::config::{Config, ConfigError, Origin, Tag};
 use crate::node::core::Core;
+use crate::node::wiring::NO_VOTE_TAG;
 use crate::node::wiring::anchors::HOSTS_TAG;
 use crate::node::wiring::authorization::Authorization;
 use crate::node::wiring::scope::SCOPE_TAG;
@@ -24,9 +25,6 @@ pub(crate) const STANDBY_TAG: &str = "@standby";
 
 /// The reserved tag that identifies the realm of the node's gateway. It is empty on other nodes.
 pub(crate) const GATEWAY_TAG: &str = "@gw";
-
-/// The reserved tag with which a node without a scope says that it never offers to join a Raft group.
-pub(crate) const NO_VOTE_TAG: &str = "@novote";
 
 /// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
 pub(crate) fn apply(

@@ -10,17 +10,37 @@ use std::sync::Arc;
 use bytes::Bytes;
 use macula_membership::{Member, Membership as _};
 use macula_platform::ScopeBoundary;
+use macula_platform::node::SharedState;
 use macula_proto::{Name, Realm, UnixMillis};
 use macula_pubsub::{StoredValueReader, StoredValueSigner};
 
-use crate::node::core::PeerView;
+use crate::node::core::{Core, PeerView};
 use crate::node::wiring::scope::{ScopeMember, ScopeTag};
 
-pub(super) struct ValueBoundary {
-    pub(super) member: Arc<ScopeMember>,
-    pub(super) reader: StoredValueReader,
-    pub(super) signer: StoredValueSigner,
-    pub(super) peer_view: Arc<PeerView>,
+struct ValueBoundary {
+    member: Arc<ScopeMember>,
+    reader: StoredValueReader,
+    signer: StoredValueSigner,
+    peer_view: Arc<PeerView>,
+}
+
+impl Core {
+    /// Lets retained values cross the boundary of the node's scope, if it has one.
+    pub(super) fn connect_scope(
+        &self,
+        state: &SharedState,
+        reader: StoredValueReader,
+        signer: StoredValueSigner,
+    ) {
+        if let Some(member) = self.scope.clone() {
+            state.with_scope(Arc::new(ValueBoundary {
+                member,
+                reader,
+                signer,
+                peer_view: self.peer_view.clone(),
+            }));
+        }
+    }
 }
 
 impl ValueBoundary {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Maximum time for which a delivery waits for its client before it is written.
-pub(super) const HOLD_TIME: Duration = Duration::from_millis(150);
+pub(crate) const HOLD_TIME: Duration = Duration::from_millis(150);
 
 /// Number of closely following messages that make a burst. Fewer also occur by chance.
 const BURST_MESSAGES: u8 = 8;
@@ -41,7 +41,7 @@ pub(crate) struct PublisherPace {
 ///
 /// The store does not know from which client a delivery comes, so it holds one only if all of them can wait.
 #[derive(Default)]
-pub(super) struct Publishers {
+pub(crate) struct Publishers {
     patient: AtomicU32,
     bursting: AtomicU32,
 }
@@ -88,7 +88,7 @@ impl PublisherPace {
 }
 
 impl Publishers {
-    pub(super) fn begin<'a>(&'a self, pace: &'a Mutex<PublisherPace>) -> Publishing<'a> {
+    pub(crate) fn begin<'a>(&'a self, pace: &'a Mutex<PublisherPace>) -> Publishing<'a> {
         let now = Instant::now();
         let is_burst = pace.lock().begin(now);
         let publishing = Publishing { publishers: self, pace, begun_at: (!is_burst).then_some(now) };
@@ -96,7 +96,7 @@ impl Publishers {
         publishing
     }
 
-    pub(super) fn can_wait(&self) -> bool {
+    pub(crate) fn can_wait(&self) -> bool {
         self.patient.load(Relaxed) > 0 && self.bursting.load(Relaxed) == 0
     }
 }
