@@ -33,6 +33,9 @@ const CALL_GRACE_MS = 5_000;
 /** Time after the caller's timeout in which the gateway can still report the outcome. */
 const DEADLINE_GRACE_MS = 500;
 
+/** Time after the timeout of a lock or campaign that the gateway allows for the round trips to its group. */
+const GROUP_GRACE_MS = 2_000;
+
 /** Longest delay of `setTimeout`, which fires at once beyond it. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
 
@@ -1312,17 +1315,20 @@ async function hold(channel, command, work, { ttlMs, timeoutMs, signal }) {
  * @param {AbortSignal} [signal]
  */
 async function acquire(channel, command, signal) {
-  // The gateway extends a short timeout likewise, so that its group can grant a free lease.
-  const deadline = deadlineAfter(command.wait_ms === 0 ? 2_000 : command.wait_ms && Math.max(command.wait_ms, 1_000));
+  const deadline = deadlineAfter(command.wait_ms) + GROUP_GRACE_MS;
   for (;;) {
     const id = channel.newId();
+    let isGranted = false;
     try {
       const { token } = await channel.request({ ...command, id }, Infinity, signal, deadline);
+      isGranted = true;
       const lease = new RenewedLease(channel, id, command.name, token);
       await lease.start(deadline);
       return lease;
     } catch (error) {
-      channel.cancel(id);
+      // Once the lease may have been renewed, a mere `cancel` would leave it to expire.
+      if (isGranted) channel.request({ do: 'release', lease: id }, undefined, AbortSignal.timeout(RELEASE_TIMEOUT_MS)).catch(() => {});
+      else channel.cancel(id);
       // The place in the queue or the grant may have been lost in an outage.
       if (command.wait_ms !== undefined || !isTemporary(error, 'conflict', 'not_found') || channel.isClosed()) throw error;
     }

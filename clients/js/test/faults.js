@@ -117,6 +117,7 @@ for (const [what, answers, code] of [['silent', { hello, lock: () => ({ token: '
     const options = { timeoutMs: 10 };
     const requests = [mesh.call('a', 1, options), mesh.callStream('a', 1, options).next(), mesh.lock('a', assert.fail, options), mesh.election('a').campaign(1, assert.fail, options)];
     await Promise.all(requests.map((request) => assert.rejects(request, { code })));
+    assert.equal(gateway.requests.some((request) => request.do === 'release'), what === 'silent');
   });
 }
 

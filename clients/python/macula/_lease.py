@@ -12,6 +12,11 @@ from ._channel import RETRY_DELAY, Channel, deadline_after, is_temporary
 from ._content import Content, decode_value, encode_value, milliseconds
 from ._errors import MaculaError
 
+GROUP_GRACE = 2.0
+"""Seconds after a timeout that the gateway allows for the round trips to its group."""
+
+_releasing: set[asyncio.Task[None]] = set()
+
 
 class FencingToken(NamedTuple):
     """A number that is larger for each later holder. Tokens can be compared, and `str` gives their usual form."""
@@ -119,7 +124,7 @@ async def hold(
 ) -> AsyncIterator[Lease]:
     """Acquires a lease, and cancels the block if that is lost."""
     timing = {"ttl_ms": milliseconds("ttl", ttl), "wait_ms": milliseconds("timeout", timeout)}
-    lease = await _acquire(channel, what, fields | timing, deadline_after(_grant_time(timeout)))
+    lease = await _acquire(channel, what, fields | timing, deadline_after(timeout) + GROUP_GRACE)
     renewing = asyncio.create_task(lease._renew_until_lost())
     scope = asyncio.timeout(None)
 
@@ -148,16 +153,17 @@ async def hold(
             channel.cancel(lease._request)
 
 
-def _grant_time(timeout: float | None) -> float | None:
-    """Extends a short timeout as the gateway does, so that its group can grant a free lease."""
-    if timeout is None:
-        return None
-    return max(timeout, 1.0) if timeout else 2.0
+def _release_unused(lease: Lease) -> None:
+    """Releases a lease in the background. Once it may have been renewed, a mere `cancel` would leave it to expire."""
+    releasing = asyncio.create_task(lease._release())
+    _releasing.add(releasing)
+    releasing.add_done_callback(_releasing.discard)
 
 
 async def _acquire(channel: Channel, what: str, fields: dict[str, Any], deadline: float) -> Lease:
     while True:
         request = channel.new_id()
+        lease = None
         try:
             granted = await channel.request(what, request, deadline=deadline, **fields)
             lease = Lease(channel, request, FencingToken.parse(granted["token"]), deadline)
@@ -170,7 +176,10 @@ async def _acquire(channel: Channel, what: str, fields: dict[str, Any], deadline
                 raise MaculaError("timeout", "the lease expired before it arrived")
             return lease
         except BaseException as error:
-            channel.cancel(request)
+            if lease and isinstance(error, MaculaError):
+                _release_unused(lease)
+            else:
+                channel.cancel(request)
             # The place in the queue or the grant may have been lost in an outage.
             is_lost = isinstance(error, MaculaError) and (
                 is_temporary(error) or error.code in ("conflict", "not_found")

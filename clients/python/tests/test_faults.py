@@ -117,6 +117,7 @@ async def test_a_request_that_is_never_answered_raises(monkeypatch, answers, cod
 @pytest.mark.parametrize("answers", [{}, {"lock": {"token": "1.1"}, "call_stream": {}}, None])
 async def test_timeouts_hold_if_the_gateway_is_silent_or_away(monkeypatch, answers):
     monkeypatch.setattr(_mesh, "DEADLINE_GRACE", 0.05)
+    monkeypatch.setattr("macula._lease.GROUP_GRACE", 0)
     gateway = Gateway(hello=WELCOME, **answers or {})
     async with gateway.open() as address, macula.connect(address) as mesh:
         if answers is None:

@@ -268,6 +268,20 @@ async def test_the_gateway_keeps_timeouts_without_its_group(node, site, monkeypa
             await asyncio.gather(*map(code, requests))
 
 
+async def test_a_lock_whose_first_renewal_times_out_is_released(node, monkeypatch):
+    renew = macula.Lease._renew
+
+    async def late(lease):
+        await renew(lease)
+        raise macula.MaculaError("timeout", "the response came too late")
+
+    async with connect(node) as mesh:
+        monkeypatch.setattr(macula.Lease, "_renew", late)
+        assert await code(token_of(mesh.lock("pump", ttl=60, timeout=5))) == "timeout"
+        monkeypatch.setattr(macula.Lease, "_renew", renew)
+        await token_of(mesh.lock("pump", timeout=5))
+
+
 async def test_a_lock_that_is_cancelled_during_its_first_renewal_is_released(node, monkeypatch):
     renew = macula.Lease._renew
 

@@ -24,14 +24,8 @@ use crate::http::request::while_allowed;
 
 const TTL_DEFAULT_MS: u64 = 10_000;
 
-/// Time beyond `wait_ms` in which the group can confirm that the request was withdrawn.
-const GROUP_GRACE: Duration = Duration::from_millis(250);
-
-/// Minimum time allowed for the round trips to the group, so that a short wait can still get a free lease.
-const GRANT_TIME_MIN: Duration = Duration::from_secs(1);
-
-/// Time allowed for a request that does not wait.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time beyond `wait_ms` that is allowed for the round trips to the group, unless it is known to have no majority.
+const GROUP_GRACE: Duration = Duration::from_secs(2);
 
 /// A `lock` or `campaign` command.
 pub(super) struct LeaseRequest {
@@ -85,17 +79,17 @@ impl LeaseRequest {
         client.may(right, &name)?;
         let charge = hub.quotas.leases.user(client.user()).try_charge(1)?;
         let unanswered = |_| {
-            Failure::new(ErrorCode::Timeout, format!("the group did not grant `{name}` within {wait:?}"))
+            Failure::new(ErrorCode::Timeout, format!("the group did not grant `{name}` in time"))
                 .hint(Some("`macula_ctl raft status` shows whether the gateway reaches its group"))
         };
         let acquiring = async {
-            let lease = hub.node.operator().lease(target, ttl, wait);
-            let limit = if wait.is_zero() {
-                ATTEMPT_TIMEOUT
-            } else {
-                wait.max(GRANT_TIME_MIN).saturating_add(GROUP_GRACE)
-            };
-            Ok(timeout(limit, lease).await.map_err(unanswered)??)
+            let mut lease = std::pin::pin!(hub.node.operator().lease(target, ttl, wait));
+            let mut outcome = timeout(wait, lease.as_mut()).await;
+            // After a shorter wait, this node's view of the group may still be outdated.
+            if outcome.is_err() && (wait < Duration::from_secs(1) || has_majority(hub)) {
+                outcome = timeout(GROUP_GRACE, lease.as_mut()).await;
+            }
+            Ok(outcome.map_err(unanswered)??)
         };
         let lease = while_allowed(hub, client, right, &name, acquiring).await?;
         Ok(Arc::new(ClientLease { right, name, lease, ttl, charge: Mutex::new(Some(charge)) }))
@@ -128,4 +122,8 @@ impl Drop for ClientLease {
             }));
         }
     }
+}
+
+fn has_majority(hub: &Hub) -> bool {
+    hub.node.operator().groups().iter().all(|group| group.realm != hub.node.realm() || group.has_majority())
 }
