@@ -57,7 +57,6 @@ pub(super) enum Excuse {
     UnseenMove,
     MoveToFullDisk,
     PublisherMove,
-    FullReplica,
     Resent,
     Unacknowledged,
     Crash,
@@ -164,12 +163,6 @@ pub(super) const EXCUSES: &[Description] = &[
         anomaly: Anomaly::Order,
         label: "after a publisher's move during an outage",
         manual: "while an outage holds up its earlier messages",
-    },
-    Description {
-        excuse: Excuse::FullReplica,
-        anomaly: Anomaly::Order,
-        label: "of messages that a replica had dropped",
-        manual: "A full replica drops messages while the session's gateway is down or cut off",
     },
     Description {
         excuse: Excuse::Resent,

@@ -40,10 +40,8 @@ impl Limits<'_> {
             Some(Excuse::PublisherMove)
         } else if self.has_moved_unseen(client, message) {
             Some(Excuse::UnseenMove)
-        } else if self.has_moved_unannounced(client, message, at) {
-            Some(Excuse::MoveToFullDisk)
         } else {
-            self.was_dropped_by_replica(client, message, at).then_some(Excuse::FullReplica)
+            self.has_moved_unannounced(client, message, at).then_some(Excuse::MoveToFullDisk)
         }
     }
 
@@ -82,19 +80,6 @@ impl Limits<'_> {
             owners
                 .iter()
                 .any(|owner| self.delays(*source, *owner, earlier.last_sent).any(|it| overlap(&it, &period)))
-        })
-    }
-
-    /// Returns whether a replica that had no room for a message lost contact with the session's gateway before its delivery.
-    fn was_dropped_by_replica(&self, client: &str, message: &Message, delivered_at: Duration) -> bool {
-        let mut evictions =
-            self.history.evictions.iter().filter(|it| it.client == client && it.message == message.id);
-        evictions.any(|eviction| {
-            let period = eviction.at..=delivered_at;
-            let is_cut_off = |owner| {
-                owner != eviction.gateway && self.history.is_obstructed(owner, eviction.gateway, &period)
-            };
-            !period.is_empty() && self.facts.owners(client, &period).into_iter().any(is_cut_off)
         })
     }
 
