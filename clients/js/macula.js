@@ -1136,6 +1136,10 @@ export class Log {
   async *#pages(from, query) {
     for (let next = from, end = Infinity; next < end; ) {
       const page = await this.#channel.request({ do: 'read_log', name: this.#name, from: next, ...query });
+      // Unlike entries, messages have no offsets that would reveal a gap.
+      if ('pattern' in query && end < Infinity && (page.first > next || page.end < end)) {
+        throw new MaculaError({ code: 'not_found', message: 'entries were deleted before they could be read' });
+      }
       // A fast writer must not keep the iteration running.
       [next, end] = [page.next, Math.min(end, page.end)];
       yield* page.entries;

@@ -121,6 +121,12 @@ for (const [what, answers, code] of [['silent', { hello, lock: () => ({ token: '
   });
 }
 
+test('a history fails if unread entries are deleted', async (context) => {
+  const pages = ({ from }) => ({ entries: [], first: from && 30, next: from ? 60 : 2, end: 60 });
+  const [, connecting] = scripted(context, { hello, read_log: pages });
+  await assert.rejects((await connecting).log('a').history().next(), { code: 'not_found' });
+});
+
 test('invalid arguments and calls after close are rejected immediately', async (context) => {
   const [, connecting] = scripted(context, { hello, subscribe: done });
   const mesh = await connecting;

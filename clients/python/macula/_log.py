@@ -9,6 +9,7 @@ from typing import Any
 
 from ._channel import Channel
 from ._content import Content, decode_time, decode_value, encode_value
+from ._errors import MaculaError
 from ._lease import FencingToken
 from ._subscription import Message, read_message
 
@@ -60,6 +61,9 @@ class Log:
         end = math.inf
         while fields.get("from", 0) < end:
             page = await self._channel.request("read_log", name=self._name, **fields)
+            # Unlike entries, messages have no offsets that would reveal a gap.
+            if "pattern" in fields and end < math.inf and (page.get("first", 0) > fields["from"] or page["end"] < end):
+                raise MaculaError("not_found", "entries were deleted before they could be read")
             # A fast writer must not keep the iteration running.
             end = min(end, page["end"])
             fields["from"] = page["next"]

@@ -6,10 +6,12 @@
 use std::fmt;
 
 use macula_proto::{Action, Forbidden, NodeId};
+use parking_lot::Mutex;
 
 use crate::LogStore;
 use crate::group::wire::message::{Manage, RequestBody};
-use crate::objects::{LogName, QueueOperation, Request};
+use crate::objects::limits::CONSUMERS_MAX;
+use crate::objects::{ConsumerName, LogName, QueueOperation, Request};
 use crate::raft::Group;
 
 /// A request that is administrative, unless the requester only gives up something of its own.
@@ -27,12 +29,15 @@ pub(crate) enum AdminChange<'a> {
 }
 
 impl<'a> AdminChange<'a> {
-    pub(crate) fn of(body: &'a RequestBody, is_from_site: &dyn Fn() -> bool) -> Option<Self> {
+    pub(crate) fn of(
+        body: &'a RequestBody,
+        is_foreign: &dyn Fn(&LogName, &ConsumerName) -> bool,
+    ) -> Option<Self> {
         match body {
-            // Consumers have no owner, and workers beside the servers delete their own.
-            RequestBody::Request(Request::Queue { log, operation: QueueOperation::DropConsumer { .. } }) => {
-                is_from_site().then_some(Self::DeleteConsumer(log))
-            }
+            RequestBody::Request(Request::Queue {
+                log,
+                operation: QueueOperation::DropConsumer { name },
+            }) => is_foreign(log, name).then_some(Self::DeleteConsumer(log)),
             RequestBody::Request(Request::Queue {
                 log,
                 operation: QueueOperation::CloseCapture { own_only: false },
@@ -101,5 +106,32 @@ impl fmt::Display for AdminChange<'_> {
             Self::Transfer(_) => f.write_str("raft transfer"),
             Self::Recover(_) => f.write_str("raft recover"),
         }
+    }
+}
+
+/// The nodes that have created consumers through this member. The replicated state does not record them.
+#[derive(Default)]
+pub(crate) struct ConsumerCreators(Mutex<Vec<(LogName, ConsumerName, NodeId)>>);
+
+impl ConsumerCreators {
+    /// Records `from` if its request creates a consumer.
+    pub(crate) fn note<S: LogStore>(&self, group: &Group<S>, from: NodeId, request: &Request) {
+        let Request::Queue { log, operation: QueueOperation::OpenConsumer { name, .. } } = request else {
+            return;
+        };
+        if group.leader() != Some(group.me()) || group.with_objects(|objects| objects.has_consumer(log, name))
+        {
+            return;
+        }
+        let mut creators = self.0.lock();
+        creators.retain(|(other_log, other_name, _)| other_log != log || other_name != name);
+        if creators.len() >= CONSUMERS_MAX {
+            creators.remove(0);
+        }
+        creators.push((log.clone(), name.clone(), from));
+    }
+
+    pub(crate) fn has_created(&self, node: NodeId, log: &LogName, name: &ConsumerName) -> bool {
+        self.0.lock().contains(&(log.clone(), name.clone(), node))
     }
 }

@@ -59,6 +59,8 @@ async fn site_cannot_delete_a_consumer_of_another_nodes_capture() {
     mesh.log(0).open_consumer(&billing, ConsumerOptions::default()).await.unwrap();
     assert_forbidden(mesh.log(1).delete_consumer(&billing).await);
     assert!(mesh.log(2).delete_consumer(&billing).await.unwrap());
+    mesh.log(1).open_consumer(&billing, ConsumerOptions::default()).await.unwrap();
+    assert!(mesh.log(1).delete_consumer(&billing).await.unwrap(), "the site has created this one");
 }
 
 #[tokio::test(start_paused = true)]

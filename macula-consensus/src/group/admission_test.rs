@@ -86,12 +86,37 @@ async fn site_leaves_founding_to_the_server() {
 #[tokio::test(start_paused = true)]
 async fn site_that_expects_one_founder_asks_the_server_first() {
     let mut mesh = Mesh::fleet(29, 1, 0).await;
+    mesh.kill(0).await;
+    sleep(SETTLING).await;
     mesh.add(CoordinationConfig { founders_expected: 1, ..CoordinationConfig::default() });
     mesh.membership.roster.lock().sites.insert(mesh.node(1).me());
-    mesh.network.partition_sides(&[mesh.node(0).me()], &[mesh.node(1).me()]);
     sleep(SETTLING).await;
-    mesh.network.heal_all();
+    mesh.start(0);
     assert_eq!(mesh.log(1).append("second").await.unwrap(), LogOffset(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn site_that_expects_one_founder_gives_way_only_to_an_eligible_server() {
+    for (server, eligible) in [(0, true), (1, true), (0, false), (1, false)] {
+        let mut mesh = Mesh::new(30);
+        for at in 0..2 {
+            mesh.add(match at == server {
+                true => CoordinationConfig {
+                    founding: Founding::Alone,
+                    eligible,
+                    ..CoordinationConfig::default()
+                },
+                false => CoordinationConfig { founders_expected: 1, ..CoordinationConfig::default() },
+            });
+        }
+        mesh.membership.roster.lock().sites.insert(mesh.node(1 - server).me());
+        if !eligible {
+            mesh.membership.roster.lock().ineligible.insert(mesh.node(server).me());
+        }
+        mesh.log(server).append("first").await.unwrap();
+        sleep(SETTLING).await;
+        assert_eq!(mesh.copies(), [if eligible { server } else { 1 - server }]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use super::command::{QueueOperation, Request};
 use super::limits::{Bounded, CONSUMERS_MAX};
 use super::log::Log;
 use super::machine::Objects;
-use super::names::LogName;
+use super::names::{ConsumerName, LogName};
 use super::position::{FencingToken, Nonce};
 
 /// Approximate disk space of an entry without its content.
@@ -82,10 +82,14 @@ impl Objects {
         let Request::Queue { log, operation: QueueOperation::OpenConsumer { name, .. } } = request else {
             return None;
         };
-        let exists = self.logs.by_name.get(log).is_some_and(|log| log.consumers.contains_key(name));
+        let exists = self.has_consumer(log, name);
         let used: usize = self.logs_of(site, log).map(|log| log.consumers.len()).sum();
         let full = Refusal::Full { of: Bounded::Consumers, bound: CONSUMERS_OF_SITE_MAX as u64 };
         (!exists && used >= CONSUMERS_OF_SITE_MAX).then_some(full)
+    }
+
+    pub(crate) fn has_consumer(&self, log: &LogName, name: &ConsumerName) -> bool {
+        self.logs.by_name.get(log).is_some_and(|log| log.consumers.contains_key(name))
     }
 
     /// Returns `target` and the other logs that `node` has created.

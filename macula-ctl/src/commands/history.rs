@@ -45,6 +45,10 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
         }
         let from = page.next;
         page = client.get(&format!("{path}&from={from}")).await?;
+        if page.end < end {
+            let lost = std::io::Error::other("the log was deleted or replaced meanwhile");
+            return Err(CliError::io("the history is incomplete")(lost));
+        }
         if page.first > from {
             let last = page.first - 1;
             output::say(&format!("warning: entries {from} to {last} were deleted before they could be read"));

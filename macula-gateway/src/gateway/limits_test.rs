@@ -228,7 +228,7 @@ async fn preview_of_a_policy_names_the_sessions_that_it_would_stop() {
     in_time("CONNACK and SUBACK", stream.read_exact(&mut [0; 9])).await.unwrap();
     for (allowed, is_named) in [("a", false), ("b", true)] {
         let policy = Policy::parse("test", &format!("[user.anonymous]\nsubscribe = ['{allowed}']")).unwrap();
-        assert_eq!(operator.policy_warnings(&policy, &[]).concat().contains("`logger`"), is_named);
+        assert_eq!(operator.disruptions(&policy).concat().contains("`logger`"), is_named);
     }
 }
 

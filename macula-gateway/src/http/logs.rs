@@ -63,6 +63,9 @@ pub(super) struct LogPage {
     next: u64,
     /// The end of the log. There are more pages while `next` is lower.
     end: u64,
+    /// The oldest retained offset, unless it is 0. If `from` is lower, the entries in between have been deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first: Option<u64>,
     /// How `since` or `until` was read, if it has no time zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<String>,
@@ -170,7 +173,8 @@ impl ReadOptions {
         let entries = page.entries.iter().map(|entry| JsonEntry::new(entry, spelling)).collect();
         let note = |name, time: &Option<String>| time.as_ref()?.parse::<WrittenTime>().ok()?.note(name);
         let note = note("since", &self.since).or_else(|| note("until", &self.until));
-        Ok(LogPage { entries, next: page.next.0, end: page.end.0, note })
+        let first = Some(page.first.0).filter(|first| *first > 0);
+        Ok(LogPage { entries, next: page.next.0, end: page.end.0, first, note })
     }
 
     /// Streams all pages as CSV. An error after the first one, or the deletion of unread entries, aborts the response.

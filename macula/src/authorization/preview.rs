@@ -28,6 +28,7 @@ impl Operator<'_> {
         let inner = &self.node.inner;
         let preview = Preview::new(self, policy);
         let mut found = subscriptions::effects(self.node, &preview.gate, policy).stopped;
+        found.extend(preview.sessions(false));
         #[cfg(feature = "coordination")]
         found.extend(super::voters::losses(self.node, &preview.gate).fatal);
         let users = policy.principals().cloned().chain([Principal::User("any".into())]);
@@ -73,7 +74,7 @@ impl Operator<'_> {
         warnings.extend(preview.plugin_updates(plugins));
         warnings.extend(preview.procedures());
         warnings.extend(preview.users());
-        warnings.extend(preview.sessions());
+        warnings.extend(preview.sessions(true));
         warnings.extend(preview.services());
         #[cfg(feature = "coordination")]
         warnings.extend(super::voters::losses(self.node, &preview.gate).survivable);
@@ -204,13 +205,16 @@ impl<'a> Preview<'a> {
             .then(|| format!("this node would stop serving {}: it lacks `register`", listed(&forbidden)))
     }
 
-    /// Describes the persistent sessions at this node's gateway that would lose a subscription, or a part of one.
-    fn sessions(&self) -> Option<String> {
+    /// Describes the persistent sessions at this node's gateway that would lose the rights to a subscription, or with `is_partial`
+    /// to a part of one.
+    fn sessions(&self, is_partial: bool) -> Option<String> {
         let mut sessions = BTreeSet::new();
         self.operator.gateway()?.persistent_subscriptions(&mut |user, client, pattern| {
             let who = Principal::User(user.to_owned());
             let who = who.clone().with_client(client).unwrap_or(who);
-            if !self.gate.allows(&who, &self.realm, Right::Subscribe, pattern) {
+            if !self.gate.allows(&who, &self.realm, Right::Subscribe, pattern)
+                && self.allows_some(&who, &self.realm, Right::Subscribe, pattern) == is_partial
+            {
                 let needed = rule(Right::Subscribe, pattern);
                 sessions.insert(format!(
                     "`{}` of user `{}` needs {needed}",

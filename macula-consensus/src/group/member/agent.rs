@@ -270,10 +270,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.env.peers.networks().values().any(crate::group::peers::is_costly)
     }
 
-    /// Returns whether this node is a site and `other` is not, unless the configuration determines the founders.
+    /// Returns whether this node is a site and `other` is not, unless the configuration determines the founders. A site
+    /// that expects to be the only founder gives way to an eligible node.
     pub(crate) fn leaves_founding_to(&self, other: &NodeId) -> bool {
-        let are_configured =
-            matches!(self.config.founding, Founding::With(_)) || self.config.founders_expected > 0;
+        let are_configured = match self.config.founders_expected {
+            _ if matches!(self.config.founding, Founding::With(_)) => true,
+            0 => false,
+            1 => !self.env.peers.is_eligible(other),
+            _ => true,
+        };
         !are_configured && self.env.peers.is_site(&self.me()) && !self.env.peers.is_site(other)
     }
 

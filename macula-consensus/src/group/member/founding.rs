@@ -36,7 +36,9 @@ pub(crate) enum Waiting {
          nodes and restart them"
     )]
     Count { expected: usize, found: usize },
-    #[error("this site founds no group until it has asked the mesh's servers for theirs")]
+    #[error(
+        "this site founds no group until a server confirms that there is none: in a mesh without servers, set `platform.founders`"
+    )]
     Servers,
 }
 
@@ -68,6 +70,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         if servers.is_empty() || agent.config.founding == Founding::Alone || agent.misses_group() {
             targets = self.messenger.discovery_targets(DISCOVERY_FANOUT);
         }
+        targets.extend(agent.state.lock().prompted_by);
         if !servers.is_empty() {
             targets.extend(agent.sample(&servers, DISCOVERY_FANOUT));
         }
@@ -87,12 +90,25 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
     pub(crate) fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<Result<BTreeSet<VoterId>, Waiting>> {
         let me = self.agent.my_voter();
         // The discovery request has also told the responding nodes that the group is needed.
-        let others = replies.iter().filter(|(_, reply)| reply.storage != NO_STORAGE);
+        let peers = &self.agent.env.peers;
+        let is_chosen_site = peers.is_site(&me.node)
+            && self.agent.config.founding == Founding::Others
+            && self.agent.config.founders_expected == 1;
+        let others = replies.iter().filter(|(node, reply)| {
+            reply.storage != NO_STORAGE && (!is_chosen_site || peers.is_eligible(node))
+        });
         let others = others.map(|(node, reply)| VoterId { node: *node, storage: reply.storage });
         let voters: BTreeSet<VoterId> = others.chain([me]).collect();
         let nodes: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect();
         *self.founders.lock() = nodes.iter().filter(|node| **node != me.node).copied().collect();
         if nodes.iter().any(|node| self.agent.leaves_founding_to(node)) {
+            return None;
+        }
+        // A site that expects to be the only founder disregards this node, and so gets a head start.
+        if !peers.is_eligible(&me.node)
+            && nodes.iter().any(|node| *node != me.node && peers.is_site(node))
+            && !self.agent.misses_group()
+        {
             return None;
         }
         let lower = |nodes: &BTreeSet<NodeId>| nodes.first().copied().filter(|node| *node != me.node);

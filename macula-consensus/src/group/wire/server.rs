@@ -13,7 +13,7 @@ use prost::Message as _;
 use super::fields::NO_STORAGE;
 use super::messenger::Messenger;
 use super::pipeline::UNANSWERED_MAX;
-use crate::group::admin::AdminChange;
+use crate::group::admin::{AdminChange, ConsumerCreators};
 use crate::group::config::Founding;
 use crate::group::injected_bug::CoordinationBug;
 use crate::group::leader::request::{LeaderRequest, ManageError};
@@ -40,6 +40,7 @@ pub(crate) struct Responder<T: Transport, S: LogStore> {
     pub(crate) audit: Arc<DiskAudit<T, S>>,
     /// Open watch streams, by peer.
     watchers: Watchers,
+    creators: ConsumerCreators,
 }
 
 impl<T: Transport, S: LogStore> Responder<T, S> {
@@ -48,7 +49,13 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         messenger: Arc<Messenger<T, S>>,
         audit: Arc<DiskAudit<T, S>>,
     ) -> Arc<Self> {
-        Arc::new(Self { agent, messenger, audit, watchers: Watchers::default() })
+        Arc::new(Self {
+            agent,
+            messenger,
+            audit,
+            watchers: Watchers::default(),
+            creators: ConsumerCreators::default(),
+        })
     }
 
     /// Handles a request from a peer or from this node.
@@ -80,7 +87,10 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         if !is_offer || member.group.leader() != Some(member.group.me()) {
             member.group.wake();
         }
-        if let Some(change) = AdminChange::of(&envelope.body, &|| self.agent.env.peers.is_site(&from))
+        let change = AdminChange::of(&envelope.body, &|log, name| {
+            self.agent.env.peers.is_site(&from) && !self.creators.has_created(from, log, name)
+        });
+        if let Some(change) = change
             && let Some(refusal) = Box::pin(self.review(from, &member.group, change)).await
         {
             return refusal;
@@ -89,6 +99,7 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
             // The requester retries, so that the command enters the log after the eviction.
             RequestBody::Request(_) if self.is_evicting(&member.group) => self.agent.reply(Outcome::NoQuorum),
             RequestBody::Request(request) => {
+                self.creators.note(&member.group, from, &request);
                 let proposed = self.propose_request(from, &member, request).await;
                 self.outcome(proposed.map(|answer| answer.encode()))
             }
@@ -190,6 +201,10 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
                 && self.agent.had_replica().is_ok_and(|had| !had)
         };
         let founds = reply.info.is_none() && self.agent.group_id().is_none() && may_found();
+        if founds && !self.agent.config.eligible && self.agent.env.peers.is_site(&from) {
+            // The site may be about to found the group, and a random sample could miss it.
+            self.agent.state.lock().prompted_by = Some(from);
+        }
         Reply { storage: if founds { self.agent.my_voter().storage } else { NO_STORAGE }, ..reply }
     }
 

@@ -99,6 +99,8 @@ impl Refusal {
     fn to_wire(&self) -> wire::ObjectRefusal {
         let of = match self {
             Self::Full { of, .. } | Self::TooLarge { of, .. } => of.to_wire(),
+            // Older releases ignore this mark, and report a stale token.
+            Self::TokenUnknown(_) => 1,
             _ => 0,
         };
         let (code, place, number, bound) = match self {
@@ -129,7 +131,7 @@ impl Refusal {
             Self::CaptureReopened => (23, None, 0, 0),
             Self::ConsumerUnknown => (24, None, 0, 0),
             Self::ConsumerOptions => (25, None, 0, 0),
-            Self::TokenUnknown(token) => (26, Some(token.to_wire()), 0, 0),
+            Self::TokenUnknown(token) => (18, Some(token.to_wire()), 0, 0),
         };
         wire::ObjectRefusal { code, place, number, bound, of }
     }
@@ -157,6 +159,7 @@ impl Refusal {
             15 => Self::EpochPast(Epoch(number)),
             16 => Self::IndexPast { given: LogIndex(number), last: LogIndex(bound) },
             17 => Self::Recovering,
+            18 if refusal.of == 1 => Self::TokenUnknown(FencingToken::from_wire(refusal.place)),
             18 => Self::Fenced {
                 given: FencingToken::from_wire(refusal.place),
                 seen: FencingToken::new(Epoch(number), LogIndex(bound)),
@@ -172,7 +175,6 @@ impl Refusal {
             23 => Self::CaptureReopened,
             24 => Self::ConsumerUnknown,
             25 => Self::ConsumerOptions,
-            26 => Self::TokenUnknown(FencingToken::from_wire(refusal.place)),
             _ => return Err(unknown),
         })
     }
