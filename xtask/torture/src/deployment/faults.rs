@@ -211,7 +211,7 @@ impl Injection {
             self.begin(if how == DeploymentFault::Restart { Condition::Stopped } else { Condition::Crashed });
         match how {
             DeploymentFault::Restart => {
-                _ = self.host().run(|node| async move { node.shutdown().await }).await
+                _ = self.host().run(|node| async move { node.shutdown().await }).await;
             }
             DeploymentFault::PowerCut => {
                 let unsynced = if self.rng.random() { Unsynced::Torn } else { Unsynced::Lost };

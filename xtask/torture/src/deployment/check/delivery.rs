@@ -100,6 +100,12 @@ fn absence(history: &History, client: &ClientRecord, message: &Message, acknowle
     {
         return Absence::Excused("the message's expiry (MQTT.md, Expiry)");
     }
+    if message.topic.expires()
+        && client.role.uses_mqtt()
+        && history.is_age_unknown(client, message, delivered)
+    {
+        return Absence::Excused("a clock that changed while a message waited (MQTT.md, Expiry)");
+    }
     if message.is_will {
         let period = published..published + PROCESSING_TIME;
         let is_listed = reported(history, |loss| loss.reporter == origin && loss.name == "wills") > 0;

@@ -42,7 +42,7 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
         if connection.ending == Some(Ending::Closed) && is_working(history, client.host, end..end) {
             match is_told_of_gap(history, client, end) {
                 true => {
-                    findings.excuse("a subscriber that has missed a message (MQTT.md, Queues and losses)")
+                    findings.excuse("a subscriber that has missed a message (MQTT.md, Queues and losses)");
                 }
                 false => findings.add(Violation::Refusal, format!("{name} was disconnected at {end:.2?}")),
             }

@@ -74,6 +74,18 @@ impl History {
         self.during(host, period).any(|it| is_meant(it.condition))
     }
 
+    /// Returns whether a node that may have held a message before `until` had its clock set, or restarted with a wrong one.
+    pub(super) fn is_age_unknown(&self, client: &ClientRecord, message: &Message, until: Duration) -> bool {
+        let waiting = message.sent[0]..until;
+        let hosts = [self.origin(message), client.host];
+        let mut disturbances = hosts.iter().flat_map(|host| self.during(*host, waiting.clone()));
+        let has_restarted = hosts.iter().any(|host| self.had(*host, waiting.clone(), Condition::is_down));
+        disturbances.any(|Disturbance { condition, period, .. }| {
+            *condition == Condition::WrongClock
+                && (has_restarted || waiting.contains(&period.start) || waiting.contains(&period.end))
+        })
+    }
+
     /// Returns the time by which `to` has stored what `from` had at `since`.
     pub(super) fn transferred(&self, from: HostIndex, to: HostIndex, since: Duration) -> Duration {
         let done = since.saturating_add(if from == to { Duration::ZERO } else { TRANSFER_TIME });

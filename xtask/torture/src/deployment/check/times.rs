@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use super::timeline::TRANSFER_TIME;
 use super::{Findings, Violation};
-use crate::deployment::history::{
-    ClientRecord, Condition, Delivery, Disturbance, History, LIFETIME, Message, SERVER,
-};
+use crate::deployment::history::{ClientRecord, Condition, Delivery, Disturbance, LIFETIME, SERVER};
 
 /// The difference up to which two clocks agree, and the time that a gateway takes to accept a message.
 const TOLERANCE: Duration = Duration::from_secs(3);
@@ -65,7 +63,7 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
         (false, true) => {}
         (true, _) if may_be_uncertain => findings.excuse("an uncertain time (HISTORY.md, Wrong clocks)"),
         (false, false) if was_server_wrong => {
-            findings.excuse("a server's wrong clock (HISTORY.md, Wrong clocks)")
+            findings.excuse("a server's wrong clock (HISTORY.md, Wrong clocks)");
         }
         _ => findings.blame(Violation::Time, client, &format!("got {time:.1?} for"), delivery.message),
     }
@@ -81,18 +79,9 @@ fn check_expiry(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &D
     let arrived = history.transferred(history.origin(message), client.host, accepted).min(expiry);
     if client.connections.iter().any(|it| (message.sent[0]..arrived + TOLERANCE).contains(&it.period.end)) {
         findings.excuse("a delivery that began before the expiry (MQTT.md, Expiry)");
-    } else if is_age_unknown(history, client, message, delivery.at) {
-        findings.excuse("a restart with a wrong clock (MQTT.md, Expiry)");
+    } else if history.is_age_unknown(client, message, delivery.at) {
+        findings.excuse("a clock that changed while a message waited (MQTT.md, Expiry)");
     } else {
         findings.blame(Violation::Expiry, client, &format!("got at {:.2?}", delivery.at), delivery.message);
     }
-}
-
-/// Returns whether a node that held the message until `until` restarted, and could not tell for how long it was down.
-fn is_age_unknown(history: &History, client: &ClientRecord, message: &Message, until: Duration) -> bool {
-    let hosts = [history.origin(message), client.host];
-    let had = |is_meant: fn(Condition) -> bool| {
-        hosts.iter().any(|host| history.had(*host, message.sent[0]..until, is_meant))
-    };
-    had(Condition::is_down) && had(|it| it == Condition::WrongClock)
 }
