@@ -23,6 +23,7 @@ use super::{POLL_INTERVAL, World};
 use crate::sessions::history::now;
 use crate::sessions::session::{
     DISCONNECT, DUP, FAILURE, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, Publish, RETAIN, SUBACK, SUBSCRIBE,
+    split_varint,
 };
 
 const MESSAGE_EXPIRY: u8 = 0x02;
@@ -245,8 +246,8 @@ impl Client {
         if let Some(publish) = Publish::parse(packet, 5) {
             return self.deliver(probe, publish, packet[0] & RETAIN != 0).await;
         }
-        let length_bytes = packet[1..].iter().position(|byte| *byte < 0x80)? + 1;
-        match (packet[0], &packet[1 + length_bytes..]) {
+        let (_, body) = split_varint(&packet[1..])?;
+        match (packet[0], body) {
             (first @ (PUBACK | PUBREC | PUBCOMP), [high, low, rest @ ..]) => {
                 let index = *self.in_flight.iter().find(|it| packet_id(**it) == [*high, *low])?;
                 let is_refused = rest.first().is_some_and(|reason| *reason >= FAILURE);

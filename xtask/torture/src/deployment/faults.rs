@@ -151,14 +151,15 @@ impl Injection {
     async fn replace(&mut self) -> Option<()> {
         let down = self.destroy(Condition::Destroyed).await?;
         let old = self.host().id()?;
+        let retirement_delay = self.fault.length.mul_f64(self.rng.random());
         let retirement = async {
-            sleep(self.fault.length.mul_f64(self.rng.random())).await;
+            sleep(retirement_delay).await;
             operator::retire(&self.world, old).await;
         };
         let replacement = async {
             sleep(self.fault.length / 2).await;
             operator::enrol(&self.world, self.fault.host).await;
-            self.world.history.borrow_mut().disturbances[down].period.end = now();
+            self.end(down);
         };
         tokio::join!(retirement, replacement);
         Some(())

@@ -289,7 +289,7 @@ fn split_u16(bytes: &[u8]) -> Option<(u16, &[u8])> {
     Some((u16::from_be_bytes(*value), rest))
 }
 
-fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+pub(crate) fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let last = bytes.iter().position(|byte| *byte < 0x80)?;
     let value = bytes[..=last].iter().rfold(0_usize, |value, byte| (value << 7) | usize::from(*byte & 0x7F));
     Some((value, &bytes[last + 1..]))
