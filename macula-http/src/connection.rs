@@ -13,13 +13,14 @@ use std::future::{pending, poll_fn};
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
 use hyper::body::{Body as HttpBody, Frame, Incoming};
 use hyper::server::conn::http1;
@@ -73,21 +74,25 @@ pub async fn serve_local<E: Clone + Send + Sync + 'static>(
         request.extensions_mut().insert(extension.clone());
         Ok(())
     };
-    serve(http, stream, prepare, router, stop).await;
+    serve(http, stream, prepare, router, stop, &AtomicBool::new(false)).await;
 }
 
 /// Serves requests until the client disconnects, or until `stop` is cancelled and the current response is
 /// complete. `prepare` runs on each request before routing.
+///
+/// Sets `is_aborted` before dropping the stream if only a reset can tell the client that a response is incomplete.
 pub(crate) async fn serve(
     mut http: http1::Builder,
     stream: Box<dyn Stream>,
     prepare: impl Fn(&mut Request<Incoming>) -> Result<(), Failure> + Send + 'static,
     router: Router,
     stop: CancellationToken,
+    is_aborted: &AtomicBool,
 ) {
     let connection = Connection::new(stream);
     let shared = connection.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
+        shared.0.io.lock().is_unframed = request.version() == Version::HTTP_10;
         let prepared = prepare(&mut request);
         request.extensions_mut().insert(shared.clone());
         let connection = shared.clone();
@@ -105,7 +110,10 @@ pub(crate) async fn serve(
     tokio::select! {
         // Poll hyper first, so that a probe never overtakes a response.
         biased;
-        _ = served.as_mut() => {}
+        ended = served.as_mut() => {
+            let has_body_failed = ended.is_err_and(|error| error.is_user());
+            is_aborted.store(has_body_failed && connection.0.io.lock().is_unframed, Relaxed);
+        }
         () = connection.client_gone() => {}
         () = stop.cancelled() => {
             served.as_mut().graceful_shutdown();
@@ -150,6 +158,8 @@ struct Io {
     is_data_held: bool,
     /// Whether the next write is the response to an upgrade.
     is_upgrade_due: bool,
+    /// Whether the end of the connection marks the end of a streaming response, as in HTTP/1.0.
+    is_unframed: bool,
 }
 
 impl Connection {
@@ -162,6 +172,7 @@ impl Connection {
             is_probe_due: false,
             is_data_held: false,
             is_upgrade_due: false,
+            is_unframed: false,
         };
         Self(Arc::new(Shared { io: Mutex::new(io), phase: watch::Sender::new(Phase::Requests) }))
     }

@@ -111,3 +111,36 @@ async fn an_upgrade_spells_the_subprotocol_header_as_the_rfc_does() {
     client.read_to_string(&mut response).await.unwrap();
     assert!(response.contains("\r\nSec-WebSocket-Protocol: mqtt\r\n"), "{response}");
 }
+
+struct FailingBody;
+
+impl HttpBody for FailingBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        Poll::Ready(Some(Err(io::Error::other("cut"))))
+    }
+}
+
+#[tokio::test]
+async fn a_failed_response_without_framing_ends_with_a_reset() {
+    for (version, is_reset) in [("1.0", true), ("1.1", false)] {
+        let router = Router::new().route("/", get(|| async { Body::new(FailingBody) }));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        client.write_all(format!("GET / HTTP/{version}\r\n\r\n").as_bytes()).await.unwrap();
+        let is_aborted = Arc::<AtomicBool>::default();
+        let stop = CancellationToken::new();
+        let linger = crate::linger::Linger::new(stop.clone());
+        let (accepted, _) = listener.accept().await.unwrap();
+        let socket = crate::socket::Socket::new(
+            accepted,
+            crate::DeadPeerTimeout::default(),
+            linger,
+            is_aborted.clone(),
+        );
+        serve(http1::Builder::new(), Box::new(socket), |_| Ok(()), router, stop, &is_aborted).await;
+        assert_eq!(client.read_to_end(&mut Vec::new()).await.is_err(), is_reset);
+    }
+}

@@ -1,6 +1,7 @@
 //! TCP listener with optional TLS, connection limits and timeouts.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -74,6 +75,7 @@ pub struct ConnectionInfo {
     has_unknown_host: bool,
     cross_origin: Option<Arc<str>>,
     dead_peer_timeout: DeadPeerTimeout,
+    is_aborted: Arc<AtomicBool>,
 }
 
 impl ConnectionInfo {
@@ -94,6 +96,7 @@ impl ConnectionInfo {
             has_unknown_host: false,
             cross_origin: None,
             dead_peer_timeout: DeadPeerTimeout::default(),
+            is_aborted: Arc::default(),
         }
     }
 
@@ -263,7 +266,7 @@ impl Port {
         let mut first = [0];
         timeout(CLIENT_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
         let info = ConnectionInfo::new(from, stream.local_addr().ok(), permit);
-        let mut stream = Socket::new(stream, info.dead_peer_timeout.clone(), linger);
+        let mut stream = Socket::new(stream, info.dead_peer_timeout.clone(), linger, info.is_aborted.clone());
         let from = info.from;
         if first == [TLS] {
             if let Err(error) = self.tls.config() {
@@ -301,6 +304,7 @@ pub async fn serve_http(
     router: Router,
     stop: CancellationToken,
 ) {
+    let is_aborted = info.is_aborted.clone();
     // Holds the permit of the latest forwarded request, so that it stays counted while the response is sent.
     let latest = Mutex::new(None);
     let prepare = move |request: &mut Request<Incoming>| {
@@ -313,7 +317,7 @@ pub async fn serve_http(
     };
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(CLIENT_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX);
-    connection::serve(http, stream, prepare, router, stop).await;
+    connection::serve(http, stream, prepare, router, stop, &is_aborted).await;
 }
 
 /// Responds to a plaintext request with an error that asks for HTTPS.

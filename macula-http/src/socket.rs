@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -42,11 +42,18 @@ pub(crate) struct Socket {
     timeout: DeadPeerTimeout,
     applied_secs: u32,
     linger: Linger,
+    /// Set to end the connection with a reset.
+    is_aborted: Arc<AtomicBool>,
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, timeout: DeadPeerTimeout, linger: Linger) -> Self {
-        let mut socket = Self { stream: Some(stream), timeout, applied_secs: 0, linger };
+    pub(crate) fn new(
+        stream: TcpStream,
+        timeout: DeadPeerTimeout,
+        linger: Linger,
+        is_aborted: Arc<AtomicBool>,
+    ) -> Self {
+        let mut socket = Self { stream: Some(stream), timeout, applied_secs: 0, linger, is_aborted };
         socket.apply_timeout();
         socket
     }
@@ -66,8 +73,10 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        if let Some(stream) = self.stream.take() {
-            self.linger.close(stream);
+        match self.stream.take() {
+            Some(stream) if self.is_aborted.load(Relaxed) => _ = stream.set_zero_linger(),
+            Some(stream) => self.linger.close(stream),
+            None => {}
         }
     }
 }
@@ -129,7 +138,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let timeout = DeadPeerTimeout::default();
-        let mut socket = Socket::new(stream, timeout.clone(), Linger::new(CancellationToken::new()));
+        let mut socket =
+            Socket::new(stream, timeout.clone(), Linger::new(CancellationToken::new()), Arc::default());
         for (wanted, probe_delay, user_timeout) in
             [(15, 60, 60), (1_800, 1_800, 1_800), (98_303, 32_767, 98_303)]
         {
