@@ -3,7 +3,9 @@
 //! All times are durations since the gateway started.
 
 mod backlog;
+mod convergence;
 mod epoch;
+mod handover;
 mod holders;
 mod lapses;
 mod lost;
@@ -16,7 +18,9 @@ mod shortfall;
 mod spans;
 
 pub(crate) use backlog::{DONE_MAX, Done, SessionBacklog};
+pub(crate) use convergence::{Convergence, Difference, NextRound, ReplicaFacts, RoundOutcome};
 pub use epoch::{Epoch, EpochClock};
+pub(crate) use handover::{FoundCopy, HandoverPlan, OwnCopy};
 pub(crate) use holders::{Holders, NAMES_MAX, NameHash, Names};
 pub use lapses::{Due, Lapses, Processed};
 pub(crate) use lost::{LostMessages, Reporter};

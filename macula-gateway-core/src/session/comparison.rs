@@ -9,7 +9,7 @@ use super::replication::Snapshot;
 use super::subscriptions::{Provenance, Subscriptions};
 use crate::delivery::Delivery;
 use crate::legacy;
-use crate::protocol::{Holdings, SessionBacklog, remove_covered};
+use crate::protocol::{Difference, Holdings, SessionBacklog, remove_covered};
 
 /// The parts of a replica that a comparison reads. Each queued message must have a position.
 pub(super) struct Comparison<'a> {
@@ -75,16 +75,6 @@ impl<'a> Comparison<'a> {
         dropped
             .is_some_and(|it| it.unlisted() > 0 || it.missing(&owner.known_spans(self.queue)).messages() > 0)
     }
-}
-
-#[derive(Clone, Default, PartialEq)]
-pub(super) struct Difference {
-    /// The messages that only the owner has.
-    pub(super) missing: Vec<Span>,
-    /// The messages that the replica has to forward.
-    pub(super) surplus: Vec<Span>,
-    /// Whether the replica has subscriptions that the owner has never seen.
-    pub(super) has_unseen: bool,
 }
 
 /// Selects the messages that a replica has to pass on if its owner lacks them. Others may predate their subscription.

@@ -1,7 +1,6 @@
 //! Compares a replica with its owner's copy until neither lacks anything.
 //!
-//! Both get their messages from the publishers, so most differences are messages in transit. The replica acts on a difference
-//! that has stopped shrinking: it fetches what it lacks, and asks the owner to fetch the rest.
+//! [`Convergence`] decides when to fetch or offer messages.
 //!
 //! A gateway deletes a copy that is no longer needed only after such a comparison, when the owner has all of it on disk.
 
@@ -9,32 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
-use macula_proto::Backoff;
 use macula_proto::erase::boxed;
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep};
 
-use super::comparison::{Comparison, Difference, Duties};
+use super::comparison::{Comparison, Duties};
 use super::replication::{Part, Snapshot};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use crate::delivery::SessionName;
-use crate::protocol::Decision;
-
-/// Time allowed for a difference to shrink.
-const SETTLE_TIME: Duration = Duration::from_secs(2);
-
-/// Time for which a replica with holes leaves it to the publishers to supply its owner.
-const FORWARDING_TIME: Duration = Duration::from_secs(45);
+use crate::protocol::{Convergence, Decision, NextRound, ReplicaFacts, RoundOutcome};
 
 /// Delay before asking an owner again that has not answered, or is not ready.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// Delay while offers or transfers have no effect.
-const BACKOFF: Backoff = Backoff::new(SETTLE_TIME, Duration::from_secs(256));
-
-/// Number of such attempts after which a replica gives up, unless it is a former owner or is retiring.
-const ATTEMPTS_MAX: u32 = 7;
 
 /// Time allowed for a gateway that has taken a session to become its owner.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,14 +35,9 @@ struct Synchronization {
     owner: NodeId,
     id: u64,
     begun: Instant,
-    /// Whether the replica has yet to get all of the owner's messages.
-    is_fetching: bool,
+    convergence: Convergence,
     /// Whether the owner has merged this replica's losses.
     has_recounted: bool,
-    /// The part of the first difference that the last comparison has left.
-    remaining: Option<Difference>,
-    /// Number of offers and transfers since the replica's backlog last shrank, and its size at that time.
-    attempts: (u32, u64),
 }
 
 impl Sessions {
@@ -75,10 +56,8 @@ impl Sessions {
             owner,
             id,
             begun: Instant::now(),
-            is_fetching: !is_leaving || self.replication().is_replica_for(&owner),
+            convergence: Convergence::new(!is_leaving || self.replication().is_replica_for(&owner)),
             has_recounted: false,
-            remaining: None,
-            attempts: (0, 0),
         };
         tokio::spawn(boxed(self.node().closed().run_until_cancelled_owned(task.run())));
     }
@@ -122,8 +101,12 @@ impl Synchronization {
 
     /// Returns the session's state, unless it has ended, has another owner, or a later comparison has begun.
     fn state(&self) -> Option<MutexGuard<'_, SessionState>> {
-        self.sessions.known(&self.session.name).filter(|known| Arc::ptr_eq(known, &self.session))?;
-        let state = self.session.state.lock();
+        self.lock_if_current(&self.session)
+    }
+
+    fn lock_if_current<'a>(&self, session: &'a Arc<Session>) -> Option<MutexGuard<'a, SessionState>> {
+        self.sessions.known(&session.name).filter(|known| Arc::ptr_eq(known, session))?;
+        let state = session.state.lock();
         let is_current = state.replica.as_ref().is_some_and(|it| it.synchronization == Some(self.id));
         (is_current && state.ownership.follows() == Some(self.owner)).then_some(state)
     }
@@ -131,8 +114,7 @@ impl Synchronization {
     /// Compares the copies once and acts on the result. Returns the delay before the next round, if one is needed.
     async fn round(&mut self) -> Option<Duration> {
         if std::mem::take(&mut self.state()?.replica().has_new_subscription) {
-            self.is_fetching = true;
-            self.remaining = None;
+            self.convergence.on_new_subscription();
         }
         // Subscribe first, so that no later message is missed.
         self.sessions.clone().subscribe_all(vec![self.session.clone()]).await;
@@ -148,49 +130,63 @@ impl Synchronization {
         if found.record.precedes(self.state()?.ownership.claim().clean_start) {
             return None;
         }
-        let has_yielded = self.state()?.replica().has_yielded;
-        self.state()?.follow_owner(&found);
-        let difference =
-            self.session.inventoried().await?.comparison().difference(&found, self.remaining.as_ref());
-        let previous = self.remaining.replace(difference.clone()).unwrap_or_default();
+        self.reconcile(&found).await
+    }
 
-        // Publishers that are cut off may have messages for a gateway that has yielded, even if that has none.
-        let has_surplus = !difference.surplus.is_empty() || difference.has_unseen || has_yielded;
-        // Publishers may still deliver to the owner what this replica has missed or dropped.
-        let has_missed = self.state()?.losses.missed > 0 && found.is_self_sufficient();
-        let may_overtake = self.begun.elapsed() < FORWARDING_TIME
-            && (has_missed || self.state()?.comparison().has_holes(&found));
-        let must_offer = has_yielded
-            || difference.has_unseen
-            || (has_surplus && !may_overtake && difference.surplus == previous.surplus);
-        self.is_fetching &= !difference.missing.is_empty();
-        let is_new = self.state().is_some_and(|state| state.ownership.is_partial() && state.spill.is_empty());
-        let must_fetch = self.is_fetching && (is_new || difference.missing == previous.missing);
-        let has_fetched = must_fetch && self.sessions.transfer(&self.session, self.owner).await;
-        self.is_fetching &= !has_fetched;
+    /// Fetches and offers messages, given the summary of the `owner`.
+    async fn reconcile(&mut self, owner: &Snapshot) -> Option<Duration> {
+        let has_yielded = self.state()?.replica().has_yielded;
+        self.state()?.follow_owner(owner);
+        let difference =
+            self.session.inventoried().await?.comparison().difference(owner, self.convergence.remaining());
+        let lacks_nothing = difference.missing.is_empty();
+        let facts = self.facts(owner, has_yielded)?;
+        let plan = self.convergence.on_comparison(difference, facts);
+
+        let has_fetched = plan.must_fetch && self.sessions.transfer(&self.session, self.owner).await;
         // An older owner would queue the messages again if they are in its spill.
-        if must_offer && (has_yielded || found.lists_all()) {
-            let is_answered = replication.offer(self.owner, &self.session.name, has_yielded).await;
+        if plan.must_offer && (has_yielded || owner.lists_all()) {
+            let is_answered =
+                self.sessions.replication().offer(self.owner, &self.session.name, has_yielded).await;
             let mut state = self.state()?;
             state.replica().has_yielded &= !is_answered;
             state.queue.remember().forget_inventory();
         }
+        let is_counted = self.recount(owner).await?;
 
-        let is_counted = self.recount(&found).await?;
-
-        let mut state = self.state()?;
+        let session = self.session.clone();
+        let mut state = self.lock_if_current(&session)?;
         if state.replica().has_new_subscription {
             return Some(Duration::ZERO);
         }
-        if has_fetched || difference.missing.is_empty() {
+        if has_fetched || lacks_nothing {
             state.ownership.set_partial(false);
         }
-        if !has_surplus && !self.is_fetching && is_counted && found.is_stored() {
-            self.finish(state);
-            return None;
+        let is_leaving = state.replica().is_former_owner || state.replica().is_retiring;
+        let outcome = RoundOutcome {
+            has_fetched,
+            is_counted,
+            is_stored: owner.is_stored(),
+            is_leaving,
+            backlog: state.backlog(),
+        };
+        match self.convergence.on_outcome(plan, outcome) {
+            NextRound::After(delay) => return Some(delay),
+            NextRound::Converged => self.finish(state),
+            NextRound::Abandoned => {}
         }
-        drop(state);
-        if must_offer || must_fetch || !is_counted { self.back_off() } else { Some(SETTLE_TIME) }
+        None
+    }
+
+    fn facts(&self, owner: &Snapshot, has_yielded: bool) -> Option<ReplicaFacts> {
+        let mut state = self.state()?;
+        let has_missed = state.losses.missed > 0 && owner.is_self_sufficient();
+        Some(ReplicaFacts {
+            elapsed: self.begun.elapsed(),
+            has_yielded,
+            has_holes: has_missed || state.comparison().has_holes(owner),
+            is_new: state.ownership.is_partial() && state.spill.is_empty(),
+        })
     }
 
     /// Passes on the losses and deliveries that the `owner` has not counted, and returns whether none are left.
@@ -201,19 +197,6 @@ impl Synchronization {
         }
         self.has_recounted = self.sessions.replication().recount(self.owner, &self.session.name).await;
         Some(self.has_recounted)
-    }
-
-    /// Returns the delay after an offer or a transfer. A replica that gives up keeps its messages, and tries again when they
-    /// hold up its queue.
-    fn back_off(&mut self) -> Option<Duration> {
-        let (backlog, must_succeed) = {
-            let mut state = self.state()?;
-            (state.backlog(), state.replica().is_former_owner || state.replica().is_retiring)
-        };
-        let attempts = if backlog < self.attempts.1 { 0 } else { self.attempts.0 };
-        self.attempts = (attempts.saturating_add(1), backlog);
-        self.remaining = None;
-        (must_succeed || attempts < ATTEMPTS_MAX).then(|| BACKOFF.nth(attempts))
     }
 
     /// Records that the owner needs nothing from this copy, and deletes it if it is no longer wanted.

@@ -18,7 +18,7 @@ use super::state::{Session, SessionState};
 use super::subscriptions::Changes;
 use super::unreleased::unreleased;
 use crate::delivery::SessionName;
-use crate::protocol::{Claim, Decision, Duty, Shortfall};
+use crate::protocol::{Claim, Decision, Duty, FoundCopy, HandoverPlan, OwnCopy, Shortfall};
 
 /// How long a client waits for this gateway to re-establish a transferred session's subscriptions. Other
 /// gateways receive its messages in the meantime.
@@ -32,19 +32,6 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of sessions per query.
 const QUERY_SESSIONS_MAX: usize = 200;
-
-/// The work that remains after a gateway has merged the snapshots of a session.
-struct Acquisition {
-    /// The gateways whose backlogs the publishers have to send.
-    adopted: BTreeSet<NodeId>,
-    /// The gateways that may have further messages.
-    holders: Vec<NodeId>,
-    /// Whether this gateway's spill is paused for the holders' older messages. Otherwise its queue is.
-    has_spill: bool,
-    /// Whether an owner that lacked nothing has answered.
-    has_owner: bool,
-    shortfall: Shortfall,
-}
 
 /// A gateway's relation to a persistent session.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -94,8 +81,10 @@ impl Sessions {
         }
         let session = self.host().known_or_new(name);
         let mut changes = Changes::default();
-        let Some(plan) = self.merge_found(&session, is_complete, found, &mut changes) else { return };
-        let Acquisition { adopted, holders, has_spill, has_owner, shortfall } = plan;
+        let Some((plan, shortfall)) = self.merge_found(&session, is_complete, found, &mut changes) else {
+            return;
+        };
+        let HandoverPlan { adopted, holders, has_spill, has_owner, .. } = plan;
         let are_new = changes.are_new;
         self.host().subscriptions_changed(&session, changes);
         self.request_backlogs(&session, adopted, are_new);
@@ -121,13 +110,14 @@ impl Sessions {
     }
 
     /// Merges the snapshots into the session, unless another connection of the same client has already acquired it.
+    /// Returns the remaining work, and the dropped messages that it may still recover.
     fn merge_found(
         &self,
         session: &Arc<Session>,
         is_complete: bool,
         mut found: Vec<(NodeId, Snapshot)>,
         changes: &mut Changes,
-    ) -> Option<Acquisition> {
+    ) -> Option<(HandoverPlan, Shortfall)> {
         let mut state = session.state.lock();
         if state.ownership.is_settled() {
             return None;
@@ -146,16 +136,12 @@ impl Sessions {
         }
         let mut shortfall = state.queue.remember().take_shortfall();
         let has_dropped = !shortfall.is_empty();
-        let is_complete = is_complete && !has_dropped;
-        let has_owner = found.iter().any(|(_, snapshot)| snapshot.is_settled());
-        if !has_owner {
+        let copies: Vec<FoundCopy> =
+            found.iter().map(|(gateway, snapshot)| describe(*gateway, snapshot)).collect();
+        let mut plan = HandoverPlan::new(OwnCopy { followed, is_complete, has_dropped }, &copies);
+        if !plan.has_owner {
             found.iter_mut().for_each(|(_, it)| shortfall.merge(std::mem::take(&mut it.dropped)));
         }
-        // The owner may have yet to receive the messages for which this replica had no room.
-        let sources = found.iter().filter(|(_, it)| !has_owner || has_dropped || !it.record.is_copy);
-        let mut holders: Vec<NodeId> = sources.clone().map(|(id, _)| *id).collect();
-        let adopted = holders.iter().copied().chain(followed).collect();
-        let has_spill = sources.clone().any(|(_, snapshot)| snapshot.spilled > 0 || has_dropped);
         // Messages may overflow the queue before the client is attached.
         if state.stored.writer.is_none() {
             state.persist_with(self.host().writer(session.id));
@@ -169,11 +155,11 @@ impl Sessions {
             has_dropped,
             changes,
         );
-        // The client's own gateway and a complete replica lack only messages that are on their way.
-        holders
-            .retain(|holder| changes.are_new || !(is_at_home || (is_complete && Some(*holder) == followed)));
-        if has_spill {
-            state.pending.transfers.await_spills(&holders);
+        if !changes.are_new {
+            plan.skip_known_holders(is_at_home);
+        }
+        if plan.has_spill {
+            state.pending.transfers.await_spills(&plan.holders);
         } else {
             state.queue.pause();
             state.resume_spill();
@@ -183,7 +169,7 @@ impl Sessions {
         }
         self.own_without_client(session, &mut state);
         let shortfall = if is_at_home { Shortfall::default() } else { shortfall };
-        Some(Acquisition { adopted, holders, has_spill, has_owner, shortfall })
+        Some((plan, shortfall))
     }
 
     /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
@@ -382,6 +368,15 @@ impl Sessions {
             state.pending.to_release.extend(packets);
             state.presence.wake();
         }
+    }
+}
+
+fn describe(gateway: NodeId, snapshot: &Snapshot) -> FoundCopy {
+    FoundCopy {
+        gateway,
+        is_replica: snapshot.record.is_copy,
+        is_settled: snapshot.is_settled(),
+        has_spill: snapshot.spilled > 0,
     }
 }
 
