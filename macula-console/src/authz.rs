@@ -52,10 +52,15 @@ pub(crate) async fn deploy(request: Request, Body(params): Body<api::DeployPolic
     // The deployment itself reports an invalid policy.
     if !params.force
         && let Ok(policy) = Policy::parse("", &params.text)
-        && let disruptions @ [_, ..] = &operator.disruptions(&policy)[..]
     {
-        let why = format!("the policy would stop messages: {}", disruptions.join(";\n  "));
-        return Err(Failure::invalid(why).hint(Some("add the missing rights, or deploy it with `--force`")));
+        let mut disruptions = operator.disruptions(&policy);
+        disruptions.extend(operator.session_effects(&policy).await.disruption);
+        if !disruptions.is_empty() {
+            let why = format!("the policy would stop messages: {}", disruptions.join(";\n  "));
+            return Err(
+                Failure::invalid(why).hint(Some("add the missing rights, or deploy it with `--force`"))
+            );
+        }
     }
     operator.deploy_policy(&params.text, params.force).await.map_err(deploy_failure)?;
     request.shared.http_server.streams.recheck();
@@ -71,9 +76,12 @@ pub(crate) async fn preview(
     let operator = request.node.operator();
     let mut warnings = operator.policy_warnings(&policy, plugins.as_deref().unwrap_or_default());
     warnings.extend(plugins.err().map(|cause| format!("the effect on plugins is unknown: {cause}")));
-    let with_names =
-        |lines: Vec<String>| -> Vec<String> { lines.iter().map(|line| operator.with_names(line)).collect() };
-    json(api::PolicyPreview { disruptions: with_names(operator.disruptions(&policy)), warnings })
+    let mut disruptions: Vec<String> =
+        operator.disruptions(&policy).iter().map(|line| operator.with_names(line)).collect();
+    let sessions = operator.session_effects(&policy).await;
+    disruptions.extend(sessions.disruption);
+    warnings.extend(sessions.warnings);
+    json(api::PolicyPreview { disruptions, warnings })
 }
 
 async fn deployed_plugins(node: &Node) -> Result<Vec<PluginInfo>, String> {

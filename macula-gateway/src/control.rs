@@ -79,12 +79,6 @@ impl GatewayHooks for GatewayControl {
         all.len().max(forgotten)
     }
 
-    fn persistent_subscriptions(&self, visit: &mut dyn FnMut(&str, &str, &str)) {
-        if let Some(hub) = self.hub.upgrade() {
-            hub.sessions.persistent_subscriptions(visit);
-        }
-    }
-
     fn sessions_of(&self, gateway: NodeId) -> (usize, u64) {
         self.hub.upgrade().map_or((0, 0), |hub| hub.sessions.count_of(gateway))
     }

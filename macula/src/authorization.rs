@@ -20,6 +20,7 @@ pub use macula_trust::policy::{
     AdminLevel, DeployError, Principal, PrincipalError, Right, SCOPE_ROLE_PREFIX,
 };
 
+pub use self::preview::SessionEffects;
 use crate::node::wiring::tags;
 use crate::{BoxFuture, Operator};
 

@@ -35,9 +35,6 @@ pub trait GatewayHooks: Send + Sync + 'static {
     /// Returns the connected clients, and the disconnected ones that have a persistent session.
     fn clients(&self) -> Vec<ClientInfo>;
 
-    /// Calls `visit` with the user, the client id and the pattern of each subscription of a persistent session.
-    fn persistent_subscriptions(&self, _visit: &mut dyn FnMut(&str, &str, &str)) {}
-
     /// Returns the links to other meshes.
     fn links(&self) -> Vec<MeshLink> {
         Vec::new()

@@ -58,20 +58,6 @@ impl Sessions {
         }
     }
 
-    /// Calls `visit` with the user, the client id and the pattern of each subscription of a persistent session, unless the
-    /// current policy has already parked it.
-    pub fn persistent_subscriptions(&self, visit: &mut dyn FnMut(&str, &str, &str)) {
-        for session in self.all() {
-            let state = session.state.lock();
-            if !state.is_persistent() || state.permissions.is_parked() {
-                continue;
-            }
-            for (pattern, _) in state.subscriptions.keys() {
-                visit(&session.name.user, &session.name.id, pattern.as_str());
-            }
-        }
-    }
-
     /// Applies the current policy to all sessions.
     pub(crate) fn recheck(&self) {
         let mut unparked = Vec::new();

@@ -1,6 +1,7 @@
 //! Predicts what a policy would stop, before it is deployed.
 
 mod services;
+mod sessions;
 mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use macula_proto::spelling::{canonical, readable};
 use macula_proto::{AllowAll, Events, NodeId, Realm};
 use macula_trust::policy::NodeGate;
 
+pub use self::sessions::SessionEffects;
 use super::{Policy, Principal, Right};
 use crate::Operator;
 use crate::node::wiring::scope::ScopeTag;
@@ -28,7 +30,6 @@ impl Operator<'_> {
         let inner = &self.node.inner;
         let preview = Preview::new(self, policy);
         let mut found = subscriptions::effects(self.node, &preview.gate, policy).stopped;
-        found.extend(preview.sessions(false));
         #[cfg(feature = "coordination")]
         found.extend(super::voters::losses(self.node, &preview.gate).fatal);
         let users = policy.principals().cloned().chain([Principal::User("any".into())]);
@@ -65,8 +66,8 @@ impl Operator<'_> {
         found
     }
 
-    /// Returns a warning for each of `plugins` that `policy` would stop on any node, for the procedures, gateway users and
-    /// sessions of this node that it would stop, and for each durable subscription that it would leave only some topics.
+    /// Returns a warning for each of `plugins` that `policy` would stop on any node, for the procedures and gateway users
+    /// of this node that it would stop, and for each durable subscription that it would leave only some topics.
     /// [`PluginHost::list`](plugin::PluginHost::list) returns the mesh's plugins.
     pub fn policy_warnings(self, policy: &Policy, plugins: &[PluginInfo]) -> Vec<String> {
         let preview = Preview::new(self, policy);
@@ -74,7 +75,6 @@ impl Operator<'_> {
         warnings.extend(preview.plugin_updates(plugins));
         warnings.extend(preview.procedures());
         warnings.extend(preview.users());
-        warnings.extend(preview.sessions(true));
         warnings.extend(preview.services());
         #[cfg(feature = "coordination")]
         warnings.extend(super::voters::losses(self.node, &preview.gate).survivable);
@@ -203,29 +203,6 @@ impl<'a> Preview<'a> {
             .collect();
         (!forbidden.is_empty())
             .then(|| format!("this node would stop serving {}: it lacks `register`", listed(&forbidden)))
-    }
-
-    /// Describes the persistent sessions at this node's gateway that would lose the rights to a subscription, or with `is_partial`
-    /// to a part of one.
-    fn sessions(&self, is_partial: bool) -> Option<String> {
-        let mut sessions = BTreeSet::new();
-        self.operator.gateway()?.persistent_subscriptions(&mut |user, client, pattern| {
-            let who = Principal::User(user.to_owned());
-            let who = who.clone().with_client(client).unwrap_or(who);
-            if !self.gate.allows(&who, &self.realm, Right::Subscribe, pattern)
-                && self.allows_some(&who, &self.realm, Right::Subscribe, pattern) == is_partial
-            {
-                let needed = rule(Right::Subscribe, pattern);
-                sessions.insert(format!(
-                    "`{}` of user `{}` needs {needed}",
-                    client.escape_debug(),
-                    user.escape_debug()
-                ));
-            }
-        });
-        (!sessions.is_empty()).then(|| {
-            format!("persistent sessions at this node's gateway would lose topics, and the messages queued for those: {}", listed(&sessions))
-        })
     }
 
     /// Describes the users whose clients at this node's gateway would have no rights.

@@ -4,8 +4,10 @@ use macula::authorization::Policy;
 use macula::mesh::Invite;
 use macula::pubsub::Payload;
 use macula::{Call, Name, NodeBuilder, Publish, Reply};
-use macula_testkit::wait_until;
+use macula_testkit::{in_time, wait_until};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use super::socket::Client;
 use crate::support::{Gateway, local_node};
@@ -128,4 +130,29 @@ async fn the_wildcards_of_a_shared_filter_do_not_match_the_prefix() {
     assert!(topics(&pulled["messages"]).is_empty(), "{pulled}");
     pulled = van.ask(&format!("{PULL}&after={}&wait_ms=10000", pulled["after"]), &[], b"").await.json();
     assert_eq!(topics(&pulled["messages"]), ["a.b.alarm"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preview_of_a_policy_names_the_sessions_at_a_site_or_else_the_site() {
+    let server = server().await;
+    let van = site(&server, Invite::new().scope("van")).await.name("van");
+    let van = start(van.set("admin.remote", "change").set("gateway.mqtt", "0")).await;
+    van.node.arrived().await;
+    let mut stream = TcpStream::connect(van.node.operator().gateway().unwrap().open()[1].addr).await.unwrap();
+    stream
+        .write_all(b"\x10\x12\0\x04MQTT\x04\0\0\0\0\x06logger\x82\x10\0\x01\0\x0bfleet/state\x01")
+        .await
+        .unwrap();
+    in_time("CONNACK and SUBACK", stream.read_exact(&mut [0; 9])).await.unwrap();
+    let operator = server.node.operator();
+    let is_known = || operator.proxy().foreign().into_iter().any(|(_, is_proxy)| is_proxy);
+    wait_until("the site's gateway", || is_known() && !operator.backlogs().is_empty()).await;
+    let policy = |allowed| Policy::parse("test", &format!("[all_users]\nsubscribe = ['{allowed}']")).unwrap();
+
+    let effects = operator.session_effects(&policy("fleet/#")).await;
+    assert!(effects.disruption.is_none() && effects.warnings.is_empty(), "{effects:?}");
+    assert!(operator.session_effects(&policy("lamp/#")).await.disruption.unwrap().contains("`logger`"));
+    van.node.shutdown().await;
+    let warnings = operator.session_effects(&policy("lamp/#")).await.warnings.concat();
+    assert!(warnings.contains("could not be checked"), "{warnings}");
 }
