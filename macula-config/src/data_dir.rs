@@ -36,8 +36,10 @@
 //!  ├── durable/               the outbox, and the queues of durable subscriptions
 //!  ├── plugins/               the plugins' deployments, modules and state
 //!  ├── gateway.redb           sessions of gateway clients
+//!  ├── gateway.redb.journal   recent writes; must be kept together with gateway.redb
 //!  ├── gateway.redb.reserve   empty space that is released when the disk is full
 //!  ├── gateway-lapses.json    wills and messages that other gateways may have missed
+//!  ├── gateway-usage.json     each user's part of the shared state
 //!  ├── users.made             marks that the users file had users, so that their loss is detected
 //!  ├── backup.tmp/            links to the files of a backup in progress
 //!  ├── restore.tmp/           the files of a restore in progress

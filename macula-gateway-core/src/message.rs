@@ -153,20 +153,13 @@ impl Routed {
         (routed, qos_header(headers).unwrap_or(published))
     }
 
-    /// Restates the expiry of `message` by this gateway's clock, which may differ from that of its publisher.
-    pub(crate) fn restate_expiry(&mut self, message: &Message, age: &dyn Fn() -> Option<Duration>) {
-        if let Some(lifetime) = expiry::read(&message.headers, LIFETIME)
-            && let Some(age) = age()
-        {
-            let expires = clock::unix().saturating_add(lifetime).saturating_sub(age);
-            expiry::write(&mut self.payload.headers, EXPIRES, expires);
-        }
-    }
-
-    /// Like [`of`](Self::of) for a live message, whose time in transit does not count towards its expiry.
-    pub(crate) fn of_live(message: &Message) -> (Self, QoS) {
+    /// Like [`of`](Self::of) for a message that has just been received, whose expiry is restated by this gateway's clock.
+    pub(crate) fn received(message: &Message) -> (Self, QoS) {
         let (mut routed, qos) = Self::of(message);
-        routed.restate_expiry(message, &|| Some(Duration::ZERO));
+        // A retained value keeps the lifetime with which it was published.
+        if let Some(lifetime) = expiry::read(&message.headers, LIFETIME).filter(|_| !message.is_retained) {
+            expiry::write(&mut routed.payload.headers, EXPIRES, clock::unix().saturating_add(lifetime));
+        }
         (routed, qos)
     }
 

@@ -171,6 +171,16 @@ impl Router {
         self.feed.evicted_awaited()
     }
 
+    /// Waits for the messages that are in the feed now, and returns `false` if the router is stalled.
+    pub(crate) async fn flush(&self) -> bool {
+        let end = self.feed.queued().end;
+        let begun = Moment::now();
+        while self.feed.queued().start < end && begun.elapsed() < STALL_TIMEOUT {
+            sleep(CATCH_UP_TIME).await;
+        }
+        self.feed.queued().start >= end
+    }
+
     /// Returns the sessions that subscribe to `topic`.
     pub(crate) fn audience(&self, topic: &Name) -> Arc<[Recipient]> {
         self.audiences.lock().of(topic)
@@ -185,12 +195,7 @@ impl Router {
         let Some(position) = position.filter(is_stored) else {
             let position = position.filter(|_| !self.has_older.load(Relaxed));
             self.record(message, Subscribers::All);
-            return queue(
-                message,
-                position.map(|it| self.position(message, it, false)),
-                &live_age,
-                audience.iter(),
-            );
+            return queue(message, position.map(|it| self.position(message, it, false)), audience.iter());
         };
         let mut cursors = self.cursors.lock();
         let is_next = cursors.is_next(&message.publisher, position)
@@ -206,17 +211,17 @@ impl Router {
         queue(
             message,
             Some(self.position(message, position, is_next)),
-            &live_age,
             audience.iter().filter(|recipient| is_next || !recipient.is_durable()),
         );
     }
 
-    /// Returns whether an expiring message seems to have been held up in transit. Only its durable copy can tell, because that
-    /// is dated by a comparison of both clocks.
+    /// Returns whether an expiring message may have been held up in transit, which only its durable copy measures. A wrong
+    /// clock therefore costs time, but no message.
     fn may_have_aged(&self, message: &Message) -> bool {
+        let is_recent = |at| self.node.operator().proxy().unix_time().abs_diff(at).as_secs() == 0;
         message.headers.get(EXPIRES).is_some()
             && message.publisher != self.node.node_id()
-            && self.node.operator().proxy().age_of(message).is_some_and(|age| age > Duration::from_secs(1))
+            && message.time.is_some_and(|time| !is_recent(Duration::from_millis(time.at.0)))
     }
 
     /// Returns whether a new node is going to send a durable copy of a live message, after those of its earlier ones.
@@ -267,8 +272,7 @@ impl Router {
                 }
                 self.record(message, Subscribers::Durable);
                 let position = self.position(message, position, arrival == Arrival::Direct);
-                let age = || self.node.operator().proxy().age_of(message);
-                queue(message, Some(position), &age, audience.iter().filter(is_recipient));
+                queue(message, Some(position), audience.iter().filter(is_recipient));
             }
             return;
         }
@@ -432,23 +436,12 @@ impl Router {
     }
 }
 
-/// Returns the age of a live message, whose time in transit does not count towards its expiry.
-const fn live_age() -> Option<Duration> {
-    Some(Duration::ZERO)
-}
-
-fn queue<'a>(
-    message: &Message,
-    position: Option<Position>,
-    age: &dyn Fn() -> Option<Duration>,
-    recipients: impl Iterator<Item = &'a Recipient>,
-) {
+fn queue<'a>(message: &Message, position: Option<Position>, recipients: impl Iterator<Item = &'a Recipient>) {
     let mut recipients = recipients.peekable();
     if recipients.peek().is_none() {
         return;
     }
-    let (mut routed, qos) = Routed::of(message);
-    routed.restate_expiry(message, age);
+    let (routed, qos) = Routed::received(message);
     let routed = Arc::new(match position {
         Some(position) => routed.at(position),
         None => routed,

@@ -10,7 +10,7 @@ use macula_gateway_core::message::time_until_expiry;
 
 use crate::frame::LinkMessage;
 
-/// Returns the remaining lifetime of a live message or a retained value, and the whole lifetime of a stored message.
+/// Returns the remaining lifetime of a message that has just been received.
 pub(crate) fn of(message: &Message) -> Option<Duration> {
     match message.is_retained {
         true => time_until_expiry(&message.headers),

@@ -220,12 +220,6 @@ impl Source {
                     bytes += message.payload.len();
                     let mut held = Unconfirmed::new(message, true);
                     held.age = age;
-                    held.lifetime = held.lifetime.and_then(|lifetime| {
-                        Some(expiry::remaining(
-                            lifetime,
-                            self.link.hub.node.operator().proxy().age_of(&held.message)?,
-                        ))
-                    });
                     if stamp.as_ref().is_some_and(|stamp| !stamp.is_on(&held.message.headers)) {
                         let positions = spans_of(&held.message, &self.link.scope.sent);
                         held.spans = positions.map(|at| self.spans.advance(at.source, at.last)).collect();

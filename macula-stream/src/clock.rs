@@ -35,29 +35,6 @@ impl MeshClock<'_> {
         let is_majority = 2 * skewed.clone().count() > peers.leads.len();
         skewed.next().filter(|_| is_majority).map(|(peer, lead)| (*peer, *lead))
     }
-
-    /// Returns the age of a stored message, by the clock that has dated it. It is zero if that clock was not set, or
-    /// cannot be compared.
-    pub fn age(self, publisher: &NodeId, time: PublicationTime) -> Duration {
-        // A publisher that doubts its own clock uses the receiver's.
-        let now = match self.0.lead_of(publisher).filter(|_| !time.is_uncertain) {
-            Some(lead) => self.0.read().wall.0.saturating_add_signed(lead),
-            // This node's clock may be the wrong one, and a late message is better than a lost one.
-            None if !time.is_uncertain && self.0.now().is_uncertain => return Duration::ZERO,
-            None => self.0.now().at.0,
-        };
-        Self::elapsed(time, now)
-    }
-
-    /// Like [`age`](Self::age), for a message that this node has dated.
-    pub fn own_age(self, time: PublicationTime) -> Duration {
-        Self::elapsed(time, self.0.now().at.0)
-    }
-
-    const fn elapsed(time: PublicationTime, now: u64) -> Duration {
-        let is_comparable = (time.at.0 >= PLAUSIBLE_MIN) == (now >= PLAUSIBLE_MIN);
-        Duration::from_millis(if is_comparable { now.saturating_sub(time.at.0) } else { 0 })
-    }
 }
 
 impl fmt::Debug for MeshClock<'_> {
@@ -198,6 +175,12 @@ impl MessageClock {
     pub(crate) fn date(&self, entry: &Entry, recipient: Recipient) -> PublicationTime {
         let time = self.timeline.lock().date(entry.run, UnixMillis(entry.stored_at), recipient);
         if entry.origin.is_some() { PublicationTime::uncertain(time.at) } else { time }
+    }
+
+    /// Returns the time since this node stored an entry. Only across a restart does that depend on the system clock.
+    pub(crate) fn age(&self, entry: &Entry) -> Duration {
+        let (timeline, timer) = self.advance();
+        timeline.elapsed(entry.run, UnixMillis(entry.stored_at), timer)
     }
 
     fn advance(&self) -> (MutexGuard<'_, Timeline>, UnixMillis) {

@@ -1,16 +1,16 @@
 //! The headers that carry the expiry of an MQTT message between nodes whose clocks may differ.
 //!
-//! Each node that passes a message on states the [`LIFETIME`] that remains, and its receiver derives [`EXPIRES`] from that.
+//! Each queue and stream subtracts the time that it has measured from the [`LIFETIME`], and a gateway derives [`EXPIRES`] from
+//! the rest. No step compares the clocks of two nodes.
 
 use std::time::Duration;
 
-use macula_proto::{PublicationTime, UnixMillis};
 use macula_pubsub::{Headers, Payload};
 
 /// Header that holds a message's expiry as Unix time in seconds.
 pub const EXPIRES: &str = "mqtt-expires";
 
-/// Internal header that holds the seconds from a message's publication to its [expiry](EXPIRES).
+/// Internal header that holds the seconds that remain until a message [expires](EXPIRES).
 pub const LIFETIME: &str = "mqtt-lifetime";
 
 /// Internal header that lists the nodes at which a message has crossed a link, to prevent loops.
@@ -38,9 +38,9 @@ pub const fn remaining(lifetime: Duration, age: Duration) -> Duration {
     lifetime.saturating_sub(Duration::from_secs(age.as_secs()))
 }
 
-/// Returns when a message with a lifetime has arrived through a link. Its time of publication is that of the other mesh.
-pub fn imported_at(headers: &Headers) -> Option<PublicationTime> {
-    headers.get(LINK_HEADER)?;
-    let at = read(headers, EXPIRES)?.checked_sub(read(headers, LIFETIME)?)?;
-    Some(PublicationTime::certain(UnixMillis(at.as_millis().try_into().ok()?)))
+/// Subtracts the time for which a message has waited from its [`LIFETIME`], if it has one.
+pub(crate) fn reduce(headers: &mut Headers, waited: &dyn Fn() -> Duration) {
+    if let Some(lifetime) = read(headers, LIFETIME) {
+        write(headers, LIFETIME, remaining(lifetime, waited()));
+    }
 }

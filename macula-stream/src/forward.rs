@@ -17,6 +17,7 @@ mod merge;
 mod receive;
 mod route;
 mod send;
+mod transit;
 
 use macula_proto::ProtoError;
 use macula_transport::{StreamError, TransportError};

@@ -25,7 +25,7 @@ use crate::drop_reason::DropReason;
 use crate::names::backlog_name;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, Refusal};
-use crate::{Delivery, DurableError, DurableSubscription, MeshClock, OutboxPosition, Outgoing};
+use crate::{Delivery, DurableError, DurableSubscription, OutboxPosition, Outgoing, expiry};
 
 /// Number and total payload size of one group's messages that are delivered concurrently.
 const WINDOW_MESSAGES: usize = 64;
@@ -60,8 +60,6 @@ pub struct GroupMessage {
     pub payload: Payload,
     /// The time of publication.
     pub time: Option<PublicationTime>,
-    /// The time since then, even if the clock has been corrected.
-    pub age: Duration,
     /// Whether it was published as the topic's retained value.
     pub is_retained: bool,
     /// Its position among the messages that are delivered concurrently.
@@ -89,8 +87,6 @@ struct Redelivery {
 struct Fetched {
     message: Message,
     at: Instant,
-    /// Its age at that moment.
-    age: Duration,
 }
 
 impl GroupBacklogs {
@@ -355,8 +351,7 @@ impl Redelivery {
             // The messages of a gap were counted and logged when they were dropped.
             if let Delivery::Message(message) = delivery? {
                 bytes += message.payload.len();
-                let age = message.time.map(|time| MeshClock(&self.shared.message_clock).own_age(time));
-                self.window.push_back(Fetched { message, at: Instant::now(), age: age.unwrap_or_default() });
+                self.window.push_back(Fetched { message, at: Instant::now() });
             }
         }
         Ok(())
@@ -384,12 +379,13 @@ impl Redelivery {
         !taken.is_empty()
     }
 
-    fn outgoing(&self, Fetched { message, at, age }: &Fetched, turn: Turn) -> GroupMessage {
+    fn outgoing(&self, Fetched { message, at }: &Fetched, turn: Turn) -> GroupMessage {
         let mut payload = Payload {
             bytes: message.payload.clone(),
             content_type: message.content_type.clone(),
             headers: message.headers.clone(),
         };
+        expiry::reduce(&mut payload.headers, &|| at.elapsed());
         // An id lets a node recognize a message whose acknowledgement was lost.
         if let Some(position) = OutboxPosition::of(message, &self.shared.me) {
             payload = payload.or_id(&message_id(position.run, position.sequence));
@@ -400,7 +396,6 @@ impl Redelivery {
             topic: message.topic.clone(),
             payload,
             time: message.time,
-            age: *age + at.elapsed(),
             is_retained: message.is_last_value(),
             turn,
         }

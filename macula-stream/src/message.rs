@@ -1,9 +1,13 @@
 //! Encoding of stored messages.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use macula_proto::{Name, PublicationTime, Realm, decode, wire};
 use macula_pubsub::{Headers, Payload};
 use prost::Message as _;
+
+use crate::expiry;
 
 /// The first byte of an encoded message that has a time.
 const TIME_KEY: u8 = 8 << 3;
@@ -69,6 +73,24 @@ pub(crate) fn with_time(encoded: &Bytes, time: impl FnOnce() -> PublicationTime)
         None | Some(&TIME_KEY) => encoded.clone(),
         Some(_) => prepend_time(time(), encoded).into(),
     }
+}
+
+/// Returns `false` if an encoded message has no lifetime, which is faster than decoding it.
+pub(crate) fn may_expire(encoded: &[u8]) -> bool {
+    memchr::memmem::find(encoded, expiry::LIFETIME.as_bytes()).is_some()
+}
+
+/// Subtracts the time for which an encoded message has waited from its lifetime, if it has one.
+pub(crate) fn reduce_lifetime(encoded: &mut Bytes, waited: Duration) {
+    if waited.as_secs() == 0 || !may_expire(encoded) {
+        return;
+    }
+    let (time, rest) = split_time(encoded);
+    let Ok(mut message) = decode::<wire::DurableMessage>(encoded.slice_ref(rest)) else { return };
+    let mut headers = Headers::from_wire(message.headers);
+    expiry::reduce(&mut headers, &|| waited);
+    message.headers = headers.to_wire();
+    *encoded = [time, &message.encode_to_vec()].concat().into();
 }
 
 /// Splits an encoded message after its time. The first part is empty if it has none.

@@ -24,7 +24,7 @@ use crate::boundary::{Boundary, Side};
 use crate::clock::{MeshClock, MessageClock};
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
-use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_versions};
+use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_versions, find_subscription};
 use crate::live_copies::LiveCopies;
 use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, Store};
@@ -222,6 +222,23 @@ impl<T: Transport> Durable<T> {
             let _ = subscription.commit().await;
         }
         Ok(subscription)
+    }
+
+    /// Returns those of `publishers` whose messages a local capture holds back, because they fill their share of the disk.
+    pub fn held_back(&self, realm: &Realm, capture: &Name, publishers: &[NodeId]) -> Vec<NodeId> {
+        let ledger = self.shared.store.ledger();
+        let reader = find_subscription(&ledger, realm, capture.as_str()).and_then(|id| ledger.reader(id));
+        publishers.iter().copied().filter(|id| reader.is_some_and(|it| ledger.fills_share(it, id))).collect()
+    }
+
+    /// Reports the size and the limit of a capture's log, so that deleted entries no longer count towards any share.
+    pub fn set_capture_size(&self, realm: &Realm, capture: &Name, log_bytes: u64, log_bytes_max: u64) {
+        let mut ledger = self.shared.store.ledger();
+        if let Some(id) = find_subscription(&ledger, realm, capture.as_str()) {
+            ledger.fit_shares(id, log_bytes, log_bytes_max);
+        }
+        drop(ledger);
+        self.shared.store.wake_writer();
     }
 
     /// Adapts the stored subscriptions to the node's [scope](DurableConfig::scope), which may have changed since its last

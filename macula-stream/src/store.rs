@@ -35,6 +35,7 @@ mod read;
 mod record;
 mod recover;
 mod rescue;
+mod shares;
 mod space;
 mod state;
 mod tally;

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::access::ReadRights;
+use crate::expiry;
 use crate::message::Content;
 use crate::service::Shared;
 use crate::store::{Entry, Offset, Position, Reader, ReaderId, Store};
@@ -270,7 +271,8 @@ impl DurableSubscription {
 
     /// Returns the entry's message, if it has one.
     fn message(&self, entry: Arc<Entry>) -> Option<Message> {
-        let content = Content::decode(&entry.message)?;
+        let mut content = Content::decode(&entry.message)?;
+        expiry::reduce(&mut content.payload.headers, &|| self.shared.message_clock.age(&entry));
         let (publisher, epoch) = match &entry.origin {
             Some(origin) => (NodeId::try_from(origin.publisher().as_ref()).ok()?, origin.run),
             None => (self.shared.me, entry.run),

@@ -218,6 +218,17 @@ impl Timeline {
         }
     }
 
+    /// Returns the time since the timer of `run` has shown `then`, or zero if only one of the runs knew the date.
+    pub(crate) fn elapsed(&self, run: u64, then: UnixMillis, timer: UnixMillis) -> Duration {
+        if run == self.current.run {
+            return Duration::from_millis(timer.0.saturating_sub(then.0));
+        }
+        let then = self.date(run, then, Recipient::Local).at.0;
+        let now = self.now(timer).at.0;
+        let is_comparable = (then >= PLAUSIBLE_MIN) == (now >= PLAUSIBLE_MIN);
+        Duration::from_millis(if is_comparable { now.saturating_sub(then) } else { 0 })
+    }
+
     /// Returns whether this run has been stored.
     pub(crate) const fn is_in_use(&self) -> bool {
         self.stored.is_some()

@@ -85,14 +85,14 @@ async fn site_leaves_founding_to_the_server() {
 
 #[tokio::test(start_paused = true)]
 async fn site_that_expects_one_founder_asks_the_server_first() {
-    let mut mesh = Mesh::fleet(29, 1, 0).await;
+    let mut mesh = Mesh::fleet(29, 1, 1).await;
     mesh.kill(0).await;
     sleep(SETTLING).await;
     mesh.add(CoordinationConfig { founders_expected: 1, ..CoordinationConfig::default() });
-    mesh.membership.roster.lock().sites.insert(mesh.node(1).me());
+    mesh.membership.roster.lock().sites.insert(mesh.node(2).me());
     sleep(SETTLING).await;
     mesh.start(0);
-    assert_eq!(mesh.log(1).append("second").await.unwrap(), LogOffset(1));
+    assert_eq!(mesh.log(2).append("second").await.unwrap(), LogOffset(1));
 }
 
 #[tokio::test(start_paused = true)]

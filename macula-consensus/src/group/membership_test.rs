@@ -88,6 +88,11 @@ impl Peers for FakePeers {
         self.membership.roster.lock().sites.contains(id)
     }
 
+    fn knows_of_server(&self) -> bool {
+        let roster = self.membership.roster.lock();
+        !roster.known.is_subset(&roster.sites)
+    }
+
     fn is_eligible(&self, id: &NodeId) -> bool {
         !self.membership.roster.lock().ineligible.contains(id)
     }

@@ -23,6 +23,11 @@ pub trait Peers: Liveness {
         false
     }
 
+    /// Returns whether the mesh is known to have a node that is no site, even if that is absent. Defaults to `false`.
+    fn knows_of_server(&self) -> bool {
+        false
+    }
+
     /// Returns `false` if a node has announced that it never offers to join a group. Defaults to `true`.
     fn is_eligible(&self, id: &NodeId) -> bool {
         let _ = id;

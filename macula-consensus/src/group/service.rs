@@ -337,13 +337,14 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// sites. The leader and the site itself report 100 for a minute after a refusal.
     pub fn fullest_log_share(&self, realm: &Realm) -> Option<(NodeId, u64)> {
         let agent = &self.inner.realms.get(realm)?.agent;
-        if let Some(site) = agent.shares.recently_refused() {
-            return Some((site, 100));
-        }
-        let group = agent.member()?.group;
-        let free_bytes = agent.env.store.free_bytes()?;
         let is_site = |node| node != agent.me() && agent.env.peers.is_site(&node);
-        group.with_objects(|objects| objects.fullest_share(&is_site, free_bytes))
+        let fullest = agent.member().and_then(|member| {
+            let free_bytes = agent.env.store.free_bytes()?;
+            member.group.with_objects(|objects| objects.fullest_share(&is_site, free_bytes))
+        });
+        // A site is also refused when it appends to another site's full log.
+        let refused = agent.shares.recently_refused().map(|site| (site, 100));
+        fullest.filter(|(_, percent)| *percent >= 100 || refused.is_none()).or(refused)
     }
 
     /// Returns whether the store's disk is full. Logs reject appends once the disks of a majority of the

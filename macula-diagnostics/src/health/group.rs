@@ -82,6 +82,18 @@ pub fn log_share(realm: &Realm, site: &str, percent: u64) -> Option<HealthFindin
     Some(Finding::warning(GROUP, format!("the logs of site {site} in realm `{realm}` {state}"), advice))
 }
 
+/// Reports that a capture holds back the messages of `site`, and of a number of `others`.
+pub fn capture_share(log: &str, site: &str, others: usize) -> HealthFinding {
+    let others = if others > 0 { format!(" and {others} more") } else { String::new() };
+    Finding::warning(
+        GROUP,
+        format!(
+            "the disk is nearly full, so the capture `{log}` leaves messages in the outbox of site {site}{others}"
+        ),
+        format!("limit the log with `macula_ctl log retain {log} --bytes SIZE`, or free some space"),
+    )
+}
+
 /// Returns the results of the checks `store` and `group`, each with the worst problem in any realm.
 pub fn evaluate(groups: &[GroupFacts], has_data_dir: bool) -> [HealthFinding; 2] {
     let problems: Vec<_> = groups.iter().filter_map(GroupFacts::problem).collect();

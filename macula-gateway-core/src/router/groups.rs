@@ -240,7 +240,7 @@ impl Members {
             // Let another node take the message.
             return message.clone().decline();
         };
-        let (routed, qos) = Routed::of_live(message);
+        let (routed, qos) = Routed::received(message);
         let mut routed = routed.shared(key);
         routed.share = Some(share.clone());
         recipient.session.push(recipient, recipient.incoming(&Arc::new(routed), qos, message), message);

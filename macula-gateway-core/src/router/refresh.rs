@@ -105,7 +105,7 @@ impl Router {
             known_values.delivered(&topic, value.as_ref(), subscribers);
         }
         match value {
-            Some(value) => super::queue(&value, None, &|| None, recipients.iter()),
+            Some(value) => super::queue(&value, None, recipients.iter()),
             None => self.queue_clearing(topic, &recipients),
         }
     }

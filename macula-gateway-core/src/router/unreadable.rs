@@ -44,7 +44,7 @@ impl Offers {
             tracing::debug!(topic = %message.topic, "dropped a QoS 0 message that no local member may read");
             return;
         };
-        let (routed, _) = Routed::of_live(&message);
+        let (routed, _) = Routed::received(&message);
         let mut payload = routed.payload_to_pass_on().header(QOS_HEADER, "0");
         let namespace = Namespace::of(&self.node);
         let Ok(topic) = namespace.export(routed.topic, &mut payload) else { return };

@@ -260,7 +260,7 @@ impl Host {
         let failures = past_failures();
         let reached = publish::publish(self.node(), rights, message, on_miss).await?;
         // Local sessions have no durable copy to fall back on, so the client has to resend.
-        if reached.is_missed_here && self.router().lost() > lost {
+        if reached.is_missed_here && (!self.router().flush().await || self.router().lost() > lost) {
             return Err(PublishFailure::Overloaded);
         }
         // A session may have declined the message while the disk was failing.

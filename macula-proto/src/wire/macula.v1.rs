@@ -3046,6 +3046,9 @@ pub struct DurableBatch {
     /// the next frame has more of the same batch
     #[prost(bool, tag = "2")]
     pub continues: bool,
+    /// time since the stream was opened, at least 1; zero if no message expires
+    #[prost(uint64, tag = "3")]
+    pub sent_ms: u64,
 }
 /// DURABLE_STORED. The first one, with zero, invites the publisher to send.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

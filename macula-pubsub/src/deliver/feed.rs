@@ -109,6 +109,13 @@ impl FeedHandle {
         self.mailbox.evicted_awaited()
     }
 
+    /// Returns the positions of the queued messages among all that the feed has had.
+    pub fn queued(&self) -> std::ops::Range<u64> {
+        let counts = self.mailbox.counts();
+        let first = counts.delivered + counts.lagged;
+        first..first + counts.queued as u64
+    }
+
     pub(crate) const fn id(&self) -> SubscriptionId {
         self.id
     }

@@ -342,8 +342,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Returns once `peer` is silent, or has no connection at or after `connect_by`.
     async fn unresponsive(&self, peer: NodeId, connect_by: Instant) {
+        // The members of a scope stay connected, so one that is not is absent.
+        let may_connect = self.core.scope().is_none_or(|scope| !scope.has_member(&peer));
         while !self.is_silent(&peer)
-            && (self.core.transport.is_connected(&peer) || Instant::now() < connect_by)
+            && (self.core.transport.is_connected(&peer) || (may_connect && Instant::now() < connect_by))
         {
             tokio::time::sleep(RECONNECT_INTERVAL).await;
         }

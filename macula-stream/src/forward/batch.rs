@@ -1,5 +1,7 @@
 //! The wire encoding of a batch: length-delimited entries, optionally deflated, in one or more frames.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use macula_proto::{Frame, FrameKind, decode, wire};
@@ -49,19 +51,26 @@ impl Batch {
         self.bytes.len()
     }
 
-    pub(super) fn into_frames(mut self) -> Result<Vec<Frame>, SessionError> {
+    /// `sent` is the time since the stream was opened, if the receiver needs it.
+    pub(super) fn into_frames(mut self, sent: Option<Duration>) -> Result<Vec<Frame>, SessionError> {
+        let sent_ms = sent.map_or(0, |sent| (sent.as_millis() as u64).max(1));
         let mut frames = Vec::new();
         while !self.bytes.is_empty() {
             let part = self.bytes.split_to(self.bytes.len().min(PAYLOAD_BYTES_MAX));
-            let header =
-                wire::DurableBatch { is_deflated: self.is_deflated, continues: !self.bytes.is_empty() };
+            let header = wire::DurableBatch {
+                is_deflated: self.is_deflated,
+                continues: !self.bytes.is_empty(),
+                sent_ms,
+            };
             frames.push(Frame::new(FrameKind::DURABLE_BATCH, &header, part)?);
         }
         Ok(frames)
     }
 
-    /// Receives the next batch, or returns `None` at the end of the stream.
-    pub(super) async fn receive(rx: &mut impl StreamRx) -> Result<Option<Self>, SessionError> {
+    /// Receives the next batch with the time at which it was [sent](Self::into_frames), or returns `None` at the end of the stream.
+    pub(super) async fn receive(
+        rx: &mut impl StreamRx,
+    ) -> Result<Option<(Self, Option<Duration>)>, SessionError> {
         // Copied, because stored messages would otherwise pin the transport's buffers.
         let mut bytes = BytesMut::new();
         while let Some(frame) = rx.recv().await? {
@@ -73,7 +82,8 @@ impl Batch {
             let header: wire::DurableBatch = frame.header()?;
             bytes.extend_from_slice(frame.payload());
             if !header.continues {
-                return Ok(Some(Self { bytes: bytes.freeze(), is_deflated: header.is_deflated }));
+                let sent = (header.sent_ms > 0).then(|| Duration::from_millis(header.sent_ms));
+                return Ok(Some((Self { bytes: bytes.freeze(), is_deflated: header.is_deflated }, sent)));
             }
         }
         Ok(None)

@@ -9,13 +9,15 @@ use macula_pubsub::Trie;
 use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::SessionError;
 use super::barrier::MARK_BYTES;
 use super::batch::Batch;
+use super::transit::TransitMeter;
 use crate::access::ReadRights;
 use crate::live_copies::StreamCopies;
-use crate::message::Content;
+use crate::message::{Content, reduce_lifetime};
 use crate::service::Shared;
 use crate::store::{Ledger, Origin, ReaderId, Tally, hash_id};
 use crate::{DropReason, unclaimed};
@@ -58,6 +60,7 @@ pub(crate) async fn receive(
     rx: &mut impl StreamRx,
 ) -> Result<(), SessionError> {
     let mut receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
+    let transit = TransitMeter::new(Instant::now());
     let has_room = async {
         shared.reach_marks(receiver.reader, from, open.payload()).await;
         receiver.wait_for_room().await
@@ -80,7 +83,7 @@ pub(crate) async fn receive(
     tx.send(receiver.stored(0, &mut reported, None)?).await?;
     let (batches, to_acknowledge) = watch::channel(0);
     tokio::try_join!(
-        receiver.store_batches(rx, batches, reported),
+        receiver.store_batches(rx, batches, reported, transit),
         receiver.acknowledge(tx, to_acknowledge, reported)
     )?;
     Ok(tx.finish()?)
@@ -150,7 +153,8 @@ impl<'a> Receiver<'a> {
 
     fn has_room(&self, ledger: &Ledger, bytes: usize) -> Result<bool, SessionError> {
         let reader = ledger.reader(self.reader).filter(|reader| reader.destination.is_local());
-        Ok(ledger.refusal_of(reader.ok_or(SessionError::Refused)?, bytes).is_none())
+        let reader = reader.ok_or(SessionError::Refused)?;
+        Ok(ledger.refusal_of(reader, bytes).is_none() && !ledger.fills_share(reader, &self.from))
     }
 
     /// Acknowledges batches as they reach the disk, until the sender of `batches` is dropped.
@@ -219,11 +223,12 @@ impl<'a> Receiver<'a> {
         rx: &mut impl StreamRx,
         batches: watch::Sender<u64>,
         invited: u64,
+        mut transit: TransitMeter,
     ) -> Result<(), SessionError> {
         let store = &self.shared.store;
         let is_suspended = || self.is_proxy && self.shared.live_copies.is_suspended(self.from);
         let was_suspended = is_suspended();
-        while let Some(batch) = Batch::receive(rx).await? {
+        while let Some((batch, sent)) = Batch::receive(rx).await? {
             let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
             if let Some(live_copies) = &self.live_copies {
                 live_copies.complete(&mut entries).await;
@@ -234,6 +239,9 @@ impl<'a> Receiver<'a> {
                 break;
             }
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
+            if let Some(delay) = sent.map(|sent| transit.measure(sent, Instant::now())) {
+                entries.iter_mut().for_each(|entry| reduce_lifetime(&mut entry.message, delay));
+            }
             // The batch may lack the messages of sessions that have moved here, which a new stream merges in order.
             // Every stream stores a batch, so that frequent moves cannot stop the publisher.
             let is_outdated = self.adoption_version() != invited && *batches.borrow() > 0;

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use macula_proto::{Name, NodeId, Realm, wire};
 use macula_pubsub::Pattern;
+use tokio::time::Instant;
 
 use crate::DropReason;
 use crate::access::ReadRights;
 use crate::live_copies::StreamCopies;
-use crate::message::{Content, with_time};
+use crate::message::{Content, may_expire, reduce_lifetime, with_time};
 use crate::service::Shared;
 use crate::store::{Destination, Entry, Ledger, Offset, Reader, ReaderId, Store};
 use crate::timeline::Recipient;
@@ -28,6 +29,8 @@ pub(super) struct Route {
     pub(super) recipient: Recipient,
     /// Set if that peer accepts abridged entries.
     pub(super) live_copies: Option<Arc<StreamCopies>>,
+    /// The start of the stream, from which its receiver measures the time in transit.
+    pub(super) opened_at: Instant,
     reader: ReaderId,
     /// The reader's own queue, unless that belongs to this node's proxy.
     own: Option<Source>,
@@ -98,6 +101,7 @@ impl Route {
             open,
             recipient: Recipient::Local,
             live_copies: None,
+            opened_at: Instant::now(),
             reader: id,
             own,
             inherited,
@@ -194,6 +198,10 @@ impl Route {
                 continue;
             }
             let time = || shared.message_clock.date(entry, self.recipient);
+            let mut message = if is_denied { Bytes::new() } else { with_time(&entry.message, time) };
+            if may_expire(&message) {
+                reduce_lifetime(&mut message, shared.message_clock.age(entry));
+            }
             prepared.push(wire::DurableEntry {
                 run: entry.run,
                 sequence: entry.original_index.unwrap_or(entry.index),
@@ -201,7 +209,7 @@ impl Route {
                 is_abridged: false,
                 is_inherited: own.is_none(),
                 is_shared: is_adopted && entry.offset(self.reader).is_some(),
-                message: if is_denied { Bytes::new() } else { with_time(&entry.message, time) },
+                message,
                 publisher: entry.origin.as_ref().map(|origin| origin.publisher().clone()).unwrap_or_default(),
             });
         }

@@ -19,6 +19,7 @@ use super::merge::Merge;
 use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
 use crate::access::ReadRights;
+use crate::message::may_expire;
 use crate::service::Shared;
 use crate::store::{Entry, PROMPT, RUNS_MAX, ReaderId, Tally};
 use crate::timeline::Recipient;
@@ -175,6 +176,7 @@ impl<T: Transport> Forwarder<T> {
         let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, payload)?;
         let opened = Instant::now();
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
+        route.opened_at = Instant::now();
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
         let wire::DurableStored { unix_ms, keeps_live_copies, .. } = invitation.header()?;
         if keeps_live_copies {
@@ -264,6 +266,8 @@ impl<T: Transport> Forwarder<T> {
             }
             return Ok(());
         }
+        let expires = prepared.iter().any(|entry| may_expire(&entry.message));
+        let sent = expires.then(|| route.opened_at.elapsed());
         if let Some(live_copies) = &route.live_copies {
             live_copies.abridge(&mut prepared).await;
         }
@@ -280,7 +284,7 @@ impl<T: Transport> Forwarder<T> {
             last_stored_at: last.stored_at,
         });
         self.shared.metrics.forwarded_bytes.inc_by(batch.len() as u64);
-        for frame in batch.into_frames()? {
+        for frame in batch.into_frames(sent)? {
             tx.send(frame).await?;
         }
         Ok(())

@@ -364,6 +364,9 @@ pub(super) struct Source {
     pub(super) index: u64,
     #[prost(bool, tag = "4")]
     pub(super) is_volatile: bool,
+    /// For a capture, the publisher's approximate part of the log and the backlog.
+    #[prost(uint64, tag = "5")]
+    pub(super) captured_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

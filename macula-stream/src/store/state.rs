@@ -139,6 +139,7 @@ impl State {
             reader.progress.ordinal = reader.progress.ordinal.max(tag.offset.ordinal);
             if let Some(origin) = &entry.origin {
                 reader.record_origin(origin, entry.index);
+                reader.charge(origin, entry.message.len());
             } else if entry.has_message()
                 && reader.destination.is_local()
                 && !reader.destination.is_unannounced

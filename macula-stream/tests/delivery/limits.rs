@@ -203,3 +203,31 @@ async fn a_disk_that_others_fill_leaves_small_backlogs_alone() {
     sleep(Duration::from_secs(5)).await;
     assert_eq!(publisher.losses(), []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_publisher_cannot_fill_the_disk_through_a_capture() {
+    const LARGE_BYTES: usize = 200_000;
+    let name = "_capture.readings".parse::<macula_proto::Name>().unwrap();
+    let mut mesh = Mesh::new(40);
+    let server = mesh.start(1);
+    mesh.disks[&1].set_capacity(Some(100 * LARGE_BYTES));
+    let mut capture = subscribe(&server, name.as_str(), "meter").await;
+    let [van, shop] = [2, 3].map(|n| mesh.start(n));
+    mesh.connect(2, 1).await;
+    mesh.connect(3, 1).await;
+    let large = format!("van{}", " ".repeat(LARGE_BYTES));
+    let mut captured = 0;
+    while publish(&van, "meter", &large).await.unwrap() == [Placement::Destination] {
+        assert_eq!(next(&mut capture).await, "van");
+        captured += 1;
+        assert!(captured <= 25);
+    }
+    assert!(captured >= 15, "{captured}");
+    assert_eq!(server.held_back(&Realm::default(), &name, &[id(2), id(3)]), [id(2)]);
+    publish(&shop, "meter", "shop").await.unwrap();
+    assert_eq!(next(&mut capture).await, "shop");
+
+    // The log has been trimmed.
+    server.set_capture_size(&Realm::default(), &name, LARGE_BYTES as u64, u64::MAX);
+    assert_eq!(next(&mut capture).await, "van");
+}

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use futures_core::Stream as _;
 use macula_proto::{Realm, UnixMillis};
-use macula_pubsub::Message;
+use macula_pubsub::{Message, Payload};
+use macula_stream::expiry::{self, LIFETIME};
 use macula_stream::{ClockTrust, Delivery, DurableSubscription, WallClock};
 use macula_testkit::in_time;
 use tokio::time::{Instant, sleep};
 
-use crate::mesh::{Mesh, id, options, publish, subscribe};
+use crate::mesh::{Mesh, id, options, publish, record, subscribe};
 
 const NOW: u64 = 1_800_000_000_000;
 const HOUR: u64 = 3_600_000;
@@ -130,22 +131,21 @@ async fn the_age_of_a_message_does_not_depend_on_clocks_that_agree() {
             let mut mesh = Mesh::new(4);
             mesh.wall_clock = Some(clock(NOW, Likely));
             mesh.start(1);
-            mesh.wall_clock = Some(clock(wrong, trust));
+            let of_board = clock(wrong, trust);
+            mesh.wall_clock = Some(of_board.clone());
             mesh.start(2);
-            let mut archive = subscribe(mesh.node(to), "archive", "meter").await;
+            subscribe(mesh.node(to), "archive", "meter").await;
             mesh.connect(from, to).await;
-            publish(mesh.node(from), "meter", "21.5").await.unwrap();
-            sleep(Duration::from_millis(20_500)).await;
-            let age = mesh.node(to).clock().age(&id(from), next(&mut archive).await.time.unwrap());
-            assert_eq!(age.as_secs(), 20, "{wrong} {trust:?} from {from}");
+            mesh.cut_power(to).await;
+            record(mesh.node(from), "meter", Payload::new("21.5").header(LIFETIME, "100"), true).unwrap();
+            sleep(Duration::from_secs(30)).await;
+            of_board.start_ms.fetch_add(5 * HOUR, Relaxed);
+            mesh.wall_clock = Some(if to == 1 { clock(NOW, Likely) } else { of_board });
+            let mut archive = subscribe(&mesh.start(to), "archive", "meter").await;
+            mesh.connect(from, to).await;
+            sleep(Duration::from_secs(20)).await;
+            let remaining = expiry::read(&next(&mut archive).await.headers, LIFETIME).unwrap().as_secs();
+            assert!((47..=51).contains(&remaining), "{remaining} with {wrong} {trust:?} from {from}");
         }
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_unconfirmed_clock_does_not_age_a_message() {
-    let mut mesh = Mesh::new(5);
-    mesh.wall_clock = Some(clock(NOW + HOUR, ClockTrust::Unknown));
-    let published = macula_proto::PublicationTime::certain(UnixMillis(NOW));
-    assert_eq!(mesh.start(1).clock().age(&id(2), published), Duration::ZERO);
 }

@@ -37,6 +37,10 @@ pub(super) fn site_voters(node: &Node, status: &RealmStatus) -> Option<HealthFin
 
 /// Warns of a site that is close to its share of the space for logs.
 pub(super) fn log_share(node: &Node, status: &RealmStatus) -> Option<HealthFinding> {
+    if let Some((target, publishers)) = node.inner.groups.captures.held_back().pop() {
+        let first = name_of(node, *publishers.first()?);
+        return Some(group::capture_share(&target.log.to_string(), &first, publishers.len() - 1));
+    }
     let (site, percent) = node.inner.groups.layer.fullest_log_share(&status.realm)?;
     group::log_share(&status.realm, &name_of(node, site), percent)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
 use macula_proto::{Access, Action, Gate as _, Key, Name, NodeId};
-use macula_pubsub::{Group, Message, MissHandler, Pattern, Scope, SendContext};
+use macula_pubsub::{Group, MissHandler, Pattern, Scope, SendContext};
 use macula_rpc::{Handler, RegisterOptions, Registration};
 pub use macula_stream::expiry;
 use macula_stream::{DropReason, DurableSubscription, LossJournal};
@@ -55,12 +55,6 @@ impl Proxy<'_> {
     /// and any other has to [arrive](Node::arrived).
     pub async fn site_found(self) {
         self.node.inner.discovery.site_found().await;
-    }
-
-    /// Returns the time since a stored message was published in this mesh, even if the clock of its publisher differs.
-    pub fn age_of(self, message: &Message) -> Option<Duration> {
-        let time = expiry::imported_at(&message.headers).or(message.time)?;
-        Some(self.node.inner.core.durable.clock().age(&message.publisher, time))
     }
 
     /// Returns the Unix time with which this node dates its messages. It follows a peer if the system clock is not trusted.

@@ -77,13 +77,13 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         targets
     }
 
-    /// Returns whether this node is a site that has not joined yet, or has no reply from any of the live servers.
+    /// Returns whether this node is a site that has not joined yet, or has no reply from any of the servers.
     fn must_ask_servers(&self, replies: &[(NodeId, Reply)]) -> bool {
         let peers = &self.agent.env.peers;
         let has_servers = || peers.others(&self.agent.realm).iter().any(|node| !peers.is_site(node));
         peers.is_site(&self.agent.me())
             && replies.iter().all(|(node, _)| peers.is_site(node))
-            && (replies.is_empty() || has_servers())
+            && (replies.is_empty() || has_servers() || peers.knows_of_server())
     }
 
     /// Returns the initial voters if this node should found the group now, or `None` if it is not a founder.

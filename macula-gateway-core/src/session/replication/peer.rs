@@ -33,6 +33,8 @@ const WAITING_MAX: usize = 100_000;
 pub(super) struct Peer {
     /// See [`macula::Member::instance`].
     instance: u64,
+    /// Limit of any wait until the gateway has answered once.
+    first_timeout: Duration,
     shared: Arc<Shared>,
     _task: AbortOnDropHandle<()>,
 }
@@ -107,6 +109,7 @@ impl Peer {
             (waiting.count, waiting.waited)
         };
         let mut acked = self.shared.acked.subscribe();
+        let limit = if *acked.borrow() == 0 { limit.min(self.first_timeout) } else { limit };
         let mut has_failed = self.shared.has_failed.subscribe();
         let answered = async {
             tokio::select! {

@@ -19,7 +19,7 @@ use macula_pubsub::{Message, Pattern, SubscribeOptions};
 use macula_stream::{
     Backlog, CAPTURE_PREFIX, Delivery, DropReason, Durable, DurableError, DurableSubscription, Parked,
 };
-use macula_transport::AnyTransport;
+use macula_transport::{AnyTransport, Transport as _};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -34,11 +34,15 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which a capture that the group does not know is tried again. Each attempt is a Raft entry.
 const UNKNOWN_RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// Interval at which the shares of publishers that are held back are compared with the log.
+const SHARE_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The captures of one node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Captures {
     durable: Durable<AnyTransport>,
     groups: Coordination,
+    transport: AnyTransport,
     table: Arc<Mutex<Table>>,
     /// Held while a capture is started or ended.
     changing: Arc<tokio::sync::Mutex<()>>,
@@ -79,14 +83,14 @@ enum Ending {
 impl Captures {
     /// Finds the node's captures. Must be called before the node can receive messages, so that each floor
     /// reflects what was on the disk. A floor stays pinned across restarts until the group has received it.
-    pub(crate) fn new(durable: Durable<AnyTransport>, groups: Coordination) -> Self {
+    pub(crate) fn new(durable: Durable<AnyTransport>, groups: Coordination, transport: AnyTransport) -> Self {
         let sources = durable.backlogs().into_iter().filter_map(|backlog| {
             let target = Target::of(&backlog)?;
             let floor = durable.pin_sequence(&target.realm, &target.subscription().ok()?)?;
             Some((target, Source::new(floor)))
         });
         let table = Table { sources: sources.collect(), ..Table::default() };
-        Self { durable, groups, table: Arc::new(Mutex::new(table)), changing: Arc::default() }
+        Self { durable, groups, transport, table: Arc::new(Mutex::new(table)), changing: Arc::default() }
     }
 
     /// Runs the captures until the future is dropped.
@@ -94,7 +98,32 @@ impl Captures {
         let changing = self.changing.lock().await;
         let _running = Running::start(self);
         drop(changing);
-        std::future::pending::<()>().await;
+        loop {
+            sleep(SHARE_REVIEW_INTERVAL).await;
+            for (target, _) in self.held_back() {
+                if let Ok(name) = target.subscription()
+                    && let Ok(log) = self.groups.log(&target.realm, target.log)
+                    && let Ok(Some(info)) = log.info().await
+                {
+                    self.durable.set_capture_size(&target.realm, &name, info.bytes, info.retention.bytes);
+                }
+            }
+        }
+    }
+
+    /// Returns the captures that hold back connected publishers, because those fill their share of the disk.
+    pub(crate) fn held_back(&self) -> Vec<(Target, Vec<NodeId>)> {
+        let targets: Vec<Target> = self.table.lock().sources.keys().cloned().collect();
+        let mut found = Vec::new();
+        for target in targets {
+            let Ok(name) = target.subscription() else { continue };
+            let peers: Vec<NodeId> = self.transport.peers().iter().map(|peer| peer.id).collect();
+            let publishers = self.durable.held_back(&target.realm, &name, &peers);
+            if !publishers.is_empty() {
+                found.push((target, publishers));
+            }
+        }
+        found
     }
 
     /// Starts a capture, or changes its pattern. Must not be cancelled.

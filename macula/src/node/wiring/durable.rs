@@ -7,9 +7,7 @@ use macula_config::WhenFull;
 use macula_discovery::PeersFile;
 use macula_proto::{Name, PublicationTime, Realm, SystemClock};
 use macula_pubsub::{Payload, PubSub, RetainError, SendContext};
-use macula_stream::{
-    Durable, DurableConfig, Exemption, GroupMessage, Limits, Outgoing, Recorded, Storage, expiry,
-};
+use macula_stream::{Durable, DurableConfig, Exemption, GroupMessage, Limits, Outgoing, Recorded, Storage};
 use macula_transport::AnyTransport;
 use macula_trust::MeshFiles;
 use tokio_util::sync::CancellationToken;
@@ -83,14 +81,7 @@ impl Recorder {
     /// Runs durable delivery, including the retries for queue groups, until `stop` is cancelled.
     pub(crate) async fn run(&self, stop: CancellationToken) {
         let pubsub = self.pubsub.clone();
-        let durable = self.durable.clone();
-        let deliver = move |mut message: GroupMessage| {
-            // The member gets a live message, whose lifetime starts when it arrives.
-            let headers = &mut message.payload.headers;
-            if let Some(lifetime) = expiry::read(headers, expiry::LIFETIME) {
-                let age = expiry::imported_at(headers).map_or(message.age, |at| durable.clock().own_age(at));
-                expiry::write(headers, expiry::LIFETIME, expiry::remaining(lifetime, age));
-            }
+        let deliver = move |message: GroupMessage| {
             let pubsub = pubsub.clone();
             async move {
                 let GroupMessage { group, realm, topic, payload, is_retained, time, turn, .. } = message;

@@ -98,7 +98,7 @@ impl Groups {
         let emulates_first_release = start_options.emulates_first_release;
         let founded_early =
             if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
-        let captures = Captures::new(core.durable.clone(), layer.clone());
+        let captures = Captures::new(core.durable.clone(), layer.clone(), core.transport.clone());
         Ok(Self {
             layer,
             state,
@@ -299,6 +299,10 @@ impl Peers for GroupPeers {
 
     fn is_site(&self, id: &NodeId) -> bool {
         self.sites.is_site(id)
+    }
+
+    fn knows_of_server(&self) -> bool {
+        self.view.trust_store.key_holders().iter().any(|holder| !self.is_site(holder))
     }
 
     fn is_eligible(&self, id: &NodeId) -> bool {
