@@ -158,7 +158,10 @@ impl Routed {
         let (mut routed, qos) = Self::of(message);
         // A retained value keeps the lifetime with which it was published.
         if let Some(lifetime) = expiry::read(&message.headers, LIFETIME).filter(|_| !message.is_retained) {
-            expiry::write(&mut routed.payload.headers, EXPIRES, clock::unix().saturating_add(lifetime));
+            // A message is still delivered during the second in which it expires.
+            let expires =
+                if lifetime.is_zero() { Duration::ZERO } else { clock::unix().saturating_add(lifetime) };
+            expiry::write(&mut routed.payload.headers, EXPIRES, expires);
         }
         (routed, qos)
     }

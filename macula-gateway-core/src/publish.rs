@@ -212,7 +212,7 @@ pub async fn publish(
         // The value is already gone, so a message whose headers are full must still be published.
         add_if_room(&mut payload, QOS_HEADER, CLEARED.into());
     }
-    if let Some(lifetime) = lifetime.filter(|_| payload.headers.get(EXPIRES).is_some()) {
+    if let Some(lifetime) = lifetime.filter(|it| !it.is_zero() && payload.headers.get(EXPIRES).is_some()) {
         expiry::write(&mut payload.headers, expiry::LIFETIME, lifetime);
     }
     let mut publish = Publish::to(topic, payload).turn(turn).retained(is_retained).defer_sync(defers_sync);

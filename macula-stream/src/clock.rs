@@ -28,6 +28,12 @@ impl MeshClock<'_> {
         self.0.read().wall.0 >= PLAUSIBLE_MIN
     }
 
+    /// Returns whether most peers that trust their clocks confirm that the system clock is not behind.
+    pub fn is_caught_up(self) -> bool {
+        let peers = self.0.peers();
+        2 * peers.leads.values().filter(|lead| **lead <= TOLERANCE_MS).count() > peers.leads.len()
+    }
+
     /// Returns a peer and the milliseconds by which its clock is ahead of the system clock, if most peers disagree with that.
     pub fn skew(self) -> Option<(NodeId, i64)> {
         let peers = self.0.peers();

@@ -70,6 +70,8 @@ struct TopicState {
 struct StoredVersion {
     timestamp: Option<UnixMillis>,
     is_cleared: bool,
+    /// Hash of the payload.
+    payload: Option<u64>,
     /// Subscribers whose lookups ended before this time did not get the version from them.
     seen_at: Instant,
 }
@@ -227,7 +229,8 @@ impl KnownValues {
             RetainedEntry::Value(value) => self.observe_value(value, seen_at),
             RetainedEntry::Deferred(value) => self.observe_value(&value.without_payload(), seen_at),
             RetainedEntry::Cleared(timestamp) => {
-                let version = StoredVersion { timestamp: Some(*timestamp), is_cleared: true, seen_at };
+                let version =
+                    StoredVersion { timestamp: Some(*timestamp), is_cleared: true, payload: None, seen_at };
                 self.topics.get_mut(&self.hasher.hash_one(topic)).is_some_and(|state| state.observe(version))
             }
         }
@@ -298,7 +301,12 @@ impl KnownValues {
 
     fn observe_value(&mut self, value: &Message, seen_at: Instant) -> bool {
         self.add_publisher(value.publisher);
-        let version = StoredVersion { timestamp: value.published_at, is_cleared: false, seen_at };
+        let version = StoredVersion {
+            timestamp: value.published_at,
+            is_cleared: false,
+            payload: self.payload_hash(value),
+            seen_at,
+        };
         self.track(&value.topic).is_some_and(|state| state.observe(version))
     }
 
@@ -321,6 +329,12 @@ impl TopicState {
     fn observe(&mut self, mut version: StoredVersion) -> bool {
         if let Some(known) = self.stored.filter(|known| known.timestamp >= version.timestamp) {
             return known.timestamp == version.timestamp;
+        }
+        // The values of a retired gateway are issued again, which changes nothing for subscribers.
+        if let Some(known) =
+            self.stored.filter(|known| known.payload.is_some() && known.payload == version.payload)
+        {
+            version.seen_at = known.seen_at;
         }
         if version.is_cleared {
             // Subscribers' lookups omit tombstones, so use the time since which the topic is known to be empty.

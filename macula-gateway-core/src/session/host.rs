@@ -327,10 +327,11 @@ impl Host {
 
     /// Disconnects every client with an unshared QoS 1 or 2 subscription, since the topics of the lost messages are
     /// unknown.
-    pub(super) fn disconnect_reliable_subscribers(&self) {
+    /// `are_stored` means that persistent sessions get those messages from the durable subscription.
+    pub(super) fn disconnect_reliable_subscribers(&self, are_stored: bool) {
         for session in self.all() {
             let mut state = session.state.lock();
-            if state.subscriptions.has_durable() {
+            if state.subscriptions.has_durable() && !(are_stored && state.is_persistent()) {
                 state.missed_message();
             }
         }

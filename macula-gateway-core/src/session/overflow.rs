@@ -23,7 +23,7 @@ impl Host {
                     "dropped QoS 1 or 2 messages because the gateway is overloaded; disconnecting their subscribers"
                 );
                 reported = lost;
-                self.disconnect_reliable_subscribers();
+                self.disconnect_reliable_subscribers(false);
                 sleep(REPORT_INTERVAL).await;
             }
         }

@@ -86,7 +86,9 @@ impl Host {
                 if member.id() == self.node().node_id() && previous.len() > 1 && was_outranked(member, before)
                 {
                     // Publishers have briefly taken an earlier process for this one, and dropped its subscriptions.
-                    self.disconnect_reliable_subscribers();
+                    let are_stored =
+                        self.node().operator().is_outbox_persistent() && !self.replication().has_older();
+                    self.disconnect_reliable_subscribers(are_stored);
                 }
                 router.known_values.lock().peer_returned();
                 let is_urgent = self.may_have_missed_values(&member.id(), before);

@@ -54,15 +54,16 @@ impl Shared {
     /// Returns the values that a new one has to supersede.
     pub(super) async fn predecessors(&self, realm: &Realm, topic: &Name, lookup: Lookup) -> StoredValues {
         let mut found = StoredValues::default();
+        let last = |store| match lookup {
+            Lookup::Prompt => self.values.last_promptly(store, topic),
+            Lookup::Complete => self.values.last(store, topic),
+        };
         if self.concerns_mesh(realm, topic) {
-            found = match lookup {
-                Lookup::Prompt => self.values.last_promptly(realm, topic).await,
-                Lookup::Complete => self.values.last(realm, topic).await,
-            };
+            found = last(realm).await;
             found.failed = found.failed.max(self.values.is_cut_off(realm).into());
         }
         if let Some(store) = self.scope_store(realm, topic) {
-            found.values.extend(self.values.last(store, topic).await.values);
+            found.values.extend(last(store).await.values);
         }
         found
     }

@@ -400,8 +400,9 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     if let Some(restoration) = inner.restoration.clone() {
         let sites = inner.sites.clone();
         let directory = inner.core.directory.clone();
+        let durable = inner.core.durable.clone();
         supervisor.spawn(task::RESTORE, move |stop| {
-            restoration.clone().run(sites.clone(), directory.clone(), stop)
+            restoration.clone().run(sites.clone(), directory.clone(), durable.clone(), stop)
         })?;
     }
     if let Some(scope) = inner.core.scope.clone() {

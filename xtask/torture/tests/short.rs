@@ -73,3 +73,11 @@ fn a_seed_determines_the_whole_history() {
         assert_eq!(first, printed(&torture(&arguments)));
     }
 }
+
+#[test]
+fn a_seed_determines_the_whole_history_of_a_deployment() {
+    let arguments = ["deployment", "--seeds=1..2", "--seconds=12", "--verbose", "--no-shrink"];
+    let first = printed(&torture(&arguments));
+    assert!(first.matches(" as packet ").count() > 50, "{first}");
+    assert_eq!(first, printed(&torture(&arguments)));
+}

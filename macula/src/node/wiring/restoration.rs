@@ -20,6 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Clock as _, NodeId, SystemClock, UnixMillis};
+use macula_stream::Durable;
+use macula_transport::AnyTransport;
 use macula_transport::QuicTransport;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
@@ -33,6 +35,9 @@ use crate::data_dir::DataDir;
 use crate::layers::AnyDirectory;
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Uncertainty of a comparison with the members' clocks.
+const CLOCK_TOLERANCE_SECS: i64 = 2;
 
 /// Time in which the first member passes on its knowledge of the others.
 const LEARNING_TIME: Duration = Duration::from_secs(3);
@@ -159,14 +164,22 @@ impl Restoration {
         self: Arc<Self>,
         sites: Arc<SiteKeeper>,
         directory: AnyDirectory,
+        durable: Durable<AnyTransport>,
         stop: CancellationToken,
     ) {
         let restored_at = UnixMillis(self.record().restored_ms);
+        let boot_clock = SystemClock::default();
         let wait = async {
             while !self.has_resumed() {
                 // A node that has enrolled since the restore knows nothing of the time before.
                 let members = sites.enrolled_before(restored_at);
-                let clock_lag_secs = directory.as_kademlia().map_or(0, |it| it.metrics().clock_skew.get());
+                // The directory compares the clocks with which the nodes have started, and any of them may have been set since.
+                let initial_lag_secs = directory.as_kademlia().map_or(0, |it| it.metrics().clock_skew.get());
+                let step_secs = (SystemClock::default().unix().0.saturating_sub(boot_clock.unix().0) / 1_000)
+                    .cast_signed();
+                let is_corrected = step_secs > 0 && step_secs + CLOCK_TOLERANCE_SECS >= initial_lag_secs;
+                let clock_lag_secs =
+                    if is_corrected || durable.clock().is_caught_up() { 0 } else { initial_lag_secs };
                 if let Err(error) = self.review(&members, clock_lag_secs).await {
                     tracing::debug!(%error, "could not save the progress since the restore; retrying");
                 }

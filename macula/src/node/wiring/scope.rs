@@ -22,12 +22,13 @@ use macula_transport::{AnyRx, AnyTx, Claims, Identity};
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::certified_scope;
 use macula_trust::{NodeStatus, StatusSource};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::gate::NOT_IMPORTED;
-use self::gate::ScopeGate;
+use self::gate::{Newcomers, ScopeGate};
 use self::saved::ScopeFile;
 pub(crate) use self::tag::{SCOPE_TAG, ScopeTag};
 use crate::config::{Config, ConfigError, Origin};
@@ -53,13 +54,18 @@ pub(crate) struct ScopeMember {
     pub(crate) tag: String,
     pub(crate) is_certified: bool,
     trust_store: TrustStore,
+    newcomers: Option<Arc<Newcomers>>,
     pub(crate) file: ScopeFile,
 }
 
 /// Returns `gate` with the boundary of the node's scope, if it has one.
 pub(crate) fn guarded(member: Option<&ScopeMember>, gate: &Arc<dyn Gate>) -> Arc<dyn Gate> {
     match member {
-        Some(member) => Arc::new(ScopeGate { scope: member.scope.clone(), inner: gate.clone() }),
+        Some(member) => Arc::new(ScopeGate {
+            scope: member.scope.clone(),
+            inner: gate.clone(),
+            newcomers: member.newcomers.clone(),
+        }),
         None => gate.clone(),
     }
 }
@@ -111,6 +117,9 @@ impl ScopeMember {
             saved_members: file.members().into_iter().collect(),
             is_certified: certified.is_some(),
             trust_store: trust_store.clone(),
+            newcomers: certified.map(|_| {
+                Arc::new(Newcomers { trust_store: trust_store.clone(), reviewed: Mutex::default() })
+            }),
             file,
         })))
     }
@@ -235,6 +244,9 @@ impl ScopeMember {
             }
         }
         self.file.set_members(&durable);
+        if let Some(newcomers) = &self.newcomers {
+            *newcomers.reviewed.lock() = all;
+        }
         live
     }
 

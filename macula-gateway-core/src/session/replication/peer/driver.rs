@@ -19,9 +19,6 @@ const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Time for the first answer of a gateway in the same scope. It may be a dead predecessor that still counts as alive.
-const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(150);
-
 impl Peer {
     pub(in crate::session::replication) fn new(
         node: Node,
@@ -33,10 +30,10 @@ impl Peer {
         let filled = Notify::new();
         let acked = watch::Sender::new(0);
         let shared = Arc::new(Shared { waiting, filled, acked, has_failed: watch::Sender::new(false) });
-        let first_timeout = if node.operator().scope().is_some() { NEIGHBOUR_TIMEOUT } else { Duration::MAX };
+        let is_in_scope = node.operator().scope().is_some();
         let serving = node.closed().run_until_cancelled_owned(serve(shared.clone(), node, id, sessions));
         let task = AbortOnDropHandle::new(tokio::spawn(boxed(async { _ = serving.await })));
-        Arc::new(Self { instance, first_timeout, shared, _task: task })
+        Arc::new(Self { instance, is_in_scope, shared, _task: task })
     }
 }
 

@@ -201,7 +201,7 @@ fn repetition_excuse(
         }
         _ => false,
     });
-    let is_new_disk = history.had(client.host, previous..delivery.at, Condition::loses_disk);
+    let is_new_disk = history.had(client.host, message.sent[0]..delivery.at, Condition::loses_disk);
     if is_new_disk && client.role.uses_mqtt() && Topic::RETAINED.contains(&message.topic) {
         return Some("a value that a new disk has fetched (MQTT.md, Retained values after an outage)");
     }
@@ -253,6 +253,8 @@ fn check_order(
         // The client has resent it on its next connection.
     } else if !is_subscription_known(history, client, message) {
         findings.excuse("a backlog from before the subscription (DELIVERY.md, Parked backlogs)");
+    } else if was_on_lost_disk(history, client, message, delivery.at) {
+        findings.excuse("a message from a lost disk that arrived after all (DELIVERY.md, Order)");
     } else {
         findings.blame(
             Violation::Order,
@@ -261,4 +263,16 @@ fn check_order(
             delivery.message,
         );
     }
+}
+
+/// Returns whether a disk was lost before `at` that may have had the only copy of a message on its way to `client`.
+fn was_on_lost_disk(history: &History, client: &ClientRecord, message: &Message, at: Duration) -> bool {
+    let Some(acknowledged) = message.acknowledged else { return false };
+    let origin = history.origin(message);
+    let was_lost = |host, until: Duration| {
+        let mut disturbances = history.during(host, acknowledged..until.min(at));
+        disturbances.any(|it| it.condition.loses_disk() && it.period.start >= history.earliest(message))
+    };
+    was_lost(origin, history.transferred(origin, client.host, acknowledged))
+        || was_lost(client.host, history.delivered(origin, client, acknowledged))
 }
