@@ -123,7 +123,7 @@ impl HttpBody for FailingBody {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_response_without_framing_ends_with_a_reset() {
     for (version, is_reset) in [("1.0", true), ("1.1", false)] {
         let router = Router::new().route("/", get(|| async { Body::new(FailingBody) }));
