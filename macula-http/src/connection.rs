@@ -74,22 +74,22 @@ pub async fn serve_local<E: Clone + Send + Sync + 'static>(
         request.extensions_mut().insert(extension.clone());
         Ok(())
     };
-    serve(http, stream, prepare, router, stop, &AtomicBool::new(false)).await;
+    serve(http, stream, prepare, router, stop, Arc::default()).await;
 }
 
 /// Serves requests until the client disconnects, or until `stop` is cancelled and the current response is
 /// complete. `prepare` runs on each request before routing.
 ///
-/// Sets `is_aborted` before dropping the stream if only a reset can tell the client that a response is incomplete.
+/// Sets `resets_on_close` while only a reset could tell the client that a response is incomplete.
 pub(crate) async fn serve(
     mut http: http1::Builder,
     stream: Box<dyn Stream>,
     prepare: impl Fn(&mut Request<Incoming>) -> Result<(), Failure> + Send + 'static,
     router: Router,
     stop: CancellationToken,
-    is_aborted: &AtomicBool,
+    resets_on_close: Arc<AtomicBool>,
 ) {
-    let connection = Connection::new(stream);
+    let connection = Connection::new(stream, resets_on_close);
     let shared = connection.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         shared.0.io.lock().is_unframed = request.version() == Version::HTTP_10;
@@ -110,10 +110,7 @@ pub(crate) async fn serve(
     tokio::select! {
         // Poll hyper first, so that a probe never overtakes a response.
         biased;
-        ended = served.as_mut() => {
-            let has_body_failed = ended.is_err_and(|error| error.is_user());
-            is_aborted.store(has_body_failed && connection.0.io.lock().is_unframed, Relaxed);
-        }
+        _ = served.as_mut() => {}
         () = connection.client_gone() => {}
         () = stop.cancelled() => {
             served.as_mut().graceful_shutdown();
@@ -142,6 +139,7 @@ pub(crate) struct Connection(Arc<Shared>);
 struct Shared {
     io: Mutex<Io>,
     phase: watch::Sender<Phase>,
+    resets_on_close: Arc<AtomicBool>,
 }
 
 struct Io {
@@ -163,7 +161,7 @@ struct Io {
 }
 
 impl Connection {
-    fn new(stream: Box<dyn Stream>) -> Self {
+    fn new(stream: Box<dyn Stream>, resets_on_close: Arc<AtomicBool>) -> Self {
         let io = Io {
             stream,
             read_ahead: Vec::new(),
@@ -174,7 +172,11 @@ impl Connection {
             is_upgrade_due: false,
             is_unframed: false,
         };
-        Self(Arc::new(Shared { io: Mutex::new(io), phase: watch::Sender::new(Phase::Requests) }))
+        Self(Arc::new(Shared {
+            io: Mutex::new(io),
+            phase: watch::Sender::new(Phase::Requests),
+            resets_on_close,
+        }))
     }
 
     /// Marks the current handler for cancellation if the client disconnects.
@@ -393,7 +395,10 @@ impl HttpBody for ProbedBody {
                 return Poll::Pending;
             }
         }
-        Pin::new(&mut self.body).poll_frame(context)
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        let Shared { io, resets_on_close, .. } = &*self.connection.0;
+        resets_on_close.store(io.lock().is_unframed && !matches!(frame, Poll::Ready(None)), Relaxed);
+        frame
     }
 }
 

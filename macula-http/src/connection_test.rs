@@ -130,7 +130,7 @@ async fn a_failed_response_without_framing_ends_with_a_reset() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         client.write_all(format!("GET / HTTP/{version}\r\n\r\n").as_bytes()).await.unwrap();
-        let is_aborted = Arc::<AtomicBool>::default();
+        let resets_on_close = Arc::<AtomicBool>::default();
         let stop = CancellationToken::new();
         let linger = crate::linger::Linger::new(stop.clone());
         let (accepted, _) = listener.accept().await.unwrap();
@@ -138,9 +138,9 @@ async fn a_failed_response_without_framing_ends_with_a_reset() {
             accepted,
             crate::DeadPeerTimeout::default(),
             linger,
-            is_aborted.clone(),
+            resets_on_close.clone(),
         );
-        serve(http1::Builder::new(), Box::new(socket), |_| Ok(()), router, stop, &is_aborted).await;
+        serve(http1::Builder::new(), Box::new(socket), |_| Ok(()), router, stop, resets_on_close).await;
         assert_eq!(client.read_to_end(&mut Vec::new()).await.is_err(), is_reset);
     }
 }

@@ -75,7 +75,7 @@ pub struct ConnectionInfo {
     has_unknown_host: bool,
     cross_origin: Option<Arc<str>>,
     dead_peer_timeout: DeadPeerTimeout,
-    is_aborted: Arc<AtomicBool>,
+    resets_on_close: Arc<AtomicBool>,
 }
 
 impl ConnectionInfo {
@@ -96,7 +96,7 @@ impl ConnectionInfo {
             has_unknown_host: false,
             cross_origin: None,
             dead_peer_timeout: DeadPeerTimeout::default(),
-            is_aborted: Arc::default(),
+            resets_on_close: Arc::default(),
         }
     }
 
@@ -266,7 +266,8 @@ impl Port {
         let mut first = [0];
         timeout(CLIENT_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
         let info = ConnectionInfo::new(from, stream.local_addr().ok(), permit);
-        let mut stream = Socket::new(stream, info.dead_peer_timeout.clone(), linger, info.is_aborted.clone());
+        let mut stream =
+            Socket::new(stream, info.dead_peer_timeout.clone(), linger, info.resets_on_close.clone());
         let from = info.from;
         if first == [TLS] {
             if let Err(error) = self.tls.config() {
@@ -304,7 +305,7 @@ pub async fn serve_http(
     router: Router,
     stop: CancellationToken,
 ) {
-    let is_aborted = info.is_aborted.clone();
+    let resets_on_close = info.resets_on_close.clone();
     // Holds the permit of the latest forwarded request, so that it stays counted while the response is sent.
     let latest = Mutex::new(None);
     let prepare = move |request: &mut Request<Incoming>| {
@@ -317,7 +318,7 @@ pub async fn serve_http(
     };
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(CLIENT_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX);
-    connection::serve(http, stream, prepare, router, stop, &is_aborted).await;
+    connection::serve(http, stream, prepare, router, stop, resets_on_close).await;
 }
 
 /// Responds to a plaintext request with an error that asks for HTTPS.

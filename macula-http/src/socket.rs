@@ -42,8 +42,9 @@ pub(crate) struct Socket {
     timeout: DeadPeerTimeout,
     applied_secs: u32,
     linger: Linger,
-    /// Set to end the connection with a reset.
-    is_aborted: Arc<AtomicBool>,
+    /// Set while the connection must end with a reset, even if the process is killed.
+    resets_on_close: Arc<AtomicBool>,
+    is_reset_applied: bool,
 }
 
 impl Socket {
@@ -51,10 +52,17 @@ impl Socket {
         stream: TcpStream,
         timeout: DeadPeerTimeout,
         linger: Linger,
-        is_aborted: Arc<AtomicBool>,
+        resets_on_close: Arc<AtomicBool>,
     ) -> Self {
-        let mut socket = Self { stream: Some(stream), timeout, applied_secs: 0, linger, is_aborted };
-        socket.apply_timeout();
+        let mut socket = Self {
+            stream: Some(stream),
+            timeout,
+            applied_secs: 0,
+            linger,
+            resets_on_close,
+            is_reset_applied: false,
+        };
+        socket.apply_options();
         socket
     }
 
@@ -62,7 +70,11 @@ impl Socket {
         Pin::new(self.stream.as_mut().expect("the socket has not been dropped"))
     }
 
-    fn apply_timeout(&mut self) {
+    fn apply_options(&mut self) {
+        let resets = self.resets_on_close.load(Relaxed);
+        if std::mem::replace(&mut self.is_reset_applied, resets) != resets {
+            let _ = socket2::SockRef::from(&*self.stream()).set_linger(resets.then_some(Duration::ZERO));
+        }
         let secs = self.timeout.0.load(Relaxed);
         if std::mem::replace(&mut self.applied_secs, secs) == secs {
             return;
@@ -73,10 +85,9 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        match self.stream.take() {
-            Some(stream) if self.is_aborted.load(Relaxed) => _ = stream.set_zero_linger(),
-            Some(stream) => self.linger.close(stream),
-            None => {}
+        self.apply_options();
+        if let Some(stream) = self.stream.take().filter(|_| !self.is_reset_applied) {
+            self.linger.close(stream);
         }
     }
 }
@@ -97,7 +108,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.apply_timeout();
+        self.apply_options();
         self.stream().poll_write(context, bytes)
     }
 
@@ -106,7 +117,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.apply_timeout();
+        self.apply_options();
         self.stream().poll_write_vectored(context, parts)
     }
 

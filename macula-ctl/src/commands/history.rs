@@ -30,6 +30,7 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
     // A fast writer must not keep the command running.
     let end = page.end;
     let mut table = output::Pages::default();
+    let mut is_trimmed = false;
     if args.csv {
         output::write(CSV_HEADER.as_bytes())?;
     }
@@ -41,7 +42,7 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
             table.add(&rows)?;
         }
         if page.next >= end.min(page.end) {
-            return if args.csv { Ok(()) } else { table.end() };
+            break;
         }
         let from = page.next;
         page = client.get(&format!("{path}&from={from}")).await?;
@@ -52,8 +53,18 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
         if page.first > from {
             let last = page.first - 1;
             output::say(&format!("warning: entries {from} to {last} were deleted before they could be read"));
+            is_trimmed = true;
         }
     }
+    if !args.csv {
+        table.end()?;
+    }
+    if is_trimmed {
+        return Err(CliError::io("the history is incomplete")(std::io::Error::other(
+            "the log was trimmed meanwhile",
+        )));
+    }
+    Ok(())
 }
 
 impl Captured {
