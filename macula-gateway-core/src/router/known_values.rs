@@ -167,6 +167,7 @@ impl KnownValues {
     /// Records that a message has arrived from another node's backlog, so that more may follow.
     pub(super) fn backlog_arrived(&mut self) {
         let now = Instant::now();
+        self.has_peers = true;
         // Stored copies also overtake live ones now and then, which must not postpone every refresh.
         if !self.is_receiving_backlog() && std::mem::take(&mut self.expects_backlog) {
             self.backlog_began_at = now;
