@@ -231,6 +231,11 @@ impl<T: Transport> Durable<T> {
         publishers.iter().copied().filter(|id| reader.is_some_and(|it| ledger.fills_share(it, id))).collect()
     }
 
+    /// Reports the free space on the disk that holds the captured logs, which may be another node's.
+    pub fn set_capture_free_bytes(&self, free_bytes: Option<u64>) {
+        self.shared.store.ledger().set_capture_free_bytes(free_bytes);
+    }
+
     /// Reports the size and the limit of a capture's log, so that deleted entries no longer count towards any share.
     pub fn set_capture_size(&self, realm: &Realm, capture: &Name, log_bytes: u64, log_bytes_max: u64) {
         let mut ledger = self.shared.store.ledger();

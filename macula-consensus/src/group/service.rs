@@ -342,9 +342,9 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
             let free_bytes = agent.env.store.free_bytes()?;
             member.group.with_objects(|objects| objects.fullest_share(&is_site, free_bytes))
         });
+        let Some(refused) = agent.shares.recently_refused() else { return fullest };
         // A site is also refused when it appends to another site's full log.
-        let refused = agent.shares.recently_refused().map(|site| (site, 100));
-        fullest.filter(|(_, percent)| *percent >= 100 || refused.is_none()).or(refused)
+        Some((fullest.filter(|(_, percent)| *percent >= 100).map_or(refused, |(site, _)| site), 100))
     }
 
     /// Returns whether the store's disk is full. Logs reject appends once the disks of a majority of the

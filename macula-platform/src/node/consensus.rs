@@ -224,6 +224,7 @@ impl Log {
         delete() -> Outcome<()>;
         delete_consumer(name: &'a ConsumerName) -> Outcome<bool>;
         info() -> Outcome<Option<LogInfo>>;
+        info_with_free_bytes() -> Outcome<(Option<LogInfo>, Option<u64>)>;
         open_capture(nonce: Nonce, floor: u64, pattern: Option<String>) -> Outcome<()>;
         open_consumer(name: &'a ConsumerName, options: ConsumerOptions) -> Outcome<()>;
         pull(name: &'a ConsumerName, count: usize, wait: Duration) -> Outcome<JobBatch>;

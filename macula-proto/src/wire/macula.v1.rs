@@ -2256,6 +2256,9 @@ pub struct GroupSeen {
     /// with `history`: the offset at which the search continues
     #[prost(uint64, optional, tag = "12")]
     pub searched: ::core::option::Option<u64>,
+    /// with a log that was requested by name: the member's free disk space
+    #[prost(uint64, optional, tag = "13")]
+    pub free_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SeenConsumer {

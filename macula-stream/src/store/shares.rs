@@ -51,9 +51,17 @@ impl Ledger {
         }
     }
 
+    pub(crate) fn set_capture_free_bytes(&mut self, free_bytes: Option<u64>) {
+        self.space.capture_free_bytes = free_bytes.unwrap_or(u64::MAX);
+    }
+
     /// Returns the space that is left once a capture's backlog is in its log.
-    const fn free_bytes_after(&self, reader: &Reader) -> u64 {
+    fn free_bytes_after(&self, reader: &Reader) -> u64 {
         let pending = reader.queued_bytes().saturating_mul(DISK_FACTOR);
-        self.space.available_bytes.saturating_sub(self.disk_bytes).saturating_sub(pending)
+        self.space
+            .available_bytes
+            .saturating_sub(self.disk_bytes)
+            .min(self.space.capture_free_bytes)
+            .saturating_sub(pending)
     }
 }

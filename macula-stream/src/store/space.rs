@@ -25,6 +25,8 @@ pub(crate) enum Refusal {
 pub(super) struct Space {
     /// The size of the log plus the free space on its disk, at the last check.
     pub(super) available_bytes: u64,
+    /// The free space on the disk that holds the captured logs, as last reported.
+    pub(super) capture_free_bytes: u64,
     pub(super) wants_check: bool,
     /// Whether dropping oldest messages would shrink the log. Updated with each segment and each tick.
     pub(super) can_shrink: bool,
@@ -38,6 +40,7 @@ impl Default for Space {
     fn default() -> Self {
         Self {
             available_bytes: u64::MAX,
+            capture_free_bytes: u64::MAX,
             wants_check: false,
             can_shrink: true,
             closed_bytes: None,

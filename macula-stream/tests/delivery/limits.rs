@@ -227,6 +227,12 @@ async fn one_publisher_cannot_fill_the_disk_through_a_capture() {
     publish(&shop, "meter", "shop").await.unwrap();
     assert_eq!(next(&mut capture).await, "shop");
 
+    // The log is on another node, whose disk is smaller.
+    server.set_capture_size(&Realm::default(), &name, 10 * LARGE_BYTES as u64, u64::MAX);
+    assert_eq!(server.held_back(&Realm::default(), &name, &[id(2)]), []);
+    server.set_capture_free_bytes(Some(20 * LARGE_BYTES as u64));
+    assert_eq!(server.held_back(&Realm::default(), &name, &[id(2)]), [id(2)]);
+
     // The log has been trimmed.
     server.set_capture_size(&Realm::default(), &name, LARGE_BYTES as u64, u64::MAX);
     assert_eq!(next(&mut capture).await, "van");

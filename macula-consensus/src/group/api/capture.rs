@@ -10,7 +10,7 @@ use crate::group::api::log::Log;
 use crate::group::error::{CoordinationError, Result};
 use crate::objects::codec::id_out;
 use crate::objects::time_index::CAPTURED_PREFIX;
-use crate::objects::{Answer, CaptureInfo, Ended, Nonce, QueueOperation};
+use crate::objects::{Answer, CaptureInfo, Ended, LogInfo, Nonce, QueueOperation};
 use crate::raft::LogEntry;
 
 /// A published message that was stored in a log.
@@ -112,6 +112,15 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// [`CoordinationError`] if the group does not respond.
     pub async fn close_capture(&self, own_only: bool) -> Result<bool> {
         Ok(self.operate(QueueOperation::CloseCapture { own_only }).await? == Answer::Ended(Ended::Held))
+    }
+
+    /// Like [`info`](Self::info), with the free space on the leader's disk if that is known.
+    ///
+    /// # Errors
+    /// [`CoordinationError`] if the group does not respond.
+    pub async fn info_with_free_bytes(&self) -> Result<(Option<LogInfo>, Option<u64>)> {
+        let mut seen = self.describe().await?;
+        Ok((seen.logs.pop(), seen.free_bytes))
     }
 
     /// Fetches the log's capture, if it has one.

@@ -57,6 +57,8 @@ pub(crate) struct QueryResult {
     pub(crate) pull: PullOutcome,
     /// The offset at which a search continues. `None` from a release that cannot search.
     pub(crate) searched: Option<LogOffset>,
+    /// The free space on the disk of the member that has described a log.
+    pub(crate) free_bytes: Option<u64>,
 }
 
 /// Runs a query against the local state.
@@ -239,6 +241,7 @@ impl QueryResult {
             capture: self.capture.as_ref().map(capture_out),
             handouts: pack_handouts(&self.pull.handouts),
             missed: self.pull.missed,
+            free_bytes: self.free_bytes,
             searched: self.searched.map(|offset| offset.0),
         }
     }
@@ -253,6 +256,7 @@ impl QueryResult {
             requests: seen.requests.into_iter().map(request_in).collect::<Result<_, _>>()?,
             entries: seen.entries.into_iter().map(entry_in).collect(),
             consumers: seen.consumers.into_iter().map(consumer_in).collect::<Result<_, _>>()?,
+            free_bytes: seen.free_bytes,
             searched: seen.searched.map(LogOffset),
             capture: seen.capture.map(capture_in).transpose()?,
             pull: PullOutcome { handouts: unpack_handouts(&seen.handouts)?, missed: seen.missed },

@@ -258,6 +258,7 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         if let Query::Log(log) = &query {
             let now = self.agent.env.clock.unix();
             seen.consumers = group.with_objects(|objects| objects.consumers(log, now));
+            seen.free_bytes = self.agent.env.store.free_bytes();
             seen.capture = group.with_objects(|objects| objects.capture(log));
         }
         if !matches!(query, Query::Logs(_)) {

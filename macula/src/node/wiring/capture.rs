@@ -37,6 +37,9 @@ const UNKNOWN_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Interval at which the shares of publishers that are held back are compared with the log.
 const SHARE_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Number of captured bytes after which the shares are reviewed too.
+const SHARE_REVIEW_BYTES: usize = 512 * 1024;
+
 /// The captures of one node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Captures {
@@ -101,13 +104,19 @@ impl Captures {
         loop {
             sleep(SHARE_REVIEW_INTERVAL).await;
             for (target, _) in self.held_back() {
-                if let Ok(name) = target.subscription()
-                    && let Ok(log) = self.groups.log(&target.realm, target.log)
-                    && let Ok(Some(info)) = log.info().await
-                {
-                    self.durable.set_capture_size(&target.realm, &name, info.bytes, info.retention.bytes);
+                if let Ok(log) = self.groups.log(&target.realm, target.log.clone()) {
+                    self.review_shares(&target, &log).await;
                 }
             }
+        }
+    }
+
+    async fn review_shares(&self, target: &Target, log: &Log) {
+        if let Ok(name) = target.subscription()
+            && let Ok((Some(info), free_bytes)) = log.info_with_free_bytes().await
+        {
+            self.durable.set_capture_free_bytes(free_bytes);
+            self.durable.set_capture_size(&target.realm, &name, info.bytes, info.retention.bytes);
         }
     }
 
@@ -287,11 +296,17 @@ impl Captures {
         source.is_opening = false;
         self.table.lock().sources.entry(target.clone()).and_modify(|known| known.is_opening = false);
         let mut missed = 0;
+        let mut unreviewed_bytes = 0;
         loop {
             let batch = Batch::receive(&self.durable, &mut subscription, log, &mut missed).await?;
+            unreviewed_bytes += batch.entries.iter().map(Bytes::len).sum::<usize>();
             log.capture(source.nonce, batch.first, batch.missed, batch.entries).await?;
             for mut message in batch.messages {
                 message.acknowledge();
+            }
+            if unreviewed_bytes >= SHARE_REVIEW_BYTES {
+                unreviewed_bytes = 0;
+                self.review_shares(target, log).await;
             }
         }
     }
