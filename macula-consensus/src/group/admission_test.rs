@@ -85,14 +85,17 @@ async fn site_leaves_founding_to_the_server() {
 
 #[tokio::test(start_paused = true)]
 async fn site_that_expects_one_founder_asks_the_server_first() {
-    let mut mesh = Mesh::fleet(29, 1, 1).await;
-    mesh.kill(0).await;
-    sleep(SETTLING).await;
-    mesh.add(CoordinationConfig { founders_expected: 1, ..CoordinationConfig::default() });
-    mesh.membership.roster.lock().sites.insert(mesh.node(2).me());
-    sleep(SETTLING).await;
-    mesh.start(0);
-    assert_eq!(mesh.log(2).append("second").await.unwrap(), LogOffset(1));
+    for other_sites in [0, 1] {
+        let mut mesh = Mesh::fleet(29, 1, other_sites).await;
+        let site = 1 + other_sites;
+        mesh.kill(0).await;
+        sleep(SETTLING).await;
+        mesh.add(CoordinationConfig { founders_expected: 1, ..CoordinationConfig::default() });
+        mesh.membership.roster.lock().sites.insert(mesh.node(site).me());
+        sleep(SETTLING).await;
+        mesh.start(0);
+        assert_eq!(mesh.log(site).append("second").await.unwrap(), LogOffset(1));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -220,6 +220,20 @@ async fn mqtt_operations_have_the_same_quotas() {
 }
 
 #[tokio::test]
+async fn preview_of_a_policy_names_the_sessions_that_it_would_stop() {
+    let gateway = Fixture::start().await;
+    let operator = gateway.hub.node.operator();
+    let mut stream = TcpStream::connect(operator.gateway().unwrap().open()[1].addr).await.unwrap();
+    stream.write_all(b"\x10\x12\0\x04MQTT\x04\0\0\0\0\x06logger\x82\x06\0\x01\0\x01a\x01").await.unwrap();
+    in_time("CONNACK and SUBACK", stream.read_exact(&mut [0; 9])).await.unwrap();
+    for (allowed, is_named) in [("a", false), ("b", true)] {
+        let policy = Policy::parse("test", &format!("[user.anonymous]\nsubscribe = ['{allowed}']")).unwrap();
+        let disruption = operator.session_effects(&policy).await.disruption;
+        assert_eq!(disruption.unwrap_or_default().contains("`logger`"), is_named);
+    }
+}
+
+#[tokio::test]
 async fn user_at_its_share_of_state_leaves_room_and_can_still_replace_values() {
     let gateway = Fixture::start().await;
     let (mut socket, _) = gateway.socket().await;
